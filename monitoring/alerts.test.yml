@@ -180,3 +180,16 @@ tests:
       - expr: count(ALERTS{alertname="PohmelfsServerKeyExpires", alertstate="firing", key="a"})
         eval_time: 40m
         exp_samples: [{labels: '{}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'pohmelfs_quota_fill_ratio{job="pohmelfs", kind="user", id="7"}', values: 0.5+0x20 0.95+0x20}
+      - {series: 'pohmelfs_trash_given_up_total{job="pohmelfs"}', values: 3+0x20 9+0x20}
+      - {series: 'pohmelfs_snapshot_schedule_late_seconds{job="pohmelfs"}', values: 0+0x20 60+60x20}
+      - {series: 'pohmelfs_backup_timestamp_seconds{job="pohmelfs", inode="2"}', values: -128000+0x40}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname=~"Pohmelfs(Quota|Trash|Schedule|Backup).*"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: count(ALERTS{alertname=~"Pohmelfs(Quota|Trash|Schedule|Backup).*", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 4}]

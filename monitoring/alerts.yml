@@ -144,3 +144,31 @@ groups:
         annotations:
           summary: "The servers with the key {{ $labels.key }} lose their connections within three days."
           description: "Run `pohmelfs keys renew {{ $labels.key }}`, and copy the file to its machine."
+      - alert: PohmelfsQuotaNearlyFull
+        expr: max by (job, kind, id) (pohmelfs_quota_fill_ratio) >= 0.9
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The quota of {{ $labels.kind }} {{ $labels.id }} is 90 % full."
+          description: "`pohmelfs quota ls` shows it. Remove files, or raise the limit."
+      - alert: PohmelfsTrashGaveWay
+        expr: max by (job) (delta(pohmelfs_trash_given_up_total[1h])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Space is short, so the trash frees files before their time."
+          description: "Add disks or remove files; `pohmelfs status` shows which disks are full."
+      - alert: PohmelfsScheduleLate
+        expr: min by (job) (pohmelfs_snapshot_schedule_late_seconds) > 600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A scheduled snapshot was not taken."
+          description: "The log of the leader says why."
+      - alert: PohmelfsBackupLate
+        expr: time() - max by (job, inode) (pohmelfs_backup_timestamp_seconds) > 36 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The newest backup of directory {{ $labels.inode }} is older than 36 hours."
+          description: "Look at the job that runs `pohmelfs send`."

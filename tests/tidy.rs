@@ -48,7 +48,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "http",
         ],
     ),
-    ("fuzz", &["types", "namespace", "wire", "net", "config", "meta", "data", "cli"]),
+    ("fuzz", &["types", "namespace", "wire", "net", "config", "client", "meta", "data", "cli"]),
 ];
 
 /// Folders of pure functions: these take all they need as arguments, and return all their effects.
@@ -122,6 +122,7 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
             // sled opens its files by itself.
             "src/meta/state/engine.rs",
             // These folders access files of the user or of the kernel, not the files of a server.
+            "src/client/backup/local.rs",
             "src/cli/",
             "src/config/",
             "src/mount/",

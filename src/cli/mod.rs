@@ -15,6 +15,7 @@
     reason = "they panic when standard output is closed: see `text`"
 )]
 
+mod backup;
 mod bench;
 mod check;
 mod cluster;
@@ -32,13 +33,16 @@ mod machine;
 mod manual;
 mod mount;
 mod progress;
+mod quota;
 mod restore;
 mod roles;
 mod serve;
 mod signals;
+mod snapshot;
 mod status;
 mod text;
 mod top;
+mod trash;
 mod watchdog;
 
 use std::path::PathBuf;
@@ -151,10 +155,20 @@ Examples:
     Warm(mount::WarmArgs),
     /// Work with files without a mount: ls, put, get, rm, du, df and more
     Fs(fs::FsArgs),
+    /// Keep a directory as it is now, once or on a schedule
+    Snapshot(snapshot::SnapshotArgs),
+    /// Keep removed files for a while, and bring them back
+    Trash(trash::TrashArgs),
+    /// Limit the space of directories, users and groups
+    Quota(quota::QuotaArgs),
     /// Show where each byte of a file is stored: extents, blocks and the addresses of all replicas
     Locate(locate::LocateArgs),
     /// Check the whole namespace and every block it refers to
     Check(check::CheckArgs),
+    /// Write a snapshot, or its changes since another one, as a stream for a backup
+    Send(backup::send::SendArgs),
+    /// Apply a stream of `send` to a directory; or verify or unpack it without a cluster
+    Receive(backup::receive::ReceiveArgs),
     /// Write all metadata to a file while the cluster runs
     Dump(dump::DumpArgs),
     /// Make a new metadata cluster from a dump
@@ -313,8 +327,13 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Stats(args) => tool(&global, mount::stats(&args)),
         Command::Warm(args) => tool(&global, mount::warm(&args)),
         Command::Fs(args) => tool(&global, fs::run(&global, &args)),
+        Command::Snapshot(args) => tool(&global, snapshot::run(&global, &args)),
+        Command::Trash(args) => tool(&global, trash::run(&global, &args)),
+        Command::Quota(args) => tool(&global, quota::run(&global, &args)),
         Command::Locate(args) => tool(&global, locate::run(&global, &args)),
         Command::Check(args) => tool(&global, check::run(&global, &args)),
+        Command::Send(args) => tool(&global, backup::send::run(&global, &args)),
+        Command::Receive(args) => tool(&global, backup::receive::run(&global, &args)),
         Command::Dump(args) => tool(&global, dump::run(&global, &args)),
         Command::Restore(args) => tool(&global, restore::run(&global, &args)),
         Command::Health(args) => tool(&global, health::run(&args)),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::config::{DataConfig, MetaConfig};
+use crate::config::{DataConfig, Founding, MetaConfig};
 use crate::data::DataServer;
 use crate::meta::MetaServer;
 use crate::net::Key;
@@ -33,13 +33,14 @@ const FULL_PAUSE: Duration = Duration::from_secs(2);
 /// Starts a metadata server; waits while its disk is full. An error says what happened and what to do.
 pub(super) fn start_meta(
     config: MetaConfig,
+    founding: Founding,
     key: Option<Key>,
 ) -> BoxFuture<'static, Result<Box<dyn Role>, String>> {
     async move {
         let mut is_waiting = false;
         loop {
             match MetaServer::start_with_key(Arc::new(RealDisk), config.clone(), key.clone()).await {
-                Ok(server) => return Ok(Box::new(server.with_history()) as Box<dyn Role>),
+                Ok(server) => return Ok(Box::new(server.with_history().with_founding(founding)) as Box<dyn Role>),
                 Err(error) if error.is_full => {
                     if !std::mem::replace(&mut is_waiting, true) {
                         logs::error!(%error, "the disk is full: this server starts as soon as there is space");

@@ -55,7 +55,9 @@ pub(super) fn meta(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failur
     let config = config::load_meta(&source(args)).map_err(Failure::usage)?;
     #[cfg(any(debug_assertions, feature = "simulation"))]
     let config = pretend(config)?;
-    serve_as!(ServerRole::Meta, roles::start_meta, config, global, args)
+    let founding = config::Founding::load(&source(args)).map_err(Failure::usage)?;
+    let start = move |config, key| roles::start_meta(config, founding, key);
+    serve_as!(ServerRole::Meta, start, config, global, args)
 }
 
 pub(super) fn data(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failure> {
@@ -202,6 +204,10 @@ impl StatusSource for Switch {
 
     fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>> {
         self.role.get().map_or_else(|| self.not_yet(), |role| role.cluster())
+    }
+
+    fn page(&self, topic: crate::wire::PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {
+        self.role.get().map_or_else(|| self.not_yet(), |role| role.page(topic))
     }
 
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {

@@ -221,6 +221,11 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     units::time(text, Duration::from_secs(1)).ok_or_else(wanted)
 }
 
+/// Parses the value of a flag as a duration, which must have a unit.
+pub(super) fn period(text: &str) -> Result<Duration, String> {
+    units::period(text).ok_or_else(|| "give a time with its unit, such as 12h or 7d".to_owned())
+}
+
 /// Parses the value of a flag as a duration. A number without a unit means milliseconds.
 pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
     let wanted = || "give a number of milliseconds, or a time such as 10s".to_owned();

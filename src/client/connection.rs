@@ -91,6 +91,7 @@ impl Watch for Plain<'_> {
             self.0,
             MetaRequest::Query { query: Query::LockWaits { .. }, .. }
                 | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
+                | MetaRequest::Flush(_)
         )
     }
 }

@@ -23,22 +23,27 @@
 use pohmelfs_base::{namespace, placement, types, wire};
 use pohmelfs_transport::{net, runtime};
 
+pub mod backup;
 mod blocks;
 mod claims;
 mod connection;
 mod core;
 mod error;
 mod file;
+mod loans;
 mod metadata;
 mod names;
 mod options;
 mod owner;
+mod quotas;
 mod records;
 mod rights;
 mod shortcuts;
+mod snapshots;
 mod ticket;
 mod tokens;
 mod trail;
+mod trash;
 mod updates;
 mod workers;
 mod write_back;
@@ -91,6 +96,7 @@ pub use self::owner::{SyncMark, WriteBackUse};
 pub use self::records::RecordUse;
 #[doc(hidden)]
 pub use self::records::{kernel::Kernel, shown::SLACK};
+pub use self::trash::{RestoreOptions, RestoredTrash};
 pub use crate::types::SYMLINKS_MAX;
 
 /// How long `close` waits for the workers to end. One of them closes the session, so this time must be longer

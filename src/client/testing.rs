@@ -204,7 +204,7 @@ impl Handler for MetaHandler {
             matches!(update.update, Update::Claim { .. } | Update::MakeClaimed { .. })
         };
         if matches!(&request, MetaRequest::Update(update) if claims(update))
-            || matches!(request, MetaRequest::Abandon(_))
+            || matches!(request, MetaRequest::Abandon(_) | MetaRequest::Space { .. })
             || matches!(request, MetaRequest::Records(_) | MetaRequest::Policy(_) | MetaRequest::Claims(_))
         {
             return Err(RpcError::Refused {

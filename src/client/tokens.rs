@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::types::{InodeId, KeyInfo, KeyRole, Scope, SessionId, Token, codec};
+use crate::types::{BlockRef, ExtentSource, InodeId, KeyInfo, KeyRole, Scope, SessionId, Token, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{DataRequest, MetaRequest};
 use crate::wire::needs::{Need, uses_of};
@@ -46,6 +46,28 @@ struct Kept {
     renewing: Vec<Token>,
 }
 
+impl Kept {
+    /// The newest token that an answer has brought for a range of a block.
+    fn of_bytes(&self, block: &BlockRef, offset: u32, len: u32) -> Option<Token> {
+        let edge = |from, to| Scope::Bytes { block: block.id, group: block.group, from, to };
+        let told = self.told.range(edge(0, 0)..=edge(offset, u32::MAX)).map(|(_, (token, _))| *token);
+        told.filter(|token| token.scope.lets_read(block, offset, len)).max_by_key(|token| token.generation)
+    }
+
+    /// A token for each extent that a request publishes from a block of another session, as a clone does.
+    fn of_shared(&self, request: &MetaRequest) -> Vec<Token> {
+        let MetaRequest::Update(request) = request else { return Vec::new() };
+        let extents = request.update.describe().payload.extents().iter();
+        let tokens = extents.filter_map(|extent| match &extent.source {
+            ExtentSource::Block { block, block_offset } if block.id.session != request.session => {
+                self.of_bytes(block, *block_offset, u32::try_from(extent.len).ok()?)
+            }
+            _ => None,
+        });
+        tokens.collect()
+    }
+}
+
 impl Tokens {
     pub(super) fn new(key: Option<Arc<KeyInfo>>) -> Self {
         Self { key: key.filter(|key| key.role == KeyRole::Client), ..Self::default() }
@@ -79,7 +101,7 @@ impl Tokens {
         }
         let uses = uses_of(&request).unwrap_or_default();
         let tokens = uses.iter().filter_map(|(inode, _)| kept.told.get(&Scope::File(*inode)));
-        attach(encoded, &tokens.map(|(token, _)| *token).collect::<Vec<_>>())
+        attach(encoded, &tokens.map(|(token, _)| *token).chain(kept.of_shared(&request)).collect::<Vec<_>>())
     }
 
     /// Keeps the tokens in the payload of a metadata server's reply.
@@ -109,11 +131,8 @@ impl Tokens {
             }
             (Some(key), DataRequest::Get { block, offset, len }) if key.is_confined() => {
                 let kept = self.kept.lock();
-                let edge = |from, to| Scope::Bytes { block: block.id, group: block.group, from, to };
-                let told =
-                    kept.told.range(edge(0, 0)..=edge(*offset, u32::MAX)).map(|(_, (token, _))| *token);
                 let own = kept.sessions.get(&block.id.session).copied().flatten();
-                let fitting = told.chain(own).filter(|token| token.scope.lets_read(block, *offset, *len));
+                let fitting = kept.of_bytes(block, *offset, *len).into_iter().chain(own);
                 let lacking = || Denial::NoToken.of(key, format!("has no token for block {}", block.id));
                 Some(fitting.max_by_key(|token| token.generation).ok_or_else(lacking)?)
             }

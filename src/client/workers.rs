@@ -55,6 +55,7 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     tasks.spawn("client-recalls", records::watch(connection.clone(), core.records.clone(), tasks.stopping()));
     tasks.spawn("client-claims", recalls::serve(core.clone(), tasks.stopping()));
     tasks.spawn("client-write-back", sender::serve(core.sender(), tasks.stopping()));
+    tasks.spawn("client-loans", super::core::quotas::repay(core.clone(), tasks.stopping()));
     tasks.spawn("client-probe", probe(connection.clone(), tasks.stopping()));
     tasks.spawn("client-leader", follow_leader(connection.clone(), tasks.stopping()));
 }

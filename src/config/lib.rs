@@ -10,6 +10,7 @@
 use pohmelfs_base::{types, wire};
 
 mod data;
+mod founding;
 mod keys;
 mod load;
 mod machine;
@@ -24,6 +25,7 @@ mod values;
 mod write;
 
 pub use data::{DataConfig, DataLimits, DataTimers, DirectoryMode};
+pub use founding::Founding;
 pub use keys::{Key, Kind};
 #[doc(hidden)]
 pub use load::is_reserved;

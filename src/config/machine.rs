@@ -75,6 +75,7 @@ impl Machine {
             meta: meta.and_then(|meta| found.note(meta)),
             data: data.and_then(|data| found.note(data)),
         };
+        found.note(super::founding::Founding::of(&file));
         machine.check_shared(&mut found);
         found.result().map(|()| machine)
     }

@@ -7,6 +7,9 @@ use std::path::Path;
 use super::keys::{self, Key};
 use super::{ConfigError, DataConfig, MetaConfig, read};
 
+/// The name of the table that belongs to the cluster, and not to a server.
+pub(super) const FOUNDING: &str = "founding";
+
 /// The keys of a metadata server's configuration.
 #[must_use]
 pub fn meta_keys() -> Vec<Key> {
@@ -80,6 +83,10 @@ impl File {
         self.top.get(part.name())?.as_table()
     }
 
+    pub(super) fn founding(&self) -> Option<&toml::Table> {
+        self.top.get(FOUNDING)?.as_table()
+    }
+
     pub(super) fn has_parts(&self) -> bool {
         self.part(Part::Meta).or(self.part(Part::Data)).is_some()
     }
@@ -120,6 +127,7 @@ impl File {
         let parts = [Part::Meta.name(), Part::Data.name()];
         self.top.iter().filter(|_| self.has_parts()).filter_map(move |(name, value)| {
             let advice = match keys::nearest_of(&name.to_lowercase(), parts.into_iter()) {
+                _ if name == FOUNDING && value.is_table() => return None,
                 Some(part) if part == name && value.is_table() => return None,
                 Some(part) if value.is_table() || part == name => format!("write [{part}]"),
                 _ if name == "peers" => "write [[meta.peers]]".to_owned(),

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-/// Reads a size: `4096`, `1_000_000`, `64M`, `1.5 GiB`. K, M, G and T are powers of 1024, with or without
+/// Reads a size: `4096`, `1_000_000`, `64M`, `1.5 GiB`. K, M, G, T and P are powers of 1024, with or without
 /// `B` or `iB`.
 #[must_use]
 pub fn bytes(text: &str) -> Option<u64> {
@@ -17,6 +17,7 @@ pub fn bytes(text: &str) -> Option<u64> {
         "m" => 20,
         "g" => 30,
         "t" => 40,
+        "p" => 50,
         _ => return None,
     };
     times(&number, 1 << shift)
@@ -33,9 +34,33 @@ pub fn time(text: &str, unit: Duration) -> Option<Duration> {
         "m" | "min" | "minute" | "minutes" => 60_000,
         "h" | "hour" | "hours" => 3_600_000,
         "d" | "day" | "days" => 24 * 3_600_000,
+        "w" | "week" | "weeks" => 7 * 24 * 3_600_000,
         _ => return None,
     };
     times(&number, millis).map(Duration::from_millis)
+}
+
+/// Reads a time that must have a unit, because nobody could guess it: `12h`, `7d`.
+#[must_use]
+pub fn period(text: &str) -> Option<Duration> {
+    time(text, Duration::ZERO).filter(|time| !time.is_zero())
+}
+
+/// Writes a time in the largest unit that keeps it exact.
+#[must_use]
+pub fn period_text(time: Duration) -> String {
+    let (millis, units) =
+        (time.as_millis(), [(86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s")]);
+    let (unit, word) = units.into_iter().find(|(unit, _)| millis.is_multiple_of(*unit)).unwrap_or((1, "ms"));
+    format!("{}{word}", millis / unit)
+}
+
+/// Reads a number of things: `20000`, `500k`, `1.5M`. Here k, M and G are powers of 1000.
+#[must_use]
+pub fn count(text: &str) -> Option<u64> {
+    let (number, unit) = split(text)?;
+    let (power, _) = (0..).zip(["", "k", "m", "g"]).find(|(_, known)| *known == unit)?;
+    times(&number, 1000_u64.pow(power))
 }
 
 /// Splits `text` into a number and a lowercase unit. Only a number with a unit may have a fraction.

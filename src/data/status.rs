@@ -184,6 +184,13 @@ impl StatusSource for DataStatusSource {
         })
     }
 
+    fn page(&self, topic: crate::wire::PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {
+        Box::pin(async {
+            let asked = self.0.meta.ask_within(&MetaRequest::Page(topic), REPORT_TIMEOUT).await;
+            report_in(asked.map_err(|error| StatusError::no_report(&error))?.0)
+        })
+    }
+
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {
         Box::pin(async {
             let asked = self.0.meta.ask_within(&MetaRequest::Show(topic), REPORT_TIMEOUT).await;

@@ -15,6 +15,8 @@ mod tokens;
 mod wire;
 mod world;
 
+use crate::client::backup::samples;
+
 /// One decoder, or several related ones.
 #[derive(Clone, Copy)]
 pub struct Target {
@@ -46,6 +48,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "log_segment", run: files::log_segment, seeds: files::log_segment_seeds },
     Target { name: "snapshot", run: files::snapshot, seeds: files::snapshot_seeds },
     Target { name: "dump", run: files::dump, seeds: files::dump_seeds },
+    Target { name: "backup_stream", run: samples::decode, seeds: samples::seeds },
     Target { name: "view_record", run: files::view_record, seeds: files::view_record_seeds },
     Target { name: "block_file", run: files::block_file, seeds: files::block_file_seeds },
     Target { name: "identity", run: files::identity, seeds: files::identity_seeds },

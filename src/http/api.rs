@@ -20,7 +20,9 @@ use super::{docs, login, metrics, page};
 use crate::net::Key;
 use crate::runtime;
 use crate::types::Cookie;
+use crate::wire::PageTopic;
 use crate::wire::message::Topic;
+use crate::wire::status::holdings::{Holdings, PastFiles, TrashStatus};
 use crate::wire::status::{
     Activity, ClusterStatus, Files, History, PathStatus, ServerStatus, StatusError, StatusSource, Usage,
 };
@@ -48,6 +50,7 @@ pub(super) struct App {
 }
 
 type Shared = State<Arc<App>>;
+type Report<'a> = futures::future::BoxFuture<'a, Result<String, StatusError>>;
 
 pub(super) fn router(source: Arc<dyn StatusSource>, lists_files: bool, key: Option<Key>) -> Router {
     let app = Arc::new(App {
@@ -61,6 +64,9 @@ pub(super) fn router(source: Arc<dyn StatusSource>, lists_files: bool, key: Opti
         .route("/lookup", get(lookup))
         .route("/files", get(files))
         .route("/usage", get(usage))
+        .route("/holdings", get(holdings))
+        .route("/trash", get(trash))
+        .route("/snapshot", get(snapshot))
         // The routes above show names of files, so they may need a login token. The routes below need none.
         .route_layer(axum::middleware::from_fn_with_state(key, login::guard))
         .route("/", get(status_page))
@@ -145,6 +151,9 @@ fn known_path(path: &str) -> &'static str {
         "/history",
         "/files",
         "/usage",
+        "/holdings",
+        "/trash",
+        "/snapshot",
         "/metrics",
         "/openapi.json",
         "/docs",
@@ -225,14 +234,14 @@ async fn lookup(State(app): Shared, request: Request) -> Response {
 #[utoipa::path(get, path = "/activity", tag = "status",
     responses((status = 200, body = Activity), (status = 503, body = StatusError)))]
 async fn activity(State(app): Shared) -> Response {
-    report(&app, Topic::Activity).await
+    report(app.source.report(Topic::Activity)).await
 }
 
 /// Requests, latency, throughput and space of the last hour and day.
 #[utoipa::path(get, path = "/history", tag = "status",
     responses((status = 200, body = History), (status = 503, body = StatusError)))]
 async fn history(State(app): Shared) -> Response {
-    report(&app, Topic::History).await
+    report(app.source.report(Topic::History)).await
 }
 
 /// A page of a directory, or a file with its blocks.
@@ -243,8 +252,10 @@ async fn history(State(app): Shared) -> Response {
         (status = 403, body = StatusError, description = "The cluster does not know this host name"),
         (status = 404, body = StatusError), (status = 503, body = StatusError)))]
 async fn files(State(app): Shared, request: Request) -> Response {
-    report_names(&app, request, |query| Ok(Topic::Files { path: path_of(query)?, after: after_of(query)? }))
-        .await
+    report_names(&app, request, |query| {
+        Ok(app.source.report(Topic::Files { path: path_of(query)?, after: after_of(query)? }))
+    })
+    .await
 }
 
 /// Who uses the space below a directory, and which files there lack replicas. Takes up to three seconds.
@@ -254,14 +265,46 @@ async fn files(State(app): Shared, request: Request) -> Response {
         (status = 403, body = StatusError, description = "The cluster does not know this host name"),
         (status = 404, body = StatusError), (status = 503, body = StatusError)))]
 async fn usage(State(app): Shared, request: Request) -> Response {
-    report_names(&app, request, |query| Ok(Topic::Usage { path: path_of(query)? })).await
+    report_names(&app, request, |query| Ok(app.source.report(Topic::Usage { path: path_of(query)? }))).await
 }
 
-/// A report that lists names of files. `topic` parses the query.
-async fn report_names(
+/// The fullest quotas, the totals of the trash, and the newest snapshots.
+#[utoipa::path(get, path = "/holdings", tag = "namespace",
+    responses((status = 200, body = Holdings), (status = 503, body = StatusError)))]
+async fn holdings(State(app): Shared, request: Request) -> Response {
+    report_names(&app, request, |_| Ok(app.source.page(PageTopic::Holdings))).await
+}
+
+/// The files and trees in the trash that were removed below a directory.
+#[utoipa::path(get, path = "/trash", tag = "namespace",
+    params(("path" = String, Query, description = "As for /lookup", example = "/")),
+    responses((status = 200, body = TrashStatus), (status = 400, body = StatusError),
+        (status = 404, body = StatusError), (status = 503, body = StatusError)))]
+async fn trash(State(app): Shared, request: Request) -> Response {
+    report_names(&app, request, |query| Ok(app.source.page(PageTopic::Trash { path: path_of(query)? }))).await
+}
+
+/// A page of a directory in a snapshot.
+#[utoipa::path(get, path = "/snapshot", tag = "namespace",
+    params(("number" = u64, Query, description = "The snapshot, from /holdings"),
+        ("path" = String, Query, description = "The path within the snapshot", example = "/"),
+        ("after" = Option<String>, Query, description = "`next` of the page before")),
+    responses((status = 200, body = PastFiles), (status = 400, body = StatusError),
+        (status = 404, body = StatusError), (status = 503, body = StatusError)))]
+async fn snapshot(State(app): Shared, request: Request) -> Response {
+    report_names(&app, request, |query| {
+        let number = query.split('&').find_map(|pair| pair.strip_prefix("number=")?.parse().ok());
+        let number = number.ok_or("the query has no number= of a snapshot")?;
+        Ok(app.source.page(PageTopic::Snapshot { number, path: path_of(query)?, after: after_of(query)? }))
+    })
+    .await
+}
+
+/// A report that lists names of files. `ask` parses the query.
+async fn report_names<'a>(
     app: &App,
     request: Request,
-    topic: fn(&str) -> Result<Topic, &'static str>,
+    ask: impl FnOnce(&str) -> Result<Report<'a>, &'static str>,
 ) -> Response {
     if !app.lists_files {
         let hint =
@@ -276,14 +319,14 @@ async fn report_names(
         let hint = "use the IP address of the server, or set `http_advertise` to this address";
         return refuse(StatusCode::FORBIDDEN, code::FOREIGN, what, hint);
     }
-    match topic(request.uri.query().unwrap_or_default()) {
-        Ok(topic) => report(app, topic).await,
+    match ask(request.uri.query().unwrap_or_default()) {
+        Ok(asked) => report(asked).await,
         Err(what) => bad_query(request.uri.path(), what),
     }
 }
 
-async fn report(app: &App, topic: Topic) -> Response {
-    match app.source.report(topic).await {
+async fn report(asked: Report<'_>) -> Response {
+    match asked.await {
         Ok(json) => text(StatusCode::OK, "application/json", json + "\n"),
         Err(e) => error(&e),
     }
@@ -302,7 +345,14 @@ async fn prometheus(State(app): Shared) -> Response {
     // Only a metadata server adds the figures of the cluster. A data server would have to ask a metadata
     // server and wait for the answer, and would merely repeat that server's figures.
     let cluster = if server.meta.is_some() { app.source.cluster().await.ok() } else { None };
-    let body = metrics::render(&app.answered.lock(), &server, cluster.as_ref());
+    let mut body = metrics::render(&app.answered.lock(), &server, cluster.as_ref());
+    // During a restore these figures are missing, and the others are shown.
+    if cluster.is_some()
+        && let Ok(json) = app.source.page(PageTopic::Holdings).await
+        && let Ok(holdings) = serde_json::from_str(&json)
+    {
+        body += &metrics::render_holdings(&holdings);
+    }
     text(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
 }
 
@@ -376,7 +426,7 @@ fn after_of(query: &str) -> Result<Cookie, &'static str> {
         description = "Status of a POHMELFS server and of its cluster. Everything is read-only. \
                        Errors are JSON: code, error, hint."
     ),
-    paths(healthz, readyz, status, cluster, activity, history, lookup, files, usage, prometheus, openapi_json, docs_page, status_page),
+    paths(healthz, readyz, status, cluster, activity, history, lookup, files, usage, holdings, trash, snapshot, prometheus, openapi_json, docs_page, status_page),
     tags(
         (name = "health", description = "For load balancers and orchestrators"),
         (name = "status", description = "For people and dashboards"),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::exposition::Exposition;
 use crate::wire::metric::{self, Kind};
+use crate::wire::status::holdings::Holdings;
 use crate::wire::status::{
     ClusterStatus, DataStatus, Health, MetaStatus, ServerRole, ServerStatus, UpkeepStatus,
 };
@@ -31,6 +32,26 @@ pub(super) fn render(answered: &Answered, server: &ServerStatus, cluster: Option
     if let Some(cluster) = cluster {
         of_members(&mut out, cluster);
         of_cluster(&mut out, cluster);
+    }
+    out.text.into_text()
+}
+
+/// The metrics of quotas, the trash and snapshots. They name no path, because they need no login.
+pub(super) fn render_holdings(holdings: &Holdings) -> String {
+    let mut out = Out::default();
+    for quota in &holdings.quotas {
+        out.value(metric::QUOTA_FILL, &[("kind", &quota.kind), ("id", &quota.id.to_string())], quota.fill);
+    }
+    for quota in &holdings.quotas {
+        out.value(metric::QUOTA_USED, &[("kind", &quota.kind), ("id", &quota.id.to_string())], quota.bytes);
+    }
+    out.value(metric::TRASH_BYTES, &[], holdings.trash_bytes);
+    out.value(metric::TRASH_INODES, &[], holdings.trash_inodes);
+    out.value(metric::TRASH_GIVEN_UP, &[], holdings.trash_given_up);
+    out.value(metric::SNAPSHOTS, &[], holdings.snapshot_count);
+    out.value(metric::SCHEDULE_LATE, &[], holdings.schedule_late);
+    for (inode, at) in &holdings.backups {
+        out.value(metric::BACKUP_TIME, &[("inode", &inode.to_string())], at);
     }
     out.text.into_text()
 }

@@ -13,7 +13,7 @@
 //! claim recalls no lease, because a client never answers from a record that shows another session's claim.
 //! (Decision 0028.)
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -26,6 +26,7 @@ use super::proposer::Proposer;
 use super::reader::StateReader;
 use crate::namespace::{self, Op};
 use crate::runtime::{self, Instant};
+use crate::types::snapshots::Flush;
 use crate::types::{Claim, InodeId, SessionId};
 use crate::wire::RpcError;
 use crate::wire::claims::{ClaimsRequest, Peek, Written};
@@ -46,6 +47,8 @@ pub(super) struct Claims {
     signals: Box<[Notify]>,
     /// Notified when claims have ended.
     ended: Notify,
+    /// The latest answers to flushes. One that is dropped here only makes its client flush again.
+    flushed: Mutex<VecDeque<Claim>>,
     /// For each file, a queue of the updates that wait for the file. The updates run in order of arrival. So
     /// a writer that claims the file again and again cannot keep the other updates waiting for ever.
     queues: Mutex<BTreeMap<InodeId, Weak<Queue<()>>>>,
@@ -68,8 +71,8 @@ impl Drop for Wanting<'_> {
 impl Claims {
     pub(super) fn new(reader: Arc<StateReader>, linearizer: Arc<Linearizer>, proposer: Proposer) -> Self {
         let signals = std::iter::repeat_with(Notify::new).take(SIGNALS).collect();
-        let (wanted, ended, queues, peeks) = Default::default();
-        Self { reader, linearizer, proposer, wanted, signals, ended, queues, peeks }
+        let (wanted, ended, flushed, queues, peeks) = Default::default();
+        Self { reader, linearizer, proposer, wanted, signals, ended, flushed, queues, peeks }
     }
 
     pub(super) async fn answer(&self, request: ClaimsRequest) -> Result<Vec<Claim>, RpcError> {
@@ -84,6 +87,13 @@ impl Claims {
                 // ended.
                 self.linearizer.linearize(until).await?;
                 self.recall(claims, until).await
+            }
+            ClaimsRequest::End(claims) if claims.len() == 1 && claims[0].is_flush() => {
+                let mut flushed = self.flushed.lock();
+                flushed.push_front(claims[0]);
+                flushed.truncate(Claim::BATCH_MAX);
+                self.ended.notify_waiters();
+                Ok(Vec::new())
             }
             ClaimsRequest::End(claims) => self.end(self.standing(claims)?.0).await.map(|()| Vec::new()),
         }
@@ -106,6 +116,43 @@ impl Claims {
         let _wanting = Wanting(self, &question);
         self.tell(question[0]);
         runtime::timeout(ClaimsRequest::WAIT_MAX, told).await.ok()?.ok()?
+    }
+
+    /// Asks the writers to store their changes, and waits a moment for their answers.
+    pub(super) async fn flush(&self, mut flush: Flush) -> Result<Flush, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        self.linearizer.linearize(until).await?;
+        let (mut writers, round) = (self.reader.read(|view, _| namespace::writers(view))?, flush.round);
+        if flush.wait_count == 0 {
+            flush.waiting = writers.clone();
+        }
+        let all = Vec::from_iter(flush.waiting.keys().map(|session| Claim::of_flush(*session, round)));
+        let (_wanting, mut next_recall) = (Wanting(self, &all), runtime::now());
+        loop {
+            let mut ended = pin!(self.ended.notified());
+            ended.as_mut().enable();
+            for answer in
+                self.flushed.lock().iter().filter(|a| a.number == Claim::of_flush(a.session, round).number)
+            {
+                flush.failed.extend(
+                    flush.waiting.remove_entry(&answer.session).filter(|_| answer.inode != Claim::FLUSHED),
+                );
+            }
+            // A session that ends at once was being closed. One that ends after a silence has expired.
+            let gone = flush.waiting.extract_if(.., |session, _| !writers.contains_key(session));
+            flush.failed.extend(gone.filter(|_| flush.wait_count > 0));
+            let now = runtime::now();
+            if flush.waiting.is_empty() || now >= until {
+                return Ok(Flush { wait_count: flush.wait_count.saturating_add(1), ..flush });
+            }
+            if now >= next_recall {
+                next_recall = now + RECALL_PERIOD;
+                flush.waiting.keys().for_each(|session| self.tell(Claim::of_flush(*session, round)));
+            }
+            if runtime::timeout_at(until.min(next_recall), ended).await.is_err() {
+                writers = self.reader.read(|view, _| namespace::writers(view))?;
+            }
+        }
     }
 
     /// The claim on a file, unless it belongs to the session `own`.

@@ -14,9 +14,10 @@ use super::reader::StateReader;
 use crate::namespace::{self, Opener, Verdict};
 use crate::net::Proof;
 use crate::runtime::Instant;
+use crate::types::past::PastAnswer;
 use crate::types::{
-    ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Query, Scope, SessionId,
-    Signing, Token, Update,
+    ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Query, QueryReply, Scope,
+    SessionId, Signing, Token, Update,
 };
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
@@ -155,11 +156,8 @@ impl Guard {
         deadline: Instant,
     ) -> Result<Admitted, RpcError> {
         match request {
-            MetaRequest::Query { cred, .. } => *cred = key.users.map(cred),
-            MetaRequest::Update(update) => {
-                update.cred = key.users.map(&update.cred);
-                require_own_blocks(key, update)?;
-            }
+            MetaRequest::Space { cred, .. } | MetaRequest::Query { cred, .. } => *cred = key.users.map(cred),
+            MetaRequest::Update(update) => update.cred = key.users.map(&update.cred),
             _ => {}
         }
         let uses = uses_of(request).ok_or_else(|| Denial::Forbidden.of(key, "may not make this request"))?;
@@ -172,6 +170,9 @@ impl Guard {
                 reason: "no leader with a key has made a signing key yet".into(),
             });
         };
+        if let MetaRequest::Update(update) = &*request {
+            require_readable_blocks(&signing, key, update, tokens)?;
+        }
         let mut pass =
             Pass { key: key.clone(), reached: reached(&signing, key, tokens), signing, query: None };
         let (verdict, grants) = self.reader.read(|view, _| {
@@ -217,7 +218,11 @@ impl Guard {
     }
 
     /// Returns the answer for a confined key, with tokens for the scopes that the answer names.
-    pub(super) fn sign(&self, pass: &Pass, reply: MetaReply) -> Result<(MetaReply, Vec<Token>), RpcError> {
+    pub(super) fn sign(
+        &self,
+        pass: &Pass,
+        mut reply: MetaReply,
+    ) -> Result<(MetaReply, Vec<Token>), RpcError> {
         // Judge again: the answer may come from a later state than the first verdict, and a directory may
         // have moved meanwhile.
         if let Some(used) = pass.query.as_ref().and_then(Query::uses) {
@@ -227,10 +232,18 @@ impl Guard {
                 verdict => return Err(objection(&pass.key, verdict)),
             }
         }
+        if let MetaReply::Flush(flush) = &mut reply {
+            // Labels name the hosts and the keys of others.
+            flush.waiting.values_mut().chain(flush.failed.values_mut()).for_each(String::clear);
+        }
         let scopes = match &reply {
             MetaReply::Answered { result: Ok(reply), .. }
             | MetaReply::Claimed { reply, .. }
             | MetaReply::Owner(OwnerReply::Met { result: Ok(reply), .. }) => namespace::told_by_answer(reply),
+            // A token for a file of the past would open the live file too.
+            MetaReply::Past { result: Ok(PastAnswer::At(reply @ QueryReply::Extents { .. })), .. } => {
+                namespace::told_by_answer(reply)
+            }
             MetaReply::Updated { result: Ok(reply), .. } => Vec::from_iter(namespace::told_by_update(reply)),
             _ => Vec::new(),
         };
@@ -255,12 +268,22 @@ fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<Inode
     tokens.iter().filter(|token| signing.verifies(key.serial, token)).filter_map(file).collect()
 }
 
-/// Refuses to publish a block of another session. If such a block became part of the caller's own file, the
-/// caller would get a token for the block by reading that file.
-fn require_own_blocks(key: &KeyInfo, request: &UpdateRequest) -> Result<(), RpcError> {
+/// Refuses to publish bytes of another session's block, unless a token lets the caller read them already. If
+/// they became part of the caller's own file, the caller would get such a token by reading that file.
+fn require_readable_blocks(
+    signing: &Signing,
+    key: &KeyInfo,
+    request: &UpdateRequest,
+    tokens: &[Token],
+) -> Result<(), RpcError> {
+    // Each such extent has its own token, in the same order. So the work is linear.
+    let mut tokens = tokens.iter().filter(|token| matches!(token.scope, Scope::Bytes { .. }));
     for extent in request.update.describe().payload.extents() {
-        if let ExtentSource::Block { block, .. } = &extent.source
+        if let ExtentSource::Block { block, block_offset } = &extent.source
             && block.id.session != request.session
+            && !tokens.next().zip(u32::try_from(extent.len).ok()).is_some_and(|(token, len)| {
+                token.scope.lets_read(block, *block_offset, len) && signing.verifies(key.serial, token)
+            })
         {
             return Err(
                 Denial::Forbidden.of(key, format!("has not stored block {} in this session", block.id))

@@ -122,7 +122,9 @@ async fn lead(
     };
     // If a step of the upkeep is dropped here, the next leader decides that step again.
     tokio::select! {
+        _ = Box::pin(super::schedules::run(service)) => {}
         () = tick_through(term, service, config, &leader, failures, stop) => {}
+        () = service.keeper.run() => {}
         ((), (), ()) = futures::future::join3(upkeep.run(), service.retention.run(), raising) => {}
     }
     *service.upkeep.write() = None;

@@ -53,8 +53,10 @@ mod recalls;
 mod rewrite;
 #[doc(hidden)]
 pub mod salvage;
+mod schedules;
 mod server;
 mod service;
+mod space;
 pub mod state;
 mod status;
 mod tasks;

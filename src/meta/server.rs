@@ -195,6 +195,18 @@ impl MetaServer {
         self
     }
 
+    /// Gives the cluster these settings when this server leads, unless the cluster has ever had its own.
+    #[must_use]
+    pub fn with_founding(self, founding: crate::config::Founding) -> Self {
+        if let Some(keep) = founding.trash {
+            self.service
+                .keeper
+                .first_trash
+                .get_or_init(|| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
+        }
+        self
+    }
+
     /// Returns when the server cannot go on: a disk failed, or the state cannot follow the log. The process
     /// should end then.
     pub async fn failed(&self) -> StoreError {

@@ -78,6 +78,18 @@ impl Service {
     /// # Errors
     /// [`StartError`] says what is wrong and what to do. Nothing is mounted then.
     pub async fn start(dir: &Path, options: MountOptions) -> Result<Self, StartError> {
+        Self::start_at(dir, options, None).await
+    }
+
+    /// Like [`Service::start`]. With a name, the mount shows that snapshot of `options.subdir`, read-only.
+    ///
+    /// # Errors
+    /// Those of [`Service::start`].
+    pub async fn start_at(
+        dir: &Path,
+        options: MountOptions,
+        snapshot: Option<&str>,
+    ) -> Result<Self, StartError> {
         let memory = options.memory_max;
         let client_options = ClientOptions {
             label: format!("mount {} on {}", dir.display(), options.host),
@@ -96,7 +108,12 @@ impl Service {
         let client = Client::connect_with_key(&options.cluster, client_options, options.key.clone())
             .await
             .map_err(StartError::Cluster)?;
-        let started = Self::mount(&client, dir, &within_key(&client, options)).await;
+        let started = match snapshot {
+            Some(name) => {
+                Box::pin(Self::mount_snapshot(&client, dir, within_key(&client, options), name)).await
+            }
+            None => Self::mount(&client, dir, &within_key(&client, options)).await,
+        };
         if started.is_err() {
             client.close().await;
         }
@@ -160,6 +177,20 @@ impl Service {
             }),
         };
         self.warnings.extend(warning.inspect(|warning| logs::warn!("{warning}")));
+    }
+
+    async fn mount_snapshot(
+        client: &Client,
+        dir: &Path,
+        mut options: MountOptions,
+        name: &str,
+    ) -> Result<Self, StartError> {
+        let snapshot = client.snapshot(&options.subdir, name).await.map_err(StartError::Subdir)?;
+        (options.separate, options.fuse.read_only) = (true, true);
+        (options.write_back, options.atime) = (Some(false), Atime::Off);
+        let server =
+            Server::serve(client, dir, &options, snapshot.dir, Path::new("/"), Some(snapshot.number)).await?;
+        Ok(Self { behind: Behind::Own(Box::new(server)), spare: None, warnings: Vec::new() })
     }
 
     /// The directory on which it is mounted.
@@ -286,7 +317,7 @@ impl Server {
         if root != ROOT_INODE && !is_confined && rustix::process::geteuid().is_root() {
             // Serve the root of the cluster and mount only the subdirectory, so that later mounts can join
             // for any directory.
-            match Self::serve(client, dir, options, ROOT_INODE, &options.subdir).await {
+            match Self::serve(client, dir, options, ROOT_INODE, &options.subdir, None).await {
                 Err(StartError::Mount(MountError::Subdir(error))) => {
                     logs::info!(
                         %error,
@@ -297,7 +328,7 @@ impl Server {
                 started => return started,
             }
         }
-        Self::serve(client, dir, options, root, Path::new("/")).await
+        Self::serve(client, dir, options, root, Path::new("/"), None).await
     }
 
     /// Serves the directory `root` of the cluster, and mounts `subdir`, a path below `root`.
@@ -307,6 +338,7 @@ impl Server {
         options: &MountOptions,
         root: InodeId,
         subdir: &Path,
+        snapshot: Option<u32>,
     ) -> Result<Self, StartError> {
         let fs_options = FsOptions {
             root,
@@ -319,6 +351,9 @@ impl Server {
         let notifier = Notifier::default();
         let fs = MountFs::new(client.clone(), fs_options, notifier.clone());
         fs.keep_pages(options.keeps_pages());
+        if let Some(number) = snapshot {
+            fs.show_snapshot(number);
+        }
         let fuse = fuse::Options {
             ring_memory_max: options.memory_max / 8,
             subdir: subdir.to_owned(),
@@ -380,6 +415,7 @@ impl Server {
         settings
             .extend(sharing::key_serial(self.fs.client()).map(|serial| (sharing::KEY.to_owned(), serial)));
         settings.insert("transport".to_owned(), mount.negotiated().transport.name().to_owned());
+        settings.extend(self.fs.shown_snapshot().map(|n| (sharing::SNAPSHOT.to_owned(), n.to_string())));
         let status = Status {
             stats: mount.stats(),
             fs: self.fs.clone(),

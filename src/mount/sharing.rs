@@ -167,6 +167,9 @@ struct Other {
 /// All filesystems of the same cluster that this process can see.
 pub(super) struct Others(Vec<Other>);
 
+/// The setting that only a mount of a snapshot has. Such a mount shows none of the live files.
+pub(super) const SNAPSHOT: &str = "snapshot";
+
 impl Others {
     /// Asks all mounts for their cluster. A mount whose program has ended is ignored, because it shows no
     /// files.
@@ -220,6 +223,9 @@ impl Other {
     /// True if this filesystem shows `cluster`. Older programs report only the addresses of their metadata
     /// servers.
     fn is_of(&self, cluster: ClusterId, options: &MountOptions) -> bool {
+        if self.status.settings.contains_key(SNAPSHOT) {
+            return false;
+        }
         if self.status.cluster_id.is_empty() {
             return options.cluster.iter().any(|address| self.status.cluster.contains(&address.0));
         }

@@ -34,6 +34,8 @@ mod programs;
 mod races;
 mod record_lock;
 mod seen;
+mod snapshots;
+mod space;
 mod starved;
 mod steady_reader;
 mod tour;

@@ -17,7 +17,7 @@ use pohmelfs::client::{Client, ClientOptions};
 use pohmelfs::types::NodeAddress;
 use pohmelfs_kit::judges::invariants::{true_health, whole_namespace, whole_replicas};
 use pohmelfs_kit::judges::workload::{self, Work};
-use pohmelfs_kit::judges::{Clock, judge};
+use pohmelfs_kit::judges::{Clock, judge, snapshots, tenants};
 use pohmelfs_kit::load::{read_all, write_file};
 use pohmelfs_kit::{Cluster, Load, content_of, until};
 use rand::rngs::StdRng;
@@ -271,12 +271,17 @@ async fn window(plan: &Plan, nemesis: &mut Nemesis, verdict: &mut Verdict) {
 async fn rage(span: Duration, top: &str, nemesis: &mut Nemesis, verdict: &mut Verdict) {
     let (began, addresses) = (Instant::now(), nemesis.cluster.addresses());
     let servers = Vec::from_iter(addresses.iter().map(|address| address.0.as_str())).join(",");
+    let tenants = tokio::spawn(tenants::run(addresses.clone(), format!("{top}/tenants"), span));
+    let snapshots = tokio::spawn(snapshots::run(addresses.clone(), format!("{top}/past"), span));
     let (point, top) = (nemesis.cluster.root().join("mount"), top.to_owned());
     let mounts = tokio::task::spawn_blocking(move || unmounts::run(&servers, &point, &top, span));
     let health = tokio::spawn(async move { true_health::watch(&addresses, || began.elapsed() > span).await });
     nemesis.rage(span).await;
     nemesis.calm().await;
     verdict.broken.extend(health.await.unwrap());
+    verdict.broken.extend(tenants.await.unwrap());
+    let stuck = |_| Ok(vec!["snapshots cannot be taken or read after all was mended".to_owned()]);
+    verdict.broken.extend(tokio::time::timeout(QUIET_WITHIN, snapshots).await.unwrap_or_else(stuck).unwrap());
     let reader = client(&nemesis.cluster.addresses()).await;
     for (path, len) in mounts.await.unwrap() {
         match read_all(&reader, &path).await.map(|bytes| bytes == content_of(&path, len)) {

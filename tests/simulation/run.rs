@@ -17,7 +17,7 @@ use pohmelfs_kit::judges::invariants::{
     Watch, map_names_the_voters, removed_serve_nobody, true_health, whole_namespace, whole_replicas,
     whole_roll,
 };
-use pohmelfs_kit::judges::{Clock, judge, keys};
+use pohmelfs_kit::judges::{Clock, judge, keys, snapshots, tenants};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -169,6 +169,8 @@ pub fn run(plan: &Plan) -> Verdict {
     let of_bounds = running.start_rights(plan.seed);
     let of_stories = running.start_lease_stories(plan);
     let of_outage = running.start_outage(plan.seed);
+    let of_tenants = running.start_tenants(plan.seed);
+    let of_snapshots = running.start_snapshots(plan.seed);
     let is_over = Arc::new(AtomicBool::new(false));
     let of_health = (plan.seed >= FULL_FROM).then(|| running.watch_health(is_over.clone()));
     running.strike_and_mend(plan, &work);
@@ -178,6 +180,8 @@ pub fn run(plan: &Plan) -> Verdict {
     of_bounds.iter().for_each(|found| running.collect("confined client", found));
     of_stories.iter().for_each(|found| running.collect("clients of the stories", found));
     of_outage.iter().for_each(|found| running.collect("cut-off owner", found));
+    of_tenants.iter().for_each(|found| running.collect("tenants", found));
+    of_snapshots.iter().for_each(|found| running.collect("taker of snapshots", found));
     is_over.store(true, Ordering::Relaxed);
     of_health.iter().for_each(|found| running.collect("judge of health", found));
     running.judge_owners(plan.seed, owners);
@@ -430,6 +434,18 @@ impl Running {
         let (network, host) = (self.cluster.network.clone(), self.cluster.hosts.len());
         has_owners(seed)
             .then(|| self.begin("cut-off owner", move || owner_outage::run(network.clone(), host)))
+    }
+
+    /// A third of the runs with owners has a quota and a trash.
+    fn start_tenants(&mut self, seed: u64) -> Option<Found> {
+        let program = || tenants::run(meta_addresses(), "/tenants".into(), FAULTS_UNTIL);
+        (has_owners(seed) && seed % 18 == 5).then(|| self.begin("tenants", program))
+    }
+
+    /// Two thirds of the runs with owners have snapshots.
+    fn start_snapshots(&mut self, seed: u64) -> Option<Found> {
+        let program = || snapshots::run(meta_addresses(), "/past/files".into(), FAULTS_UNTIL);
+        (has_owners(seed) && seed % 18 != 17).then(|| self.begin("snapshots", program))
     }
 
     fn judge_owners(&mut self, seed: u64, owners: Owners) {

@@ -147,8 +147,16 @@ fn golden_meta_messages() {
         "MetaRequest",
         "meta_request",
         "src/base/wire/message.rs",
-        [requests, upkeep::requests(), rights::requests(), super::owners::requests(), super::owners::peeks()]
-            .concat(),
+        [
+            requests,
+            upkeep::requests(),
+            rights::requests(),
+            super::owners::requests(),
+            super::owners::peeks(),
+            super::space::requests(),
+            super::snapshots::requests(),
+        ]
+        .concat(),
     );
     let addresses = vec![(node, NodeAddress(ADDRESS.into()))];
     let replies = vec![
@@ -207,6 +215,8 @@ fn golden_meta_messages() {
             upkeep::replies(),
             super::owners::replies(),
             vec![MetaReply::Peeked(Some(super::owners::WRITTEN))],
+            super::space::replies(),
+            super::snapshots::replies(),
         ]
         .concat(),
     );

@@ -23,6 +23,10 @@ pub(crate) mod rights;
 #[cfg(test)]
 mod samples;
 #[cfg(test)]
+pub(crate) mod snapshots;
+#[cfg(test)]
+pub(crate) mod space;
+#[cfg(test)]
 pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;

@@ -162,6 +162,8 @@ pub(super) fn updates() -> Vec<Update> {
     all.push(Update::Accessed(vec![read]));
     all.push(resend());
     all.extend(replacements());
+    all.extend(super::space::updates().map(Update::Space));
+    all.extend(super::snapshots::updates());
     all
 }
 
@@ -209,6 +211,8 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::Owner(OwnerOutcome::Stopped(FsError::Exists)),
         UpdateReply::Unlinked(vec![InodeId(300)]),
         UpdateReply::Resent { done: 2, unused: InodeId(300) },
+        UpdateReply::Lent(Some(super::space::AMOUNT)),
+        UpdateReply::Snapshot(Box::new(super::snapshots::snapshot())),
     ]
 }
 
@@ -347,6 +351,8 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(super::rights::steps().map(Op::Rights));
     all.extend(super::policies::steps().map(Op::Rewrite));
     all.extend(super::upkeep::steps().map(Op::Upkeep));
+    all.extend(super::space::steps().map(Op::Space));
+    all.extend(super::snapshots::steps().map(Op::Snapshots));
     all.push(Op::EndClaims(claims()));
     all.push(Op::Sign { node: NodeId(3), from: 1, to: 2 });
     all.push(Op::Abandon(vec![Unreferenced { block: id, group: GroupId(2) }]));

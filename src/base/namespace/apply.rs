@@ -7,9 +7,10 @@
 
 use super::access;
 use super::command::Caller;
+use super::space::{self, Author};
 use super::txn::{Step, Stop};
 use super::{Command, Op, Reply, Txn, ViewError};
-use super::{audit, ops, restore};
+use super::{audit, names, ops, restore, snapshots};
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
 /// Applies one command. It never panics, whatever the command holds. Errors of the namespace are part of the
@@ -18,7 +19,7 @@ use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 /// # Errors
 /// When the view cannot be read: the node must stop.
 pub fn apply(txn: &mut Txn<'_>, command: &Command) -> Result<Reply, ViewError> {
-    match decide(txn, command) {
+    match snapshots::saving(txn, &command.op, &|txn| decide(txn, command)) {
         Ok(reply) => Ok(Ok(reply)),
         Err(Stop::Fs(e)) => Ok(Err(e)),
         Err(Stop::View(e)) => Err(e),
@@ -53,7 +54,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         ops::grant::admit(txn, update)?;
         let (at, rights) = (later(txn, command.at)?, access::rights_of(&txn.records, cred)?);
         let caller = Caller { at, session: *session, request: *request, cred, rights };
-        let reply = match audit::checked(txn, *session, update, |txn| client_update(txn, &caller, update)) {
+        let reply = match audit::checked(txn, *session, update, |txn| sent_update(txn, &caller, update)) {
             Ok(reply) => Ok(reply),
             Err(Stop::Fs(e)) => Err(e),
             Err(Stop::View(e)) => return Err(e.into()),
@@ -62,6 +63,14 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         return reply.map_err(Stop::from);
     }
     let at = later(txn, command.at)?;
+    if matches!(command.op, Op::Restore(_)) {
+        // A dump brings its own sums.
+        return other_command(txn, at, command);
+    }
+    space::accounted(txn, Author::Leader, &mut |txn| other_command(txn, at, command))
+}
+
+fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<UpdateReply> {
     match &command.op {
         Op::Client { session, update, .. } => audit::checked(txn, *session, update, |txn| match update {
             Update::OpenSession(open) => ops::session::open(txn, at, open),
@@ -89,6 +98,8 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         Op::EndClaims(claims) => ops::claim::end(txn, claims),
         &Op::Sign { node, from, to } => super::signatures::sign(txn, node, from, to),
         Op::Abandon(blocks) => super::uploads::abandon(txn, blocks),
+        Op::Space(step) => space::step(txn, at, *step),
+        Op::Snapshots(step) => snapshots::step(txn, at, step),
         Op::FreeOrphans(inodes) => ops::orphans::free(txn, inodes),
         Op::Reclaimed(blocks) => {
             blocks.iter().try_for_each(|block| super::extents::reclaimed(&txn.records, *block))?;
@@ -104,12 +115,24 @@ fn later(txn: &mut Txn<'_>, at: Timestamp) -> Result<Timestamp, ViewError> {
     Ok(superblock.newest)
 }
 
+fn sent_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
+    if matches!(update, Update::Owner(_) | Update::Resend(_)) {
+        // Each of their steps is accounted by itself.
+        return client_update(txn, caller, update);
+    }
+    space::accounted(txn, Author::Waiting(caller, update), &mut |txn| client_update(txn, caller, update))
+}
+
+fn logged_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
+    space::accounted(txn, Author::Returned(caller), &mut |txn| client_update(txn, caller, update))
+}
+
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
     if caller.cred.groups.len() > Cred::GROUPS_MAX || update.describe().payload.excess().is_some() {
         return Err(FsError::Invalid.into());
     }
-    match update {
+    let reply = match update {
         Update::Make(make) => ops::make::make(txn, caller, make),
         Update::SetAttrs(set) => ops::set_attrs::set_attrs(txn, caller, set),
         Update::Accessed(reads) => ops::accessed::note(txn, caller, reads),
@@ -130,10 +153,14 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Replace(replace) => ops::replace::replace(txn, caller, replace),
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
-        Update::Owner(update) => ops::grant::update(txn, caller, update, client_update),
-        Update::Resend(resend) => ops::resend::resend(txn, caller, resend, client_update),
+        Update::Owner(update) => ops::grant::update(txn, caller, update, logged_update),
+        Update::Resend(resend) => ops::resend::resend(txn, caller, resend, logged_update),
+        Update::Space(update) => space::update(txn, caller, update),
+        Update::Snapshot(update) => snapshots::update(txn, caller, update),
         Update::SetLabel(set) => ops::label::set(txn, caller, set),
         // `decide` handles both before it looks at a session.
         Update::OpenSession(_) | Update::CloseSession => Err(FsError::Invalid.into()),
-    }
+    };
+    names::follow(txn)?;
+    reply
 }

@@ -94,7 +94,7 @@ type Way = Vec<(InodeId, Name)>;
 
 /// Walks down the path to which the key is bound, and stops at the first name that is not a directory.
 /// Returns the steps of the walk, and the directory at the end of the path if it exists.
-fn follow(view: &dyn View, key: &KeyInfo) -> Step<(Way, Option<InodeId>)> {
+pub(super) fn follow(view: &dyn View, key: &KeyInfo) -> Step<(Way, Option<InodeId>)> {
     let (mut way, mut top, rule) = (Vec::new(), ROOT_INODE, hash_rule(view)?);
     for name in key.path.iter().flat_map(|path| path.split('/')).filter(|name| !name.is_empty()) {
         let Ok(name) = Name::new(name) else { return Ok((way, None)) };
@@ -133,18 +133,7 @@ impl Bounds<'_> {
         if !is_reached {
             return Ok(Verdict::Outside);
         }
-        let may = |access| may(self.users, &inode, access);
-        let is_permitted = match used {
-            Use::Walk(_) | Use::Checked => true,
-            // A listing gives out tokens for the files, as a lookup does. So a listing needs the search
-            // permission too.
-            Use::Read if inode.is_dir() => may(Access::READ.and(Access::EXEC)),
-            // The execute permission is enough too, because a program must be read to be run.
-            Use::Read => may(Access::READ) || may(Access::EXEC),
-            Use::Write => may(Access::WRITE),
-            Use::Lock => may(Access::READ) || may(Access::WRITE),
-        };
-        Ok(if is_permitted { Verdict::Allowed } else { Verdict::NoPermission })
+        Ok(if permits(self.users, &inode, used) { Verdict::Allowed } else { Verdict::NoPermission })
     }
 
     /// True if the key's users can walk from the key's directory to `dir`.
@@ -161,9 +150,24 @@ impl Bounds<'_> {
     }
 }
 
+/// True if one of `users` may use an inode in this way.
+pub(super) fn permits(users: KeyUsers, inode: &Inode, used: Use<'_>) -> bool {
+    let may = |access| may(users, inode, access);
+    match used {
+        Use::Walk(_) | Use::Checked => true,
+        // A listing gives out tokens for the files, as a lookup does. So a listing needs the search
+        // permission too.
+        Use::Read if inode.is_dir() => may(Access::READ.and(Access::EXEC)),
+        // The execute permission is enough too, because a program must be read to be run.
+        Use::Read => may(Access::READ) || may(Access::EXEC),
+        Use::Write => may(Access::WRITE),
+        Use::Lock => may(Access::READ) || may(Access::WRITE),
+    }
+}
+
 /// True if one of `users` has the permission `access`. The inode's owner always has it, as in NFS: an open
 /// file stays usable after a chmod, and the owner could change the mode anyway.
-fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
+pub(super) fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
     let permits = |uid, gid| {
         let cred = users.map(&Cred { uid, gid, groups: Vec::new() });
         access::owns(inode, &cred) || access::may(inode, &cred, access)

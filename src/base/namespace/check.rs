@@ -9,7 +9,7 @@
 //!   it.
 //! - Link counts and directory sizes are exact.
 //! - Every directory is in the tree below the root, has one dentry and knows its parent.
-//! - An inode without a dentry is an orphan.
+//! - An inode without a dentry is an orphan, or in the trash.
 //! - Extents do not overlap, lie within their file and agree with their block.
 //! - Reference counts and totals are exact.
 //! - Held locks do not conflict, and a request waits for a lock only while something is in its way.
@@ -54,6 +54,11 @@ pub fn check(view: &dyn View) -> Result<Vec<String>, ViewError> {
     check.inodes()?;
     check.dentries()?;
     check.tree();
+    check.bad.extend(super::names::verify(view)?);
+    check.bad.extend(super::snapshots::verify(view)?);
+    if check.bad.is_empty() {
+        check.bad = super::space::verify(view)?;
+    }
     check.orphans()?;
     check.xattrs()?;
     check.extents()?;
@@ -234,7 +239,7 @@ impl Check<'_> {
         })?;
         for (id, counted) in &self.inodes {
             let orphan = orphans.get(id);
-            let is_orphan = counted.inode.nlink == 0;
+            let is_orphan = counted.inode.nlink == 0 && !super::space::is_in_trash(self.view, *id)?;
             hold!(
                 self,
                 orphan.is_some() == is_orphan,
@@ -329,6 +334,9 @@ impl Check<'_> {
         let said = self.superblock.used;
         hold!(self, said == total, "the superblock counts {said} used bytes, but extents cover {total}");
         for (_, block) in super::retained::oldest(self.view, Timestamp(i64::MAX), usize::MAX)? {
+            refs.entry(block.id).or_insert((block, 0)).1 += 1;
+        }
+        for block in super::snapshots::old_blocks(self.view)? {
             refs.entry(block.id).or_insert((block, 0)).1 += 1;
         }
         self.blocks(refs)

@@ -95,6 +95,12 @@ pub enum Op {
     },
     /// Blocks of failed uploads, which their writer will never publish: they enter the reclaim queue.
     Abandon(Vec<Unreferenced>),
+    /// A step of the work for sums and the trash.
+    #[doc(hidden)]
+    Space(crate::types::space::SpaceStep),
+    /// A step of the work for snapshots.
+    #[doc(hidden)]
+    Snapshots(crate::types::snapshots::SnapshotStep),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -155,7 +161,9 @@ impl Op {
             Self::Rewrite(RewriteStep::Order(_) | RewriteStep::Adopt(_) | RewriteStep::Release(_)) => {
                 (Level::POLICIES, 0)
             }
-            Self::Backup(_) | Self::Sign { .. } => (Level::SAFEGUARDS, 0),
+            Self::Backup(_) | Self::Space(_) | Self::Sign { .. } | Self::Snapshots(_) => {
+                (Level::SAFEGUARDS, 0)
+            }
             Self::Abandon(blocks) => (Level::SAFEGUARDS, size_of_val(blocks.as_slice())),
         };
         (level, Payload::Plain(len))

@@ -19,7 +19,7 @@
 
 use super::keys;
 use super::records::{Entry, Slot, Superblock, read};
-use super::txn::{Overlay, Step};
+use super::txn::{Naming, Overlay, Step};
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, FsError, InodeId, Name};
 
@@ -83,6 +83,7 @@ pub(super) fn insert(records: &Overlay<'_>, rule: HashRule, parent: InodeId, ent
     let home_slot = match read::<Slot>(records, &home_key)? {
         Some(slot) if slot.entry.is_some() => slot,
         free => {
+            note(records, entry.inode, parent, home, true);
             let chain = free.map_or(0, |tombstone| tombstone.chain);
             return Ok(records.put(&home_key, &Slot { chain, entry: Some(entry) })?);
         }
@@ -93,6 +94,7 @@ pub(super) fn insert(records: &Overlay<'_>, rule: HashRule, parent: InodeId, ent
             Some(slot) if slot.entry.is_some() => continue,
             free => free.map_or(0, |tombstone| tombstone.chain),
         };
+        note(records, entry.inode, parent, behind(home, steps), true);
         records.put(&key, &Slot { chain, entry: Some(entry) })?;
         if steps > home_slot.chain {
             records.put(&home_key, &Slot { chain: steps, ..home_slot })?;
@@ -102,10 +104,18 @@ pub(super) fn insert(records: &Overlay<'_>, rule: HashRule, parent: InodeId, ent
     Err(FsError::NoSpace.into())
 }
 
+fn note(records: &Overlay<'_>, inode: InodeId, dir: InodeId, cookie: Cookie, comes: bool) {
+    records.namings.borrow_mut().push(Naming { inode, dir, cookie, comes });
+}
+
 /// Removes the dentry at `cookie`.
 pub(super) fn remove(records: &Overlay<'_>, parent: InodeId, cookie: Cookie) -> Result<(), ViewError> {
     let key = keys::dentry(parent, cookie);
-    match read::<Slot>(records, &key)? {
+    let slot = read::<Slot>(records, &key)?;
+    if let Some(Slot { entry: Some(entry), .. }) = &slot {
+        note(records, entry.inode, parent, cookie, false);
+    }
+    match slot {
         Some(slot) if slot.chain > 0 => records.put(&key, &Slot { chain: slot.chain, entry: None }),
         _ => records.delete(&key),
     }
@@ -123,6 +133,8 @@ pub(super) fn point(
     if let Some(mut slot) = read::<Slot>(records, &key)?
         && let Some(entry) = &mut slot.entry
     {
+        note(records, entry.inode, parent, cookie, false);
+        note(records, inode, parent, cookie, true);
         entry.inode = inode;
         entry.kind = kind;
         records.put(&key, &slot)?;

@@ -195,6 +195,9 @@ fn of_files_and_servers() -> Vec<Sample> {
         of("", &Group { group: GroupId(1), members: vec![NodeId(2), NodeId(3)] }),
         of("", &Reclaim { group: GroupId(1) }),
         of("", &super::signatures::Signature(300)),
+        of("", &super::names::NameCount(2)),
+        of("", &super::names::Crawl(InodeId(3), Cookie(4))),
+        of("", &super::writers::Writer),
         of("", &Label { label: "lab".into() }),
         of("held", &held),
         of("waiting", &StoredLock { waiting, ..held }),
@@ -286,6 +289,9 @@ const TABLES: &[(u8, &str)] = &[
     (keys::SIGNING[0], "signing keys"),
     (keys::REVOKED, "revoked key"),
     (keys::SIGNATURE, "signature"),
+    (keys::PLACE, "place of names"),
+    (keys::CRAWL[0], "crawl of names"),
+    (keys::WRITER, "writer"),
     (keys::LABEL[0], "label"),
     (keys::LINEAGE[0], "lineage"),
     (keys::POLICY, "policy"),
@@ -378,6 +384,9 @@ fn golden_keys() {
         ("retained block", keys::retained(Timestamp(21), id)),
         ("route", keys::route(GroupId(18)).to_vec()),
         ("orders", keys::ORDERS.to_vec()),
+        ("place", keys::place(InodeId(3), InodeId(4), 5)),
+        ("crawl", keys::CRAWL.to_vec()),
+        ("writer", keys::writer(SessionId(6)).to_vec()),
     ];
     let tags: BTreeSet<u8> = keys.iter().map(|(_, key)| key[0]).collect();
     assert_eq!(tags.len(), keys.len(), "each table has a tag of its own");

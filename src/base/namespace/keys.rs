@@ -33,8 +33,13 @@
 //! 1c 02 time:8 session:8 index:8    block that was rewritten, and is retained for a dump
 //! 1c 03 session:8 index:8           the time in that block's key under 1c 02
 //! 1c 04                             completed dumps, and the running time
+//! 1d inode:8 dir:8 hint:2           place of names of a file that has several
+//! 1e                                how far the crawl of names has come, while it runs
+//! 1f session:8                      session that has claimed or taken an inode
+//! 23 to 2a                          snapshots: see `snapshots/records.rs`
 //! 22 session:8                      grant that has ended with its session
 //! 20 node:8                         signature of a data server
+//! 30 to 37                          sums, quotas and the trash (`space/records`)
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -90,7 +95,7 @@ pub fn counting_key_len(tag: u8) -> Option<usize> {
 /// Blocks that share one bitmap record of 128 bytes.
 pub(super) const BITMAP_BITS: u64 = 1024;
 
-fn one(tag: u8, a: u64) -> [u8; 9] {
+pub(super) fn one(tag: u8, a: u64) -> [u8; 9] {
     let mut key = [tag; 9];
     key[1..].copy_from_slice(&a.to_be_bytes());
     key
@@ -223,6 +228,26 @@ pub(super) fn retained_before(at: Timestamp) -> Range {
     Range::prefix(RETAINED).until(&[&RETAINED[..], &at.0.max(0).to_be_bytes()].concat())
 }
 
+pub(super) const PLACE: u8 = 29;
+pub(super) const CRAWL: &[u8] = &[30];
+pub(super) const WRITER: u8 = 31;
+
+pub(super) fn place(file: InodeId, dir: InodeId, hint: u16) -> Vec<u8> {
+    [&two(PLACE, file.0, dir.0)[..], &hint.to_be_bytes()].concat()
+}
+
+pub(super) fn places(file: InodeId) -> Range {
+    Range::prefix(&one(PLACE, file.0))
+}
+
+pub(super) fn places_in(file: InodeId, dir: InodeId) -> Range {
+    Range::prefix(&two(PLACE, file.0, dir.0))
+}
+
+pub(super) fn writer(session: SessionId) -> [u8; 9] {
+    one(WRITER, session.0)
+}
+
 /// A half-open range of keys.
 pub(super) struct Range {
     pub(super) from: Vec<u8>,
@@ -232,7 +257,7 @@ pub(super) struct Range {
 impl Range {
     /// The range of all keys that begin with `prefix`. The prefix must not consist of 0xff bytes alone; no
     /// key does.
-    fn prefix(prefix: &[u8]) -> Self {
+    pub(super) fn prefix(prefix: &[u8]) -> Self {
         let mut to = prefix.to_vec();
         while let Some(last) = to.last_mut() {
             if *last < u8::MAX {

@@ -25,6 +25,7 @@ mod locks;
 mod lookup;
 mod memory;
 mod mount_queries;
+mod names;
 mod ops;
 mod owned;
 mod partial;
@@ -37,11 +38,16 @@ mod retained;
 pub mod rewrite;
 mod routes;
 mod signatures;
+#[doc(hidden)]
+pub mod snapshots;
+#[doc(hidden)]
+pub mod space;
 mod touched;
 mod txn;
 mod uploads;
 mod usable;
 mod view;
+mod writers;
 
 pub use apply::apply;
 #[doc(hidden)]
@@ -77,3 +83,5 @@ pub use txn::{Memo, Txn};
 #[doc(hidden)]
 pub use uploads::Published;
 pub use view::{Change, ChangeSet, View, ViewError};
+#[doc(hidden)]
+pub use writers::writers;

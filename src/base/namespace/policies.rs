@@ -3,9 +3,9 @@
 //! A directory inherits each value from the nearest directory above that sets it. A file follows the policy
 //! of the directory in its field `parent`.
 //!
-//! That field is [`NO_DIR`] in files that were made before format level 3. It also becomes `NO_DIR` when a
-//! file has several names and one of them moves or is removed. The rewriter then finds a directory that
-//! adopts the file.
+//! That field is [`NO_DIR`] in files that were made before format level 3. At that level it also becomes
+//! `NO_DIR` when a file has several names and one of them moves or is removed. The rewriter lets the directory
+//! with the safest policy adopt such files, and all that have several names.
 //!
 //! Holds: unless a file is an orphan, the directory that it follows contains one of its names.
 

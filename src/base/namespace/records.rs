@@ -189,6 +189,8 @@ pub(super) struct Inode {
     /// For a directory: its parent directory. The root is its own parent. For a file: the directory whose
     /// policy it follows (`policies`).
     pub(super) parent: InodeId,
+    /// For an inode with one name, from format level 4 on: where in `parent` that name is (`names`).
+    pub(super) hint: Option<u16>,
     /// For a symlink: the path that it leads to.
     pub(super) target: Bytes,
     /// For a file: the group of its first block. A lookup names the servers of this group as a hint.
@@ -270,6 +272,9 @@ impl Record for StoredInodeOwned {
 }
 
 impl Inode {
+    /// This bit in the versions 1 to 3 says that the record ends with the two bytes of a hint.
+    pub(super) const HINTED: u8 = 0x40;
+
     /// An empty inode of the user root with mode 0 and one link, made at `at`.
     pub(super) const fn new(kind: FileKind, at: Timestamp) -> Self {
         Self {
@@ -287,6 +292,7 @@ impl Inode {
             btime: at,
             version: Version(1),
             parent: InodeId(0),
+            hint: None,
             target: Bytes::new(),
             home: None,
             xattr_count: 0,
@@ -329,9 +335,16 @@ impl Inode {
             freeing: self.freeing,
         };
         match (self.acl.clone(), self.claim) {
-            (None, None) => inode.encode(),
-            (Some(acl), None) => StoredInodeAcl { inode, acl }.encode(),
-            (acl, Some(claim)) => StoredInodeClaimed { inode, acl, claim }.encode(),
+            (None, None) => self.with_hint(&inode),
+            (Some(acl), None) => self.with_hint(&StoredInodeAcl { inode, acl }),
+            (acl, Some(claim)) => self.with_hint(&StoredInodeClaimed { inode, acl, claim }),
+        }
+    }
+
+    fn with_hint<T: Record>(&self, record: &T) -> Bytes {
+        match self.hint {
+            Some(hint) => encode(T::VERSION | Self::HINTED, &(record, hint.to_be_bytes())),
+            None => record.encode(),
         }
     }
 
@@ -345,16 +358,24 @@ impl Inode {
     }
 
     fn decode_without_grant(bytes: &[u8]) -> Result<Self, ViewError> {
-        let (s, acl, claim) = match bytes.first() {
-            Some(&StoredInodeAcl::VERSION) => {
-                let StoredInodeAcl { inode, acl } = StoredInodeAcl::decode(bytes)?;
+        let (flag, hint, bytes) = match *bytes {
+            [version, .., high, low] if version & Self::HINTED != 0 => {
+                (Self::HINTED, Some(u16::from_be_bytes([high, low])), &bytes[..bytes.len() - 2])
+            }
+            _ => (0, None, bytes),
+        };
+        let (s, acl, claim) = match bytes.first().map(|version| version ^ flag) {
+            Some(StoredInodeAcl::VERSION) => {
+                let StoredInodeAcl { inode, acl } =
+                    decode(StoredInodeAcl::VERSION | flag, StoredInodeAcl::NAME, bytes)?;
                 (inode, Some(acl), None)
             }
-            Some(&StoredInodeClaimed::VERSION) => {
-                let StoredInodeClaimed { inode, acl, claim } = StoredInodeClaimed::decode(bytes)?;
+            Some(StoredInodeClaimed::VERSION) => {
+                let StoredInodeClaimed { inode, acl, claim } =
+                    decode(StoredInodeClaimed::VERSION | flag, StoredInodeClaimed::NAME, bytes)?;
                 (inode, acl, Some(claim))
             }
-            _ => (StoredInode::decode(bytes)?, None, None),
+            _ => (decode(StoredInode::VERSION | flag, StoredInode::NAME, bytes)?, None, None),
         };
         let time = |since: i64| Timestamp(s.btime.wrapping_add(since));
         Ok(Self {
@@ -372,6 +393,7 @@ impl Inode {
             btime: Timestamp(s.btime),
             version: Version(s.version),
             parent: InodeId(s.parent),
+            hint,
             target: s.target,
             home: s.home,
             xattr_count: s.xattr_count,

@@ -4,7 +4,7 @@
 //! `finish` returns. Inodes and the superblock are kept decoded. So if a run makes many files in one
 //! directory, the directory's inode is encoded only once.
 //!
-//! Nothing is rolled back, so an operation must not fail after it has written something.
+//! An error rolls nothing back, so an operation must not fail after it has written something.
 //!
 //! Holds: the superblock and the inodes (tables 01 and 02) are only in the decoded caches; all other records
 //! are only in [`Overlay`]. Not here: the rules of operations.
@@ -58,6 +58,15 @@ pub(super) struct Before {
     pub(super) records: BTreeMap<Key, Option<Bytes>>,
 }
 
+/// A name that an inode gets or loses.
+#[derive(Clone, Copy)]
+pub(super) struct Naming {
+    pub(super) inode: InodeId,
+    pub(super) dir: InodeId,
+    pub(super) cookie: Cookie,
+    pub(super) comes: bool,
+}
+
 /// The records that a run has read or written, on top of the view. The overlay is itself a view, and shows
 /// the state that the run has reached.
 pub(super) struct Overlay<'v> {
@@ -67,6 +76,8 @@ pub(super) struct Overlay<'v> {
     records: RefCell<BTreeMap<Key, Held>>,
     /// Whether references to blocks are counted. False on an owner, which has no records of blocks.
     pub(super) counts_blocks: bool,
+    /// What `names::follow` has yet to write into the inodes.
+    pub(super) namings: RefCell<Vec<Naming>>,
     before: Option<RefCell<Before>>,
 }
 
@@ -237,7 +248,13 @@ impl<'v> Txn<'v> {
     /// As [`Txn::new`], with the memo of the runs that produced the state of `view`.
     pub fn knowing(view: &'v dyn View, memo: Memo) -> Self {
         Self {
-            records: Overlay { view, records: RefCell::default(), counts_blocks: true, before: None },
+            records: Overlay {
+                view,
+                records: RefCell::default(),
+                counts_blocks: true,
+                namings: RefCell::default(),
+                before: None,
+            },
             inodes: BTreeMap::new(),
             superblock: None,
             memo,
@@ -325,9 +342,38 @@ impl<'v> Txn<'v> {
 
     /// Calls `run`, and also returns what it has overwritten.
     pub(super) fn noting_writes<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> (R, Before) {
-        self.records.before = Some(RefCell::default());
+        let outer = self.records.before.replace(RefCell::default());
         let result = run(self);
-        (result, self.records.before.take().unwrap_or_default().into_inner())
+        let before = std::mem::replace(&mut self.records.before, outer).unwrap_or_default().into_inner();
+        if self.records.before.is_some() {
+            before.inodes.iter().for_each(|(id, old)| self.note(*id, old.clone()));
+            before.records.iter().for_each(|(key, old)| self.records.note(key, old.as_ref()));
+        }
+        (result, before)
+    }
+
+    /// Undoes the writes that [`Txn::noting_writes`] has noted. `superblock` is the one from before them.
+    pub(super) fn take_back(&mut self, before: Before, superblock: Superblock) -> Result<(), ViewError> {
+        for (id, old) in before.inodes {
+            self.cached(id)?.now = old;
+        }
+        for (key, old) in before.records {
+            self.records.records.get_mut().entry(key).and_modify(|record| record.now = old);
+        }
+        self.put_superblock(superblock)
+    }
+
+    /// The ids of the first `max` inodes from `from` on, with those that this run has made or removed.
+    pub(super) fn inodes_from(&self, from: InodeId, max: usize) -> Result<Vec<InodeId>, ViewError> {
+        let mut ids = Vec::new();
+        scan(self.records.view, &keys::all_inodes().starting(&keys::inode(from)), |key, _| {
+            ids.extend(keys::subject(key).filter(|id| !self.inodes.contains_key(id)));
+            Ok(if ids.len() < max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+        })?;
+        ids.extend(self.inodes.range(from..).filter(|(_, inode)| inode.now.is_some()).map(|(id, _)| *id));
+        ids.sort_unstable();
+        ids.truncate(max);
+        Ok(ids)
     }
 
     /// An inode in any state, even if it is being freed.

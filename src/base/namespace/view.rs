@@ -59,6 +59,22 @@ pub(super) fn corrupt(reason: String) -> ViewError {
     ViewError { reason }
 }
 
+/// The first `limit` records of a range.
+pub(super) fn page(
+    view: &dyn View,
+    range: &keys::Range,
+    limit: usize,
+) -> Result<Vec<(Vec<u8>, Bytes)>, ViewError> {
+    let mut found = Vec::new();
+    if limit > 0 && range.from < range.to {
+        view.scan(&range.from, &range.to, &mut |key, value| {
+            found.push((key.to_vec(), value.clone()));
+            if found.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+    }
+    Ok(found)
+}
+
 /// Calls `each` for the records of a range until it returns `Break` or an error.
 pub(super) fn scan(
     view: &dyn View,

@@ -39,4 +39,22 @@ impl Claim {
     pub const fn is_grant(&self) -> bool {
         self.number & Self::GRANT != 0
     }
+
+    /// The highest bit of `number` in a request to store all changes and keep all claims. The client ends it
+    /// with the inode [`Claim::FLUSHED`]. One that fails, or is too old, ends it unchanged.
+    const FLUSH: u64 = 1 << 61;
+    #[doc(hidden)]
+    pub const FLUSHED: InodeId = InodeId(u64::MAX);
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of_flush(session: SessionId, round: u64) -> Self {
+        Self { session, number: (round % Self::FLUSH) | Self::FLUSH, inode: Self::ALL_INODES }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_flush(&self) -> bool {
+        self.number / Self::FLUSH == 1
+    }
 }

@@ -7,6 +7,8 @@
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
+use super::snapshots::SnapshotUpdate;
+use super::space::SpaceUpdate;
 use super::{
     Accessed, Extent, ExtentSource, FallocateMode, InodeId, Level, LockKind, MakeNode, Name, Need,
     NewContents, OwnerUpdate, Rename, Resend, Resent, SetAttr, Unlink, Update, Use,
@@ -148,6 +150,8 @@ impl Update {
             },
             Self::UnlinkMany(unlinks) => (3, Stays, Write, Sent, NOTHING, Unlinks(unlinks.as_slice())),
             Self::Accessed(reads) => (3, Stays, Write, Sent, NOTHING, Reads(reads.as_slice())),
+            Self::Space(update) => return of_space(update),
+            Self::Snapshot(update) => return of_snapshot(update),
             Self::Resend(resend) => (4, Stays, WholeWrite, Sent, NOTHING, Payload::Resend(resend)),
             Self::Replace(replace) => match &replace.contents {
                 NewContents::Extents { extents, size } => {
@@ -189,6 +193,9 @@ impl Update {
     /// The inodes that the update names.
     #[must_use]
     pub fn uses(&self) -> Vec<(InodeId, Use<'_>)> {
+        if let Self::Space(update) = self {
+            return update.uses();
+        }
         let Description { reach, payload, .. } = self.describe();
         let mut checked = Vec::from_iter(reach.names.iter().flatten().map(|(dir, _)| *dir));
         match payload {
@@ -205,8 +212,42 @@ impl Update {
     }
 }
 
+const fn of_space(update: &SpaceUpdate) -> Description<'_> {
+    let (space, need, reach, len) = match update {
+        SpaceUpdate::SetLimit { account: super::space::Account::Dir(dir), .. }
+        | SpaceUpdate::SetTrash { dir, .. } => (Space::Stays, Need::Admin, reads(*dir, Use::Checked), 0),
+        SpaceUpdate::SetLimit { .. } => (Space::Stays, Need::Admin, NOTHING, 0),
+        SpaceUpdate::Empty(inodes) => (Space::Stays, Need::Admin, NOTHING, size_of_val(inodes.as_slice())),
+        SpaceUpdate::Borrow { .. } => (Space::Stays, Need::Write, NOTHING, 0),
+        SpaceUpdate::Repay(numbers) => (Space::Stays, Need::Write, NOTHING, size_of_val(numbers.as_slice())),
+        SpaceUpdate::Restore { inode, parent, name, .. } => {
+            (Space::Grows, Need::Write, Reach { names: [Some((*parent, name)), None], ..changes(*inode) }, 0)
+        }
+    };
+    Description {
+        level: Level(4),
+        space,
+        need,
+        delivery: Delivery::Sent,
+        reach,
+        payload: Payload::Plain(len),
+    }
+}
+
 const NOTHING: Reach<'static> =
     Reach { subject: None, read: None, locked: None, names: [None; 2], targets: false, makes: false };
+
+const fn of_snapshot(update: &SnapshotUpdate) -> Description<'_> {
+    use SnapshotUpdate::{Create, ForceRemove, Hold, MarkSent, Remove, Schedule};
+    let (space, need, reach) = match update {
+        Create(new) => (Space::Grows, Need::Write, reads(new.dir, Use::Checked)),
+        Remove { dir, .. } | MarkSent { dir, .. } => (Space::Stays, Need::Write, reads(*dir, Use::Checked)),
+        Schedule(dir, _) => (Space::Stays, Need::Admin, reads(*dir, Use::Checked)),
+        ForceRemove(_) | Hold(..) => (Space::Stays, Need::Admin, NOTHING),
+    };
+    let payload = Payload::Plain(update.weight());
+    Description { level: Level(4), space, need, delivery: Delivery::Sent, reach, payload }
+}
 
 /// The update changes an inode, and the namespace checks the permission.
 const fn changes(inode: InodeId) -> Reach<'static> {

@@ -23,11 +23,15 @@ mod level;
 mod lock;
 mod name;
 mod params;
+#[doc(hidden)]
+pub mod past;
 mod policy;
 mod records;
 mod resend;
 mod room;
 mod shard;
+pub mod snapshots;
+pub mod space;
 mod tally;
 mod time;
 mod token;

@@ -79,6 +79,12 @@ pub enum Update {
     /// put: new contents and a new size, in one step.
     #[doc(hidden)]
     Replace(super::Replace),
+    /// Quotas and the trash.
+    #[doc(hidden)]
+    Space(super::space::SpaceUpdate),
+    /// Take, hold or remove a snapshot, or set a schedule.
+    #[doc(hidden)]
+    Snapshot(Box<super::snapshots::SnapshotUpdate>),
 }
 
 impl Update {
@@ -155,6 +161,12 @@ pub enum UpdateReply {
         /// The first reserved id that no inode has got.
         unused: InodeId,
     },
+    /// The room that was lent; `None` if no quota applies.
+    #[doc(hidden)]
+    Lent(Option<super::space::Amount>),
+    /// The snapshot that was taken.
+    #[doc(hidden)]
+    Snapshot(Box<super::snapshots::Snapshot>),
 }
 
 /// The result of an update. The cluster remembers it for each session and request id.

@@ -200,6 +200,18 @@ pub enum MetaRequest {
     /// The size and the time of a claimed file. Answered by [`MetaReply::Peeked`], from the leader.
     #[doc(hidden)]
     Peek(super::claims::Peek),
+    /// A question about quotas or the trash. Any server answers.
+    #[doc(hidden)]
+    Space { cred: Cred, query: crate::types::space::SpaceQuery },
+    /// Like `Show`, for quotas, the trash and snapshots.
+    #[doc(hidden)]
+    Page(super::topic::PageTopic),
+    /// A question about snapshots; any server answers.
+    #[doc(hidden)]
+    Past { cred: Cred, query: crate::types::past::PastQuery },
+    /// Asks the mounts to store their changes, and waits a moment for them.
+    #[doc(hidden)]
+    Flush(crate::types::snapshots::Flush),
 }
 
 /// Maximum number of troubles in one report of a data server.
@@ -510,6 +522,15 @@ pub enum MetaReply {
     /// To `Peek`: what the writer has told in time.
     #[doc(hidden)]
     Peeked(Option<super::claims::Written>),
+    /// Answer to `Space`.
+    #[doc(hidden)]
+    Space(crate::types::FsResult<crate::types::space::SpaceAnswer>),
+    /// The answer about snapshots.
+    #[doc(hidden)]
+    Past { result: crate::types::FsResult<crate::types::past::PastAnswer>, epoch: Epoch },
+    /// How far the round has come.
+    #[doc(hidden)]
+    Flush(crate::types::snapshots::Flush),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

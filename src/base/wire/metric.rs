@@ -101,6 +101,14 @@ metrics! {
     CLUSTER_WORK_RATE = "pohmelfs_cluster_work_bytes_per_second", Gauge, "Rate of background work; label: work.";
     CLUSTER_WORK_STATE = "pohmelfs_cluster_work_state", Gauge, "1 for the state that background work is in, else 0; labels: work, state.";
     CLUSTER_REPLICAS = "pohmelfs_cluster_policy_replicas", Gauge, "Replicas that each block should have.";
+    QUOTA_FILL = "pohmelfs_quota_fill_ratio", Gauge, "Used part of each of the 1,000 fullest quotas; labels: kind (dir, user, group), id.";
+    QUOTA_USED = "pohmelfs_quota_used_bytes", Gauge, "Bytes that count against each of these quotas; labels: kind, id.";
+    TRASH_BYTES = "pohmelfs_trash_bytes", Gauge, "Bytes of the files in the trash.";
+    TRASH_INODES = "pohmelfs_trash_inodes", Gauge, "Files and directories in the trash.";
+    TRASH_GIVEN_UP = "pohmelfs_trash_given_up_total", Counter, "Files and directories that the trash gave up because space was short.";
+    SNAPSHOTS = "pohmelfs_snapshots", Gauge, "Snapshots of directories.";
+    SCHEDULE_LATE = "pohmelfs_snapshot_schedule_late_seconds", Gauge, "For how long the most overdue scheduled snapshot has been due.";
+    BACKUP_TIME = "pohmelfs_backup_timestamp_seconds", Gauge, "Time of a directory's newest snapshot that was sent or received; label: inode.";
 }
 
 #[cfg(test)]

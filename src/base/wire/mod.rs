@@ -30,4 +30,6 @@ pub(crate) use error::tests::one_of_each as error_samples;
 pub use error::{Applied, RpcError};
 pub use hello::{Class, Greeting, HELLO_NAME_LEN_MAX, Hello, Role};
 pub use program::{PROGRAM_VERSION_LEN_MAX, Program};
+#[doc(hidden)]
+pub use topic::PageTopic;
 pub use versions::{PROTOCOL_VERSION, PROTOCOL_VERSION_FIRST, VersionRange};

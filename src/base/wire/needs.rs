@@ -11,7 +11,7 @@ use super::owners::OwnerRequest;
 use super::rights::{Denial, RightsRequest};
 use super::{Role, RpcError};
 pub use crate::types::Need;
-use crate::types::{Access, InodeId, KeyInfo, KeyRole, Query, SessionId, Update, Use};
+use crate::types::{Access, InodeId, KeyInfo, KeyRole, Query, ROOT_INODE, SessionId, Update, Use};
 
 impl Need {
     /// Checks that `key` meets the need.
@@ -63,6 +63,8 @@ impl Need {
         match request {
             MetaRequest::Update(request) => Self::of_update(&request.update),
             MetaRequest::Query { query, .. } => Self::of_query(query),
+            MetaRequest::Space { query, .. } if query.uses().is_some() => Self::Read,
+            MetaRequest::Space { .. } | MetaRequest::Page(_) => Self::WholeRead,
             MetaRequest::KeepAlive(_)
             | MetaRequest::Status
             | MetaRequest::Accepted
@@ -72,6 +74,8 @@ impl Need {
             | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
             MetaRequest::Claims(ClaimsRequest::End(_)) | MetaRequest::Abandon(_) => Self::Write,
+            MetaRequest::Past { .. } => Self::Read,
+            MetaRequest::Flush(_) => Self::Write,
             MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
             MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
             // The reply contains records, which may show files that a confined key must not see. So the key
@@ -185,6 +189,10 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::FilesFree
         | MetaRequest::Policy(_)
         | MetaRequest::Show(_)
+        | MetaRequest::Past { .. }
+        | MetaRequest::Flush(_)
+        | MetaRequest::Space { .. }
+        | MetaRequest::Page(_)
         | MetaRequest::Check
         | MetaRequest::Blocks { .. }
         | MetaRequest::Fates { .. }
@@ -213,10 +221,13 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
     match request {
         MetaRequest::Update(request) => Some(request.update.uses()),
         MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
+        MetaRequest::Space { query, .. } => query.uses(),
         // A key that is bound to a directory may read the attributes of the directories above that directory.
         // So it may read their policies too.
         MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
         MetaRequest::Peek(Peek::Ask(claim)) => Some(vec![(claim.inode, Use::Checked)]),
+        // Every key may look at the root. The answer itself keeps to the key's bounds.
+        MetaRequest::Past { .. } | MetaRequest::Flush(_) => Some(vec![(ROOT_INODE, Use::Walk(&[]))]),
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
             // An answer may name grants on inodes that the key cannot use, such as the directories above the
             // key's own directory. So grants are not checked: the recall of a grant only makes its owner send

@@ -14,6 +14,8 @@ use super::message::{Kept, Trouble};
 use super::traffic::Traffic;
 use crate::types::{ClusterId, LevelRange, NodeId, NodeState};
 
+#[doc(hidden)]
+pub mod holdings;
 mod key;
 mod path;
 mod reports;

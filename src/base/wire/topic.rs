@@ -24,3 +24,15 @@ pub enum Topic {
         path: Vec<u8>,
     },
 }
+
+/// What a report on quotas, the trash or snapshots is about. New variants go to the end.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PageTopic {
+    /// Answered by `status::holdings::Holdings`.
+    Holdings,
+    /// Answered by `status::holdings::TrashStatus`.
+    Trash { path: Vec<u8> },
+    /// Answered by `status::holdings::PastFiles`. The path begins at the directory of the snapshot.
+    Snapshot { number: u64, path: Vec<u8>, after: Cookie },
+}

@@ -66,6 +66,10 @@ pub(super) struct CheckArgs {
 /// What the check found.
 #[derive(Debug, Default)]
 struct Report {
+    snapshot_count: usize,
+    /// What the snapshots keep.
+    kept_records: u64,
+    kept_bytes: u64,
     inode_count: u64,
     block_count: u64,
     replicas_good: u64,
@@ -141,6 +145,11 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
                 "untested": report.replicas_untested,
             },
             "blocks_lost": report.blocks_lost,
+            "snapshots": {
+                "count": report.snapshot_count,
+                "kept_records": report.kept_records,
+                "kept_bytes": report.kept_bytes,
+            },
             "deep": args.deep,
             "problem_count": report.problem_count,
             "problems": report.problems,
@@ -157,6 +166,9 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
     for (harm, path) in report.files() {
         let what = if harm == Harm::Unreadable { "some bytes cannot be read" } else { "a replica is bad" };
         writeln!(out, "file {}: {what}", text::shown(path))?;
+    }
+    if let Report { snapshot_count: count @ 1.., kept_records, kept_bytes, .. } = *report {
+        writeln!(out, "{count} snapshots keep {kept_records} records and {}", text::size(kept_bytes, false))?;
     }
     writeln!(
         out,
@@ -179,6 +191,17 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
     out.end()
 }
 
+async fn count_snapshots(client: &Client, report: &mut Report) -> Result<(), ClientError> {
+    let snapshots = match client.with_cred(crate::types::Cred::root()).all_snapshots().await {
+        Err(error) if error.is_unknown_to_servers() => Vec::new(),
+        listed => listed?,
+    };
+    report.snapshot_count = snapshots.len();
+    report.kept_records = snapshots.iter().map(|snapshot| snapshot.kept_records).sum();
+    report.kept_bytes = snapshots.iter().fold(0, |sum, snapshot| snapshot.kept_bytes.saturating_add(sum));
+    Ok(())
+}
+
 async fn check(client: &Client, deep: bool) -> Result<Report, ClientError> {
     let mut report = Report::default();
     let checking = client.request(&MetaRequest::Check, CHECK_TIMEOUT);
@@ -190,6 +213,7 @@ async fn check(client: &Client, deep: bool) -> Result<Report, ClientError> {
         }
         other => return Err(ClientError::Protocol(format!("{other:?} in answer to Check"))),
     };
+    count_snapshots(client, &mut report).await?;
     let bar = super::progress::things(Some(total), "blocks");
     let (mut after, mut repeats) = (None, 0);
     loop {

@@ -7,6 +7,7 @@
 
 mod data_servers;
 mod directories;
+mod older_clients;
 mod older_state;
 mod operator;
 mod orders;
@@ -265,6 +266,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             if let Some(reason) = keeps_level(&status) {
                 return Err(Failure::new(reason));
             }
+            older_clients::tell(operator).await;
             (operator.change(&MembersRequest::RaiseLevel).await?, MembersRequest::RaiseLevel)
         }
         Command::Label { label: None } => {

@@ -202,7 +202,7 @@ impl Operator {
     }
 
     /// Sends a request to one server after another, the leader first, until one answers.
-    async fn send(&mut self, request: &MetaRequest) -> Result<MetaReply, Failure> {
+    pub(super) async fn send(&mut self, request: &MetaRequest) -> Result<MetaReply, Failure> {
         let bytes = codec::encode(request).map_err(Failure::new)?;
         let deadline = runtime::now() + CHANGE_TIMEOUT;
         let leaderless = runtime::now() + LEADERLESS_MAX;

@@ -10,7 +10,7 @@ mod list;
 mod local;
 mod ls;
 mod put;
-mod shown;
+pub(super) mod shown;
 mod space;
 #[cfg(test)]
 mod tests;
@@ -24,6 +24,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 
+use super::backup::trees;
 use super::connect::connect;
 use super::{Failure, Global, progress, text};
 use crate::client::{Client, ClientError, ClientOptions};
@@ -69,6 +70,8 @@ Examples:
     Put(put::PutArgs),
     /// Copy files from the cluster, with their modes, times, symlinks and hard links
     Get(get::GetArgs),
+    /// Copy a tree or a snapshot within the cluster; the copy shares all blocks
+    Clone(trees::CloneArgs),
     /// Make directories
     #[command(after_help = "\
 Examples:
@@ -149,6 +152,7 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
         FsCommand::Df(args) => space::df(client, args).await,
         FsCommand::Put(args) => put::run(client, args).await,
         FsCommand::Get(args) => get::run(client, args).await,
+        FsCommand::Clone(args) => trees::clone(client, args).await,
         FsCommand::Cat { paths } => {
             for path in paths {
                 get::to_output(client, path, text::is_output_unseen()).await?;
@@ -184,6 +188,7 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
                     Err(e) if e.fs() == Some(FsError::Invalid) => {
                         failures.note::<()>(Err(format!("{e}: the root, `.` and `..` cannot be removed")));
                     }
+                    Err(e) => failures.note::<()>(Err(Box::pin(client.blame_snapshot(path, e)).await)),
                     other => failures.note(other),
                 }
             }

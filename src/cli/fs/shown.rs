@@ -36,16 +36,16 @@ impl Format {
 
 /// Names of users and groups as this machine knows them; numbers for all others.
 #[derive(Default)]
-pub(super) struct Owners(UsersCache);
+pub(in crate::cli) struct Owners(UsersCache);
 
 impl Owners {
-    pub(super) fn user(&self, uid: u32) -> String {
+    pub(in crate::cli) fn user(&self, uid: u32) -> String {
         self.0
             .get_user_by_uid(uid)
             .map_or_else(|| uid.to_string(), |user| text::shown(user.name().as_bytes()))
     }
 
-    pub(super) fn group(&self, gid: u32) -> String {
+    pub(in crate::cli) fn group(&self, gid: u32) -> String {
         self.0
             .get_group_by_gid(gid)
             .map_or_else(|| gid.to_string(), |group| text::shown(group.name().as_bytes()))

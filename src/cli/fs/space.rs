@@ -21,7 +21,8 @@ use super::shown::{Format, Owners};
 use super::tree::{self, Entry};
 use super::{FILES_IN_FLIGHT, Failures};
 use crate::client::{Client, ClientError, Located, Place};
-use crate::types::{Attr, FileKind, FsError, StorageClass};
+use crate::types::space::{Account, Usage};
+use crate::types::{Attr, FileKind, FsError, InodeId, StorageClass};
 use crate::wire::message::{MetaReply, MetaRequest};
 
 /// Maximum number of blocks that one request lists. `PAGE_TIMEOUT` is the longest wait for its answer.
@@ -52,6 +53,9 @@ pub(super) struct DuArgs {
     /// Show the bytes on data servers too, and the number of replicas. Takes one more request for each file
     #[arg(long)]
     stored: bool,
+    /// Visit each file, even if the cluster keeps sums, which it does from the first quota on
+    #[arg(long, hide_short_help = true)]
+    walk: bool,
     #[command(flatten)]
     format: Format,
     /// Files and directories
@@ -121,12 +125,50 @@ pub(super) async fn du(client: &Client, args: &DuArgs) -> Result<ExitCode, Failu
     let mut failures = Failures::default();
     for path in &args.paths {
         let Some(attr) = failures.unless_refused(client.lstat(path).await)? else { continue };
+        if attr.kind == FileKind::Dir
+            && !(args.walk || args.stored || args.by_owner)
+            && let Some(sums) = Box::pin(kept_sums(client, path, attr.inode, args.max_depth)).await?
+        {
+            show(&sums, args)?;
+            continue;
+        }
         let mut entries = tree::list_tree(client, path, attr, |e| failures.refused(e)).await?;
         let mut seen = BTreeSet::new();
         entries.retain(|entry| seen.insert(entry.attr.inode));
         show(&sum_up(client, args, path, &entries, &mut failures).await?, args)?;
     }
     failures.end()
+}
+
+/// The sums that the cluster keeps. `None` if it keeps none, or refuses a directory, which a walk then reports.
+async fn kept_sums(
+    client: &Client,
+    top: &Path,
+    inode: InodeId,
+    depth: usize,
+) -> Result<Option<Sums>, ClientError> {
+    let asking = async {
+        let (mut sums, mut todo) = (Sums::new(), vec![(top.to_owned(), inode, depth)]);
+        while let Some((path, dir, depth)) = todo.pop() {
+            let Some(Usage { used, size, files, dirs, .. }) = client.quota(Account::Dir(dir)).await?.usage
+            else {
+                return Ok(None);
+            };
+            if depth > 0 && dirs > 0 {
+                let mut entries = client.readdir_at(dir, false);
+                while let Some(entry) = entries.next().await? {
+                    let below = || (super::join(&path, entry.name.as_bytes()), entry.inode, depth - 1);
+                    todo.extend((entry.kind == FileKind::Dir).then(below));
+                }
+            }
+            sums.insert((path, None), Sum { size, used, files, dirs: dirs + 1, ..Sum::default() });
+        }
+        Ok::<_, ClientError>(Some(sums))
+    };
+    match asking.await {
+        Err(error) if error.fs().is_some() || error.is_unknown_to_servers() => Ok(None),
+        other => other,
+    }
 }
 
 async fn sum_up(
@@ -248,13 +290,14 @@ async fn stored(client: &Client) -> Result<u64, Failure> {
 pub(super) async fn df(client: &Client, args: &DfArgs) -> Result<ExitCode, Failure> {
     let top = client.key().and_then(|key| key.info().path.clone()).unwrap_or_else(|| "/".into());
     let path = args.path.clone().unwrap_or_else(|| top.into());
-    let (attr, mut totals, files_free) =
+    let (attr, mut totals, mut files_free) =
         tokio::try_join!(client.stat(&path), client.statfs(), client.files_free())?;
     let cluster = client.map().layout;
     let replicas = client.layout(attr.inode).await?.replica_count;
     for len in [&mut totals.total, &mut totals.free] {
         *len = len.saturating_mul(cluster.replica_count.into()) / u64::from(replicas.max(1));
     }
+    client.narrow_to_quotas(attr.inode, &mut totals, &mut files_free).await?;
     let stored = if args.stored { Some(stored(client).await?) } else { None };
     let mut out = Out::new();
     if args.format.json {

@@ -7,7 +7,7 @@ use std::io::Write;
 use std::path::Path;
 
 use crate::cli::Failure;
-use crate::config::{Detail, MACHINE_FILE, Machine, Source};
+use crate::config::{Detail, Founding, MACHINE_FILE, Machine, Source};
 use crate::types::NodeAddress;
 
 const HEADER: &str = "\
@@ -46,7 +46,7 @@ pub(in crate::cli) fn own_cluster() -> Result<Option<Vec<NodeAddress>>, Failure>
 }
 
 /// Whether `file` still has to be written. Fails if the file exists with another configuration.
-pub(super) fn is_new(file: &Path, machine: &Machine) -> Result<bool, Failure> {
+pub(super) fn is_new(file: &Path, machine: &Machine, founding: Founding) -> Result<bool, Failure> {
     if file.symlink_metadata().is_err() {
         return Ok(true);
     }
@@ -54,8 +54,11 @@ pub(super) fn is_new(file: &Path, machine: &Machine) -> Result<bool, Failure> {
     // that the two configurations can be compared.
     let key = machine.servers().map(|server| server.key_file).find(|key| !key.as_os_str().is_empty());
     let loaded = machine.clone().with_key(&key.map(|key| file.with_file_name(key)).unwrap_or_default());
-    match Machine::load(&Source { file: Some(file.to_owned()), ..Source::default() }) {
-        Ok(there) if there == loaded => Ok(false),
+    let source = Source { file: Some(file.to_owned()), ..Source::default() };
+    match Machine::load(&source) {
+        Ok(there) if there == loaded && Founding::load(&source).is_ok_and(|there| there == founding) => {
+            Ok(false)
+        }
         _ => Err(Failure::new(format!(
             "{} exists with other contents: edit it, or move it away; nothing was changed",
             file.display()
@@ -64,11 +67,11 @@ pub(super) fn is_new(file: &Path, machine: &Machine) -> Result<bool, Failure> {
 }
 
 /// Writes a new file durably, and makes its directory.
-pub(super) fn write(file: &Path, machine: &Machine) -> Result<(), Failure> {
-    if !is_new(file, machine)? {
+pub(super) fn write(file: &Path, machine: &Machine, founding: Founding) -> Result<(), Failure> {
+    if !is_new(file, machine, founding)? {
         return Ok(());
     }
-    let text = HEADER.to_owned() + &machine.to_toml(Detail::Changed);
+    let text = HEADER.to_owned() + &machine.to_toml(Detail::Changed) + &founding.to_toml();
     file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(cannot("make the directory of", file))?;
     let mut opened = std::fs::File::create_new(file).map_err(cannot("write", file))?;
     let written = opened.write_all(text.as_bytes()).and_then(|()| opened.sync_all());

@@ -10,7 +10,7 @@ use clap::Args;
 use super::{files, systemd};
 use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
 use crate::cli::{Failure, Global, text};
-use crate::config::{Host, MACHINE_FILE, Machine, Plan, STATE_DIRECTORY};
+use crate::config::{Founding, Host, MACHINE_FILE, Machine, Plan, STATE_DIRECTORY};
 use crate::net;
 use crate::types::NodeAddress;
 
@@ -46,6 +46,17 @@ pub(in crate::cli) struct InitArgs {
     /// Where each machine stores blocks: a directory for each disk, separated by commas
     #[arg(long, value_name = "DIRS", value_delimiter = ',', default_value = STATE_DIRECTORY)]
     data_dirs: Vec<PathBuf>,
+    /// Keep removed files for this time, such as 1d
+    #[arg(long, value_name = "TIME", value_parser = text::period)]
+    trash: Option<std::time::Duration>,
+}
+
+impl InitArgs {
+    fn founding(&self) -> Founding {
+        let mut founding = Founding::default();
+        founding.trash = self.trash;
+        founding
+    }
 }
 
 pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<ExitCode, Failure> {
@@ -62,7 +73,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         systemd::check()?;
         let own = &machines[own_index(&plan.hosts, args.this.as_ref()).await?];
         let key = (!args.no_keys).then(|| systemd::read_key(global.key_file.as_deref())).transpose()?;
-        let states = systemd::start(own.clone(), key).await?;
+        let states = systemd::start(own.clone(), args.founding(), key).await?;
         format!(
             "Wrote {MACHINE_FILE} and started the service pohmelfs.\n{states}\nOnce that is done on every host, as root:\n  pohmelfs status\n  pohmelfs mount /mnt\n"
         )
@@ -85,12 +96,12 @@ fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<St
     for (host, machine) in hosts.iter().zip(machines) {
         let key = if args.no_keys { PathBuf::new() } else { name(host, "key") };
         let (path, machine) = (args.out.join(name(host, "toml")), machine.clone().with_key(&key));
-        files::is_new(&path, &machine)?;
+        files::is_new(&path, &machine, args.founding())?;
         planned.push((path, machine));
     }
     let mut commands = String::new();
     for (path, machine) in &planned {
-        files::write(path, machine)?;
+        files::write(path, machine, args.founding())?;
         commands += &format!("  pohmelfs serve --config {}\n", files::quoted(path));
     }
     commands +=

@@ -12,7 +12,7 @@ use super::process::{LOOK_GAP, why_not_ready};
 use crate::cli::Failure;
 use crate::cli::keys::folder::write_secret;
 use crate::cli::keys::own::of_server;
-use crate::config::{MACHINE_FILE, Machine, STATE_DIRECTORY};
+use crate::config::{Founding, MACHINE_FILE, Machine, STATE_DIRECTORY};
 use crate::{net, runtime};
 
 const UNIT: &str = "pohmelfs.service";
@@ -56,10 +56,14 @@ pub(super) fn read_key(given: Option<&Path>) -> Result<Vec<u8>, Failure> {
 
 /// Installs `machine` as the configuration of this machine, and starts the service. Returns a line about the
 /// state of each server.
-pub(super) async fn start(machine: Machine, key: Option<Vec<u8>>) -> Result<String, Failure> {
+pub(super) async fn start(
+    machine: Machine,
+    founding: Founding,
+    key: Option<Vec<u8>>,
+) -> Result<String, Failure> {
     let machine = &if key.is_some() { machine.with_key(Path::new(KEY_FILE)) } else { machine };
     let file = Path::new(MACHINE_FILE);
-    let is_new = files::is_new(file, machine)?;
+    let is_new = files::is_new(file, machine, founding)?;
     let directories: Vec<_> = machine.servers().flat_map(|server| server.directories).collect();
     let mut disks = directories.iter().filter_map(|directory| directory.parent());
     if let Some(disk) = disks.find(|disk| !disk.is_dir() && *disk != Path::new(STATE_DIRECTORY)) {
@@ -69,7 +73,7 @@ pub(super) async fn start(machine: Machine, key: Option<Vec<u8>>) -> Result<Stri
         )));
     }
     run(Command::new("install").args(["-d", "-m", "750", "-o", USER, "-g", USER]).args(&directories))?;
-    files::write(file, machine)?;
+    files::write(file, machine, founding)?;
     if is_new {
         // The service and the commands of all users must be able to read the file, whatever root's umask is.
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644))

@@ -159,9 +159,9 @@ impl TrialDir {
         }
         for Machine { meta, data } in machines.into_iter().map(|machine| machine.with_key(&key)) {
             for single in [Machine { meta, data: None }, Machine { meta: None, data }] {
-                single
-                    .servers()
-                    .try_for_each(|server| files::write(&self.file(&server.name, "toml"), &single))?;
+                single.servers().try_for_each(|server| {
+                    files::write(&self.file(&server.name, "toml"), &single, Default::default())
+                })?;
             }
         }
         Ok(())

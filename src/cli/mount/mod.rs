@@ -23,6 +23,7 @@ pub(super) use self::stats::{StatsArgs, run as stats};
 pub(super) use self::umount::{UmountArgs, run as umount};
 
 pub(super) use self::warm::{WarmArgs, run as warm};
+use super::backup::SnapshotPath;
 use super::{Failure, Global, logging, run_to_end, runtime};
 use crate::mount::caches::Caches;
 use crate::mount::fuse::{Transport, remount};
@@ -59,6 +60,9 @@ pub(crate) struct MountArgs {
     /// nodirect_io, noatime, nodiratime, key=FILE, remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
+    /// Mount a snapshot: read-only, as a device of its own, with the original inode numbers. Also -o snapshot=
+    #[arg(long, value_name = "DIR@NAME", value_parser = SnapshotPath::parser())]
+    snapshot: Option<SnapshotPath>,
     /// How requests come from the kernel: auto, uring, dev
     #[arg(long, value_name = "TRANSPORT")]
     transport: Option<Transport>,
@@ -104,6 +108,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         return if args.fake { Ok(ExitCode::SUCCESS) } else { change_options(global, args, &given) };
     }
     let (atime, caches) = (given.atime(), given.caches(&args.dir, args.memory).map_err(Failure::usage)?);
+    let (subdir, snapshot) = what_to_show(args, &given)?;
     let log_file = args.log_file.clone().or_else(|| given.log_file.clone());
     let cluster = global.servers()?;
     if args.fake {
@@ -140,7 +145,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     let options = MountOptions {
         cluster,
         key,
-        subdir: given.subdir.or_else(|| args.subdir.clone()).unwrap_or_else(|| PathBuf::from("/")),
+        subdir,
         timeout: timeout.unwrap_or(options::TIMEOUT),
         connect_timeout: given.connect_timeout.unwrap_or(options::CONNECT_TIMEOUT),
         memory_max: memory.unwrap_or(options::MEMORY),
@@ -159,14 +164,27 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     logging::start_to(global, "info", if args.tell { None } else { log_file.as_deref() })
         .map_err(Failure::usage)?;
     logging::raise_file_limit();
-    let ended = helper::enter(args.namespace.as_deref())
-        .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, args.tell, options, caches))));
+    let ended = helper::enter(args.namespace.as_deref()).and_then(|()| {
+        run_to_end(runtime(global)?, Box::pin(serve(&dir, args.tell, options, snapshot, caches)))
+    });
     if args.tell
         && let Err(failure) = &ended
     {
         daemon::tell(&daemon::Outcome { failure: Some(failure.message.clone()), ..Default::default() });
     }
     ended
+}
+
+/// The directory of the cluster to mount, and the name of its snapshot.
+fn what_to_show(args: &MountArgs, given: &options::Given) -> Result<(PathBuf, Option<String>), Failure> {
+    let subdir = given.subdir.clone().or_else(|| args.subdir.clone()).unwrap_or_else(|| PathBuf::from("/"));
+    match args.snapshot.clone().or_else(|| given.snapshot.clone()) {
+        None => Ok((subdir, None)),
+        Some(SnapshotPath { dir, name }) if subdir == dir || subdir == Path::new("/") => {
+            Ok((dir, Some(name)))
+        }
+        Some(_) => Err(Failure::usage("a snapshot is mounted whole: leave out the subdirectory")),
+    }
 }
 
 /// Runs `mount -o remount`. As on a disk, what was written is durable once the mount is read-only.
@@ -195,11 +213,17 @@ fn is_mounted_so(args: &MountArgs) -> bool {
     there.is_some_and(|entry| std::fs::metadata(entry.dir).is_ok())
 }
 
-async fn serve(dir: &Path, tell: bool, options: MountOptions, caches: Caches) -> Result<ExitCode, Failure> {
+async fn serve(
+    dir: &Path,
+    tell: bool,
+    options: MountOptions,
+    snapshot: Option<String>,
+    caches: Caches,
+) -> Result<ExitCode, Failure> {
     let on = |kind| signal(kind).map_err(|e| Failure::new(format!("cannot listen for signals: {e}")));
     let (mut term, mut int) = (on(SignalKind::terminate())?, on(SignalKind::interrupt())?);
     let mut hang_up = on(SignalKind::hangup())?;
-    let mut starting = Box::pin(Service::start(dir, options));
+    let mut starting = Box::pin(Service::start_at(dir, options, snapshot.as_deref()));
     // If a signal comes first, the future `starting` is dropped unfinished, which leaves nothing mounted.
     let mut service = tokio::select! {
         // If the start has finished and a signal has arrived too, prefer the finished start. The code below

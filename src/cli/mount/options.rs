@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::super::backup::SnapshotPath;
 use crate::config::units;
 use crate::mount::caches::Caches;
 use crate::mount::fs::Atime;
@@ -28,6 +29,7 @@ const MEMORY_MIN: usize = 32 << 20;
 pub(super) struct Given {
     pub(super) fuse: fuse::Options,
     pub(super) subdir: Option<PathBuf>,
+    pub(super) snapshot: Option<SnapshotPath>,
     pub(super) key: Option<PathBuf>,
     pub(super) transport: Option<Transport>,
     pub(super) memory: Option<usize>,
@@ -152,6 +154,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "separate" => given.separate = true,
             "fsname" => given.fsname = Some(value("a name")?.to_owned()),
             "subdir" => given.subdir = Some(PathBuf::from(value("a path within the cluster")?)),
+            "snapshot" => given.snapshot = Some(SnapshotPath::parse(value("DIR@NAME")?.as_ref())?),
             "transport" => given.transport = Some(value("auto, uring or dev")?.parse().map_err(named)?),
             "memory" => given.memory = Some(size(value("a size")?).map_err(named)?),
             "timeout" => given.timeout = Some(seconds(value("seconds")?).map_err(named)?),

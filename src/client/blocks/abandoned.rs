@@ -2,6 +2,7 @@
 //!
 //! Data servers keep an unpublished block as long as its session lives, which for a mount may be months.
 //! Holds: a block is given up only if no upload has returned it, and none can use its id again (`upload`).
+//! The exception are blocks that a quota has refused.
 //! If the cluster does not get the message, the space comes back when the session ends.
 
 use std::sync::Arc;
@@ -12,11 +13,30 @@ use super::super::error::ClientError;
 use super::super::metadata::retry::Patience;
 use super::transfers::Transfers;
 use crate::runtime::{self, StopSignal};
-use crate::types::Unreferenced;
+use crate::types::{BlockRef, Extent, ExtentSource, FsError, Unreferenced};
 use crate::wire::message::{BLOCKS_MAX, MetaRequest};
 
 /// Pause before each message, in which more blocks gather.
 const PAUSE: Duration = Duration::from_secs(1);
+
+impl Transfers {
+    /// Gives up stored blocks that no update will name any more.
+    pub(crate) fn abandon(&self, blocks: impl IntoIterator<Item = BlockRef>) {
+        let blocks = blocks.into_iter().map(|block| Unreferenced { block: block.id, group: block.group });
+        self.data.abandoned.blocks.lock().extend(blocks);
+        self.data.abandoned.added.notify_one();
+    }
+
+    /// Gives up the blocks of `extents` if a quota has refused them. The cluster skips those in use.
+    pub(crate) fn abandon_refused(&self, error: &ClientError, extents: &[Extent]) {
+        if error.fs() == Some(FsError::Quota) {
+            self.abandon(extents.iter().filter_map(|extent| match extent.source {
+                ExtentSource::Block { block, .. } => Some(block),
+                _ => None,
+            }));
+        }
+    }
+}
 
 /// Sends the abandoned blocks until the client closes.
 pub(crate) async fn report(transfers: Arc<Transfers>, stop: StopSignal) {

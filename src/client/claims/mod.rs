@@ -35,6 +35,8 @@ const IDLE_PERIOD: Duration = Duration::from_secs(1);
 pub(super) trait Claimant: Send + Sync {
     /// Publishes the writes, and drops the claim with this number. May keep the claim if publishing fails.
     fn give_back(self: Arc<Self>, number: u64) -> BoxFuture<'static, ()>;
+    /// Publishes the writes, and keeps the claim. False if that fails.
+    fn store(self: Arc<Self>) -> BoxFuture<'static, bool>;
     /// Drops the claim if all writes are published and the last write is old.
     fn drop_idle_claim(&self);
     /// The unpublished writes, if this is the file `inode`.
@@ -121,6 +123,13 @@ impl Claims {
     pub(super) fn written(&self, inode: InodeId) -> Option<Written> {
         let claimants: Vec<_> = self.table.lock().held.values().flatten().cloned().collect();
         claimants.iter().filter_map(Weak::upgrade).find_map(|claimant| claimant.written(inode))
+    }
+
+    /// Publishes the writes of all claimed files. False if one fails.
+    pub(super) async fn store_all(&self) -> bool {
+        let claimants: Vec<_> = self.table.lock().held.values().flatten().cloned().collect();
+        let storing: Vec<_> = claimants.iter().filter_map(Weak::upgrade).map(Claimant::store).collect();
+        !futures::future::join_all(storing).await.contains(&false)
     }
 
     /// Waits for dropped claims that the cluster must hear of.

@@ -8,6 +8,7 @@
 
 mod ahead;
 mod queries;
+pub(super) mod quotas;
 pub(super) mod recalls;
 mod updates;
 
@@ -20,6 +21,7 @@ use super::blocks::transfers::Transfers;
 use super::claims::Claims;
 use super::connection::Connection;
 use super::error::ClientError;
+use super::loans::Loans;
 use super::metadata::servers::MetaServers;
 use super::options::ClientOptions;
 use super::owner::Ownership;
@@ -33,6 +35,7 @@ use crate::types::{InodeId, Policy};
 /// The parts that all clones of a client share. Each uses only parts that come after it.
 pub(super) struct Core {
     pub(super) ahead: ahead::Ahead,
+    pub(super) loans: Loans,
     pub(super) owner: Arc<Ownership>,
     pub(super) claims: Arc<Claims>,
     pub(super) updates: Arc<Updates>,
@@ -54,6 +57,7 @@ impl Core {
         let connection = Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone()]));
         Self {
             ahead: ahead::Ahead::default(),
+            loans: Loans::default(),
             owner: Arc::default(),
             claims: Arc::default(),
             updates: Arc::new(Updates { connection: connection.clone(), records: records.clone(), settle }),

@@ -55,6 +55,16 @@ async fn give_back(core: &Core, claim: Claim) -> Claim {
         if let Err(error) = exchange::peek(&core.connection, answer).await {
             logs::debug!(%error, "cannot tell a reader the size of a file: it will ask again");
         }
+    } else if claim.is_flush() {
+        // The files come first, because a file of an owner publishes into the log.
+        let has_files = core.claims.store_all().await;
+        let has_log = core.owner.flush_log(Some(core.deadline())).await.is_ok();
+        let inode = if has_files && has_log && core.connection.is_own(claim.session) {
+            Claim::FLUSHED
+        } else {
+            claim.inode
+        };
+        exchange::end(&core.connection, vec![Claim { inode, ..claim }]).await;
     } else if core.claims.give_back(claim.number).await {
         exchange::end(&core.connection, vec![claim]).await;
     }

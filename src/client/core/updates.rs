@@ -47,7 +47,7 @@ impl Core {
         self.connection.check_open()?;
         session.require_live()?;
         if self.owner.has_no_loss()
-            && let Some(result) = self.owner.log_now(&self.connection, session, cred, &update)
+            && let Some(result) = self.log_now(session, cred, &update)
         {
             return Ok(result?);
         }
@@ -69,8 +69,7 @@ impl Core {
             {
                 return Ok(reply);
             }
-            self.updates
-                .send(session, cred, update, deadline)
+            self.send_within_quotas(session, cred, update, Some(deadline))
                 .await
                 .inspect(|reply| self.owner.note_sent(reply))
         })
@@ -93,7 +92,7 @@ impl Core {
             {
                 return Ok(reply);
             }
-            self.updates.send_for_sure(session, cred, update).await
+            self.send_within_quotas(session, cred, update, None).await
         })
     }
 
@@ -101,7 +100,7 @@ impl Core {
     /// returns `None`. The caller must then send the update to the cluster.
     async fn update_as_owner(
         &self,
-        session: &Session,
+        session: &Arc<Session>,
         cred: &Cred,
         update: &Update,
         deadline: Option<Instant>,
@@ -109,7 +108,10 @@ impl Core {
         for may_take in [true, false] {
             self.owner.wait_for_room(deadline).await?;
             self.tell_loss(update).await?;
-            if let Some(result) = self.owner.log_now(&self.connection, session, cred, update) {
+            if self.lacks_loan(session, cred, update).await? {
+                break;
+            }
+            if let Some(result) = self.log_now(session, cred, update) {
                 return Ok(Some(result?));
             }
             if !may_take || !self.take_for(update).await {

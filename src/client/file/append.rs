@@ -1,4 +1,4 @@
-//! Appends to an open file.
+//! Appends to an open file, and other writes that are not buffered.
 //!
 //! Holds: an append is one update, and the cluster chooses its offset.
 
@@ -33,36 +33,49 @@ impl File {
         let mut state = self.0.state.lock().await;
         self.writable(&mut state).await?;
         self.flush_locked(&mut state).await?;
-        self.writable(&mut state).await?;
-        state.wrote_as(cred);
         let len = data.len() as u64;
         if data.is_empty() {
             return Ok(self.0.client.getattr(self.inode()).await?.size);
         }
-        let attr = match self.append_once(&mut state, data.clone()).await {
+        Ok(self.write_through(&mut state, cred, None, data).await?.size.saturating_sub(len))
+    }
+
+    /// Writes in one update, at the offset `at` or else at the end. Earlier writes must be published.
+    pub(super) async fn write_through(
+        &self,
+        state: &mut State,
+        cred: &Cred,
+        at: Option<u64>,
+        data: Bytes,
+    ) -> Result<Attr, ClientError> {
+        self.writable(state).await?;
+        state.wrote_as(cred);
+        let attr = match self.write_once(state, at, data.clone()).await {
             Err(e) if self.may_begin_anew(&e) => {
-                self.alive(&mut state).await?;
-                self.append_once(&mut state, data).await?
+                self.alive(state).await?;
+                self.write_once(state, at, data).await?
             }
             other => other?,
         };
         state.writer = None;
-        Ok(attr.size.saturating_sub(len))
+        Ok(attr)
     }
 
-    /// Appends in the current session, which owns the new blocks.
-    async fn append_once(&self, state: &mut State, data: Bytes) -> Result<Attr, ClientError> {
-        if let Some(attr) = self.pack_appended(state, &data).await {
+    /// Writes in the current session, which owns the new blocks.
+    async fn write_once(&self, state: &mut State, at: Option<u64>, data: Bytes) -> Result<Attr, ClientError> {
+        if at.is_none()
+            && let Some(attr) = self.pack_appended(state, &data).await
+        {
             return Ok(attr);
         }
+        let mut offset = at.unwrap_or(0);
         let len = data.len() as u64;
         let mut extents = Vec::new();
         if data.len() <= INLINE_LEN_MAX {
-            extents.push(Extent { offset: 0, len, source: ExtentSource::Inline(data) });
+            extents.push(Extent { offset, len, source: ExtentSource::Inline(data) });
         } else {
             self.follow_policy(0, data.len()).await;
             let mut rest = data;
-            let mut offset = 0;
             let mut running: VecDeque<Task<_>> = VecDeque::new();
             while !rest.is_empty() || !running.is_empty() {
                 if !rest.is_empty() && running.len() < self.core().connection.options.blocks_in_flight.max(1)
@@ -82,6 +95,7 @@ impl File {
                 }
             }
         }
-        self.publish(state, extents, true, 0).await
+        let published = self.publish(state, extents.clone(), at.is_none(), 0).await;
+        published.inspect_err(|error| self.core().transfers.abandon_refused(error, &extents))
     }
 }

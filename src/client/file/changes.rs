@@ -63,7 +63,9 @@ impl File {
         let flushed = self.flush_locked(&mut state).await;
         // A truncate frees space, so it must work on a full cluster. A truncate therefore goes ahead even if
         // the flush failed for lack of space. The bytes that the truncate cuts off need not be stored first.
-        let kept_from = cut_to.filter(|_| matches!(&flushed, Err(e) if e.fs() == Some(FsError::NoSpace)));
+        let kept_from = cut_to.filter(
+            |_| matches!(&flushed, Err(e) if matches!(e.fs(), Some(FsError::NoSpace | FsError::Quota))),
+        );
         if kept_from.is_none() {
             flushed?;
         }

@@ -220,6 +220,15 @@ impl Claimant for Inner {
         self.overlay.lock().written().filter(|_| self.inode == inode)
     }
 
+    fn store(self: Arc<Self>) -> BoxFuture<'static, bool> {
+        let file = File(self, None);
+        Box::pin(async move {
+            let mut state = file.0.state.lock().await;
+            let loss_count = file.loss_count();
+            file.flush_locked(&mut state).await.is_ok() && file.loss_count() == loss_count
+        })
+    }
+
     fn drop_idle_claim(&self) {
         if let Ok(mut state) = self.state.try_lock()
             && state.is_published()

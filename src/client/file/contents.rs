@@ -171,7 +171,10 @@ impl Client {
     /// Sends an update of a file in the session that owns the blocks of `contents`.
     pub(super) async fn send_with(&self, contents: &Contents, update: Update) -> Result<Attr, ClientError> {
         let reply = match &contents.session {
-            Some(session) => self.core.update_in(session, &self.cred, update, self.core.deadline()).await?,
+            Some(session) => {
+                let sent = self.core.update_in(session, &self.cred, update, self.core.deadline()).await;
+                sent.inspect_err(|error| self.core.transfers.abandon_refused(error, &contents.extents))?
+            }
             None => self.core.update(&self.cred, update).await?,
         };
         super::attr_of(reply)

@@ -21,8 +21,9 @@ impl File {
             return;
         }
         let count = blocks.len();
-        match self.publish_unnamed(blocks).await {
+        match self.publish_unnamed(blocks.clone()).await {
             Ok(()) => logs::debug!(inode = self.inode().0, count, "discarded unpublished blocks"),
+            Err(ClientError::Fs(crate::types::FsError::Quota)) => self.core().transfers.abandon(blocks),
             Err(error) => {
                 logs::warn!(
                     inode = self.inode().0,

@@ -21,7 +21,7 @@ impl File {
         }
         self.0.sent_count.fetch_add(1, Ordering::Relaxed);
         let cred = state.writer.as_ref().unwrap_or_else(|| self.cred());
-        let result = self.core().owner.log_now(&self.core().connection, &self.session(), cred, update)?;
+        let result = self.core().log_now(&self.session(), cred, update)?;
         if let Ok(UpdateReply::Attr(attr)) = &result {
             state.version = Some(attr.version);
             let note = if publishes { OwnChanges::published } else { OwnChanges::saw };

@@ -30,6 +30,7 @@ mod logged;
 mod lost_writes;
 pub(super) mod overlay;
 mod own_changes;
+mod paid;
 mod peek;
 pub(super) mod put;
 pub(super) mod reader;
@@ -418,6 +419,9 @@ impl File {
             return Err(FsError::TooBig.into());
         }
         self.writable(state).await?;
+        if !self.pay(state, data.len()).await? {
+            return Box::pin(self.write_unpaid(state, cred, offset, data)).await;
+        }
         self.follow_policy(state.dirty.len(), data.len()).await;
         // Write in parts, so that at most one block is dirty, however long `data` is.
         let (mut at, mut rest) = (offset, data);
@@ -509,6 +513,7 @@ impl File {
     /// Records that all writes are published, so that the attributes come from the cluster alone again.
     fn published(&self, state: &mut State) {
         state.writer = None;
+        state.loans.clear();
         *self.0.overlay.lock() = Overlay::default();
     }
 

@@ -72,6 +72,8 @@ pub(crate) struct State {
     pub(super) claim: Option<super::super::claims::HeldClaim>,
     /// How many of the next small writes are each published immediately, without a claim.
     pub(super) unclaimed_writes: u32,
+    /// The loans that have paid for the unpublished writes.
+    pub(super) loans: Vec<std::sync::Arc<super::super::loans::Loan>>,
 }
 
 impl State {

@@ -163,7 +163,16 @@ impl Client {
         on_removed: impl Fn(),
     ) -> Result<RemovedTree, ClientError> {
         let path = path.as_ref();
-        let spot = self.spot(path).await?;
+        self.remove_tree_at(self.spot(path).await?, path, on_removed).await
+    }
+
+    /// Like [`Client::remove_tree_with`], by directory and name. Errors show `path`.
+    pub(crate) async fn remove_tree_at(
+        &self,
+        spot: crate::Spot,
+        path: &Path,
+        on_removed: impl Fn(),
+    ) -> Result<RemovedTree, ClientError> {
         let found = self.lookup(spot.parent, &spot.name).await.at(path)?;
         let mut removed = RemovedTree::default();
         if found.attr.kind != FileKind::Dir {

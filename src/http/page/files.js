@@ -31,16 +31,21 @@ function showPath(path) {
 }
 
 function directoryView({ found: { path }, entries, next }) {
+  const more = () => load($("listing"), `/files?path=${inUrl(path)}&after=${next}`,
+    (page) => directoryView({ ...page, entries: entries.concat(page.entries) }));
+  const name = (e) => fileLink(e.name + (e.kind === "dir" ? "/" : ""), below(path, e.name));
+  return [...entriesTable(entries, name, next && more), el("p", "", link("What was removed here", `#trash${inUrl(path)}`))];
+}
+
+function entriesTable(entries, name, more) {
   const isDir = (entry) => entry.kind === "dir";
   const { compare } = new Intl.Collator([], { numeric: true });
   entries.sort((a, b) => isDir(b) - isDir(a) || compare(a.name, b.name));
-  const more = () => load($("listing"), `/files?path=${inUrl(path)}&after=${next}`,
-    (page) => directoryView({ ...page, entries: entries.concat(page.entries) }));
   return [
     el("h2", "", "Entries"),
-    ...(next ? [button(`Show more than these ${number(entries.length)}`, more)] : []),
+    ...(more ? [button(`Show more than these ${number(entries.length)}`, more)] : []),
     table(entries, "The directory is empty.", [
-      ["name", "text", (e) => fileLink(e.name + (isDir(e) ? "/" : ""), below(path, e.name))],
+      ["name", "text", name],
       ["size", "n", (e) => ({ file: bytes(e.size), dir: "" })[e.kind] ?? e.kind],
       ["owner", "n", (e) => `${e.attr.uid}:${e.attr.gid}`],
       ["mode", "mono", (e) => e.attr.mode],

@@ -32,12 +32,13 @@ async function refreshCluster() {
 }
 
 function route() {
-  const [, name = "overview", path = "/"] = location.hash.match(/^#(files|clients|work)(\/.*)?$/) ?? [];
+  const [, name = "overview", path = "/"] = location.hash.match(/^#(files|snapshots|trash|quotas|clients|work)(\/.*)?$/) ?? [];
   view = name;
   for (const section of document.querySelectorAll("section")) section.hidden = section.id !== `view-${view}`;
   for (const tab of $("tabs").children) tab.setAttribute("aria-current", tab.hash === `#${view}`);
   if (view === "overview") refreshCharts();
   else if (view === "files") openPath(path);
+  else if (["snapshots", "trash", "quotas"].includes(view)) openHoldings(view, path);
   else refreshActivity();
   if (view === "work") offerLackingFiles();
 }

@@ -17,6 +17,7 @@ const SCRIPT: &str = concat!(
     include_str!("overview.js"),
     include_str!("activity.js"),
     include_str!("files.js"),
+    include_str!("holdings.js"),
     include_str!("main.js")
 );
 
@@ -41,6 +42,7 @@ pub(super) fn render(server: &ServerStatus) -> Markup {
                     span .dim { (server.role) " server " b { (server.name) } " · " (server.version) }
                 } nav #tabs {
                     a href="#overview" { "Overview" } a href="#files" { "Files" }
+                    a href="#snapshots" { "Snapshots" } a href="#trash" { "Trash" } a href="#quotas" { "Quotas" }
                     a href="#clients" { "Clients" } a href="#work" { "Work" }
                 } }
                 main {
@@ -82,6 +84,9 @@ fn views() -> Markup {
             div #usage {}
             div #listing {}
         }
+        section #view-snapshots hidden {}
+        section #view-trash hidden {}
+        section #view-quotas hidden {}
         section #view-clients hidden {
             h2 { "Clients" } div #client-table {}
             p .dim {

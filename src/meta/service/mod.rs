@@ -11,6 +11,7 @@
 mod blocks;
 mod dumps;
 mod queries;
+mod space;
 mod updates;
 
 use std::net::IpAddr;
@@ -40,6 +41,7 @@ use super::pulse::Pulses;
 use super::raft::Consensus;
 use super::reader::{RESTORING, StateReader};
 use super::recalls::Recalls;
+use super::space::SpaceKeeper;
 use super::state::State;
 use super::status::{Counts, Observed};
 use super::trust::Trustee;
@@ -84,6 +86,7 @@ pub struct Service {
     pub(super) dumps: Arc<Dumps>,
     restorer: Restorer,
     pub(super) retention: Retention,
+    pub(super) keeper: SpaceKeeper,
     guard: Guard,
     pub(super) trustee: Trustee,
     pub(super) recalls: Arc<Recalls>,
@@ -145,6 +148,7 @@ impl Service {
         Self {
             node: own.node,
             owners: Owners::new(settings, reader.clone(), linearizer.clone(), claims.clone(), pulses.clone()),
+            keeper: SpaceKeeper::new(reader.clone(), proposer.clone(), pulses.clone()),
             pulses,
             data_servers: Arc::new(data_servers),
             recalls: Arc::new(Recalls::new(
@@ -249,7 +253,7 @@ impl Service {
         // Check the format level here, even if the request will be forwarded: the leader may run an older
         // program that does not know the command.
         self.membership.allow(level_of(&request), deadline).await?;
-        let reply = self.answer(caller, request, bytes, deadline).await?;
+        let reply = space::as_known_to(caller, self.answer(caller, request, bytes, deadline).await?);
         match pass {
             Some(pass) => self.guard.sign(&pass, reply),
             None => Ok((reply, Vec::new())),
@@ -271,6 +275,8 @@ impl Service {
             MetaRequest::Status => self.cluster_status().await,
             MetaRequest::Accepted => self.accepted(),
             MetaRequest::Show(topic) => Ok(report_reply(self.status()?.report(topic).await)),
+            MetaRequest::Page(topic) => Ok(report_reply(self.status()?.page(topic).await)),
+            MetaRequest::Space { cred, query } => self.space(&cred, query, deadline).await,
             MetaRequest::Check => self.check(deadline).await,
             MetaRequest::Blocks { node, after, limit } => {
                 self.linearize(deadline).await?;
@@ -302,6 +308,7 @@ impl Service {
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
             MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
             MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
+            MetaRequest::Past { cred, query } => self.past(caller, &cred, &query, deadline).await,
             MetaRequest::Policy(inode) => self.policy(inode, deadline).await,
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
@@ -319,6 +326,7 @@ impl Service {
             | MetaRequest::Order(_)
             | MetaRequest::Peek(_)
             | MetaRequest::Claims(_)
+            | MetaRequest::Flush(_)
             | MetaRequest::Owner(_)
             | MetaRequest::History(Sign { .. })
             | MetaRequest::Abandon(_)
@@ -462,6 +470,7 @@ impl Service {
             MetaRequest::Change(change) => self.update_of_holder(&leader, change).await,
             MetaRequest::Peek(peek) => Ok(MetaReply::Peeked(self.claims.peek(peek).await)),
             MetaRequest::Claims(request) => Ok(MetaReply::Claims(self.claims.answer(request).await?)),
+            MetaRequest::Flush(flush) => Box::pin(self.claims.flush(flush)).await.map(MetaReply::Flush),
             MetaRequest::Records(asked) => {
                 self.allow_records(&asked.holder)?;
                 Ok(MetaReply::Records(
@@ -576,6 +585,7 @@ fn level_of(request: &MetaRequest) -> Level {
         }
         MetaRequest::Rights(request) if request.changes() => Level::RIGHTS,
         MetaRequest::Order(_) => Level::UPKEEP,
+        MetaRequest::Flush(_) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
         _ => Level::FIRST,
     }
 }

@@ -8,8 +8,9 @@ use std::sync::atomic::Ordering;
 use super::Service;
 use crate::lock_waits::lock_waits;
 use crate::namespace;
-use crate::net::PeerInfo;
+use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
+use crate::types::past::PastQuery;
 use crate::types::{Cred, Epoch, Level, Query, QueryReply, codec};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
@@ -64,6 +65,21 @@ impl Service {
             crate::placement::hide_classes(map);
         }
         Ok(reply)
+    }
+
+    pub(super) async fn past(
+        &self,
+        caller: &PeerInfo,
+        cred: &Cred,
+        query: &PastQuery,
+        deadline: Instant,
+    ) -> Result<MetaReply, RpcError> {
+        self.linearize(deadline).await?;
+        self.counts.queries.fetch_add(1, Ordering::Relaxed);
+        let key = if let Proof::Key(key) = &caller.proof { Some(&**key) } else { None };
+        self.read(|view, epoch| {
+            Ok(MetaReply::Past { result: namespace::snapshots::answer(view, key, cred, query)?, epoch })
+        })
     }
 
     /// Answers a query for a client that does not recall grants itself. If the query touches inodes that have

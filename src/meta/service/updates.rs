@@ -45,7 +45,7 @@ impl Service {
         self.allowed(request.update.level())?;
         let is_owner = self.owners.admit(&request);
         self.counts.updates.fetch_add(1, Ordering::Relaxed);
-        if request.update.grows() && self.pulses.is_full() && self.is_new(&request)? {
+        if self.pulses.is_full() && self.takes_room(&request.update)? && self.is_new(&request)? {
             return Ok((Err(FsError::NoSpace), self.map()?.epoch));
         }
         let session = request.session;
@@ -127,6 +127,11 @@ impl Service {
             return Err(RpcError::Refused { reason });
         }
         Ok(())
+    }
+
+    /// Even a removal takes room on the metadata disks if a snapshot keeps what it removes.
+    fn takes_room(&self, update: &Update) -> Result<bool, RpcError> {
+        Ok(update.grows() || self.read(|view, _| namespace::snapshots::in_the_way(view, update))?.is_some())
     }
 
     /// The file for which this update must wait its turn, if any. An update must wait if it claims the file,

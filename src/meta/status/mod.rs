@@ -7,6 +7,7 @@ mod agreement;
 mod figures;
 mod health;
 mod history;
+mod holdings;
 mod lookup;
 mod observed;
 mod path_walk;
@@ -397,6 +398,10 @@ impl StatusSource for MetaStatusSource {
 
     fn lookup(&self, path: Vec<u8>) -> BoxFuture<'_, Result<PathStatus, StatusError>> {
         Box::pin(lookup::lookup(&self.parts, path))
+    }
+
+    fn page(&self, topic: crate::wire::PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {
+        Box::pin(holdings::report(&self.parts, topic))
     }
 
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {

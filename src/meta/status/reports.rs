@@ -136,7 +136,7 @@ impl MetaStatusSource {
     }
 }
 
-fn entry(Listed { name, seen, .. }: &Listed) -> EntryStatus {
+pub(super) fn entry(Listed { name, seen, .. }: &Listed) -> EntryStatus {
     EntryStatus {
         name: percent_encode(name.as_bytes()),
         kind: kind_word(seen.attr.kind).to_owned(),
@@ -145,6 +145,6 @@ fn entry(Listed { name, seen, .. }: &Listed) -> EntryStatus {
     }
 }
 
-fn json(report: &impl Serialize) -> Result<String, StatusError> {
+pub(super) fn json(report: &impl Serialize) -> Result<String, StatusError> {
     serde_json::to_string(report).map_err(|e| unavailable(RpcError::Internal { reason: e.to_string() }))
 }

@@ -31,6 +31,7 @@ mod names;
 mod open_files;
 mod opening;
 mod page_cache;
+mod past;
 mod places;
 mod space;
 mod storing;
@@ -131,6 +132,7 @@ struct Shared {
     page_cache: page_cache::PageCache,
     losers: Losers,
     known: Known,
+    past: past::Past,
     askers: Askers,
     accesses: AccessTimes,
     space: LastSpace,
@@ -154,6 +156,7 @@ impl MountFs {
             page_cache: page_cache::PageCache::default(),
             losers: Losers::default(),
             known: Known::default(),
+            past: past::Past::default(),
             askers: Askers::default(),
             accesses: AccessTimes::default(),
             space: LastSpace::default(),
@@ -246,7 +249,7 @@ impl MountFs {
                 Box::pin(self.write_call(unique, caller, handle, offset, data, flags))
             }
             Op::Statfs if storing::is_umount(&caller) => Box::pin(std::future::ready(Err(Errno::NOTSUP))),
-            Op::Statfs => Box::pin(self.statfs()),
+            Op::Statfs => Box::pin(self.statfs(inode)),
             Op::Release { handle, flock_owner, .. } => Box::pin(self.release(handle, flock_owner)),
             Op::Fsync { handle, .. } => Box::pin(self.fsync(handle)),
             Op::SetXattr { name, value, mode, acl_kill_sgid } => {
@@ -403,6 +406,11 @@ impl MountFs {
 
 impl Filesystem for MountFs {
     async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        if self.shared.past.concerns(&request)
+            && let Some(answer) = Box::pin(self.answer_from_past(&request, &interrupt)).await
+        {
+            return answer;
+        }
         let (dirs, thread) = (changed_dirs(&request), request.caller.pid);
         let _asking = may_be_cached(&request.op).then(|| self.shared.askers.begin(thread));
         if let Op::Fsync { handle, .. } | Op::Flush { handle, .. } = request.op
@@ -469,6 +477,7 @@ impl Filesystem for MountFs {
     }
 
     fn forget(&self, inode: u64, count: u64) {
+        self.shared.past.forget(inode, count);
         self.shared.kernel.forget(inode, count);
     }
 }

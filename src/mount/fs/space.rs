@@ -1,4 +1,4 @@
-//! Answers `statfs(2)`: the space of the cluster, and the number of its inodes.
+//! Answers `statfs(2)`: the space and the inodes of the cluster, or of the quota of a directory.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::super::fuse::{Answer, Errno, Statfs};
 use super::MountFs;
 use super::convert::errno;
 use crate::runtime::{self, Instant};
-use crate::types::FsTotals;
+use crate::types::{FsTotals, InodeId};
 
 /// A mount that writes back repeats an answer for this long, because file servers such as Samba ask for the
 /// free space many times a second. The figures leave out the mount's changes of about this time anyway.
@@ -25,20 +25,23 @@ const FILES_FREE: u64 = 1 << 48;
 
 /// The last answer, and the moment until which the mount may repeat it.
 #[derive(Debug, Default)]
-pub(super) struct LastSpace(Mutex<Option<(Instant, Statfs)>>);
+pub(super) struct LastSpace(Mutex<Option<(Instant, InodeId, Statfs)>>);
 
 impl MountFs {
-    pub(super) async fn statfs(&self) -> Result<Answer, Errno> {
+    pub(super) async fn statfs(&self, inode: InodeId) -> Result<Answer, Errno> {
         let (client, asked) = (&self.shared.client, runtime::now());
         let last = *self.shared.space.0.lock();
-        if let Some((_, space)) = last.filter(|(until, _)| asked < *until) {
+        if let Some((.., space)) =
+            last.filter(|(until, of, _)| asked < *until && (*of == inode || client.has_no_quotas()))
+        {
             return Ok(Answer::Statfs(space));
         }
-        let (totals, files_free) =
+        let (mut totals, mut files_free) =
             tokio::try_join!(client.statfs(), client.files_free()).map_err(|e| errno(&e))?;
+        client.narrow_to_quotas(inode, &mut totals, &mut files_free).await.map_err(|e| errno(&e))?;
         let space = statfs_of(&totals, files_free);
         if client.writes_back() {
-            *self.shared.space.0.lock() = Some((asked + REPEATED_FOR, space));
+            *self.shared.space.0.lock() = Some((asked + REPEATED_FOR, inode, space));
         }
         Ok(Answer::Statfs(space))
     }

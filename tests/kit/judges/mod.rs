@@ -19,6 +19,8 @@ pub mod linearizability;
 pub mod model;
 pub mod overwrites;
 pub mod records;
+pub mod snapshots;
+pub mod tenants;
 pub mod workload;
 
 #[cfg(test)]

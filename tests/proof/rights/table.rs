@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use pohmelfs::types::space::SpaceUpdate;
 use pohmelfs::types::*;
 use pohmelfs::wire::Role;
 use pohmelfs::wire::members::MembersRequest;
@@ -62,6 +63,9 @@ impl Attempts {
                 MetaRequest::Rights(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Register { spec, .. } => (spec.address, spec.http) = (own.clone(), own.clone()),
                 MetaRequest::Replaced { address, .. } => *address = own.clone(),
+                MetaRequest::Space { query, .. } if query.uses().is_none() => {
+                    name += " (of users, or all quotas)"
+                }
                 MetaRequest::Members(change) => *change = MembersRequest::RaiseLevel,
                 MetaRequest::Change(change) => {
                     change.update.update = Update::Claim { inode: ROOT_INODE, number: 1 }
@@ -98,6 +102,18 @@ impl Attempts {
                         Update::SetAttrs(SetAttrs { set: SetAttr::default(), ..set.clone() }),
                     );
                     set.set.mode = Some(0o755);
+                }
+                Update::Space(
+                    SpaceUpdate::SetLimit { .. } | SpaceUpdate::SetTrash { .. } | SpaceUpdate::Empty(_),
+                ) => {
+                    add("Space (to set or empty)".into(), sample);
+                    continue;
+                }
+                Update::Snapshot(inner)
+                    if ["ForceRemove", "Hold", "Schedule"].contains(&&*variant(inner)) =>
+                {
+                    add("Snapshot (to force, hold or schedule)".into(), sample);
+                    continue;
                 }
                 Update::Lock(lock) => {
                     add("Lock (shared, or flock)".into(), Update::Lock(Lock { write: false, ..*lock }));

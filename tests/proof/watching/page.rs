@@ -41,6 +41,7 @@ async fn the_page_tells_the_truth_while_servers_die() {
     clients_and_workers_are_listed(browser).await;
     requests_enter_the_history(&cluster, &client).await;
     the_overview_has_servers_and_charts(browser, &cluster).await;
+    snapshots_trash_and_quotas_are_shown(browser, &cluster, &client).await;
     every_view_fits_a_phone(browser).await;
     a_dead_data_server_has_no_rates_and_its_replicas_are_missed(browser, &mut cluster).await;
     another_server_is_asked_while_the_own_one_is_dead(browser, &mut cluster).await;
@@ -134,6 +135,37 @@ async fn the_overview_has_servers_and_charts(browser: &mut Browser, cluster: &Cl
         let drawn = "[...document.querySelectorAll('svg')].filter(e => e.querySelector('[d^=M]')).length";
         browser.gives(drawn, json!(4)).await;
     }
+}
+
+async fn snapshots_trash_and_quotas_are_shown(browser: &mut Browser, cluster: &Cluster, client: &Client) {
+    let order =
+        |words: &str| assert!(cluster.command(&Vec::from_iter(words.split(' '))).status.success(), "{words}");
+    let dir = format!("/home/{ODD}");
+    client.mkdir_all(&dir, 0o755).await.unwrap();
+    for path in [format!("{dir}/gone"), "/home/stays".into()] {
+        client.write(path, &[7_u8; 95][..]).await.unwrap();
+    }
+    order("trash set /home --keep 1d");
+    order("snapshot create /home monday");
+    client.remove_tree(&dir).await.unwrap();
+    order("quota set /home --bytes 100");
+    cluster.same_state().await;
+
+    browser.click("Quotas").await;
+    browser.has_column("#view-quotas", "full", &["95 %"]).await;
+    browser.click("Trash").await;
+    browser.has_column("#view-trash", "inodes", &["2"]).await;
+    browser.click("Show command").await;
+    browser.shows("#view-trash code", &format!("trash restore $'{}'", dir.replace('%', "\\x25"))).await;
+    for text in ["Snapshots", "/home@monday", &format!("{ODD}/")] {
+        browser.click(text).await;
+    }
+    browser.has_column("#view-snapshots", "name", &["gone"]).await;
+    let (_, metrics) = http::get(&cluster.meta()[0].http, "/metrics").await.unwrap();
+    assert!(
+        ["} 0.95\n", "trash_bytes 95\n", "snapshots 1\n"].iter().all(|end| metrics.contains(end)),
+        "{metrics}"
+    );
 }
 
 async fn every_view_fits_a_phone(browser: &mut Browser) {

@@ -1,12 +1,15 @@
 //! The suites. Each starts what it needs, and returns its tables.
 
+mod backup;
 mod compaction;
 mod data;
 mod files;
 mod meta;
 mod mounts;
+mod quotas;
 mod servers;
 mod size;
+mod snapshots;
 mod turns;
 
 use crate::plan::Plan;
@@ -34,7 +37,10 @@ pub const ALL: &[Suite] = &[
         size::measure,
         &["lookups", "start", "wipe", "creates", "snapshot", "steady"],
     ),
+    Suite::new("quotas", "quotas", quotas::measure, &[]).with_root(),
+    Suite::new("snapshots", "snapshots", snapshots::measure, &[]).with_root(),
     Suite::new("compaction", "results", compaction::measure, &[]),
+    Suite::new("backup", "results", backup::measure, &[]).with_root(),
     Suite::new("mount", "results-mount", mounts::mount, &files::PARTS).with_root(),
     Suite::new("turns", "results-mount", turns::measure, &[]).with_root(),
     Suite::new("link", "results-mount", mounts::link, &files::PARTS).with_root(),

@@ -7,7 +7,7 @@
 use super::super::command::Caller;
 use super::super::records::{Inode, Record, StoredInodeClaimed, StoredInodeOwned};
 use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, keys};
+use super::super::{Txn, View, ViewError, keys, writers};
 use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply};
 
 /// The claim on a file, if it has one.
@@ -16,9 +16,12 @@ use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, Sess
 /// When the view cannot be read.
 pub fn claim_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewError> {
     // The version byte shows whether a record can hold a claim, so most records need not be decoded.
-    let record = view
-        .get(&keys::inode(inode))?
-        .filter(|r| matches!(r.first(), Some(&(StoredInodeClaimed::VERSION | StoredInodeOwned::VERSION))));
+    let record = view.get(&keys::inode(inode))?.filter(|r| {
+        matches!(
+            r.first().map(|v| v & !Inode::HINTED),
+            Some(StoredInodeClaimed::VERSION | StoredInodeOwned::VERSION)
+        )
+    });
     let Some(record) = record else { return Ok(None) };
     Ok(Inode::decode(&record)?.claim.map(|(session, number)| Claim { session, number, inode }))
 }
@@ -48,6 +51,7 @@ pub(crate) fn begin(txn: &mut Txn<'_>, caller: &Caller<'_>, id: InodeId, number:
         return Err(FsError::Invalid.into());
     }
     txn.with_inode(id, |inode| inode.claim = Some((caller.session, number)))?;
+    writers::enter(&txn.records, caller.session)?;
     Ok(UpdateReply::Done)
 }
 

@@ -8,7 +8,7 @@ use super::super::command::Caller;
 use super::super::records::{Grant, Inode, read};
 use super::super::routes::Routes;
 use super::super::txn::{Step, Stop};
-use super::super::{Txn, ViewError, access, extents, grants, keys};
+use super::super::{Txn, ViewError, access, extents, grants, keys, writers};
 use crate::types::{
     BLOCK_LEN_MAX, BlockRef, Claim, FsError, InodeId, Logged, OwnerOutcome, OwnerUpdate, ROOT_INODE,
     SessionId, Update, UpdateReply, codec,
@@ -96,6 +96,7 @@ fn take(
             txn.with_inode(*id, |inode| inode.grant = Some((session, grant.number)))?;
         }
     }
+    writers::enter(&txn.records, session)?;
     if id_count > 0 {
         let next = &mut txn.founded()?.next_inode;
         grant.ids = next.0..next.0 + u64::from(id_count);

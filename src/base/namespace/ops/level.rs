@@ -3,6 +3,7 @@
 //! Not here: the bytes of its record (`level_record`).
 
 use super::super::level_record::{encode, level};
+use super::super::names::Crawl;
 use super::super::txn::Step;
 use super::super::{Txn, ViewError, keys, retained};
 use crate::types::{FsError, Level, Timestamp, UpdateReply};
@@ -29,6 +30,9 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
     }
     if from < Level::SAFEGUARDS && to >= Level::SAFEGUARDS {
         retained::begin_to_count(&txn.records, at)?;
+        if txn.founded()?.inode_count > 1 {
+            txn.records.put(keys::CRAWL, &Crawl::default())?;
+        }
     }
     Ok(UpdateReply::Done)
 }

@@ -60,9 +60,11 @@ pub(crate) fn open(txn: &mut Txn<'_>, at: Timestamp, open: &OpenSession) -> Step
 pub(crate) fn end(txn: &mut Txn<'_>, session: SessionId) -> Step<UpdateReply> {
     if txn.records.get(&keys::session(session))?.is_some() {
         super::lock::session_ended(txn, session)?;
+        super::super::space::session_ended(txn, session)?;
         txn.records.delete(&keys::session(session))?;
         super::resend::keep_grant(txn, session)?;
         txn.records.delete(&keys::grant(session))?;
+        txn.records.delete(&keys::writer(session))?;
         txn.records.delete_range(&keys::replies(session), usize::MAX)?;
         txn.records.delete_range(&keys::reclaimed_of(session), usize::MAX)?;
         txn.memo.announced.remove(&session);

@@ -6,7 +6,7 @@ use super::super::policies::NO_DIR;
 use super::super::records::{Inode, Orphan};
 use super::super::txn::{Step, Stop};
 use super::super::{Txn, ViewError, dentry, keys};
-use crate::types::{Access, Attr, FsError, InodeId, Timestamp, Unlink, UpdateReply};
+use crate::types::{Access, Attr, FsError, InodeId, Level, Timestamp, Unlink, UpdateReply};
 
 pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) -> Step<UpdateReply> {
     Ok(UpdateReply::Removed(Some(remove(txn, caller, unlink)?)))
@@ -60,11 +60,12 @@ pub(super) fn drop_dentry(
         let sessions_below = txn.founded()?.next_session;
         txn.records.put(&keys::orphan(id), &Orphan { at, sessions_below, freeing: false, born: None })?;
     }
+    let forgets = nlink > 0 && !super::level::is_reached(txn, Level::SAFEGUARDS)?;
     txn.with_inode(id, |inode| {
         inode.nlink = nlink;
         // An orphan leaves its grant, because the leader frees orphans without asking an owner.
         inode.grant.take_if(|_| nlink == 0);
-        if nlink > 0 {
+        if forgets {
             // The file forgets the directory whose policy it follows, because it may have just lost its name
             // in that directory.
             inode.parent = NO_DIR;

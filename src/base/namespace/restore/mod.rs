@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
-//!               reclaim queue, revoked keys, policies, retained blocks
+//!               reclaim queue, revoked keys, policies, retained blocks, places of names, snapshots
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
 //! dropped       sessions, grants, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
@@ -22,13 +22,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::inspect::{SuperblockInfo, info};
+use super::names::{Crawl, NameCount, place_in};
 use super::ops::rewrite::CloneCount;
 use super::ops::rights::Revoked;
 use super::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
 use super::retained::{Dumps, RetainedAt};
 use super::routes::Route;
 use super::view::corrupt;
-use super::{View, ViewError, extents, keys, level_record};
+use super::{View, ViewError, extents, keys, level_record, snapshots};
 use crate::types::{
     BlockRef, ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, Policy, ROOT_INODE, StateHash,
     Timestamp,
@@ -210,6 +211,7 @@ impl Fate {
                 keys::SESSION
                 | keys::GRANT
                 | keys::ENDED_GRANT
+                | keys::WRITER
                 | keys::REPLY
                 | keys::META_NODE
                 | keys::RECLAIMED
@@ -226,6 +228,11 @@ impl Fate {
                 ))),
                 level => Ok(Self::Level(level)),
             },
+            Some(keys::PLACE) => place_in(key).and_then(|_| NameCount::decode(value)).map(|_| Self::Kept),
+            _ if key == keys::CRAWL => Crawl::decode(value).map(|_| Self::Kept),
+            Some(tag) if snapshots::TAGS.contains(&tag) => {
+                snapshots::validate(key, value).map(|()| Self::Kept)
+            }
             Some(keys::POLICY) => one().and_then(|_| Policy::decode(value)).map(|_| Self::Kept),
             _ if key == keys::DUMPS => Dumps::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::CLONE_COUNTS) => CloneCount::decode(value).map(|_| Self::Kept),
@@ -235,6 +242,9 @@ impl Fate {
             _ if key == keys::ORDERS => Orders::decode(value).map(|_| Self::Kept),
             _ if key == keys::LABEL => Label::decode(value).map(|_| Self::Kept),
             _ if key == keys::LINEAGE => Ok(Self::Lineage(Lineage::decode(value)?)),
+            Some(tag) if super::space::TAGS.contains(&tag) => {
+                Ok(if super::space::survives_restore(key, value)? { Self::Kept } else { Self::Dropped })
+            }
             _ => Err(wrong_key()),
         }
     }

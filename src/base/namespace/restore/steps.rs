@@ -14,6 +14,7 @@
 //! Not here: what becomes of each record (`mod.rs`).
 
 use super::super::backups::Backups;
+use super::super::names::Crawl;
 use super::super::ops::{level, nodes};
 use super::super::records::{Healthy, Restoring, Superblock, read};
 use super::super::txn::Step;
@@ -45,6 +46,10 @@ fn begin(txn: &mut Txn<'_>, dump: DumpStamp, floor: u64) -> Step<UpdateReply> {
     }
     if floor > FLOOR_MAX {
         return Err(FsError::Invalid.into());
+    }
+    if level::is_reached(txn, Level::SAFEGUARDS)? {
+        // The inodes of the dump lack their names, unless its level says otherwise.
+        txn.records.put(keys::CRAWL, &Crawl::default())?;
     }
     txn.founded()?.restoring = Some(Box::new(Restoring {
         dump,
@@ -111,6 +116,7 @@ fn part(
     restoring.last_key = bytes::Bytes::copy_from_slice(&restoring.last_key);
     for ((key, value), fate) in records.into_iter().zip(fates) {
         match fate {
+            Fate::Level(theirs) if theirs >= Level::SAFEGUARDS => txn.records.delete(keys::CRAWL)?,
             Fate::Superblock(_) | Fate::Level(_) | Fate::Dropped => {}
             Fate::Inode(id, inode) => txn.restore_inode(id, *inode)?,
             Fate::DataNode(node) => {

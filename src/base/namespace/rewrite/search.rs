@@ -27,7 +27,7 @@ pub struct Changed {
     /// Files whose extents, `parent` field, link count or mtime have changed.
     pub files: BTreeSet<InodeId>,
     /// Files that follow the policy of no directory (`parent` is `NO_DIR`), and have just got into that state
-    /// or changed their link count.
+    /// or changed their link count. Also files with several names of which one has changed.
     pub relinked: BTreeSet<InodeId>,
     /// The old and the new parent of directories that have moved.
     pub moves: BTreeSet<(InodeId, InodeId)>,
@@ -51,6 +51,10 @@ impl Changed {
                 // Extents within the first 4 KiB are skipped: most files are that small, and have no block.
                 (Some(&keys::EXTENT), ..) if keys::second(key) > Some(INLINE_LEN_MAX as u64) => {
                     self.files.insert(id);
+                }
+                (Some(&keys::PLACE), ..) if self.has_policies => {
+                    self.files.insert(id);
+                    self.relinked.insert(id);
                 }
                 (Some(&keys::BLOCK), Some(old), Some(new)) => {
                     match (Block::decode(old), Block::decode(new)) {

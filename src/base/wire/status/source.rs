@@ -6,8 +6,8 @@ use utoipa::ToSchema;
 
 use super::{ClusterStatus, PathStatus, ServerStatus};
 use crate::types::RetryClass;
-use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, Topic};
+use crate::wire::{PageTopic, RpcError};
 
 /// Why a status cannot be given. As JSON: `{"code":..,"error":..,"hint":..}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
@@ -95,6 +95,12 @@ pub trait StatusSource: Send + Sync + 'static {
     /// # Errors
     /// As [`StatusSource::lookup`].
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>>;
+
+    /// As [`StatusSource::report`], for quotas, the trash and snapshots.
+    #[doc(hidden)]
+    fn page(&self, _topic: PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {
+        Box::pin(async { Err(crate::types::FsError::Unsupported.into()) })
+    }
 }
 
 /// The reply that carries a report, or its error.

@@ -113,7 +113,8 @@ impl Nodes {
         };
         if let Some(earlier) = self.moves.iter_mut().find(|earlier| repeats(earlier)) {
             earlier.has_failed = true;
-            let mut ids = (0..=0xff).map(|top: u64| top << 56 | number_of(node));
+            // The highest bit marks the inodes of snapshots.
+            let mut ids = (0..=0x7f).map(|top: u64| top << 56 | number_of(node));
             return ids.find(|id| !self.nodes.contains_key(&key(*id))).unwrap_or(node);
         }
         if self.moves.len() >= MOVES_MAX {

@@ -1,0 +1,120 @@
+//! How long a snapshot takes, and what snapshots cost the writers.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use pohmelfs_client::Client;
+use pohmelfs_kit::{Shape, content_of, until};
+
+use crate::calls::rate_while;
+use crate::machine::{MIB, seconds, wait};
+use crate::names::Names;
+use crate::ours::{Ours, PATIENCE, disk_mib};
+use crate::plan::Plan;
+use crate::sides::{MODES, Side};
+use crate::table::{Table, median};
+
+const COLUMNS: [&str; 3] = ["no snapshot", "beside a snapshot", "under snapshot and quota"];
+
+pub fn measure(plan: &Plan) -> Vec<Table> {
+    let count = plan.size(10_000, 100);
+    let mut costs =
+        Table::new(format!("Files a second: {count} new files of 8 KiB, eight directories deep."))
+            .ratio(COLUMNS[2], COLUMNS[0]);
+    let mut figures = Table::new("Three metadata and three data servers; six for the code.".into());
+    let mut add = |row: &str, figure| figures.add(row, "figure", figure);
+    for _ in 0..plan.runs(1) {
+        // An older build has no snapshots.
+        let ours = Ours::start(plan, &plan.builds()[0], 3, 3);
+        make(&ours, count, 0, &mut costs, &mut || ());
+        make(&ours, count, 1, &mut costs, &mut || ours.order("snapshot create /0 s"));
+        let client = ours.uncached_client();
+        add(
+            "old records of a tree without snapshots",
+            wait(client.snapshot("/0", "s")).unwrap().kept_records as f64,
+        );
+        make(&ours, count, 2, &mut costs, &mut || {
+            ["snapshot create /2 s", "quota set /2 --bytes 1T"]
+                .into_iter()
+                .for_each(|words| ours.order(words))
+        });
+        wait(client.close());
+        drop(ours);
+        large(plan, &mut add);
+        add("snapshotted files at rest, coded 4+2, times their size", coded(plan));
+    }
+    vec![costs, figures]
+}
+
+fn make(ours: &Ours, count: u32, column: usize, table: &mut Table, prepare: &mut dyn FnMut()) {
+    let path = |mode| format!("{column}/{mode}/3/4/5/6/7/8");
+    MODES.iter().for_each(|(_, mode)| ours.order(&format!("fs mkdir -p /{}", path(*mode))));
+    prepare();
+    for (name, mode) in MODES {
+        let side = Side::ours(ours, name, mode, None);
+        let dir = side.root.join(path(mode));
+        let took = seconds(|| {
+            (0..count).for_each(|number| fs::write(dir.join(number.to_string()), [7; 8192]).unwrap());
+            File::open(&dir).unwrap().sync_all().unwrap();
+        });
+        table.add(name, COLUMNS[column], f64::from(count) / took);
+    }
+}
+
+/// The median time of a snapshot of the root, in milliseconds.
+fn take(client: &Client) -> f64 {
+    let times = [(); 5].map(|()| {
+        let took = seconds(|| assert!(wait(client.create_snapshot("/", "timed")).unwrap().silent.is_empty()));
+        wait(client.remove_snapshot(&wait(client.snapshot("/", "timed")).unwrap())).unwrap();
+        1e3 * took
+    });
+    median(&times)
+}
+
+fn large(plan: &Plan, add: &mut dyn FnMut(&str, f64)) {
+    let (ours, mut names) = (Ours::start(plan, &plan.builds()[0], 3, 3), Names::default());
+    let client = ours.uncached_client();
+    for inodes in plan.inodes(&[10_000_000]) {
+        names.fill(&ours, inodes);
+        add(&format!("a snapshot of {inodes} inodes, idle, ms"), take(&client));
+        let sides = [(); 4].map(|()| Side::ours(&ours, "writer", "writeback", None));
+        let files = [0, 1, 2, 3].map(|at| File::create(sides[at].root.join(at.to_string())).unwrap());
+        let goes_on = AtomicBool::new(true);
+        let write = |at: usize, number: usize| {
+            files[at].write_all_at(&[7; 4096], (number % 1024 * 4096) as u64).unwrap();
+            goes_on.load(Relaxed)
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| rate_while(4, PATIENCE / 30, &write));
+            add(&format!("a snapshot of {inodes} inodes, four writing mounts, ms"), take(&client));
+            goes_on.store(false, Relaxed);
+        });
+    }
+    let rate = || names.creates(&client, plan.time(5_000), 16).rate_when(|_| true);
+    let (before, kept) = (rate(), wait(client.create_snapshot("/", "kept")).unwrap());
+    // Each new name in an older directory leaves one old record.
+    let records = plan.size(1_000_000, 1_000);
+    while wait(client.snapshot("/", "kept")).unwrap().kept_records < records {
+        rate();
+    }
+    wait(client.remove_snapshot(&kept)).unwrap();
+    add(&format!("creates while {records} old records are freed, part of their rate"), rate() / before);
+    wait(client.close());
+}
+
+fn coded(plan: &Plan) -> f64 {
+    let shape = Shape { data: 6, meta_timers: "rewrite_ms = 300".into(), ..Shape::default() };
+    let (ours, blocks) = (Ours::of(plan, &plan.builds()[0], shape), plan.size(64, 2));
+    let client = ours.uncached_client();
+    wait(client.write("/f", content_of("f", blocks * 4 * MIB))).unwrap();
+    wait(client.close());
+    ours.order("snapshot create / s");
+    ours.order("policy set / --erasure 4+2 --cold-after 0");
+    let stored = || ours.cluster.data().iter().map(disk_mib).sum::<f64>() / (4 * blocks) as f64;
+    wait(until("only shards", async || match ours.cluster.block_count().await? {
+        count if count == 6 * blocks as u64 && stored() < 2.0 => Ok(()),
+        count => Err(format!("{count} replicas and shards")),
+    }));
+    stored()
+}

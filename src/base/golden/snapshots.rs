@@ -1,0 +1,95 @@
+//! Samples of the messages and commands for snapshots of directories.
+
+use bytes::Bytes;
+
+use crate::types::past::{PastAnswer, PastQuery};
+use crate::types::snapshots::*;
+use crate::types::{Cred, Epoch, InodeId, Name, Query, QueryReply, SessionId, Timestamp, Update};
+use crate::wire::message::{MetaReply, MetaRequest};
+
+const DIR: InodeId = InodeId(300);
+const PERIOD: Period = Period { secs: 3600, keep: 24 };
+
+pub(crate) fn snapshot() -> Snapshot {
+    let NewSnapshot { dir, name, id, is_backup, silent } = new();
+    Snapshot {
+        number: 2,
+        id,
+        dir,
+        path: "/d".into(),
+        name,
+        taken: Timestamp(5),
+        uid: 6,
+        period_secs: Some(7),
+        is_held: false,
+        is_backup,
+        silent,
+        kept_bytes: 8,
+        kept_records: 9,
+    }
+}
+
+pub(crate) fn schedule() -> Schedule {
+    Schedule { dir: DIR, path: "/d".into(), periods: vec![(PERIOD, Timestamp(5))] }
+}
+
+fn new() -> NewSnapshot {
+    NewSnapshot { dir: DIR, name: "a".into(), id: 1 << 100, is_backup: true, silent: vec!["m".into()] }
+}
+
+fn flush() -> Flush {
+    let [waiting, failed] = [3, 4].map(|id| [(SessionId(id), "m".to_owned())].into());
+    Flush { round: 1, wait_count: 2, waiting, failed }
+}
+
+pub(super) fn updates() -> [Update; 6] {
+    use SnapshotUpdate::{Create, ForceRemove, Hold, MarkSent, Remove, Schedule};
+    let (dir, number) = (DIR, 2);
+    [
+        Create(new()),
+        Remove { dir, number },
+        MarkSent { dir, number },
+        ForceRemove(2),
+        Hold(2, true),
+        Schedule(dir, vec![PERIOD]),
+    ]
+    .map(|update| Update::Snapshot(Box::new(update)))
+}
+
+pub(super) fn steps() -> [SnapshotStep; 3] {
+    let take =
+        SnapshotStep::Take { new: Box::new(new()), period_secs: 7, due: Timestamp(5), next: Timestamp(6) };
+    [SnapshotStep::Name, SnapshotStep::Sweep, take]
+}
+
+pub(super) fn requests() -> Vec<MetaRequest> {
+    let lists = [Which::All, Which::Of(DIR), Which::Showing(DIR), Which::Number(2)];
+    let queries =
+        lists.into_iter().map(|which| PastQuery::List { which, name: Some("a".into()), upto: 9 }).chain([
+            PastQuery::At { number: 2, query: Query::GetAttr { inode: DIR }, skipped: 3 },
+            PastQuery::Touched { older: 1, newer: 2, after: Some(Bytes::from_static(b"c")) },
+            PastQuery::Paths { number: 2, inodes: vec![DIR] },
+            PastQuery::Schedules { after: DIR },
+        ]);
+    queries
+        .map(|query| MetaRequest::Past { cred: Cred::root(), query })
+        .chain([MetaRequest::Flush(flush())])
+        .collect()
+}
+
+pub(super) fn replies() -> Vec<MetaReply> {
+    let name = Name::new("a").unwrap();
+    let answers = [
+        PastAnswer::List(vec![snapshot()], Some(1)),
+        PastAnswer::At(QueryReply::Target(Bytes::from_static(b"t"))),
+        PastAnswer::Skipped(3),
+        PastAnswer::Touched((vec![Touch::Inode(DIR), Touch::Name(DIR, name.clone())], None)),
+        PastAnswer::Paths(vec![vec![vec![name]]]),
+        PastAnswer::Schedules(vec![schedule()], Some(DIR)),
+    ];
+    answers
+        .into_iter()
+        .map(|answer| MetaReply::Past { result: Ok(answer), epoch: Epoch(4) })
+        .chain([MetaReply::Flush(flush())])
+        .collect()
+}

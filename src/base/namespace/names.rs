@@ -1,0 +1,251 @@
+//! The way from an inode back to its names, from format level 4 on.
+//!
+//! A name is known by its [`Place`]. An inode with one name has the place in its own record, which costs two
+//! bytes. A file with several names has all places in a table, and the directory of one of them as `parent`.
+//! `dentry` notes each name that comes or goes, and [`follow`] writes the places after the operation.
+//!
+//! After an upgrade a crawl visits the dentries in the order of their keys.
+//! Holds: exactly the names that the crawl has passed have places.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use serde::{Deserialize, Serialize};
+
+use super::policies::NO_DIR;
+use super::records::{Inode, Record, Slot, read};
+use super::txn::{Naming, Overlay};
+use super::view::{corrupt, page, scan};
+use super::{Txn, View, ViewError, keys, level_record, writers};
+use crate::types::{Cookie, InodeId, Level, Name};
+
+/// A directory, and the upper bits of a cookie. Among ten million names, 150 share these bits.
+pub(super) type Place = (InodeId, u16);
+
+const HINT_SHIFT: u32 = 47;
+/// The dentries that one command of the crawl visits: a few milliseconds.
+const CRAWL_STEP: usize = if cfg!(test) { 3 } else { 1024 };
+
+/// The first dentry that the crawl has not visited. The record is gone when the crawl is done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) struct Crawl(pub(super) InodeId, pub(super) Cookie);
+
+impl Record for Crawl {
+    const NAME: &'static str = "crawl of names";
+}
+
+/// The number of a file's names in one place.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct NameCount(pub(super) u32);
+
+impl Record for NameCount {
+    const NAME: &'static str = "place of names";
+}
+
+impl Crawl {
+    const DONE: Self = Self(InodeId(u64::MAX), Cookie(u64::MAX));
+
+    /// None below format level 4.
+    fn of(view: &dyn View) -> Result<Option<Self>, ViewError> {
+        if level_record::level(view)?.0 < Level::SAFEGUARDS {
+            return Ok(None);
+        }
+        Ok(Some(read(view, keys::CRAWL)?.unwrap_or(Self::DONE)))
+    }
+
+    fn at(key: &[u8]) -> Result<Self, ViewError> {
+        let numbers = keys::first(key).zip(keys::second(key));
+        numbers
+            .map(|(dir, cookie)| Self(InodeId(dir), Cookie(cookie)))
+            .ok_or_else(|| corrupt(format!("dentry key {key:02x?}")))
+    }
+}
+
+/// True if all names have places.
+pub(super) fn are_known(view: &dyn View) -> Result<bool, ViewError> {
+    Ok(Crawl::of(view)? == Some(Crawl::DONE))
+}
+
+fn hint(cookie: Cookie) -> u16 {
+    u16::try_from(cookie.0 >> HINT_SHIFT).unwrap_or(u16::MAX)
+}
+
+pub(super) fn has_several(inode: &Inode) -> bool {
+    inode.nlink > 1 && !inode.is_dir()
+}
+
+/// Up to `limit` places of an inode.
+pub(super) fn places(
+    view: &dyn View,
+    id: InodeId,
+    inode: &Inode,
+    limit: usize,
+) -> Result<Vec<Place>, ViewError> {
+    if has_several(inode) {
+        return listed(view, &keys::places(id), limit);
+    }
+    Ok(Vec::from_iter(inode.hint.map(|hint| (inode.parent, hint))))
+}
+
+fn listed(view: &dyn View, range: &keys::Range, limit: usize) -> Result<Vec<Place>, ViewError> {
+    page(view, range, limit)?.iter().map(|(key, _)| place_in(key)).collect()
+}
+
+pub(super) fn place_in(key: &[u8]) -> Result<Place, ViewError> {
+    match (key.get(..17).and_then(keys::second), key.get(17..)) {
+        (Some(dir), Some(&[high, low])) => Ok((InodeId(dir), u16::from_be_bytes([high, low]))),
+        _ => Err(corrupt(format!("key {key:02x?} has a wrong length"))),
+    }
+}
+
+/// The names in a place that lead to the inode.
+pub(super) fn at(view: &dyn View, id: InodeId, (dir, hint): Place) -> Result<Vec<Name>, ViewError> {
+    let [from, to] =
+        [0, 1].map(|more| keys::dentry(dir, Cookie((u64::from(hint) + more) << HINT_SHIFT)).to_vec());
+    let mut found = Vec::new();
+    scan(view, &keys::Range { from, to }, |_, slot| {
+        found.extend(Slot::decode(slot)?.entry.filter(|entry| entry.inode == id).map(|entry| entry.name));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(found)
+}
+
+/// The name of an inode that has exactly one.
+pub(super) fn name_of(view: &dyn View, id: InodeId, inode: &Inode) -> Result<Option<Name>, ViewError> {
+    inode.hint.map_or(Ok(None), |hint| Ok(at(view, id, (inode.parent, hint))?.pop()))
+}
+
+/// Writes the places of the names that have come and gone since the last call.
+pub(super) fn follow(txn: &mut Txn<'_>) -> Result<(), ViewError> {
+    let mut namings = txn.records.namings.take();
+    // An owner leaves this to the servers, which run its updates again.
+    if !namings.is_empty()
+        && txn.records.counts_blocks
+        && let Some(crawl) = Crawl::of(&txn.records)?
+    {
+        namings.sort_by_key(|naming| naming.inode);
+        for of_inode in namings.chunk_by(|a, b| a.inode == b.inode) {
+            follow_inode(txn, of_inode, crawl)?;
+        }
+    }
+    namings.clear();
+    txn.records.namings.replace(namings);
+    Ok(())
+}
+
+fn follow_inode(txn: &mut Txn<'_>, namings: &[Naming], crawl: Crawl) -> Result<(), ViewError> {
+    let id = namings[0].inode;
+    let Some(inode) = txn.any_inode(id)? else { return Ok(()) };
+    let (parent, own, is_named, has_several) =
+        (inode.parent, inode.hint, inode.nlink > 0, has_several(inode));
+    let mut known = namings.iter().filter(|naming| Crawl(naming.dir, naming.cookie) < crawl);
+    let may_be_listed = own.is_none() && namings.iter().any(|naming| !naming.comes);
+    let (parent, own) = if has_several || may_be_listed {
+        if let Some(own) = own {
+            count(&txn.records, id, (parent, own), true)?;
+        }
+        known.try_for_each(|naming| {
+            count(&txn.records, id, (naming.dir, hint(naming.cookie)), naming.comes)
+        })?;
+        match listed(&txn.records, &keys::places(id), 1)?.pop() {
+            Some(last) if !has_several => {
+                count(&txn.records, id, last, false)?;
+                (last.0, Some(last.1))
+            }
+            first if is_named && has_left(&txn.records, id, parent, namings)? => {
+                (first.map_or(NO_DIR, |(dir, _)| dir), None)
+            }
+            _ => (parent, None),
+        }
+    } else {
+        known
+            .rfind(|naming| naming.comes && is_named)
+            .map_or((parent, None), |new| (new.dir, Some(hint(new.cookie))))
+    };
+    txn.with_inode(id, |inode| (inode.parent, inode.hint) = (parent, own))
+}
+
+/// True if the file needs another `parent`.
+fn has_left(view: &dyn View, id: InodeId, parent: InodeId, namings: &[Naming]) -> Result<bool, ViewError> {
+    let here = |comes| namings.iter().any(|naming| naming.dir == parent && naming.comes == comes);
+    Ok(parent == NO_DIR
+        || (here(false) && !here(true) && listed(view, &keys::places_in(id, parent), 1)?.is_empty()))
+}
+
+fn count(records: &Overlay<'_>, id: InodeId, (dir, hint): Place, comes: bool) -> Result<(), ViewError> {
+    let key = keys::place(id, dir, hint);
+    match read::<NameCount>(records, &key)?.unwrap_or_default().0.saturating_add_signed(if comes {
+        1
+    } else {
+        -1
+    }) {
+        0 => records.delete(&key),
+        count => records.put(&key, &NameCount(count)),
+    }
+}
+
+/// Visits the next dentries.
+pub(super) fn crawl(txn: &mut Txn<'_>) -> Result<(), ViewError> {
+    let Some(Crawl(dir, cookie)) = read(&txn.records, keys::CRAWL)? else { return Ok(()) };
+    let slots =
+        page(&txn.records, &keys::all_dentries().starting(&keys::dentry(dir, cookie)), CRAWL_STEP + 1)?;
+    for (key, slot) in slots.iter().take(CRAWL_STEP) {
+        let (Crawl(dir, cookie), Some(entry)) = (Crawl::at(key)?, Slot::decode(slot)?.entry) else {
+            continue;
+        };
+        follow_inode(txn, &[Naming { inode: entry.inode, dir, cookie, comes: true }], Crawl::DONE)?;
+        // Claims and grants of the older level have not entered their sessions.
+        let Inode { claim, grant, .. } = txn.named(entry.inode)?;
+        claim.into_iter().chain(grant).try_for_each(|(session, _)| writers::enter(&txn.records, session))?;
+    }
+    match slots.get(CRAWL_STEP) {
+        Some((key, _)) => txn.records.put(keys::CRAWL, &Crawl::at(key)?),
+        None => txn.records.delete(keys::CRAWL),
+    }
+}
+
+/// A line for each place that the dentries contradict.
+pub(super) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
+    let (crawl, mut surplus) =
+        (Crawl::of(view)?.unwrap_or_default(), BTreeMap::<(InodeId, Place), i64>::new());
+    scan(view, &keys::all_dentries().until(&keys::dentry(crawl.0, crawl.1)), |key, slot| {
+        if let (Crawl(dir, cookie), Some(entry)) = (Crawl::at(key)?, Slot::decode(slot)?.entry) {
+            *surplus.entry((entry.inode, (dir, hint(cookie)))).or_default() -= 1;
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    let (mut linked, mut bad) = (Vec::new(), Vec::new());
+    scan(view, &keys::all_inodes(), |key, inode| {
+        let (id, inode) = (keys::subject(key).unwrap_or_default(), Inode::decode(inode)?);
+        if has_several(&inode) {
+            linked.push(id);
+            let is_there =
+                surplus.range((id, (inode.parent, 0))..=(id, (inode.parent, u16::MAX))).next().is_some();
+            bad.extend(
+                (crawl == Crawl::DONE && !is_there).then(|| format!("inode {id} has no name in its parent")),
+            );
+        }
+        if let Some(hint) = inode.hint {
+            *surplus.entry((id, (inode.parent, hint))).or_default() += 1;
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    scan(view, &keys::Range::prefix(&[keys::PLACE]), |key, count| {
+        let id = InodeId(keys::first(key).unwrap_or_default());
+        bad.extend(
+            linked
+                .binary_search(&id)
+                .is_err()
+                .then(|| format!("inode {id} is in the table of further names")),
+        );
+        *surplus.entry((id, place_in(key)?)).or_default() += i64::from(NameCount::decode(count)?.0);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    surplus.retain(|_, surplus| *surplus != 0);
+    bad.extend(
+        surplus
+            .iter()
+            .map(|((id, (dir, _)), by)| format!("inode {id} miscounts its names in directory {dir} by {by}")),
+    );
+    Ok(bad)
+}

@@ -1,0 +1,276 @@
+//! Answers questions about snapshots. No answer needs a lease, and none recalls anybody.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::super::keys::{self, Range};
+use super::super::lookup::usable_dir;
+use super::super::records::{Record, Slot, read};
+use super::super::txn::{Before, Step, Stop};
+use super::super::view::page;
+use super::super::{Touched, Txn, View, ViewError, access, bounds};
+use super::past::Past;
+use super::records::{
+    self, COMMON, ENTRY, HEAD, Head, List, SCHEDULE, State, saved_for, snapshot_key, wrong,
+};
+use super::sight::{Asker, Sight};
+use super::{olds, walk};
+use crate::types::past::{PastAnswer, PastQuery};
+use crate::types::snapshots::{Schedule, Snapshot, SnapshotStep, Touch, Touches, Which};
+use crate::types::{Access, Cred, FsError, FsResult, InodeId, KeyInfo, Payload, Query, QueryReply, Update};
+
+const PAGE: usize = if cfg!(test) { 3 } else { PastQuery::PAGE };
+/// Most paths of one inode. An answer also ends when it has so many.
+const PATHS_MAX: usize = 1024;
+
+/// Answers one question for the holder of `key`.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn answer(
+    live: &dyn View,
+    key: Option<&KeyInfo>,
+    cred: &Cred,
+    query: &PastQuery,
+) -> Result<FsResult<PastAnswer>, ViewError> {
+    if cred.groups.len() > Cred::GROUPS_MAX {
+        return Ok(Err(FsError::Invalid));
+    }
+    let key = key.filter(|key| key.is_confined());
+    let cred = key.map_or_else(|| cred.clone(), |key| key.users.map(cred));
+    let asker = Asker { live, key, cred: access::rights_of(live, &cred)? };
+    let answer = match query {
+        PastQuery::List { which, name, upto } => list(asker, *which, name.as_deref(), *upto),
+        PastQuery::At { number, query, skipped } => at(asker, *number, query, *skipped),
+        PastQuery::Touched { older, newer, after } => {
+            touched(asker, *older, *newer, after.as_ref()).map(PastAnswer::Touched)
+        }
+        PastQuery::Paths { number, inodes } => paths(asker, *number, inodes),
+        PastQuery::Schedules { after } => schedules_of(asker, *after),
+    };
+    match answer {
+        Ok(answer) => Ok(Ok(answer)),
+        Err(Stop::Fs(error)) => Ok(Err(error)),
+        Err(Stop::View(error)) => Err(error),
+    }
+}
+
+fn list(asker: Asker<'_>, which: Which, name: Option<&str>, upto: u32) -> Step<PastAnswer> {
+    let (Asker { live, cred, .. }, mut numbers) = (asker, BTreeSet::new());
+    let newest = match which {
+        Which::All => vec![List { dir: COMMON, number: upto }],
+        Which::Of(dir) => {
+            access::require(&usable_dir(live, dir)?, cred, Access::EXEC)?;
+            vec![List { dir, number: upto }]
+        }
+        Which::Showing(dir) => walk::lists(&mut Txn::new(live), &Before::default(), dir)?
+            .into_iter()
+            .map(|(list, _)| list)
+            .collect(),
+        Which::Number(number) => {
+            numbers.insert(number);
+            Vec::new()
+        }
+    };
+    for list in newest {
+        let lists = List { number: list.number.min(upto), ..list }.and_older(live, PAGE + 1)?;
+        numbers.extend(lists.iter().map(|(list, _)| list.number));
+    }
+    let mut found = Vec::new();
+    for number in numbers.iter().rev().take(PAGE) {
+        match listed(asker, which, name, *number) {
+            Ok(snapshot) => found.extend(snapshot),
+            Err(Stop::Fs(_)) => {}
+            Err(unreadable) => return Err(unreadable),
+        }
+    }
+    Ok(PastAnswer::List(found, numbers.into_iter().nth_back(PAGE)))
+}
+
+fn listed(asker: Asker<'_>, which: Which, name: Option<&str>, number: u32) -> Step<Option<Snapshot>> {
+    let (sight, cred) = (asker.open(number)?, asker.cred);
+    if name.is_some_and(|name| name != sight.snapshot.name) {
+        return Ok(None);
+    }
+    let dir = match which {
+        Which::All | Which::Of(_) => sight.snapshot.dir,
+        Which::Showing(dir) => dir,
+        Which::Number(_) => sight.top,
+    };
+    let Some((dir, _)) = sight.reach(dir, cred, 1)? else { return Ok(None) };
+    let Sight { mut snapshot, top, .. } = sight;
+    if which == Which::All && !access::owns(&dir, cred) && snapshot.uid != cred.uid {
+        return Ok(None);
+    }
+    if asker.key.is_some() {
+        snapshot.silent.fill("a mount".to_owned());
+    }
+    Ok(Some(if top == snapshot.dir { with_kept(asker.live, snapshot)? } else { snapshot }))
+}
+
+fn with_kept(view: &dyn View, mut snapshot: Snapshot) -> Result<Snapshot, ViewError> {
+    for list in List::both(&snapshot) {
+        let head = read::<Head>(view, &list.key(HEAD))?.unwrap_or_default();
+        snapshot.kept_bytes = snapshot.kept_bytes.saturating_add(head.bytes);
+        snapshot.kept_records = snapshot.kept_records.saturating_add(head.entry_count);
+    }
+    Ok(snapshot)
+}
+
+fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAnswer> {
+    use Query::{
+        Extents, GetAttr, GetXattr, Here, ListXattr, Lookup, Parent, ReadDir, ReadLink, Steps, Walk,
+    };
+    let walks = matches!(query, Lookup { .. } | Walk { .. } | Steps { .. } | Here { .. } | Parent { .. });
+    let pages = matches!(query, ReadDir { .. } | Query::List { .. } | Extents { .. });
+    let looks = matches!(
+        query,
+        GetAttr { .. } | Query::Access { .. } | ReadLink { .. } | GetXattr { .. } | ListXattr { .. }
+    );
+    let (id, used) = query.uses().filter(|_| walks || pages || looks).ok_or(FsError::Unsupported)?;
+    let sight = asker.open(number)?;
+    // As in the live tree, the caller's own way to an inode was checked when it was walked.
+    let (inode, _) = sight.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
+    if !bounds::permits(sight.users, &inode, used) {
+        return Err(FsError::Denied.into());
+    }
+    let query =
+        if matches!(query, Parent { .. }) && id == sight.top { &GetAttr { inode: id } } else { query };
+    let past = Past::new(asker.live, number, pages.then_some(skipped));
+    let mut reply = super::super::query(&past, asker.cred, query)??;
+    if let Some(paused) = past.paused.get() {
+        match &mut reply {
+            QueryReply::Page { entries, end } if !entries.is_empty() => *end = false,
+            QueryReply::Listed { entries, end } if !entries.is_empty() => *end = false,
+            QueryReply::Extents { extents, end, .. } if !extents.is_empty() => *end = false,
+            _ => return Ok(PastAnswer::Skipped(paused)),
+        }
+    }
+    Ok(PastAnswer::At(reply))
+}
+
+fn whole(asker: Asker<'_>, number: u32) -> Step<Sight<'_>> {
+    Ok(Some(asker.open(number)?).filter(|sight| sight.top == sight.snapshot.dir).ok_or(FsError::Denied)?)
+}
+
+/// Reads the common lists and then the directory's own, each from the newest to the oldest. A sweep moves entries
+/// in the same direction, so none escapes between two pages.
+fn touched(asker: Asker<'_>, older: u32, newer: u32, after: Option<&Bytes>) -> Step<Touches> {
+    let sights = [whole(asker, older)?, whole(asker, newer)?];
+    if older > newer || sights[0].snapshot.dir != sights[1].snapshot.dir {
+        return Err(FsError::Invalid.into());
+    }
+    let mut entries = Vec::new();
+    for dir in [COMMON, sights[0].snapshot.dir] {
+        let [from, to] =
+            [newer, older].map(|number| List { dir, number: number.saturating_sub(1) }.key(ENTRY));
+        let range = match after {
+            Some(after) if after[..] >= from[..] => Range { from, to }.behind(after),
+            _ => Range { from, to },
+        };
+        entries.extend(page(asker.live, &range, PAGE - entries.len())?);
+    }
+    let mut slots = BTreeMap::<InodeId, Vec<&[u8]>>::new();
+    for (entry, _) in &entries {
+        let key = List::split(entry)?.1;
+        let of_inode = slots.entry(saved_for(key).ok_or_else(|| wrong(entry))?).or_default();
+        of_inode.extend((key[0] == keys::DENTRY).then_some(key));
+    }
+    let mut found = Vec::new();
+    for (id, slots) in slots {
+        for sight in &sights {
+            let Some((inode, _)) = sight.reach(id, asker.cred, 1)? else { break };
+            found.extend((sight.snapshot.number == older).then_some(Touch::Inode(id)));
+            if slots.is_empty() {
+                break;
+            }
+            // To leave the names out would make a backup incomplete without a word.
+            access::require(&inode, asker.cred, Access::READ)?;
+            for key in &slots {
+                found.extend(
+                    read::<Slot>(&sight.past, key)?
+                        .and_then(|slot| slot.entry)
+                        .map(|entry| Touch::Name(id, entry.name)),
+                );
+            }
+        }
+    }
+    Ok((found, entries.get(PAGE - 1).map(|(last, _)| Bytes::copy_from_slice(last))))
+}
+
+fn paths(asker: Asker<'_>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {
+    let (sight, mut all, mut count) = (whole(asker, number)?, Vec::new(), 0);
+    for id in inodes.iter().take(PAGE) {
+        let paths = sight.reach(*id, asker.cred, PATHS_MAX)?.map(|(_, paths)| paths).unwrap_or_default();
+        count += paths.len();
+        all.push(paths);
+        if count >= PATHS_MAX {
+            break;
+        }
+    }
+    Ok(PastAnswer::Paths(all))
+}
+
+fn schedules_of(asker: Asker<'_>, after: InodeId) -> Step<PastAnswer> {
+    let (all, mut found) = (schedules_after(asker.live, after, PAGE)?, Vec::new());
+    let next = all.get(PAGE - 1).map(|last| last.dir);
+    for schedule in all {
+        found.extend(asker.has(schedule.dir, &schedule.path)?.then_some(schedule));
+    }
+    Ok(PastAnswer::Schedules(found, next))
+}
+
+fn schedules_after(view: &dyn View, after: InodeId, limit: usize) -> Result<Vec<Schedule>, ViewError> {
+    let range = Range::prefix(&[SCHEDULE]).behind(&keys::one(SCHEDULE, after.0));
+    page(view, &range, limit)?.iter().map(|(_, schedule)| Schedule::decode(schedule)).collect()
+}
+
+/// All schedules.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn schedules(view: &dyn View) -> Result<Vec<Schedule>, ViewError> {
+    schedules_after(view, InodeId(0), usize::MAX)
+}
+
+/// All snapshots, the newest first.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn all(view: &dyn View) -> Result<Vec<Snapshot>, ViewError> {
+    records::of_dir(view, COMMON)?.into_iter().map(|snapshot| with_kept(view, snapshot)).collect()
+}
+
+/// The next step of the work in the background, if there is any.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn chore(view: &dyn View) -> Result<Option<SnapshotStep>, ViewError> {
+    if view.get(keys::CRAWL)?.is_some() {
+        return Ok(Some(SnapshotStep::Name));
+    }
+    Ok(olds::has_litter(view)?.then_some(SnapshotStep::Sweep))
+}
+
+/// A snapshot that would keep what `update` changes or removes, so that the update takes room.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn in_the_way(view: &dyn View, update: &Update) -> Result<Option<Snapshot>, ViewError> {
+    // The calls of an owner have returned, and access times save nothing.
+    let is_exempt =
+        matches!(update.describe().payload, Payload::Owner(_) | Payload::Resend(_) | Payload::Reads(_));
+    if is_exempt || State::of(view)?.count == 0 {
+        return Ok(None);
+    }
+    let (touched, mut txn) = (Touched::by(update), Txn::new(view));
+    for id in touched.find_targets(view)?.into_iter().chain(touched.inodes) {
+        if let Some((list, _)) =
+            walk::lists(&mut txn, &Before::default(), id)?.iter().find(|(_, head)| id < head.next_inode)
+        {
+            return read(view, &snapshot_key(list.number));
+        }
+    }
+    Ok(None)
+}

@@ -1,0 +1,29 @@
+//! Snapshots of directories (decision 0048).
+//!
+//! Snapshot *n* begins *era n*. The first change of a record after a snapshot that contains it saves the old
+//! value under the present era. A snapshot shows the first old value from its era on, or else the live one.
+//!
+//! No operation knows of this: `apply` runs each command through `saving`, which looks at what was written.
+//! Holds: a cluster without snapshots pays one cached read for each command.
+//!
+//! Reading order: `records`, `past`, `walk`, `olds`, `save`, `updates`, `sight`, `answers`, `verify`.
+
+mod answers;
+#[cfg(test)]
+mod model;
+mod olds;
+mod past;
+mod records;
+mod save;
+mod sight;
+#[cfg(test)]
+mod tests;
+mod updates;
+mod verify;
+mod walk;
+
+pub use answers::{all, answer, chore, in_the_way, schedules};
+pub(super) use records::TAGS;
+pub(super) use save::saving;
+pub(super) use updates::{step, update};
+pub(super) use verify::{old_blocks, validate, verify};

@@ -1,0 +1,108 @@
+//! The state as of a snapshot, as one more view.
+//!
+//! Holds: it is right for the inodes that the snapshot contains. Other inodes may show any mix of times, so
+//! `sight` checks first.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::super::keys::{self, Range};
+use super::super::records::Record;
+use super::super::view::{page, scan};
+use super::super::{View, ViewError};
+use super::records::{Old, eras, old_bound, saved_for, split_old};
+
+/// A scan that may pause passes over at most so many keys of other times: a few milliseconds.
+const SKIPS_MAX: usize = if cfg!(test) { 2 } else { 4096 };
+/// A scan reads ahead by so many keys at first, and twice as far each time up to the second number.
+const AHEAD: (usize, usize) = if cfg!(test) { (1, 4) } else { (8, 512) };
+
+type Values = BTreeMap<Vec<u8>, Option<Bytes>>;
+
+pub(super) struct Past<'v> {
+    live: &'v dyn View,
+    number: u32,
+    /// If set, a scan of dentries or extents may pause, and begins after the key that ends in this number.
+    skipped: Option<u64>,
+    /// Where a scan has paused.
+    pub(super) paused: Cell<Option<u64>>,
+}
+
+impl<'v> Past<'v> {
+    pub(super) fn new(live: &'v dyn View, number: u32, skipped: Option<u64>) -> Self {
+        Self { live, number, skipped, paused: Cell::new(None) }
+    }
+
+    /// The values of the first keys of `range`, which shrinks by them.
+    fn take(&self, range: &mut Range, limit: usize) -> Result<Values, ViewError> {
+        let live = page(self.live, range, limit + 1)?;
+        let mut end = live.get(limit).map_or(&range.to, |(key, _)| key).clone();
+        // A key that has only earlier eras counts too, so that the work stays bounded.
+        let (mut values, mut saved) = (Values::new(), Values::new());
+        scan(self.live, &Range { from: old_bound(&range.from), to: old_bound(&end) }, |old, value| {
+            let (key, era) = split_old(old)?;
+            if values.len() == limit && !values.contains_key(&key) {
+                end = key;
+                return Ok(ControlFlow::Break(()));
+            }
+            if key >= range.from && !saved.contains_key(&key) {
+                if era >= self.number {
+                    saved.insert(key.clone(), Old::decode(value)?.value);
+                }
+                values.insert(key, None);
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        values.extend(
+            live.into_iter().take_while(|(key, _)| *key < end).map(|(key, value)| (key, Some(value))),
+        );
+        values.extend(saved);
+        range.from = end;
+        Ok(values)
+    }
+}
+
+impl View for Past<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        if saved_for(key).is_some()
+            && let Some((_, old)) = page(self.live, &eras(key, self.number), 1)?.pop()
+        {
+            return Ok(Old::decode(&old)?.value);
+        }
+        self.live.get(key)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), ViewError> {
+        if saved_for(from).is_none() {
+            return self.live.scan(from, to, each);
+        }
+        let mut range = Range { from: from.to_vec(), to: to.to_vec() };
+        let skipped = self.skipped.filter(|_| matches!(from[0], keys::DENTRY | keys::EXTENT));
+        if let Some(skipped) = skipped {
+            range.from = range.from.max([&from[..9], &skipped.saturating_add(1).to_be_bytes()].concat());
+        }
+        let (mut limit, mut skip_count) = (AHEAD.0, 0);
+        while range.from < range.to {
+            for (key, value) in self.take(&mut range, limit)? {
+                skip_count += usize::from(value.is_none());
+                if skipped.is_some() && skip_count == SKIPS_MAX {
+                    self.paused.set(keys::second(&key));
+                    return Ok(());
+                }
+                if value.is_some_and(|value| each(&key, &value).is_break()) {
+                    return Ok(());
+                }
+            }
+            limit = AHEAD.1.min(2 * limit);
+        }
+        Ok(())
+    }
+}

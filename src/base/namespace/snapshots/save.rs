@@ -1,0 +1,135 @@
+//! Saves what a command has overwritten, for the snapshots that contain it.
+//!
+//! This happens after each command, and not at the end of a run: servers divide the log into different runs.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::super::records::Inode;
+use super::super::txn::{Before, Step, Stop};
+use super::super::view::page;
+use super::super::{Key, Op, Txn, View, ViewError, keys};
+use super::records::{COMMON, List, State, TIES, eras, old_key, saved_for};
+use super::{olds, walk};
+use crate::types::{InodeId, RewriteStep, UpdateReply};
+
+/// What a command has done to one inode.
+#[derive(Default)]
+struct Changed {
+    /// The keys that have no old record of this era, with their earlier values.
+    unsaved: Vec<(Key, Option<Bytes>)>,
+    /// It may have left a tree.
+    has_moved: bool,
+}
+
+/// Calls `run`, which applies `op`.
+pub(crate) fn saving(
+    txn: &mut Txn<'_>,
+    op: &Op,
+    run: &dyn Fn(&mut Txn<'_>) -> Step<UpdateReply>,
+) -> Step<UpdateReply> {
+    let state = State::of(&txn.records)?;
+    if state.count == 0 || matches!(op, Op::Restore(_)) {
+        return run(txn);
+    }
+    let (reply, before) = txn.noting_writes(run);
+    let is_invisible = matches!(op, Op::Rewrite(RewriteStep::Swap { .. })) && !has_old_extents(txn, &before)?;
+    if !is_invisible && !matches!(reply, Err(Stop::View(_))) {
+        save(txn, &before, state)?;
+    }
+    reply
+}
+
+/// A swap changes no byte of a file. So snapshots share its new block, unless they have old records under its
+/// keys, which would not fit between the new extents.
+fn has_old_extents(txn: &Txn<'_>, before: &Before) -> Result<bool, ViewError> {
+    for key in before.records.keys().filter(|key| key[0] == keys::EXTENT) {
+        if !page(&txn.records, &eras(key, 0), 1)?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn save(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), ViewError> {
+    let mut moved = Vec::new();
+    for (id, Changed { unsaved, has_moved }) in changes(txn, before, state)? {
+        let found = walk::lists(txn, before, id)?;
+        let older =
+            Vec::from_iter(found.iter().filter(|(_, head)| id < head.next_inode).map(|(list, _)| *list));
+        for (key, value) in unsaved {
+            olds::save(&txn.records, &key, state.era, value, &older)?;
+        }
+        if has_moved {
+            let all = || found.iter().map(|(list, _)| *list).collect();
+            moved.push((id, if txn.any_inode(id)?.is_some_and(may_hold_older) { all() } else { older }));
+        }
+    }
+    for (id, mut lost) in moved.into_iter().filter(|(_, lists): &(_, Vec<List>)| !lists.is_empty()) {
+        let found = walk::lists(txn, &Before::default(), id)?;
+        // A walk that gives up now may succeed later, so the common list does not count as found.
+        lost.retain(|list| {
+            list.dir == COMMON || !found.iter().any(|(now, _)| now.dir == list.dir && now >= list)
+        });
+        if !lost.is_empty() {
+            walk::tie(&txn.records, id, &lost)?;
+        }
+    }
+    for id in before.inodes.keys() {
+        if txn.any_inode(*id)?.is_none() {
+            txn.records.delete(&keys::one(TIES, id.0))?;
+        }
+    }
+    let mut of_older =
+        before.records.keys().filter(|key| saved_for(key).is_some_and(|id| id < state.next_inode));
+    of_older.try_for_each(|key| olds::tidy(&txn.records, key))
+}
+
+/// A directory that is younger than a snapshot may still contain older files.
+fn may_hold_older(inode: &Inode) -> bool {
+    inode.is_dir() && inode.size > 0
+}
+
+fn changes(
+    txn: &mut Txn<'_>,
+    before: &Before,
+    state: State,
+) -> Result<BTreeMap<InodeId, Changed>, ViewError> {
+    let mut all = BTreeMap::<InodeId, Changed>::new();
+    for (&id, old) in &before.inodes {
+        let (Some(old), now) = (old, txn.any_inode(id)?) else { continue };
+        let is_older = id < state.next_inode;
+        let has_moved = |now: &Inode| now.parent != old.parent || (now.nlink == 0 && old.nlink > 0);
+        if now.is_some_and(|now| has_moved(now) && (is_older || may_hold_older(now))) {
+            all.entry(id).or_default().has_moved = true;
+        }
+        let key = keys::inode(id);
+        if is_older
+            && now.is_none_or(|now| differs(old, now))
+            && txn.records.get(&old_key(&key, state.era))?.is_none()
+        {
+            let old = Inode { claim: None, grant: None, ..old.clone() };
+            all.entry(id).or_default().unsaved.push((key.into(), Some(old.encode())));
+        }
+    }
+    for (key, old) in &before.records {
+        let Some(id) = saved_for(key).filter(|id| *id < state.next_inode) else { continue };
+        if txn.records.get(key)? == *old {
+            continue;
+        }
+        if key[0] == keys::PLACE {
+            all.entry(id).or_default().has_moved = true;
+        }
+        if txn.records.get(&old_key(key, state.era))?.is_none() {
+            all.entry(id).or_default().unsaved.push((key.clone(), old.clone()));
+        }
+    }
+    Ok(all)
+}
+
+/// Reads, claims, grants and swaps are not worth an old record of the inode.
+fn differs(old: &Inode, now: &Inode) -> bool {
+    let Inode { atime, claim, grant, home, .. } = *now;
+    old.version != now.version || Inode { atime, claim, grant, home, ..old.clone() } != *now
+}

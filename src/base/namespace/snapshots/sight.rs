@@ -1,0 +1,113 @@
+//! Decides whether a snapshot contains an inode, and whether the caller reaches it there.
+//!
+//! The way leads from the inode up to the directory of the snapshot. Each step is tested against the dentry,
+//! because inodes outside the snapshot show any mix of times.
+//! Holds: a confined key sees only what lay below its directory, with the permissions of that time. It needs no
+//! token for a file, and gets none.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use super::super::lookup::inode_of;
+use super::super::records::{Inode, read};
+use super::super::txn::Step;
+use super::super::{View, ViewError, access, bounds, names};
+use super::past::Past;
+use super::records::snapshot_key;
+use crate::types::snapshots::Snapshot;
+use crate::types::{Access, Cred, FsError, InodeId, KeyInfo, KeyUsers, Name, Use};
+
+/// Who asks, and in which state.
+#[derive(Clone, Copy)]
+pub(super) struct Asker<'a> {
+    pub(super) live: &'a dyn View,
+    /// Only if it is confined.
+    pub(super) key: Option<&'a KeyInfo>,
+    pub(super) cred: &'a Cred,
+}
+
+impl<'a> Asker<'a> {
+    /// True if the key may use a directory now, and could when it had `path`.
+    pub(super) fn has(self, dir: InodeId, path: &str) -> Result<bool, ViewError> {
+        let Some(key) = self.key else { return Ok(true) };
+        Ok(Path::new(path).starts_with(key.path.as_deref().unwrap_or("/"))
+            && bounds::judge(self.live, key, &[(dir, Use::Checked)], &BTreeSet::new())?
+                == bounds::Verdict::Allowed)
+    }
+
+    /// ESTALE if the snapshot is gone.
+    pub(super) fn open(self, number: u32) -> Step<Sight<'a>> {
+        let snapshot = read::<Snapshot>(self.live, &snapshot_key(number))?.ok_or(FsError::Stale)?;
+        let top = match self.key {
+            Some(key) if !self.has(snapshot.dir, &snapshot.path)? => {
+                bounds::follow(self.live, key)?.1.ok_or(FsError::Denied)?
+            }
+            _ => snapshot.dir,
+        };
+        let users = self.key.map_or(KeyUsers::Any, |key| key.users);
+        Ok(Sight { past: Past::new(self.live, number, None), snapshot, top, users })
+    }
+}
+
+/// One snapshot, as one key sees it.
+pub(super) struct Sight<'a> {
+    pub(super) past: Past<'a>,
+    pub(super) snapshot: Snapshot,
+    /// The key sees this directory and what is below it.
+    pub(super) top: InodeId,
+    pub(super) users: KeyUsers,
+}
+
+/// An inode of a snapshot, and paths to it.
+pub(super) type Reached = (Inode, Vec<Vec<Name>>);
+
+impl Sight<'_> {
+    /// The inode with up to `limit` paths; none if it is not below the top. EACCES if `cred` or the users of
+    /// the key may walk none of its paths.
+    pub(super) fn reach(&self, id: InodeId, cred: &Cred, limit: usize) -> Step<Option<Reached>> {
+        let Some(inode) = inode_of(&self.past, id)? else { return Ok(None) };
+        if id == self.snapshot.dir {
+            return Ok((id == self.top).then(|| (inode, vec![Vec::new()])));
+        }
+        let (mut paths, mut is_barred) = (Vec::new(), false);
+        for place in names::places(&self.past, id, &inode, usize::MAX)? {
+            let Some((above, is_open)) = self.way(place.0, id == self.top, cred)? else { continue };
+            for name in names::at(&self.past, id, place)? {
+                is_barred |= !is_open;
+                paths.extend(is_open.then(|| above.iter().rev().cloned().chain([name]).collect::<Vec<_>>()));
+            }
+            if paths.len() >= limit {
+                break;
+            }
+        }
+        match (paths.is_empty(), is_barred) {
+            (true, true) => Err(FsError::Denied.into()),
+            (true, false) => Ok(None),
+            (false, _) => Ok(Some((inode, paths))),
+        }
+    }
+
+    /// The names from a directory up, and whether all directories up to the top may be searched.
+    fn way(
+        &self,
+        mut at: InodeId,
+        mut is_above_top: bool,
+        cred: &Cred,
+    ) -> Result<Option<(Vec<Name>, bool)>, ViewError> {
+        let (mut way, mut is_open, mut seen) = (Vec::new(), true, BTreeSet::new());
+        while seen.insert(at)
+            && let Some(dir) = inode_of(&self.past, at)?
+        {
+            is_open &= is_above_top
+                || (access::may(&dir, cred, Access::EXEC) && bounds::may(self.users, &dir, Access::EXEC));
+            is_above_top |= at == self.top;
+            if at == self.snapshot.dir {
+                return Ok(is_above_top.then_some((way, is_open)));
+            }
+            let Some(name) = names::name_of(&self.past, at, &dir)? else { break };
+            way.push(name);
+            at = dir.parent;
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,171 @@
+//! The rules that a comparison with copies does not show: space, rights, schedules, dumps.
+
+use bytes::Bytes;
+
+use super::super::ops::fixture::{Bench, T0, name};
+use super::super::records::{Inode, Record};
+use super::super::{Op, Reply, check, dump_record, keys};
+use super::records::*;
+use super::{all, answer, in_the_way, schedules};
+use crate::golden;
+use crate::types::past::{PastAnswer, PastQuery};
+use crate::types::snapshots::*;
+use crate::types::*;
+
+fn make(bench: &mut Bench, parent: InodeId, text: &str, kind: FileKind, mode: u32) -> InodeId {
+    bench.made(MakeNode { parent, kind, mode, ..bench.file(text) })
+}
+
+/// The directories `/a` and `/b`, each with its file `f`.
+fn two_trees() -> (Bench, [(InodeId, InodeId); 2]) {
+    let mut bench = Bench::new();
+    bench.command(Op::RaiseLevel(Level::SAFEGUARDS)).unwrap();
+    let trees = ["a", "b"].map(|text| {
+        let dir = make(&mut bench, ROOT_INODE, text, FileKind::Dir, 0o755);
+        let file = make(&mut bench, dir, "f", FileKind::File, 0o600);
+        bench.write(file, 0, b"old");
+        (dir, file)
+    });
+    (bench, trees)
+}
+
+fn run(bench: &mut Bench, update: SnapshotUpdate) -> Reply {
+    bench.update(Update::Snapshot(Box::new(update)))
+}
+
+fn new(dir: InodeId, text: &str) -> NewSnapshot {
+    NewSnapshot { dir, name: text.into(), ..NewSnapshot::default() }
+}
+
+fn take(bench: &mut Bench, dir: InodeId, text: &str) -> Reply {
+    run(bench, SnapshotUpdate::Create(new(dir, text)))
+}
+
+fn unlink(parent: InodeId, text: &str) -> Update {
+    Update::Unlink(Unlink { parent, name: name(text), dir: false })
+}
+
+#[test]
+fn a_snapshot_keeps_neither_neighbours_nor_claims_nor_temporary_names() {
+    let (mut bench, [(a, file), (b, neighbour)]) = two_trees();
+    let kept = |bench: &Bench| {
+        all(&bench.view).unwrap().pop().map(|only| (only.kept_records, only.kept_bytes)).unwrap()
+    };
+    take(&mut bench, a, "s").unwrap();
+    bench.write(neighbour, 0, b"new");
+    bench.update(Update::Claim { inode: file, number: 1 }).unwrap();
+    assert_eq!(kept(&bench), (0, 0));
+    make(&mut bench, a, "t", FileKind::File, 0o600);
+    let blamed = [unlink(a, "f"), unlink(a, "t"), unlink(b, "f")]
+        .map(|update| in_the_way(&bench.view, &update).unwrap().is_some());
+    assert_eq!(blamed, [true, false, false]);
+    bench.update(unlink(a, "t")).unwrap();
+    assert_eq!(kept(&bench), (1, 0), "only the directory's inode");
+    bench.write(file, 0, b"new");
+    bench.write(file, 0, b"now");
+    assert_eq!(kept(&bench), (3, 3));
+    for (key, value) in &bench.view.records {
+        dump_record(key, value).unwrap();
+    }
+    bench.view.records.remove(&old_key(&keys::inode(file), 1)).unwrap();
+    assert!(check(&bench.view).unwrap().iter().any(|line| line.contains("has no old record")));
+}
+
+#[test]
+fn a_bound_key_sees_only_what_lay_below_its_directory() {
+    let (mut bench, [(a, own), (b, foreign)]) = two_trees();
+    take(&mut bench, ROOT_INODE, "all").unwrap();
+    take(&mut bench, b, "theirs").unwrap();
+    let rename = Rename {
+        from_parent: ROOT_INODE,
+        from_name: name("b"),
+        to_parent: a,
+        to_name: name("b"),
+        mode: RenameMode::Replace,
+    };
+    bench.update(Update::Rename(rename)).unwrap();
+    let key = KeyInfo { path: Some("/a".into()), ..KeyInfo::new(KeySerial(1), "k", KeyRole::Client) };
+    let ask = |key: &KeyInfo, query| answer(&bench.view, Some(key), &Cred::root(), &query).unwrap();
+    let read = |number, inode| PastQuery::At {
+        number,
+        query: Query::Extents { inode, offset: 0, len: 9, limit: 9 },
+        skipped: 0,
+    };
+    assert!(ask(&key, read(1, own)).is_ok());
+    for (number, inode) in [(1, foreign), (2, foreign), (1, ROOT_INODE), (2, b)] {
+        assert_eq!(ask(&key, read(number, inode)), Err(FsError::Stale));
+    }
+    assert_eq!(
+        ask(&KeyInfo { users: KeyUsers::SquashRoot, ..key.clone() }, read(1, own)),
+        Err(FsError::Denied)
+    );
+    assert_eq!(ask(&key, PastQuery::Paths { number: 1, inodes: vec![foreign] }), Err(FsError::Denied));
+    assert_eq!(ask(&key, PastQuery::Touched { older: 1, newer: 1, after: None }), Err(FsError::Denied));
+    for (which, count) in [(Which::All, 0), (Which::Of(b), 0), (Which::Showing(b), 0), (Which::Showing(a), 1)]
+    {
+        let listed = ask(&key, PastQuery::List { which, name: None, upto: 9 });
+        assert!(
+            matches!(&listed, Ok(PastAnswer::List(found, None)) if found.len() == count),
+            "{which:?}: {listed:?}"
+        );
+    }
+    assert_eq!(run(&mut bench, SnapshotUpdate::Remove { dir: a, number: 1 }), Err(FsError::NotFound));
+}
+
+#[test]
+fn a_schedule_keeps_its_count_and_what_is_held_or_was_sent_last() {
+    let (mut bench, [(dir, _), _]) = two_trees();
+    run(&mut bench, SnapshotUpdate::Schedule(dir, vec![Period { secs: 60, keep: 2 }])).unwrap();
+    for round in 1..=7 {
+        let (new, due) =
+            (Box::new(new(dir, &round.to_string())), schedules(&bench.view).unwrap()[0].periods[0].1);
+        let step =
+            Op::Snapshots(SnapshotStep::Take { new, period_secs: 60, due, next: due.plus_millis(60_000) });
+        // A second leader repeats the step.
+        assert!(bench.commands(&[step.clone(), step]).iter().all(Result::is_ok));
+        match round {
+            1 => run(&mut bench, SnapshotUpdate::Hold(1, true)).unwrap(),
+            2 | 3 => run(&mut bench, SnapshotUpdate::MarkSent { dir, number: round }).unwrap(),
+            _ => continue,
+        };
+    }
+    assert_eq!(Vec::from_iter(all(&bench.view).unwrap().iter().map(|kept| kept.number)), [7, 6, 3, 1]);
+    assert_eq!(run(&mut bench, SnapshotUpdate::Remove { dir, number: 7 }), Err(FsError::NotOwner));
+    assert_eq!(run(&mut bench, SnapshotUpdate::ForceRemove(1)), Err(FsError::Busy));
+    assert_eq!(take(&mut bench, dir, "7"), Err(FsError::Exists));
+    for bad in ["", "..", "a/b", "a\nb", "a@b", &"x".repeat(201)] {
+        assert_eq!(take(&mut bench, dir, bad), Err(FsError::Invalid));
+    }
+}
+
+#[test]
+fn old_records_of_attributes_sort_like_their_names() {
+    let keys =
+        [&b"a"[..], b"a\0", b"a\0\0", b"a\0\xff", b"a\x01", b"b"].map(|name| keys::xattr(InodeId(256), name));
+    let pairs = Vec::from_iter(keys.iter().flat_map(|key| [1, u32::MAX - 1].map(|era| (key.clone(), era))));
+    let olds = Vec::from_iter(pairs.iter().map(|(key, era)| old_key(key, *era)));
+    assert!(olds.is_sorted());
+    assert_eq!(Vec::from_iter(olds.iter().map(|old| split_old(old).unwrap())), pairs);
+}
+
+#[test]
+fn golden_snapshots() {
+    let (list, key) = (List { dir: InodeId(300), number: 2 }, keys::xattr(InodeId(3), b"a\0"));
+    let inode = Inode { hint: Some(0x0102), ..Inode::new(FileKind::File, Timestamp(T0)) };
+    let all = [
+        ("state", vec![STATE], State { era: 1, count: 2, next_inode: InodeId(3) }.encode()),
+        ("snapshot", snapshot_key(2), golden::snapshots::snapshot().encode()),
+        ("head", list.key(HEAD), Head { next_inode: InodeId(1), entry_count: 2, bytes: 3 }.encode()),
+        ("entry", list.entry(&key), Era(4).encode()),
+        ("old", old_key(&key, 4), Old { value: Some(Bytes::from_static(b"v")), lists: vec![list] }.encode()),
+        ("ties", keys::one(TIES, 3).to_vec(), Ties([(list.dir, 2)].into()).encode()),
+        ("removed", list.key(REMOVED), list.encode()),
+        ("schedule", keys::one(SCHEDULE, 300).to_vec(), golden::snapshots::schedule().encode()),
+        ("inode with a hint", keys::inode(InodeId(3)).to_vec(), inode.encode()),
+    ];
+    assert!(all.iter().all(|(_, key, value)| dump_record(key, value).is_ok()));
+    golden::check(
+        "directory_snapshots",
+        all.map(|(name, key, value)| (name.to_owned(), [&key[..], &value].concat())).into(),
+    );
+}

@@ -1,0 +1,195 @@
+//! Takes, holds and removes snapshots, for clients and for schedules.
+//!
+//! Holds: retention counts snapshots, so a wrong clock does not remove them all at once.
+
+use super::super::command::Caller;
+use super::super::records::read;
+use super::super::txn::{Overlay, Step};
+use super::super::{Txn, ViewError, access, keys, names};
+use super::records::{HEAD, Head, List, REMOVED, SCHEDULE, STATE, State, of_dir, snapshot_key};
+use super::{olds, walk};
+use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};
+use crate::types::{FsError, InodeId, Timestamp, UpdateReply};
+
+pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SnapshotUpdate) -> Step<UpdateReply> {
+    match *update {
+        SnapshotUpdate::Create(ref new) => {
+            access::require_owner(&txn.dir(new.dir)?, caller.rights)?;
+            let others = of_dir(&txn.records, new.dir)?;
+            if others.iter().any(|other| other.name == new.name) {
+                return Err(FsError::Exists.into());
+            }
+            let manual = others.iter().filter(|other| other.period_secs.is_none()).count();
+            if manual >= Snapshot::OF_DIR_MAX || State::of(&txn.records)?.count >= Snapshot::OF_CLUSTER_MAX {
+                return Err(FsError::TooManyLinks.into());
+            }
+            return Ok(UpdateReply::Snapshot(Box::new(create(
+                txn,
+                new.clone(),
+                caller.at,
+                caller.cred.uid,
+                None,
+            )?)));
+        }
+        SnapshotUpdate::Remove { dir, number } => {
+            let snapshot = find(txn, number, Some(dir))?;
+            if snapshot.period_secs.is_some() || !(caller.rights.is_root() || caller.cred.uid == snapshot.uid)
+            {
+                return Err(FsError::NotOwner.into());
+            }
+            remove(&txn.records, &snapshot)?;
+        }
+        SnapshotUpdate::MarkSent { dir, number } => {
+            let snapshot = find(txn, number, Some(dir))?;
+            if !caller.rights.is_root() && caller.cred.uid != snapshot.uid {
+                access::require_owner(&txn.dir(dir)?, caller.rights)?;
+            }
+            txn.records.put(&snapshot_key(number), &Snapshot { is_backup: true, ..snapshot })?;
+        }
+        SnapshotUpdate::ForceRemove(number) => remove(&txn.records, &find(txn, number, None)?)?,
+        SnapshotUpdate::Hold(number, is_held) => {
+            txn.records.put(&snapshot_key(number), &Snapshot { is_held, ..find(txn, number, None)? })?;
+        }
+        SnapshotUpdate::Schedule(dir, ref periods) => schedule(txn, caller.at, dir, periods)?,
+    }
+    Ok(UpdateReply::Done)
+}
+
+pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &SnapshotStep) -> Step<UpdateReply> {
+    match step {
+        SnapshotStep::Name => names::crawl(txn)?,
+        SnapshotStep::Sweep => olds::sweep(&txn.records)?,
+        SnapshotStep::Take { new, period_secs, due, next } => {
+            take(txn, at, NewSnapshot::clone(new), *period_secs, [*due, *next])?
+        }
+    }
+    Ok(UpdateReply::Done)
+}
+
+/// A confined key was checked against `dir`, so the snapshot must be of that directory.
+fn find(txn: &Txn<'_>, number: u32, dir: Option<InodeId>) -> Step<Snapshot> {
+    let found = read::<Snapshot>(&txn.records, &snapshot_key(number))?;
+    Ok(found.filter(|found| dir.is_none_or(|dir| dir == found.dir)).ok_or(FsError::NotFound)?)
+}
+
+fn create(
+    txn: &mut Txn<'_>,
+    new: NewSnapshot,
+    taken: Timestamp,
+    uid: u32,
+    period_secs: Option<u32>,
+) -> Step<Snapshot> {
+    let (NewSnapshot { dir, name, id, is_backup, silent }, state) = (new, State::of(&txn.records)?);
+    let is_too_long =
+        silent.len() > Flush::SILENT_MAX || silent.iter().any(|label| label.len() > Flush::LABEL_LEN_MAX);
+    if is_too_long || Snapshot::flaw_of_name(&name).is_some() {
+        return Err(FsError::Invalid.into());
+    }
+    if !names::are_known(&txn.records)? {
+        return Err(FsError::Busy.into());
+    }
+    if state.era >= u32::MAX - 1 || state.count >= 2 * Snapshot::OF_CLUSTER_MAX {
+        return Err(FsError::TooManyLinks.into());
+    }
+    let (number, next_inode, path) = (state.era + 1, txn.founded()?.next_inode, path_of(txn, dir)?);
+    let snapshot = Snapshot {
+        number,
+        id,
+        dir,
+        path,
+        name,
+        taken,
+        uid,
+        period_secs,
+        is_backup,
+        silent,
+        ..Snapshot::default()
+    };
+    txn.records.put(&[STATE], &State { era: number, count: state.count + 1, next_inode })?;
+    txn.records.put(&snapshot_key(number), &snapshot)?;
+    for list in List::both(&snapshot) {
+        txn.records.put(&list.key(HEAD), &Head { next_inode, ..Head::default() })?;
+    }
+    walk::tie(&txn.records, dir, &[List { dir, number }])?;
+    Ok(snapshot)
+}
+
+fn path_of(txn: &mut Txn<'_>, mut id: InodeId) -> Result<String, ViewError> {
+    let (mut way, mut dir) = (Vec::new(), txn.named(id)?);
+    while let Some(name) = names::name_of(&txn.records, id, &dir)? {
+        way.push(name.to_string());
+        (id, dir) = (dir.parent, txn.named(dir.parent)?);
+    }
+    way.reverse();
+    let mut path = format!("/{}", way.join("/"));
+    path.truncate(path.floor_char_boundary(Snapshot::PATH_LEN_MAX));
+    Ok(path)
+}
+
+/// Hides a snapshot, and leaves its lists to the sweep.
+fn remove(records: &Overlay<'_>, snapshot: &Snapshot) -> Step<()> {
+    if snapshot.is_held {
+        return Err(FsError::Busy.into());
+    }
+    records.delete(&snapshot_key(snapshot.number))?;
+    for list in List::both(snapshot) {
+        records.delete(&list.key(HEAD))?;
+        records.put(&list.key(REMOVED), &list)?;
+    }
+    let state = State::of(records)?;
+    records.put(&[STATE], &State { count: state.count.saturating_sub(1), ..state })?;
+    Ok(walk::tie(records, snapshot.dir, &[])?)
+}
+
+fn schedule(txn: &mut Txn<'_>, at: Timestamp, dir: InodeId, periods: &[Period]) -> Step<()> {
+    let key = keys::one(SCHEDULE, dir.0);
+    txn.dir(dir)?;
+    if Period::flaw_of_schedule(periods).is_some() {
+        return Err(FsError::Invalid.into());
+    }
+    if periods.is_empty() {
+        return Ok(txn.records.delete(&key)?);
+    }
+    let old = read::<Schedule>(&txn.records, &key)?.map(|old| old.periods).unwrap_or_default();
+    let due = |new: &Period| old.iter().find(|(old, _)| old.secs == new.secs).map_or(at, |(_, due)| *due);
+    let schedule = Schedule {
+        dir,
+        path: path_of(txn, dir)?,
+        periods: periods.iter().map(|new| (*new, due(new))).collect(),
+    };
+    Ok(txn.records.put(&key, &schedule)?)
+}
+
+fn take(
+    txn: &mut Txn<'_>,
+    at: Timestamp,
+    mut new: NewSnapshot,
+    secs: u32,
+    [due, next]: [Timestamp; 2],
+) -> Step<()> {
+    let (dir, key) = (new.dir, keys::one(SCHEDULE, new.dir.0));
+    let Some(mut schedule) = read::<Schedule>(&txn.records, &key)? else { return Ok(()) };
+    // Another leader may have taken it.
+    let Some(rule) = schedule.periods.iter_mut().find(|rule| (rule.0.secs, rule.1) == (secs, due)) else {
+        return Ok(());
+    };
+    let Some(nlink) = txn.any_inode(dir)?.map(|dir| dir.nlink) else { return Ok(txn.records.delete(&key)?) };
+    rule.1 = next;
+    // The schedule of a removed directory rests, because the directory may come back from the trash.
+    if nlink > 0 {
+        let others = of_dir(&txn.records, dir)?;
+        // A user must not be able to stop a schedule by taking its names.
+        if others.iter().any(|other| other.name == new.name) {
+            new.name = format!("{}-{:08x}", new.name, new.id >> 96);
+        }
+        schedule.path = create(txn, new, at, 0, Some(secs))?.path;
+        // The next incremental backup needs the newest snapshot that was sent.
+        let base = others.iter().find(|other| other.is_backup).map(|base| base.number);
+        let own = others.iter().filter(|other| other.period_secs == Some(secs));
+        let mut surplus = own
+            .skip(usize::from(rule.0.keep).saturating_sub(1))
+            .filter(|old| !old.is_held && Some(old.number) != base);
+        surplus.try_for_each(|old| remove(&txn.records, old))?;
+    }
+    Ok(txn.records.put(&key, &schedule)?)
+}

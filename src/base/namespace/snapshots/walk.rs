@@ -1,0 +1,91 @@
+//! Finds the snapshots that may contain an inode: it climbs from each name to the root, and gathers the ties.
+//!
+//! A directory is tied to its own snapshots. An inode that leaves a tree is tied to the snapshots of that tree.
+//! Holds: the walk misses no snapshot. Beyond its bounds it answers "all", which costs space, never data.
+
+use std::collections::BTreeSet;
+
+use super::super::records::Inode;
+use super::super::txn::{Before, Overlay};
+use super::super::{Key, Txn, ViewError, keys, names};
+use super::records::{COMMON, Head, List, State, TIES, Ties};
+use crate::types::{InodeId, ROOT_INODE};
+
+/// Most names of an inode, and most directories with snapshots, that a walk tells apart. The tests have tiny
+/// bounds, so that they pass them.
+const WIDTH_MAX: usize = if cfg!(test) { 3 } else { 8 };
+/// Most directories that a walk visits.
+const STEPS_MAX: usize = if cfg!(test) { 5 } else { 256 };
+
+/// The newest list of each directory whose snapshots may contain the inode. The walk takes the namespace as it
+/// was `before`.
+pub(super) fn lists(txn: &mut Txn<'_>, before: &Before, id: InodeId) -> Result<Vec<(List, Head)>, ViewError> {
+    let found = climb(txn, before, id)?.map(|ties| ties.resolve(&txn.records)).transpose()?;
+    match found.filter(|found| found.len() <= WIDTH_MAX) {
+        Some(found) => Ok(found),
+        None => Ties([(COMMON, State::of(&txn.records)?.era)].into()).resolve(&txn.records),
+    }
+}
+
+fn climb(txn: &mut Txn<'_>, before: &Before, id: InodeId) -> Result<Option<Ties>, ViewError> {
+    let (mut ties, mut seen, mut next) = (Ties::default(), Vec::new(), vec![id]);
+    while let Some(at) = next.pop() {
+        if seen.contains(&at) {
+            continue;
+        }
+        seen.push(at);
+        Ties::of(&txn.records, at)?.lists().for_each(|list| ties.add(list));
+        let inode = match before.inodes.get(&at) {
+            Some(old) => old.as_ref(),
+            None => txn.any_inode(at)?,
+        };
+        match inode {
+            _ if seen.len() > STEPS_MAX => return Ok(None),
+            Some(file) if names::has_several(file) && file.nlink as usize > WIDTH_MAX => return Ok(None),
+            Some(file) if names::has_several(file) => {
+                let file = file.clone();
+                next.extend(dirs_of(&txn.records, before, at, &file)?);
+            }
+            Some(inode) if inode.nlink > 0 && at != ROOT_INODE => next.push(inode.parent),
+            _ => {}
+        }
+    }
+    Ok(Some(ties))
+}
+
+/// The directories in which a file with a few names had them.
+fn dirs_of(
+    records: &Overlay<'_>,
+    before: &Before,
+    id: InodeId,
+    file: &Inode,
+) -> Result<Vec<InodeId>, ViewError> {
+    let (mut places, range) =
+        (BTreeSet::from_iter(names::places(records, id, file, usize::MAX)?), keys::places(id));
+    for (key, old) in before.records.range(Key::from(&range.from[..])..Key::from(&range.to[..])) {
+        let place = names::place_in(key)?;
+        if old.is_some() {
+            places.insert(place)
+        } else {
+            places.remove(&place)
+        };
+    }
+    Ok(places.into_iter().map(|(dir, _)| dir).collect())
+}
+
+/// Adds ties to an inode, and drops those whose snapshots are all gone.
+pub(super) fn tie(records: &Overlay<'_>, id: InodeId, more: &[List]) -> Result<(), ViewError> {
+    let mut ties = Ties::default();
+    Ties::of(records, id)?
+        .resolve(records)?
+        .iter()
+        .map(|(list, _)| list)
+        .chain(more)
+        .for_each(|list| ties.add(*list));
+    let key = keys::one(TIES, id.0);
+    match ties.0.values().max() {
+        None => records.delete(&key),
+        Some(&newest) if ties.0.len() > WIDTH_MAX => records.put(&key, &Ties([(COMMON, newest)].into())),
+        Some(_) => records.put(&key, &ties),
+    }
+}

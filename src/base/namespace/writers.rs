@@ -1,0 +1,41 @@
+//! The sessions that have ever claimed or taken an inode. Only they can have changes that have returned and
+//! are not in the log, so a snapshot asks only them to store their changes.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::records::{Record, Session, read};
+use super::txn::Overlay;
+use super::view::page;
+use super::{View, ViewError, keys, level_record};
+use crate::types::{Level, SessionId};
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Writer;
+
+impl Record for Writer {
+    const NAME: &'static str = "writer";
+}
+
+pub(super) fn enter(records: &Overlay<'_>, session: SessionId) -> Result<(), ViewError> {
+    let key = keys::writer(session);
+    let is_new = records.counts_blocks
+        && records.get(&key)?.is_none()
+        && level_record::level(records)?.0 >= Level::SAFEGUARDS
+        && records.get(&keys::session(session))?.is_some();
+    if is_new { records.put(&key, &Writer) } else { Ok(()) }
+}
+
+/// These sessions, with their labels.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn writers(view: &dyn View) -> Result<BTreeMap<SessionId, String>, ViewError> {
+    let mut all = BTreeMap::new();
+    for (key, _) in page(view, &keys::Range::prefix(&[keys::WRITER]), usize::MAX)? {
+        let id = SessionId(keys::first(&key).unwrap_or_default());
+        all.extend(read::<Session>(view, &keys::session(id))?.map(|session| (id, session.label)));
+    }
+    Ok(all)
+}

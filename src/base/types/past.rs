@@ -1,0 +1,39 @@
+//! Questions about snapshots, and their answers. New variants go to the end.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::snapshots::{Schedule, Snapshot, Touches, Which};
+use super::{InodeId, Name, Query, QueryReply};
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PastQuery {
+    /// A page of the snapshots with numbers up to `upto`, the newest first.
+    List { which: Which, name: Option<String>, upto: u32 },
+    /// A query of the state that a snapshot shows. `skipped` is 0, or comes from [`PastAnswer::Skipped`].
+    At { number: u32, query: Query, skipped: u64 },
+    /// A page of what may differ between two snapshots of one directory.
+    Touched { older: u32, newer: u32, after: Option<Bytes> },
+    /// The paths of inodes below the directory of a snapshot. The answer may cover only the first inodes.
+    Paths { number: u32, inodes: Vec<InodeId> },
+    /// A page of schedules.
+    Schedules { after: InodeId },
+}
+
+impl PastQuery {
+    /// Most snapshots, schedules, differences or inodes that one answer looks at.
+    pub const PAGE: usize = 256;
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PastAnswer {
+    /// With the `upto` of the next page.
+    List(Vec<Snapshot>, Option<u32>),
+    At(QueryReply),
+    /// The server has passed over many younger records, and found nothing yet.
+    Skipped(u64),
+    Touched(Touches),
+    Paths(Vec<Vec<Vec<Name>>>),
+    /// With the `after` of the next page.
+    Schedules(Vec<Schedule>, Option<InodeId>),
+}

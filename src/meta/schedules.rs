@@ -1,0 +1,90 @@
+//! The leader's work for snapshots of directories: it takes those that are due, frees what removed ones kept,
+//! and runs the crawl of names after an upgrade.
+//!
+//! Holds: all progress is in the replicated state, so the next leader goes on where this one stopped.
+
+use std::time::Duration;
+
+use chrono::DateTime;
+
+use super::service::Service;
+use crate::namespace::{Op, snapshots};
+use crate::runtime::{self, Failures};
+use crate::types::Timestamp;
+use crate::types::snapshots::{Flush, NewSnapshot, Period, SnapshotStep};
+use crate::wire::RpcError;
+
+/// Time between two looks for work.
+const PAUSE: Duration = Duration::from_millis(500);
+/// After a step in the background, the log is left to clients for so many times as long as the step took.
+const REST: u32 = 3;
+
+/// Never returns. A step that is dropped is decided again by the next leader.
+pub(super) async fn run(service: &Service) {
+    futures::future::join(repeat(|| take_due(service)), repeat(|| do_chores(service))).await;
+}
+
+async fn repeat<F: Future<Output = Result<(), RpcError>>>(work: impl Fn() -> F) {
+    let failures = Failures::new();
+    loop {
+        runtime::sleep(PAUSE).await;
+        match work().await {
+            // The cluster is being restored.
+            Ok(()) | Err(RpcError::NotReady { .. }) => {}
+            Err(error) => {
+                if let Some(failures) = failures.failed(&error) {
+                    logs::warn!(%error, failures, "a step for snapshots failed: the leader tries again");
+                }
+            }
+        }
+    }
+}
+
+async fn commit(service: &Service, step: SnapshotStep) -> Result<(), RpcError> {
+    let outcome = service.proposer.submit(Op::Snapshots(step)).await?;
+    outcome.map(drop).map_err(|error| RpcError::Refused { reason: error.to_string() })
+}
+
+async fn do_chores(service: &Service) -> Result<(), RpcError> {
+    while let Some(step) = service.reader.read(|view, _| snapshots::chore(view))? {
+        let began = runtime::now();
+        commit(service, step).await?;
+        runtime::sleep(PAUSE.min(began.elapsed() * REST)).await;
+    }
+    Ok(())
+}
+
+async fn take_due(service: &Service) -> Result<(), RpcError> {
+    let (now, mut wanted) = (runtime::wall_clock(), Vec::new());
+    for schedule in service.reader.read(|view, _| snapshots::schedules(view))? {
+        let due = schedule.periods.iter().filter(|(period, due)| is_due(*period, *due, now));
+        wanted.extend(due.map(|(period, due)| (schedule.dir, *period, *due)));
+    }
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let mut flush = Flush { round: runtime::random_u64(), ..Flush::default() };
+    while !flush.is_over() {
+        flush = service.claims.flush(flush).await?;
+    }
+    for (dir, period, due) in wanted {
+        let name =
+            format!("{}-{}", period.word(), DateTime::from_timestamp_nanos(now.0).format("%Y-%m-%d-%H%M%S"));
+        let new = Box::new(NewSnapshot {
+            dir,
+            name,
+            id: runtime::random_u128(),
+            is_backup: false,
+            silent: flush.silent(),
+        });
+        let len = i64::from(period.secs.max(1));
+        let next = Timestamp::from_parts((now.secs().div_euclid(len) + 1) * len, 0);
+        commit(service, SnapshotStep::Take { new, period_secs: period.secs, due, next }).await?;
+    }
+    Ok(())
+}
+
+/// A time that lies more than two periods ahead comes from a wrong clock, and must not stop the schedule.
+fn is_due(period: Period, due: Timestamp, now: Timestamp) -> bool {
+    due <= now || due > now.plus_millis(2000 * u64::from(period.secs))
+}
