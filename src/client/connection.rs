@@ -289,6 +289,14 @@ impl Connection {
         })
     }
 
+    /// Continues a session that another client has opened.
+    pub(super) async fn adopt(&self, session: Arc<Session>) {
+        let _one_at_a_time = self.renewing.lock().await;
+        let mut current = self.session.write();
+        self.observers.iter().for_each(|observer| observer.follow_session(session.id()));
+        *current = Some(session);
+    }
+
     /// The session, unless it is gone or was never opened.
     pub(crate) fn live_session(&self) -> Option<Arc<Session>> {
         self.session.read().as_ref().filter(|s| !s.is_gone()).cloned()

@@ -30,6 +30,8 @@ mod connection;
 mod core;
 mod error;
 mod file;
+#[doc(hidden)]
+pub mod handover;
 mod loans;
 mod metadata;
 mod names;

@@ -5,7 +5,7 @@
 //! Holds: in a cluster without quotas, a change costs one atomic read here. (Decision 0049.)
 //! Not here: the requests (`core/quotas`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -75,6 +75,8 @@ pub(super) struct Loans {
     book: Mutex<Book>,
     /// The numbers of the loans to repay.
     due: Arc<Mutex<Vec<u64>>>,
+    /// The numbers of all loans that the cluster may still keep.
+    open: Mutex<BTreeSet<u64>>,
     /// Locked during a request, so that many writers make only one.
     pub(super) asking: tokio::sync::Mutex<()>,
     /// Notified when the cluster turns out to have quotas.
@@ -210,6 +212,7 @@ impl Loans {
         let mut book = self.book.lock();
         book.purses.remove(&payer);
         book.last_number += 1;
+        self.open.lock().insert(book.last_number);
         Arc::new(Loan { number: book.last_number, session, due: self.due.clone() })
     }
 
@@ -220,6 +223,25 @@ impl Loans {
             book.purses.insert(payer, (purse, now));
         } else {
             book.refused.insert((payer, need.inodes > 0), now);
+        }
+    }
+
+    pub(super) fn repaid(&self, numbers: &[u64]) {
+        self.open.lock().retain(|number| !numbers.contains(number));
+    }
+
+    /// The number of the latest loan, and those of the open ones, for the next client of the session.
+    pub(super) fn handed(&self) -> (u64, BTreeSet<u64>) {
+        (self.book.lock().last_number, self.open.lock().clone())
+    }
+
+    /// Takes over the loans of a client that has stored all its changes, in order to repay them.
+    pub(super) fn inherit(&self, (last_number, open): &(u64, BTreeSet<u64>)) {
+        self.book.lock().last_number = *last_number;
+        self.open.lock().extend(open);
+        self.due.lock().extend(open);
+        if !open.is_empty() {
+            self.used.notify_one();
         }
     }
 

@@ -109,7 +109,15 @@ impl Tokens {
         if payload.is_empty() || self.key.is_none() {
             return Ok(());
         }
-        let tokens: Vec<Token> = codec::decode(payload)?;
+        codec::decode(payload).map(|tokens| self.keep(tokens))
+    }
+
+    /// The tokens of files and blocks.
+    pub(super) fn all(&self) -> Vec<Token> {
+        self.kept.lock().told.values().map(|(token, _)| *token).collect()
+    }
+
+    pub(super) fn keep(&self, tokens: Vec<Token>) {
         let kept = &mut *self.kept.lock();
         for token in tokens {
             kept.generation = kept.generation.max(token.generation);
@@ -120,7 +128,6 @@ impl Tokens {
                 kept.told.insert(token.scope, (token, kept.arrivals));
             }
         }
-        Ok(())
     }
 
     /// Encodes a request for a data server with its token.

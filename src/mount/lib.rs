@@ -16,6 +16,8 @@ pub mod caches;
 pub mod ending;
 pub mod fs;
 pub mod fuse;
+#[doc(hidden)]
+pub mod link;
 mod options;
 mod reach;
 pub mod service;

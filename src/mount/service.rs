@@ -5,17 +5,24 @@
 //! Holds: after a successful start the directory answers; after a failed start nothing is mounted and no
 //! session is left open; at the end everything that was written is durable, or the error names it.
 
+#[doc(hidden)]
+pub mod handover;
+#[doc(hidden)]
+pub mod revival;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::revival::Served;
 use super::caches::{self, Caches};
 use super::ending::{self, Ending, NotStored};
 use super::fs::{Atime, FsOptions, MountFs};
 use super::fuse::{self, Mount, MountError, Notifier, Stats};
+use super::link::Link;
 pub use super::options::MountOptions;
-use super::sharing::{self, DeviceSocket, Joined, Others, Turn};
+use super::sharing::{self, DeviceSocket, Joined, Joiners, Others, Turn};
 use super::status::{MountStatus, OpStatus, StatusSocket};
 use super::table;
 use crate::client::{Client, ClientError, ClientOptions};
@@ -53,6 +60,27 @@ fn not_connected(error: &ClientError) -> String {
     }
 }
 
+/// What was on the directory before this program.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub enum Predecessor {
+    #[default]
+    None,
+    /// A program that hands its mount over.
+    Running(Link),
+    /// A mount whose program has died.
+    Dead(Served),
+}
+
+/// What a start needs besides the [`MountOptions`].
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Extras {
+    pub predecessor: Predecessor,
+    /// The mount shows this snapshot of its `subdir`, read-only.
+    pub snapshot: Option<String>,
+}
+
 /// A mount.
 #[derive(Debug)]
 pub struct Service {
@@ -78,18 +106,12 @@ impl Service {
     /// # Errors
     /// [`StartError`] says what is wrong and what to do. Nothing is mounted then.
     pub async fn start(dir: &Path, options: MountOptions) -> Result<Self, StartError> {
-        Self::start_at(dir, options, None).await
+        Self::start_with(dir, options, Extras::default()).await
     }
 
-    /// Like [`Service::start`]. With a name, the mount shows that snapshot of `options.subdir`, read-only.
-    ///
-    /// # Errors
-    /// Those of [`Service::start`].
-    pub async fn start_at(
-        dir: &Path,
-        options: MountOptions,
-        snapshot: Option<&str>,
-    ) -> Result<Self, StartError> {
+    /// Like [`Service::start`], with all that the command line offers.
+    #[doc(hidden)]
+    pub async fn start_with(dir: &Path, options: MountOptions, extras: Extras) -> Result<Self, StartError> {
         let memory = options.memory_max;
         let client_options = ClientOptions {
             label: format!("mount {} on {}", dir.display(), options.host),
@@ -108,11 +130,12 @@ impl Service {
         let client = Client::connect_with_key(&options.cluster, client_options, options.key.clone())
             .await
             .map_err(StartError::Cluster)?;
-        let started = match snapshot {
-            Some(name) => {
-                Box::pin(Self::mount_snapshot(&client, dir, within_key(&client, options), name)).await
-            }
-            None => Self::mount(&client, dir, &within_key(&client, options)).await,
+        let (mut options, snapshot) = (within_key(&client, options), extras.snapshot.as_deref());
+        options.separate |= snapshot.is_some();
+        let started = match extras.predecessor {
+            Predecessor::None => Self::mount(&client, dir, &options, snapshot, false).await,
+            Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
+            Predecessor::Dead(dead) => Box::pin(Self::revive(&client, &options, snapshot, &dead)).await,
         };
         if started.is_err() {
             client.close().await;
@@ -129,7 +152,17 @@ impl Service {
         }
     }
 
-    async fn mount(client: &Client, dir: &Path, options: &MountOptions) -> Result<Self, StartError> {
+    /// With `is_dead`, `dir` has a mount whose program has died.
+    async fn mount(
+        client: &Client,
+        dir: &Path,
+        options: &MountOptions,
+        snapshot: Option<&str>,
+        is_dead: bool,
+    ) -> Result<Self, StartError> {
+        if let Some(name) = snapshot {
+            return Box::pin(Self::mount_snapshot(client, dir, options.clone(), name, is_dead)).await;
+        }
         let resolved = client.resolve(&options.subdir, true).await.map_err(StartError::Subdir)?;
         let root = resolved.found.attr;
         if root.kind != FileKind::Dir {
@@ -147,6 +180,10 @@ impl Service {
         // Keep other mounts from starting until they can find this one.
         let _turn = if may_share { Turn::wait().await } else { None };
         let others = Others::find(client, options).await;
+        if is_dead {
+            // As late as possible, because programs could write into the bare directory.
+            revival::detach(dir).await?;
+        }
         let (joined, mut warnings) = others.join(dir, options).await;
         warnings.extend(unreached);
         if write_back && !options.fuse.read_only {
@@ -184,9 +221,13 @@ impl Service {
         dir: &Path,
         mut options: MountOptions,
         name: &str,
+        is_dead: bool,
     ) -> Result<Self, StartError> {
         let snapshot = client.snapshot(&options.subdir, name).await.map_err(StartError::Subdir)?;
-        (options.separate, options.fuse.read_only) = (true, true);
+        if is_dead {
+            revival::detach(dir).await?;
+        }
+        options.fuse.read_only = true;
         (options.write_back, options.atime) = (Some(false), Atime::Off);
         let server =
             Server::serve(client, dir, &options, snapshot.dir, Path::new("/"), Some(snapshot.number)).await?;
@@ -295,11 +336,28 @@ fn within_key(client: &Client, mut options: MountOptions) -> MountOptions {
     options
 }
 
+fn fs_options(options: &MountOptions, root: InodeId) -> FsOptions {
+    FsOptions {
+        root,
+        timeout: options.timeout,
+        direct_io: options.fuse.direct_io,
+        flush_age: if options.write_back == Some(true) { WRITE_BACK_AGE } else { FLUSH_AGE },
+        long_cookies: options.long_cookies,
+        atime: options.atime,
+    }
+}
+
+fn fuse_options(options: &MountOptions) -> fuse::Options {
+    fuse::Options { ring_memory_max: options.memory_max / 8, ..options.fuse.clone() }
+}
+
 /// The parts that answer the kernel.
 #[derive(Debug)]
 struct Server {
     mount: Mount,
     fs: MountFs,
+    options: MountOptions,
+    joiners: Joiners,
     tasks: Tasks,
     ending: Arc<Ending>,
     /// Answers unmounts. It outlives `tasks` and the session, so that an unmount can wait for their end.
@@ -340,35 +398,40 @@ impl Server {
         subdir: &Path,
         snapshot: Option<u32>,
     ) -> Result<Self, StartError> {
-        let fs_options = FsOptions {
-            root,
-            timeout: options.timeout,
-            direct_io: options.fuse.direct_io,
-            flush_age: if options.write_back == Some(true) { WRITE_BACK_AGE } else { FLUSH_AGE },
-            long_cookies: options.long_cookies,
-            atime: options.atime,
-        };
         let notifier = Notifier::default();
-        let fs = MountFs::new(client.clone(), fs_options, notifier.clone());
+        let fs = MountFs::new(client.clone(), fs_options(options, root), notifier.clone());
         fs.keep_pages(options.keeps_pages());
         if let Some(number) = snapshot {
             fs.show_snapshot(number);
         }
-        let fuse = fuse::Options {
-            ring_memory_max: options.memory_max / 8,
-            subdir: subdir.to_owned(),
-            ..options.fuse.clone()
-        };
+        let fuse = fuse::Options { subdir: subdir.to_owned(), ..fuse_options(options) };
         let mount = Mount::start(Arc::new(fs.clone()), notifier, dir, fuse).await?;
+        Ok(Self::around(mount, fs, options))
+    }
+
+    /// The path of the served directory in the cluster.
+    fn root_dir(&self) -> &Path {
+        if self.fs.root() == ROOT_INODE { Path::new("/") } else { &self.options.subdir }
+    }
+
+    /// Starts the background tasks and the sockets.
+    fn around(mount: Mount, fs: MountFs, options: &MountOptions) -> Self {
         let tasks = Tasks::new();
         tasks.spawn("mount-flush", fs.clone().flush_behind(tasks.stopping()));
         tasks.spawn("mount-kernel", fs.clone().watch_kernel(tasks.stopping()));
         tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
         tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
-        let root_dir = if root == ROOT_INODE { Path::new("/") } else { &options.subdir };
-        let server = Self { mount, ending: Ending::new(fs.clone()), fs, tasks, last_task: Tasks::new() };
-        server.tell(options, root_dir);
-        if client.map().groups.is_empty() {
+        let server = Self {
+            mount,
+            ending: Ending::new(fs.clone()),
+            fs,
+            options: options.clone(),
+            joiners: Joiners::default(),
+            tasks,
+            last_task: Tasks::new(),
+        };
+        server.tell(options, server.root_dir());
+        if server.fs.client().map().groups.is_empty() {
             logs::warn!(
                 "the cluster has no group of data servers yet: only small files can be written; see `pohmelfs status`"
             );
@@ -380,13 +443,13 @@ impl Server {
             io_len_max = mount.negotiated().io_len_max,
             "mounted"
         );
-        Ok(server)
+        server
     }
 
     /// Opens the sockets for the status, for unmounts, and for mounts that join this filesystem.
     fn tell(&self, options: &MountOptions, root: &Path) {
         let (mount, tasks) = (&self.mount, &self.tasks);
-        let Some(mounted) = table::find(mount.dir()) else {
+        let Some(mounted) = table::all_of(&mount.number()).pop() else {
             logs::warn!("the mount is missing in the table of mounts: `pohmelfs stats` will not work");
             return;
         };
@@ -404,7 +467,10 @@ impl Server {
             match DeviceSocket::listen(&mounted) {
                 Ok(socket) => {
                     shares = true;
-                    tasks.spawn("mount-share", socket.serve(mount.device(), tasks.stopping()));
+                    tasks.spawn(
+                        "mount-share",
+                        socket.serve(mount.device(), self.joiners.clone(), tasks.stopping()),
+                    );
                 }
                 Err(error) => {
                     logs::warn!(%error, "other mounts of the cluster cannot join this one and become separate filesystems")

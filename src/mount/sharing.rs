@@ -12,23 +12,23 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, IoSlice, Read};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, OwnedFd};
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{UnmountFlags, unmount};
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 
 use super::ending::{self, Program};
 use super::fs::Atime;
 use super::fuse::mountinfo::{Changes, MountEntry, mounts};
 use super::fuse::{self, Errno, MountError};
+use super::link::send_descriptor;
 use super::options::MountOptions;
 use super::status::{self, MountStatus};
 use crate::client::Client;
@@ -84,6 +84,9 @@ fn device_socket(mounted: &MountEntry) -> PathBuf {
     status::socket_of(mounted).with_extension("device")
 }
 
+/// The connections of the mounts that have joined a filesystem. They do not block.
+pub(super) type Joiners = Arc<Mutex<Vec<Arc<OwnedFd>>>>;
+
 /// The socket on which a mount sends its `/dev/fuse` descriptor to new mounts. Only root gets the descriptor.
 #[derive(Debug)]
 pub(super) struct DeviceSocket(UnixSocket);
@@ -95,8 +98,7 @@ impl DeviceSocket {
 
     /// Serves until the stop signal. The connections stay open, so the other mounts notice when this program
     /// ends.
-    pub(super) async fn serve(self, device: Arc<OwnedFd>, stop: StopSignal) {
-        let mut connected = Vec::new();
+    pub(super) async fn serve(self, device: Arc<OwnedFd>, joiners: Joiners, stop: StopSignal) {
         loop {
             let accepted = tokio::select! {
                 () = stop.stopped() => return,
@@ -104,21 +106,16 @@ impl DeviceSocket {
                 accepted = self.0.accept() => accepted,
             };
             let sent = accepted.and_then(|stream| {
-                let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-                let mut along = SendAncillaryBuffer::new(&mut space);
-                let device = [device.as_fd()];
-                along.push(SendAncillaryMessage::ScmRights(&device));
-                sendmsg(&stream, &[IoSlice::new(b"d")], &mut along, SendFlags::NOSIGNAL)?;
-                Ok(stream)
+                send_descriptor(&stream, &device)?;
+                Ok(OwnedFd::from(stream.into_std()?))
             });
             match sent {
                 Ok(stream) => {
                     logs::info!("another mount on this machine joined this filesystem");
-                    connected.push(stream);
+                    let mut connected = joiners.lock();
+                    connected.push(Arc::new(stream));
                     // Drop the connections that the other side has closed.
-                    connected.retain(|stream| {
-                        stream.try_read(&mut [0]).is_err_and(|e| e.kind() == io::ErrorKind::WouldBlock)
-                    });
+                    connected.retain(|stream| rustix::io::read(stream, &mut [0_u8]) == Err(Errno::AGAIN));
                 }
                 Err(error) => {
                     logs::warn!(%error, "cannot send the descriptor of /dev/fuse to another mount");

@@ -33,6 +33,7 @@ mod posix;
 mod programs;
 mod races;
 mod record_lock;
+mod replace;
 mod seen;
 mod snapshots;
 mod space;

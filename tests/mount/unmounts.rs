@@ -31,11 +31,12 @@ const PRELUDE: &str = r#"
 "#;
 
 /// Runs a script in a mount namespace of its own, in the directory of the cluster.
-async fn script(cluster: &Cluster, text: &str) {
+pub(super) async fn script(cluster: &Cluster, text: &str) {
     let mut command = Command::new("unshare");
     command.args(["--mount", "bash", "-exc", &format!("{PRELUDE}{text}")]).current_dir(cluster.root());
     command.env("P", program().get_program()).env("POHMELFS_CLUSTER", &cluster.meta()[0].address);
     command.env("META", cluster.meta()[0].process_id().to_string()).env_remove("POHMELFS_KEY");
+    command.env("SOURCES", env!("CARGO_MANIFEST_DIR"));
     command.env("DATA", cluster.data()[0].process_id().to_string());
     let output = blocking(move || command.output().unwrap()).await;
     let log = fs::read_to_string(cluster.root().join("log")).unwrap_or_default();
@@ -46,7 +47,7 @@ fn said(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-async fn small_cluster() -> Option<Cluster> {
+pub(super) async fn small_cluster() -> Option<Cluster> {
     if !possible() {
         return None;
     }

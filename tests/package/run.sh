@@ -92,9 +92,10 @@ if command -v logrotate; then
     on host1 'logrotate --force --state /tmp/rotated /etc/logrotate.d/pohmelfs; test -s /var/log/pohmelfs/mount-mnt.log.1.gz'
 fi
 
-step "an upgrade restarts the servers, and the mount stays"
+step "an upgrade restarts the servers, and replaces the program of the mount under an open file"
 before=$(on host2 'systemctl show --value -p MainPID pohmelfs')
-on host2 "dpkg -i next/*.deb; systemctl is-active pohmelfs; test ! -e /proc/$before; cmp file /mnt/file"
+on host2 "exec 7</mnt/file; dpkg -i next/*.deb >upgraded; grep '/mnt is served by' upgraded
+    systemctl is-active pohmelfs; test ! -e /proc/$before; cmp file - <&7"
 await is_healthy
 
 step "the service does not start without the disk of its metadata"

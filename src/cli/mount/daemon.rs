@@ -12,7 +12,7 @@ use std::process::{Command, ExitCode, Stdio};
 use serde::{Deserialize, Serialize};
 
 use super::super::text;
-use super::{Failure, MountArgs};
+use super::Failure;
 
 /// The outcome of a mount, which the child writes as one line of JSON.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -27,8 +27,8 @@ pub(super) struct Outcome {
 }
 
 /// Starts the child, and returns once the directory is mounted or the mount has failed.
-pub(super) fn start(args: &MountArgs, log_file: Option<PathBuf>) -> Result<ExitCode, Failure> {
-    let log_file = log_file.unwrap_or_else(|| default_log(&args.dir));
+pub(super) fn start(dir: &Path, log_file: Option<PathBuf>) -> Result<ExitCode, Failure> {
+    let log_file = log_file.unwrap_or_else(|| default_log(dir));
     let log = open(&log_file).map_err(|e| {
         Failure::new(format!(
             "cannot write the log to {}: {e}; choose another file with --log-file",
@@ -65,7 +65,7 @@ pub(super) fn start(args: &MountArgs, log_file: Option<PathBuf>) -> Result<ExitC
     }
     outcome.warnings.iter().for_each(|warning| text::complain(warning));
     if !is_silent {
-        let dir = args.dir.display();
+        let dir = dir.display();
         let more = match outcome.shares_with {
             Some(with) => format!("it shares one filesystem with {with}, and one program serves both"),
             None => format!("its log is {}", log_file.display()),

@@ -7,7 +7,10 @@ mod daemon;
 mod detach;
 mod helper;
 mod options;
+mod replace;
+mod role;
 mod stats;
+mod supervisor;
 mod umount;
 mod warm;
 
@@ -22,12 +25,15 @@ pub(super) use self::helper::args_of_helper;
 pub(super) use self::stats::{StatsArgs, run as stats};
 pub(super) use self::umount::{UmountArgs, run as umount};
 
+use self::replace::{Old, Requests};
+use self::role::{Launch, Role};
+use self::supervisor::Supervisor;
 pub(super) use self::warm::{WarmArgs, run as warm};
 use super::backup::SnapshotPath;
 use super::{Failure, Global, logging, run_to_end, runtime};
 use crate::mount::caches::Caches;
 use crate::mount::fuse::{Transport, remount};
-use crate::mount::service::{MountOptions, Service};
+use crate::mount::service::{Extras, MountOptions, Predecessor, Service};
 use crate::mount::table;
 
 /// Mount the filesystem on a directory.
@@ -35,6 +41,7 @@ use crate::mount::table;
 #[command(after_help = "Examples:\n  \
     pohmelfs mount --cluster meta-1:7000,meta-2:7000,meta-3:7000 /mnt/pohmelfs\n  \
     pohmelfs mount --foreground -o ro,subdir=/photos /mnt/photos\n  \
+    pohmelfs mount --replace /mnt/pohmelfs\n  \
     mount -t pohmelfs meta-1:7000,meta-2:7000:/photos /mnt/photos\n\n\
 In fstab, for a client that starts together with its servers:\n  \
     meta-1,meta-2,meta-3:/  /mnt/pohmelfs  pohmelfs  _netdev,connect_timeout=80,key=/etc/pohmelfs/my.key  0 0\n\n\
@@ -45,8 +52,11 @@ shared options (sync, transport, memory, timeout, writeback, long_cookies, direc
 warning says so.")]
 pub(crate) struct MountArgs {
     /// The directory to mount on
-    #[arg(value_name = "DIR")]
-    dir: PathBuf,
+    #[arg(value_name = "DIR", required_unless_present = "replace")]
+    dir: Option<PathBuf>,
+    /// Let this program take over the running mount on DIR, or all mounts. Open files, locks and options stay
+    #[arg(long, conflicts_with_all = ["foreground", "options", "transport", "memory", "timeout", "log_file", "snapshot"])]
+    replace: bool,
     /// Stay in the foreground and log to standard error
     #[arg(long, short = 'f')]
     foreground: bool,
@@ -55,6 +65,7 @@ pub(crate) struct MountArgs {
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its own),
     /// cache=DIR and cache_size=SIZE (keep what was read on a local disk; default 10G), pagecache (read
     /// through the kernel's cache: faster, and exact at each open),
+    /// nosupervisor (do not mount anew after a crash),
     /// writeback (changes are durable after fsync, or else within a second), nowriteback, long_cookies,
     /// direct_io (exact reads, but no shared mappings before Linux 6.6; the default from 6.6 on),
     /// nodirect_io, noatime, nodiratime, key=FILE, remount, and those that only mount(8) reads
@@ -103,11 +114,30 @@ pub(crate) struct MountArgs {
 
 /// Runs `pohmelfs mount`.
 pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure> {
+    let Some(dir) = args.dir.as_deref().filter(|_| !args.replace) else {
+        return super::tool(global, replace::run(args.dir.as_deref()));
+    };
+    let launch = Launch::of_this_process().map_err(Failure::usage)?;
+    let small = Global { threads: Some(1), ..global.clone() };
+    match &launch.role {
+        Some(Role::StandIn(group)) => super::tool(&small, replace::stand_in(*group)),
+        Some(Role::Supervisor(served)) => super::tool(&small, supervisor::run(&launch, served)),
+        Some(Role::Successor) => mount(global, args, dir, &launch).inspect_err(|failure| {
+            if let (Ok(link), Ok(runtime)) = (role::parent(), runtime(&small)) {
+                run_to_end(runtime, link.fail(failure.message.clone()));
+            }
+        }),
+        Some(Role::Reviver(_)) | None => mount(global, args, dir, &launch),
+    }
+}
+
+fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Result<ExitCode, Failure> {
+    launch.enter_home();
     let given = options::parse(&args.options.join(","), args.sloppy).map_err(Failure::usage)?;
     if given.remount {
-        return if args.fake { Ok(ExitCode::SUCCESS) } else { change_options(global, args, &given) };
+        return if args.fake { Ok(ExitCode::SUCCESS) } else { change_options(global, args, dir, &given) };
     }
-    let (atime, caches) = (given.atime(), given.caches(&args.dir, args.memory).map_err(Failure::usage)?);
+    let (atime, caches) = (given.atime(), given.caches(dir, args.memory).map_err(Failure::usage)?);
     let (subdir, snapshot) = what_to_show(args, &given)?;
     let log_file = args.log_file.clone().or_else(|| given.log_file.clone());
     let cluster = global.servers()?;
@@ -116,7 +146,7 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
     }
     let key = Global { key_file: global.key_file.clone().or(given.key), ..global.clone() }.key()?;
     if !args.foreground {
-        return if is_mounted_so(args) { Ok(ExitCode::SUCCESS) } else { daemon::start(args, log_file) };
+        return if is_mounted_so(args, dir) { Ok(ExitCode::SUCCESS) } else { daemon::start(dir, log_file) };
     }
     let mut fuse = given.fuse.clone();
     fuse.transport = args.transport.or(given.transport).unwrap_or_default();
@@ -158,15 +188,16 @@ pub(super) fn run(global: &Global, args: &MountArgs) -> Result<ExitCode, Failure
         fuse,
     };
     // Made absolute now, because the working directory changes later.
-    let dir = std::path::absolute(&args.dir).map_err(|e| {
-        Failure::usage(format!("{}: {e}: name the directory to mount on", args.dir.display()))
-    })?;
+    let dir = std::path::absolute(dir)
+        .map_err(|e| Failure::usage(format!("{}: {e}: name the directory to mount on", dir.display())))?;
     logging::start_to(global, "info", if args.tell { None } else { log_file.as_deref() })
         .map_err(Failure::usage)?;
     logging::raise_file_limit();
-    let ended = helper::enter(args.namespace.as_deref()).and_then(|()| {
-        run_to_end(runtime(global)?, Box::pin(serve(&dir, args.tell, options, snapshot, caches)))
-    });
+    let manner = Manner { launch, tell: args.tell, is_supervised: args.tell && !given.no_supervisor };
+    let extras = Extras { predecessor: manner.predecessor()?, snapshot };
+    // A program that another one has started is in the namespace already.
+    let ended = helper::enter(args.namespace.as_deref().filter(|_| launch.role.is_none()))
+        .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, manner, options, extras, caches))));
     if args.tell
         && let Err(failure) = &ended
     {
@@ -188,10 +219,15 @@ fn what_to_show(args: &MountArgs, given: &options::Given) -> Result<(PathBuf, Op
 }
 
 /// Runs `mount -o remount`. As on a disk, what was written is durable once the mount is read-only.
-fn change_options(global: &Global, args: &MountArgs, given: &options::Given) -> Result<ExitCode, Failure> {
+fn change_options(
+    global: &Global,
+    args: &MountArgs,
+    dir: &Path,
+    given: &options::Given,
+) -> Result<ExitCode, Failure> {
     helper::enter(args.namespace.as_deref())?;
-    remount(&args.dir, &given.fuse, given.sync).map_err(Failure::new)?;
-    let Some(mounted) = table::at(&args.dir).filter(|_| given.fuse.read_only) else {
+    remount(dir, &given.fuse, given.sync).map_err(Failure::new)?;
+    let Some(mounted) = table::at(dir).filter(|_| given.fuse.read_only) else {
         return Ok(ExitCode::SUCCESS);
     };
     super::tool(global, async {
@@ -201,50 +237,92 @@ fn change_options(global: &Global, args: &MountArgs, given: &options::Given) -> 
     })
 }
 
-/// True if the requested subdirectory of the cluster is already mounted on `args.dir`. This check is for
+/// True if the requested subdirectory of the cluster is already mounted on `dir`. This check is for
 /// `mount -a`. That command skips what is already mounted, but it recognizes only mounts of a whole
 /// filesystem. So it tries to mount a subdirectory again on every run.
-fn is_mounted_so(args: &MountArgs) -> bool {
+fn is_mounted_so(args: &MountArgs, dir: &Path) -> bool {
     let there = args.source.as_ref().filter(|_| args.namespace.is_none()).and_then(|source| {
-        let entry = table::at(&args.dir)?;
+        let entry = table::at(dir)?;
         (entry.source == *source && entry.root != Path::new("/")).then_some(entry)
     });
     // If the program of a mount is gone, the mount is still in the table, but does not answer.
     there.is_some_and(|entry| std::fs::metadata(entry.dir).is_ok())
 }
 
+/// How the program of a mount runs.
+#[derive(Clone, Copy)]
+struct Manner<'a> {
+    launch: &'a Launch,
+    /// True in the background.
+    tell: bool,
+    is_supervised: bool,
+}
+
+impl Manner<'_> {
+    fn predecessor(self) -> Result<Predecessor, Failure> {
+        Ok(match &self.launch.role {
+            Some(Role::Successor) => Predecessor::Running(role::parent().map_err(Failure::new)?),
+            Some(Role::Reviver(served)) => Predecessor::Dead(served.clone()),
+            _ => Predecessor::None,
+        })
+    }
+
+    /// Tells whoever has started this program that the directory answers.
+    async fn announce(self, service: &Service) -> Supervisor {
+        if self.tell {
+            // Detach from the parent process only now. Until the directory is mounted, an automounter lets
+            // only its own processes access the directory, and a detached process is not one of them.
+            daemon::detach();
+        }
+        let supervisor =
+            if self.is_supervised { Supervisor::start(service, self.launch) } else { Supervisor::default() };
+        if matches!(self.launch.role, Some(Role::Successor)) {
+            // The working directory may lie on the mount by now.
+            let _ = rustix::process::chdir("/");
+            if let Err(error) = async { role::parent()?.send(&()).await }.await {
+                logs::warn!(%error, "the old program has not waited for the end of its replacement");
+            }
+        } else if self.tell {
+            let shares_with = service.shares_with().map(|dir| dir.display().to_string());
+            daemon::tell(&daemon::Outcome {
+                failure: None,
+                shares_with,
+                warnings: service.warnings().to_vec(),
+            });
+        }
+        supervisor
+    }
+}
+
 async fn serve(
     dir: &Path,
-    tell: bool,
+    manner: Manner<'_>,
     options: MountOptions,
-    snapshot: Option<String>,
+    extras: Extras,
     caches: Caches,
 ) -> Result<ExitCode, Failure> {
+    let Manner { launch, tell, .. } = manner;
+    // The rings of a successor may hold requests, so a signal must wait until it serves.
+    let may_abort = !matches!(launch.role, Some(Role::Successor));
     let on = |kind| signal(kind).map_err(|e| Failure::new(format!("cannot listen for signals: {e}")));
     let (mut term, mut int) = (on(SignalKind::terminate())?, on(SignalKind::interrupt())?);
     let mut hang_up = on(SignalKind::hangup())?;
-    let mut starting = Box::pin(Service::start_at(dir, options, snapshot.as_deref()));
+    let mut starting = Box::pin(Service::start_with(dir, options, extras));
     // If a signal comes first, the future `starting` is dropped unfinished, which leaves nothing mounted.
     let mut service = tokio::select! {
         // If the start has finished and a signal has arrived too, prefer the finished start. The code below
         // then sees the signal and unmounts the directory, and the command does not fail.
         biased;
         started = &mut starting => started.map_err(Failure::new)?,
-        _ = term.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
-        _ = int.recv() => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
+        _ = term.recv(), if may_abort => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
+        _ = int.recv(), if may_abort => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
     };
     service.start_caches(caches).await;
     service.close_spare_client().await;
-    if tell {
-        // Detach from the parent process only now. Until the directory is mounted, an automounter lets only
-        // its own processes access the directory, and a detached process no longer counts as one of them.
-        daemon::detach();
-        let shares_with = service.shares_with().map(|dir| dir.display().to_string());
-        let is_served_elsewhere = shares_with.is_some();
-        daemon::tell(&daemon::Outcome { failure: None, shares_with, warnings: service.warnings().to_vec() });
-        if is_served_elsewhere {
-            return Ok(ExitCode::SUCCESS);
-        }
+    let requests = Requests::listen(&service);
+    let mut supervisor = manner.announce(&service).await;
+    if tell && service.shares_with().is_some() {
+        return Ok(ExitCode::SUCCESS);
     }
     let (mut has_refused, mut has_let_go) = (false, false);
     loop {
@@ -257,6 +335,16 @@ async fn serve(
             _ = int.recv() => "SIGINT",
             // The mount outlives its terminal.
             _ = hang_up.recv() => continue,
+            command = requests.next() => {
+                let is_awaited = !tell && launch.role.is_none();
+                let old = Old { service: &service, launch, supervisor: &supervisor, is_awaited };
+                Box::pin(old.hand_over(&command)).await;
+                continue;
+            }
+            () = runtime::sleep(supervisor::REPORT_PERIOD) => {
+                supervisor.report(&service).await;
+                continue;
+            }
         };
         logs::info!(signal, "asked to stop");
         // In the foreground mode, somebody waits for the end of this process and gets its exit code.
@@ -279,6 +367,8 @@ async fn serve(
             "this program serves the other directories until they are unmounted; a second SIGTERM unmounts them"
         );
     }
+    drop(requests);
+    supervisor.dismiss().await;
     service.stop().await.map_err(Failure::new)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -52,6 +52,8 @@ pub(super) struct Given {
     pub(super) sync: Option<bool>,
     /// Make a separate filesystem, even if another mount serves the same cluster.
     pub(super) separate: bool,
+    /// Do not mount anew after a crash.
+    pub(super) no_supervisor: bool,
     /// Only change the options of a mounted directory.
     pub(super) remount: bool,
 }
@@ -150,6 +152,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 given.sync = Some(given.fuse.sync);
             }
             "allow_other" => given.fuse.allow_other = true,
+            "nosupervisor" => given.no_supervisor = true,
             "remount" => given.remount = true,
             "separate" => given.separate = true,
             "fsname" => given.fsname = Some(value("a name")?.to_owned()),
@@ -187,7 +190,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!(
                     "unknown option -o {name}: use ro, suid, dev, noexec, sync, allow_other, separate, subdir=PATH, \
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
-                     cache=DIR, cache_size=SIZE, pagecache, \
+                     cache=DIR, cache_size=SIZE, pagecache, nosupervisor, \
                      writeback, nowriteback, noatime, long_cookies, direct_io, nodirect_io, \
                      key=FILE, log=FILE, fsname=NAME, and those of mount(8)"
                 ));

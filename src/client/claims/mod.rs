@@ -97,6 +97,16 @@ impl Claims {
         })
     }
 
+    /// The number of the latest claim.
+    pub(super) fn last_number(&self) -> u64 {
+        self.table.lock().last_number
+    }
+
+    /// Skips the numbers that another client has used in the same session.
+    pub(super) fn continue_after(&self, last_number: u64) {
+        self.table.lock().last_number = last_number;
+    }
+
     /// Makes the client listen for recalls.
     pub(super) fn listen(&self) {
         self.used.notify_one();

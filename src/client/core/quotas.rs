@@ -212,7 +212,7 @@ pub(crate) async fn repay(core: Arc<Core>, stop: StopSignal) {
             due.extend(core.loans.tidy());
             if !due.is_empty() {
                 match Box::pin(core.repay(&due)).await {
-                    Ok(()) => due.clear(),
+                    Ok(()) => core.loans.repaid(&std::mem::take(&mut due)),
                     Err(error) => logs::debug!(%error, "loans are repaid later"),
                 }
             }

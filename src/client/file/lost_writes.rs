@@ -9,6 +9,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use serde::{Deserialize, Serialize};
+
 use crate::types::SessionId;
 use crate::wire::Applied;
 
@@ -17,8 +19,8 @@ use super::File;
 use super::unpublished::State;
 
 /// How often bytes of a file or locks on it were lost, and the session of the last loss.
-#[derive(Debug, Default)]
-pub(super) struct Losses {
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Losses {
     count: u64,
     /// How many losses of bytes were reported to at least one opener.
     told: u64,
@@ -61,7 +63,19 @@ pub struct Told {
     mark: super::super::SyncMark,
 }
 
+/// A [`Told`] on its way to another process.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct HandedTold {
+    count: u64,
+    before: u64,
+}
+
 impl Told {
+    /// What [`File::inherit_told`] needs.
+    pub fn handed(&self) -> HandedTold {
+        HandedTold { count: self.count.load(Ordering::Relaxed), before: self.before }
+    }
+
     /// Returns an independent copy. A loss that is reported through the copy stays unreported for the
     /// original.
     pub(super) fn copy(&self) -> Self {
@@ -75,10 +89,28 @@ impl Told {
 
 /// A loss that was not reported to any opener, with its session.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Untold(SessionId);
 
 impl File {
+    /// All losses so far, for [`File::inherit_losses`] in another process.
+    #[doc(hidden)]
+    pub fn losses(&self) -> Losses {
+        self.0.losses.lock().clone()
+    }
+
+    /// Continues the count of another process.
+    #[doc(hidden)]
+    pub fn inherit_losses(&self, losses: Losses) {
+        *self.0.losses.lock() = losses;
+    }
+
+    /// Like [`File::told`], for an opener that another process has served.
+    #[doc(hidden)]
+    pub fn inherit_told(&self, handed: HandedTold) -> Told {
+        Told { count: AtomicU64::new(handed.count), before: handed.before, mark: self.0.client.sync_mark() }
+    }
+
     /// How often locks on this file were lost with a session. A lock holder compares this number with the
     /// number from when it took its lock. If the number has grown, another client may hold the lock, and the
     /// writes that relied on the lock must not be published.

@@ -27,7 +27,7 @@ mod discard_blocks;
 pub(super) mod extents;
 mod get;
 mod logged;
-mod lost_writes;
+pub(super) mod lost_writes;
 pub(super) mod overlay;
 mod own_changes;
 mod paid;

@@ -67,7 +67,25 @@ struct Locker {
 #[derive(Clone, Debug, Default)]
 pub(in super::super) struct Lockers(Arc<Mutex<HashMap<(InodeId, LockOwner), Locker>>>);
 
+/// The ranges that each owner holds in each file.
+pub(super) type HeldRanges = Vec<(InodeId, LockOwner, Vec<LockRange>)>;
+
 impl Lockers {
+    /// All locks. `None` while a request has not ended.
+    pub(super) fn held(&self) -> Option<HeldRanges> {
+        let lockers = self.0.lock();
+        let held = lockers.iter().map(|((inode, owner), locker)| {
+            locker.requests.is_empty().then(|| (*inode, *owner, locker.held.0.clone()))
+        });
+        held.collect()
+    }
+
+    pub(super) fn holding(held: HeldRanges) -> Self {
+        let locker =
+            |(inode, owner, ranges)| ((inode, owner), Locker { held: Ranges(ranges), ..Locker::default() });
+        Self(Arc::new(Mutex::new(held.into_iter().map(locker).collect())))
+    }
+
     /// Notes that a caller requests a lock and waits for the answer.
     pub(crate) fn ask(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Asked {
         let mut lockers = self.0.lock();

@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::runtime::{self, Instant};
@@ -21,7 +22,7 @@ use crate::types::{BlockId, InodeId, RequestId, SessionId};
 use crate::wire::Applied;
 
 use super::super::error::ClientError;
-use super::lockers::Lockers;
+use super::lockers::{HeldRanges, Lockers};
 
 /// Maximum number of updates in flight, including dropped ones that are being settled.
 pub(crate) const IN_FLIGHT_MAX: usize = 1024;
@@ -334,6 +335,61 @@ impl Session {
         self.slots.add_permits(1);
         if moved || given_up {
             self.moved.notify_waiters();
+        }
+    }
+}
+
+/// A session on its way to another process (`handover`).
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HandedSession {
+    id: SessionId,
+    ttl: Duration,
+    next_request: u64,
+    next_block: u64,
+    locks: HeldRanges,
+    denied: VecDeque<InodeId>,
+    renewed: bool,
+}
+
+impl Session {
+    /// Returns when no update is in flight. None begins until [`Session::thaw`].
+    pub(crate) async fn freeze(&self) {
+        // The semaphore is never closed.
+        if let Ok(all) = self.slots.acquire_many(u32::try_from(IN_FLIGHT_MAX).expect("a small number")).await
+        {
+            all.forget();
+        }
+    }
+
+    pub(crate) fn thaw(&self) {
+        self.slots.add_permits(IN_FLIGHT_MAX);
+    }
+
+    /// The state of a frozen session. `None` if it is gone, or a lock request has not ended.
+    pub(crate) fn handed(&self) -> Option<HandedSession> {
+        let locks = self.lockers.held().filter(|_| !self.is_gone())?;
+        let denied = self.handles.lock().denied.order.clone();
+        let (next_request, next_block) = (self.window.lock().base, self.next_block.load(Ordering::Relaxed));
+        Some(HandedSession {
+            id: self.id,
+            ttl: self.ttl,
+            next_request,
+            next_block,
+            locks,
+            denied,
+            renewed: self.renewed,
+        })
+    }
+
+    pub(crate) fn inherit(handed: HandedSession) -> Self {
+        let denied = Denied { inodes: handed.denied.iter().copied().collect(), order: handed.denied };
+        Self {
+            window: Mutex::new(Window { base: handed.next_request, ..Window::new() }),
+            next_block: AtomicU64::new(handed.next_block),
+            handles: Mutex::new(Handles { denied, ..Handles::default() }),
+            lockers: Lockers::holding(handed.locks),
+            renewed: handed.renewed,
+            ..Self::new(handed.id, handed.ttl, None)
         }
     }
 }

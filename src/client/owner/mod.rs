@@ -156,6 +156,20 @@ impl Ownership {
         self.is_on.store(is_on, Ordering::Relaxed);
     }
 
+    /// The number of the latest grant. `None` while the client owns inodes, asks for some, or has a log.
+    pub(super) fn last_ended_grant(&self) -> Option<u64> {
+        let state = self.state.read();
+        let owns = state.grant.as_ref().is_some_and(|grant| grant.records.inode_count() > 0);
+        (!owns && state.log.is_empty() && state.wishes.is_empty()).then_some(state.last_number)
+    }
+
+    /// Skips the numbers that another client has used in the same session. Its grants count as lost, so that
+    /// a recall ends one that the cluster still keeps.
+    pub(super) fn continue_after(&self, last_number: u64) {
+        let state = &mut *self.state.write();
+        (state.last_number, state.lost_number) = (last_number, Some(last_number));
+    }
+
     pub(super) fn is_log_empty(&self) -> bool {
         self.state.read().log.is_empty()
     }

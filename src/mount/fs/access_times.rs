@@ -192,7 +192,7 @@ impl MountFs {
     /// Sends the reads that are not reported yet. If the mount owns an inode (write-back), reporting a read
     /// would release that inode. So such a read is reported only after the mount has released the inode for
     /// another reason, or when the mount ends.
-    async fn report(&self, is_last: bool) -> Result<(), ClientError> {
+    pub(super) async fn report(&self, is_last: bool) -> Result<(), ClientError> {
         let (accesses, client) = (&self.shared.accesses, &self.shared.client);
         let mut inodes = accesses.unsent();
         inodes.retain(|inode| is_last || !client.owns(*inode));

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::super::fuse::{Answer, Caller, DirPage, Errno, Opened};
@@ -34,6 +35,36 @@ pub(super) struct OpenDir {
     no_atime: bool,
     reader: Mutex<Reader>,
     sync_mark: crate::client::SyncMark,
+}
+
+/// An open directory on its way to the next program.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct HandedDir {
+    inode: InodeId,
+    no_atime: bool,
+    places: Places,
+    at: u64,
+    after: u64,
+}
+
+impl OpenDir {
+    /// `None` while the directory is being read.
+    pub(super) fn handed(&self) -> Option<HandedDir> {
+        let Reader { places, at, ahead } = &*self.reader.try_lock().ok()?;
+        Some(HandedDir {
+            inode: self.inode,
+            no_atime: self.no_atime,
+            places: places.clone(),
+            at: *at,
+            after: ahead.after,
+        })
+    }
+
+    pub(super) fn inherit(handed: HandedDir, client: &Client) -> Self {
+        let HandedDir { inode, no_atime, places, at, after } = handed;
+        let reader = Mutex::new(Reader { places, at, ahead: Ahead { after, ..Ahead::default() } });
+        Self { inode, no_atime, reader, sync_mark: client.sync_mark() }
+    }
 }
 
 /// How far a directory was read.

@@ -10,6 +10,7 @@
 //! with the caller's own rights, as far as the mount can see them.
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::types::{Attr, Cred, InodeId, Version};
 
@@ -18,7 +19,7 @@ use crate::types::{Attr, Cred, InodeId, Version};
 const SLOTS: usize = 4096;
 
 /// The owner and the group that an inode had in one of its versions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
     inode: InodeId,
     version: Version,

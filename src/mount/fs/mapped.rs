@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::super::fuse::{Answer, Caller, Errno};
 use super::MountFs;
@@ -56,7 +57,27 @@ pub(super) struct Pages {
     pub(super) growth: Growth,
 }
 
+/// [`Pages`] on their way to the next program.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct HandedPages {
+    any: bool,
+    writable: bool,
+    since: Option<Version>,
+    writers: BTreeSet<LockOwner>,
+}
+
 impl Pages {
+    pub(super) fn handed(&self) -> HandedPages {
+        let (any, writable) = (self.any(), self.writable.load(Ordering::SeqCst));
+        HandedPages { any, writable, since: *self.since.lock(), writers: self.writers.lock().clone() }
+    }
+
+    pub(super) fn inherit(&self, handed: HandedPages) {
+        self.opened(handed.since, handed.writable);
+        self.any.store(handed.any, Ordering::SeqCst);
+        *self.writers.lock() = handed.writers;
+    }
+
     /// Notes an open of the file. `version` is the newest version that the cluster has returned.
     pub(super) fn opened(&self, version: Option<Version>, writable: bool) {
         let mut since = self.since.lock();

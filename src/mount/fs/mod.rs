@@ -21,6 +21,7 @@ mod convert;
 mod data;
 mod dirs;
 mod growth;
+pub(crate) mod handover;
 mod kernel;
 mod known;
 mod locks;

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::known::Owner;
 use super::locks::Endings;
 use super::locks::late_unlocks::LateUnlocks;
-use super::mapped::Pages;
+use super::mapped::{HandedPages, Pages};
+use crate::client::handover::Losses;
 use crate::client::{Client, ClientError, File, Reader, Told, Untold};
 use crate::types::{Cred, InodeId};
 
@@ -29,7 +31,31 @@ impl<T> Default for Handles<T> {
     }
 }
 
+/// [`Handles`] on their way to the next program.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct HandedHandles<H> {
+    next: u64,
+    open: Vec<(u64, H)>,
+}
+
 impl<T> Handles<T> {
+    pub(super) fn handed<H>(&self, hand: impl Fn(&T) -> Option<H>) -> Option<HandedHandles<H>> {
+        let open = self
+            .open
+            .lock()
+            .iter()
+            .map(|(handle, item)| Some((*handle, hand(item)?)))
+            .collect::<Option<_>>()?;
+        Some(HandedHandles { next: self.next.load(Ordering::Relaxed), open })
+    }
+
+    pub(super) fn inherit<H>(&self, handed: HandedHandles<H>, open: impl Fn(H) -> Option<T>) -> Option<()> {
+        self.next.store(handed.next, Ordering::Relaxed);
+        let items = handed.open.into_iter().map(|(handle, item)| Some((handle, Arc::new(open(item)?))));
+        *self.open.lock() = items.collect::<Option<_>>()?;
+        Some(())
+    }
+
     /// Adds `item` and returns its handle.
     pub(super) fn insert(&self, item: T) -> u64 {
         let handle = self.next.fetch_add(1, Ordering::Relaxed);
@@ -283,6 +309,58 @@ impl OpenInodes {
     pub(super) fn unpublished(&self) -> Vec<File> {
         let inodes = self.slots.lock();
         inodes.values().map(|slot| &slot.file).filter(|f| !f.overlay().is_empty()).cloned().collect()
+    }
+}
+
+/// [`OpenInodes`] on their way to the next program.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct HandedInodes {
+    open: Vec<HandedInode>,
+    untold: BTreeMap<InodeId, Untold>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct HandedInode {
+    inode: InodeId,
+    opens: usize,
+    written: bool,
+    owner: Option<Owner>,
+    losses: Losses,
+    pages: HandedPages,
+}
+
+impl OpenInodes {
+    /// True while work goes on that a close or an unlock has left behind.
+    pub(super) fn are_closing(&self) -> bool {
+        self.slots.lock().values().any(|slot| slot.releases > 0 || !slot.endings.are_over())
+    }
+
+    pub(super) fn handed(&self) -> HandedInodes {
+        let slots = self.slots.lock();
+        let open = slots.iter().map(|(inode, slot)| {
+            let Slot { opens, written, owner, .. } = *slot;
+            HandedInode {
+                inode: *inode,
+                opens,
+                written,
+                owner,
+                losses: slot.file.losses(),
+                pages: slot.pages.handed(),
+            }
+        });
+        HandedInodes { open: open.collect(), untold: self.untold.lock().clone() }
+    }
+
+    pub(super) async fn inherit(&self, client: &Client, handed: HandedInodes) -> Result<(), ClientError> {
+        for HandedInode { inode, opens, written, owner, losses, pages } in handed.open {
+            self.open(client, inode).await?.inherit_losses(losses);
+            if let Some(slot) = self.slots.lock().get_mut(&inode) {
+                (slot.opens, slot.written, slot.owner) = (opens, written, owner);
+                slot.pages.inherit(pages);
+            }
+        }
+        *self.untold.lock() = handed.untold;
+        Ok(())
     }
 }
 

@@ -21,6 +21,8 @@
 
 use std::collections::VecDeque;
 
+use serde::{Deserialize, Serialize};
+
 /// Bits of a cookie that order the names within a group.
 const REST_BITS: u32 = 33;
 /// The number of the first group; smaller numbers mean the start, `.` and `..`.
@@ -53,7 +55,7 @@ pub(super) enum Next {
 }
 
 /// The places that readers of one open directory know.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Places {
     long: bool,
     /// The newest noted cookies.

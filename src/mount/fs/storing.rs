@@ -79,9 +79,13 @@ impl MountFs {
 
     /// The files and directories of the backlog. Asks no server.
     pub(crate) fn backlog_names(&self) -> Vec<String> {
+        [self.shared.client.unstored_paths(usize::MAX), self.unpublished_names()].concat()
+    }
+
+    /// The open files of the backlog.
+    pub(crate) fn unpublished_names(&self) -> Vec<String> {
         let open = self.shared.inodes.unpublished();
-        let open = open.iter().map(|file| format!("<open file with inode {}>", file.inode().0));
-        self.shared.client.unstored_paths(usize::MAX).into_iter().chain(open).collect()
+        open.iter().map(|file| format!("<open file with inode {}>", file.inode().0)).collect()
     }
 
     /// Stores all writes and changes, also the bytes that the kernel has in mapped pages.
@@ -118,7 +122,7 @@ impl MountFs {
     }
 
     /// Stores what the mount has received. Files come first, because their flushes may add to the log.
-    async fn store_received(&self) -> Result<(), StoreError> {
+    pub(super) async fn store_received(&self) -> Result<(), StoreError> {
         let files = stream::iter(self.shared.inodes.unpublished());
         let flushes = files.map(|file| async move { file.flush().await }).buffer_unordered(AT_A_TIME);
         let flushed: Vec<_> = flushes.collect().await;

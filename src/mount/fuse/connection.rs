@@ -10,11 +10,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use rustix::mount::MountFlags;
+use serde::{Deserialize, Serialize};
 
 const CONNECTIONS: &str = "/sys/fs/fuse/connections";
 
 /// A connection, told apart from later ones with the same number.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connection {
     /// The minor device number; 0 if it is unknown.
     pub minor: u32,

@@ -17,6 +17,7 @@ use super::abi::{self, notify};
 use super::encode::Encoded;
 use super::error::{DEVICE, Errno};
 use super::filesystem::Filesystem;
+use super::gate::Origin;
 use super::notify::Notification;
 use super::serve::{Server, Sink};
 
@@ -52,13 +53,13 @@ impl Device {
     }
 
     /// Waits for the next request and appends its bytes to `buffer`, which must be empty. `None`: the mount
-    /// is gone.
+    /// is gone. A signal ends the wait with EINTR.
     pub fn read(&self, buffer: &mut Vec<u8>) -> Result<Option<()>, Errno> {
         loop {
             match rustix::io::read(&*self.0, spare_capacity(buffer)) {
                 Ok(_) => return Ok(Some(())),
                 // ENOENT: the request was cancelled while it was copied, because its caller died.
-                Err(Errno::INTR | Errno::AGAIN | Errno::NOENT) => {}
+                Err(Errno::AGAIN | Errno::NOENT) => {}
                 Err(Errno::NODEV | Errno::CONNABORTED | Errno::NOTCONN) => return Ok(None),
                 Err(e) => return Err(e),
             }
@@ -141,9 +142,20 @@ impl Device {
 }
 
 /// The answer is written to the descriptor from which the request came.
-impl Sink for Device {
+#[derive(Clone)]
+pub struct DeviceSink {
+    pub device: Device,
+    /// The place of the descriptor among those of the mount.
+    pub index: usize,
+}
+
+impl Sink for DeviceSink {
+    fn origin(&self) -> Origin {
+        Origin::Device(self.index)
+    }
+
     fn send(self, unique: u64, answer: Result<Encoded, Errno>) {
-        self.answer(unique, answer);
+        self.device.answer(unique, answer);
     }
 
     /// A waiting request needs nothing but memory, so any number may wait.
@@ -158,24 +170,25 @@ pub fn buffer(io_len_max: u32) -> Vec<u8> {
 }
 
 /// Reads and serves requests until the mount is gone.
-pub fn serve_all<F: Filesystem>(device: &Device, server: &Server<F>) {
+pub fn serve_all<F: Filesystem>(sink: &DeviceSink, server: &Server<F>) {
     let mut requests = buffer(server.limits.io_len_max);
-    loop {
+    server.shared.gate.keep_reading(|| {
         requests.clear();
-        match device.read(&mut requests) {
+        match sink.device.read(&mut requests) {
             Ok(Some(())) => {}
-            Ok(None) => return,
+            Ok(None) => return false,
+            Err(Errno::INTR) => return true,
             Err(e) => {
                 logs::error!(error = %e, "reading /dev/fuse failed: this reader ends");
-                return;
+                return false;
             }
         }
         let Ok((header, body)) = abi::InHeader::read_from_prefix(&requests) else {
             logs::error!(len = requests.len(), "the kernel sent less than a header");
-            continue;
+            return true;
         };
         if server.control(&header, body) {
-            continue;
+            return true;
         }
         let body = if requests.len() > requests.capacity() / 2 {
             // A large write: pass the buffer on without a copy, and allocate a new one for the next request.
@@ -184,6 +197,7 @@ pub fn serve_all<F: Filesystem>(device: &Device, server: &Server<F>) {
         } else {
             Bytes::copy_from_slice(body)
         };
-        server.serve(&header, body, device.clone());
-    }
+        server.serve(&header, body, sink.clone());
+        true
+    });
 }

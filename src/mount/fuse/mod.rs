@@ -18,6 +18,7 @@ mod dir_page;
 mod encode;
 mod error;
 mod filesystem;
+mod gate;
 mod init;
 mod interrupt;
 mod life;
@@ -38,12 +39,15 @@ mod uring;
 
 pub use answer::{Answer, Attr, DirPage, Entry, OpenFlags, Opened, Statfs};
 pub use attach::{join, remount};
+pub(crate) use connection::Connection;
 pub use error::{Errno, MountError};
 pub use filesystem::Filesystem;
+pub(crate) use gate::{HeldCall, Origin};
 pub use interrupt::Interrupt;
 #[cfg(test)]
 pub(super) use interrupt::Interrupts;
 pub use mount_check::FS_TYPE;
+pub(crate) use mountpoint::detach;
 pub use mountpoint::receive;
 #[cfg(test)]
 pub(super) use notify::Next;
@@ -51,4 +55,5 @@ pub use notify::{Notification, Notifier, QUEUE_MAX};
 pub use op::{Caller, Lock, LockCall, LockKind, Op, Request, Seek, SetAttr, XattrMode};
 pub use options::{Negotiated, Options, Transport};
 pub use session::Mount;
+pub(crate) use session::handover::{HandedTransport, Inherited};
 pub use stats::{OpSnapshot, Stats, StatsSnapshot};

@@ -76,6 +76,14 @@ pub fn mounts() -> Option<Vec<MountEntry>> {
     Some(parse(&std::fs::read(TABLE).ok()?))
 }
 
+/// The options that the mount with this number has of its own, such as `ro` and `nosuid`.
+pub(crate) fn flags_of(id: u64) -> Option<Vec<String>> {
+    let table = std::fs::read(TABLE).ok()?;
+    let (table, start) = (String::from_utf8_lossy(&table), format!("{id} "));
+    let flags = table.lines().find(|line| line.starts_with(&start))?.split(' ').nth(5)?;
+    Some(flags.split(',').map(str::to_owned).collect())
+}
+
 /// Parses a table in the format of `/proc/self/mountinfo`. Malformed lines are skipped.
 #[must_use]
 pub fn parse(table: &[u8]) -> Vec<MountEntry> {

@@ -58,6 +58,16 @@ impl Mountpoint {
         Ok((mountpoint, device))
     }
 
+    /// The mount of another program. It is not unmounted before [`Mountpoint::own`].
+    pub fn of_other(dir: &Path, connection: Connection) -> Self {
+        Self { dir: dir.to_owned(), connection, mounted: false, tree: None }
+    }
+
+    /// From now on, this program has to unmount.
+    pub fn own(&mut self) {
+        self.mounted = true;
+    }
+
     fn is_there(&mut self) {
         self.mounted = true;
         let entry = find(&self.dir).filter(|entry| entry.fs_type == FS_TYPE);
@@ -158,6 +168,12 @@ impl Drop for Mountpoint {
             logs::error!(dir = %self.dir.display(), error = %e, "cannot unmount");
         }
     }
+}
+
+/// Takes a mount whose program has died off its directory.
+pub fn detach(dir: &Path) -> Result<(), MountError> {
+    let detached = Mountpoint::of_other(dir, Connection::default()).unmount_from(dir, UnmountFlags::DETACH);
+    detached.map_err(|errno| MountError::System { what: "detach the dead mount", errno })
 }
 
 fn device_error(errno: Errno) -> MountError {

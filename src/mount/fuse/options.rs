@@ -2,8 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
+
 /// How requests arrive from the kernel.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Transport {
     /// io_uring if the kernel supports it (Linux 6.14 and newer), else `/dev/fuse`.
     #[default]
@@ -127,7 +129,7 @@ impl Default for Options {
 }
 
 /// What the kernel agreed to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Negotiated {
     /// How requests arrive; never `Auto`.
     pub transport: Transport,

@@ -19,7 +19,7 @@ use zerocopy::IntoBytes;
 
 use super::abi::{self, ring};
 use super::error::Errno;
-use super::ring_memory::{Region, Slot};
+use super::ring_memory::{Layout, Region, Slot};
 
 /// The size of the submission queue. When the queue is full, its entries are submitted before more are added.
 const SUBMISSIONS: u32 = 128;
@@ -28,17 +28,31 @@ const _: () = assert!(size_of::<Entry128>() == 128);
 
 /// A ring and the memory of its entries.
 pub struct Ring {
-    // The ring comes first, so that it is dropped before `region`, the memory that it refers to.
+    // The ring comes first, so that it is dropped before `parts`, the memory that it refers to.
     ring: IoUring<Entry128, cqueue::Entry>,
-    region: Arc<Region>,
-    /// For each entry: true while it belongs to the kernel.
-    given: Vec<bool>,
+    /// The ring's own memory, and then that of entries which an earlier program has registered.
+    parts: Vec<Part>,
     /// The number of the kernel's queue that this ring serves.
     queue: u16,
     /// An eventfd that becomes readable when there are completions. The ring never reads the eventfd to reset
     /// it: each signal from the kernel wakes the runtime, even if the eventfd was readable already.
     signal: Option<AsyncFd<OwnedFd>>,
 }
+
+/// A region, and for each of its entries: true while it belongs to the kernel.
+struct Part {
+    region: Arc<Region>,
+    given: Vec<bool>,
+}
+
+impl Part {
+    fn of(region: Arc<Region>) -> Self {
+        Self { given: vec![false; region.count()], region }
+    }
+}
+
+/// The number of an entry is its index plus this much for each earlier part. It exceeds every `ring_depth`.
+const PART_STEP: usize = 1 << 16;
 
 /// What a completion reports.
 pub enum Completion {
@@ -60,8 +74,26 @@ impl Ring {
             .setup_taskrun_flag()
             .setup_cqsize(completions.max(2 * SUBMISSIONS))
             .build(SUBMISSIONS)?;
-        let given = vec![false; region.count()];
-        Ok(Self { ring, region, given, queue, signal: None })
+        Ok(Self { ring, parts: vec![Part::of(region)], queue, signal: None })
+    }
+
+    /// Where the entries lie.
+    pub fn layouts(&self) -> Vec<Layout> {
+        self.parts.iter().map(|part| part.region.layout()).collect()
+    }
+
+    /// Takes over an entry in which an earlier program has received a request; call it once for each. The
+    /// kernel keeps only the addresses of an entry, and uses them in whichever process commits it.
+    pub fn adopt(&mut self, region: Arc<Region>, index: usize) -> Slot {
+        if self.part_of(&region).is_none() {
+            self.parts.push(Part::of(region.clone()));
+        }
+        // SAFETY: the completion went to the earlier program, whose memory is not ours.
+        unsafe { Slot::take(region, index) }
+    }
+
+    fn part_of(&self, region: &Arc<Region>) -> Option<usize> {
+        self.parts.iter().position(|part| Arc::ptr_eq(&part.region, region))
     }
 
     /// Binds the ring to the calling thread, which must be inside the runtime that will wait for completions.
@@ -90,9 +122,9 @@ impl Ring {
     /// entry does not help. But the requests that occupy the entries may be waiting for the request that is
     /// held back.
     pub fn register(&mut self, device: &OwnedFd) -> io::Result<()> {
-        for index in 0..self.region.count() {
+        for index in 0..self.parts[0].region.count() {
             let command = abi::RingCommand { queue: self.queue, ..Default::default() };
-            let vectors = self.region.vectors(index);
+            let vectors = self.parts[0].region.vectors(index);
             let mut entry = command_entry(device, ring::REGISTER, command, index as u64, Some(vectors));
             // Set the number of vectors (`len` in `struct io_uring_sqe`), for which the `io_uring` crate has
             // no method.
@@ -101,7 +133,7 @@ impl Ring {
             // 27.
             unsafe { len.write(2) };
             self.push(&entry)?;
-            self.given[index] = true;
+            self.parts[0].given[index] = true;
         }
         Ok(())
     }
@@ -110,12 +142,12 @@ impl Ring {
     /// that the kernel accepts no submission at the moment; the caller then gets the slot back.
     pub fn commit(&mut self, device: &OwnedFd, slot: Slot, unique: u64) -> Result<(), (Slot, io::Error)> {
         let command = abi::RingCommand { queue: self.queue, commit_id: unique, ..Default::default() };
-        let index = slot.index();
-        if let Err(e) = self.push(&command_entry(device, ring::COMMIT_AND_FETCH, command, index as u64, None))
-        {
+        let part = self.part_of(slot.region()).expect("this ring has made the slot");
+        let number = (part * PART_STEP + slot.index()) as u64;
+        if let Err(e) = self.push(&command_entry(device, ring::COMMIT_AND_FETCH, command, number, None)) {
             return Err((slot, e));
         }
-        self.given[slot.give_back()] = true;
+        self.parts[part].given[slot.give_back()] = true;
         Ok(())
     }
 
@@ -123,7 +155,7 @@ impl Ring {
     /// submissions or completions are waiting: the kernel writes into entries while this thread submits, and
     /// an entry with a completion holds a request.
     pub fn trim(&mut self, len_max: usize) {
-        if self.region.used_len() <= len_max {
+        if self.parts.iter().map(|part| part.region.used_len()).sum::<usize>() <= len_max {
             return;
         }
         let submission = self.ring.submission();
@@ -132,14 +164,18 @@ impl Ring {
         if !quiet || !self.ring.completion().is_empty() {
             return;
         }
-        let idle = || (0..self.given.len()).filter(|index| self.given[*index]);
-        if idle().map(|index| self.region.used_by(index)).sum::<usize>() <= len_max {
+        let idle = || {
+            self.parts.iter().flat_map(|Part { region, given }| {
+                (0..given.len()).filter(|index| given[*index]).map(move |index| (region, index))
+            })
+        };
+        if idle().map(|(region, index)| region.used_by(index)).sum::<usize>() <= len_max {
             return;
         }
-        for index in idle() {
+        for (region, index) in idle() {
             // SAFETY: the kernel owns the entry. The entry holds no request, because a request would have a
             // completion, and no completion is left.
-            unsafe { self.region.discard(index) };
+            unsafe { region.discard(index) };
         }
     }
 
@@ -158,12 +194,13 @@ impl Ring {
         if result < 0 {
             return Some(Completion::Failed(Errno::from_raw_os_error(-result)));
         }
-        let index = usize::try_from(number).unwrap_or(usize::MAX);
-        self.given[index] = false;
+        let number = usize::try_from(number).unwrap_or(usize::MAX);
+        let (part, index) = (&mut self.parts[number / PART_STEP], number % PART_STEP);
+        part.given[index] = false;
         // SAFETY: the entry was given to the kernel under this number, either at its registration or with an
         // answer, which consumed its `Slot`. Each handover to the kernel produces exactly one completion, and
         // this is that completion.
-        Some(Completion::Request(unsafe { Slot::take(self.region.clone(), index) }))
+        Some(Completion::Request(unsafe { Slot::take(part.region.clone(), index) }))
     }
 
     fn push(&mut self, entry: &Entry128) -> io::Result<()> {

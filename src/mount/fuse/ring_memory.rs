@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use rustix::mm::{Advice, MapFlags, ProtFlags};
+use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::abi;
@@ -28,6 +29,19 @@ const HEADER_LEN: usize = size_of::<abi::RingHeader>();
 /// The offsets of the parts of a header.
 const OP_AT: usize = 128;
 const ENTRY_AT: usize = 256;
+
+/// The next program of a mount must map regions at the same addresses. So they lie in a zone that neither
+/// the kernel nor the allocator chooses: from 48 TiB on, 2 GiB apart.
+const ZONE: std::ops::Range<u64> = 48 << 40..64 << 40;
+const ZONE_STEP: usize = 2 << 30;
+
+/// Where a region lies.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Layout {
+    pub address: usize,
+    count: usize,
+    payload_len: usize,
+}
 
 /// The memory of a number of entries.
 #[derive(Debug)]
@@ -65,14 +79,31 @@ impl Region {
     /// Maps memory for `count` entries with payloads of at least `payload_len` bytes. Each payload begins at
     /// a memory page (of `page_len` bytes), so that its memory can be freed separately.
     pub fn map(count: usize, payload_len: usize, page_len: usize) -> Result<Arc<Self>, Errno> {
+        let at = |address| Self::map_at(Layout { address, count, payload_len }, page_len);
+        let zone = ZONE.step_by(ZONE_STEP).filter_map(|address| usize::try_from(address).ok());
+        match zone.map(at).find(|mapped| !matches!(mapped, Err(Errno::EXIST))) {
+            Some(Ok(region)) => Ok(region),
+            // Some processors have fewer addresses.
+            _ => at(0),
+        }
+    }
+
+    pub fn layout(&self) -> Layout {
+        Layout { address: self.base.addr().get(), count: self.count, payload_len: self.payload_len }
+    }
+
+    /// Like [`Region::map`], at a given address, or anywhere if that is 0. EEXIST if the address is in use.
+    pub fn map_at(layout: Layout, page_len: usize) -> Result<Arc<Self>, Errno> {
+        let Layout { address, count, payload_len } = layout;
         let payload_len = payload_len.max(PAYLOAD_LEN_MIN).next_multiple_of(page_len);
         let headers_len = (count * HEADER_LEN).next_multiple_of(page_len);
         let len = headers_len + count * payload_len;
-        let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-        // SAFETY: a new mapping at an address that the kernel chooses overlaps no other memory.
-        let base = unsafe {
-            rustix::mm::mmap_anonymous(std::ptr::null_mut(), len, ProtFlags::READ | ProtFlags::WRITE, flags)?
-        };
+        let mut flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
+        flags.set(MapFlags::FIXED_NOREPLACE, address != 0);
+        let wanted = std::ptr::without_provenance_mut(address);
+        // SAFETY: without `MAP_FIXED`, a new mapping overlaps no other memory.
+        let base =
+            unsafe { rustix::mm::mmap_anonymous(wanted, len, ProtFlags::READ | ProtFlags::WRITE, flags)? };
         let base = NonNull::new(base.cast::<u8>()).ok_or(Errno::NOMEM)?;
         let address = base.as_ptr().expose_provenance();
         let vector = |index: usize| {
@@ -171,6 +202,11 @@ impl Slot {
     pub unsafe fn take(region: Arc<Region>, index: usize) -> Self {
         assert!(index < region.count);
         Self { region, index }
+    }
+
+    /// The memory in which the entry lies.
+    pub const fn region(&self) -> &Arc<Region> {
+        &self.region
     }
 
     /// The index of the entry.

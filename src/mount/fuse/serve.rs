@@ -20,18 +20,23 @@ use bytes::Bytes;
 use zerocopy::FromBytes;
 
 use super::abi::{self, opcode};
+use super::answer::Answer;
 use super::encode::{Encoded, encode};
 use super::error::Errno;
 use super::filesystem::Filesystem;
-use super::interrupt::Interrupts;
+use super::gate::{Gate, Origin, Received, Stage};
+use super::interrupt::{Interrupt, Interrupts};
 use super::life::Until;
-use super::op::Op;
+use super::op::{Op, Request};
 use super::parse::{Expected, Limits, parse};
 use super::stats::Stats;
 use crate::runtime::{self, Handle, Instant};
 
 /// The destination of the answer to one request.
 pub trait Sink: Send + 'static {
+    /// Where another program would have to answer.
+    fn origin(&self) -> Origin;
+
     /// Sends the answer.
     fn send(self, unique: u64, answer: Result<Encoded, Errno>);
 
@@ -54,6 +59,8 @@ pub struct Server<F> {
 
 /// The parts that a request keeps until it is answered.
 pub struct Shared {
+    /// Holds requests back during a replacement.
+    pub gate: Arc<Gate>,
     /// Passes signals on to the handlers.
     pub interrupts: Arc<Interrupts>,
     /// Counts and latencies.
@@ -68,6 +75,7 @@ impl<F: Filesystem> Server<F> {
     /// has to wait continues as a task of that runtime.
     pub fn serve<S: Sink>(&self, header: &abi::InHeader, body: Bytes, mut sink: S) {
         self.shared.stats.began();
+        let received = Received { origin: sink.origin(), header: *header, body: body.clone() };
         let parsed = parse(header, body, self.limits).and_then(|(request, expected)| {
             if matches!(request.op, Op::SetlkWait(_)) && !sink.may_wait() {
                 self.shared.stats.lock_wait_refused();
@@ -93,12 +101,23 @@ impl<F: Filesystem> Server<F> {
         let filesystem = self.filesystem.clone();
         let _elsewhere = (!filesystem.is_brief(&request.op)).then(|| self.runtime.enter());
         let interrupt = self.shared.interrupts.of(header.unique);
+        let gate = self.shared.gate.clone();
         let mut handler = Box::pin(async move {
             // Locals are dropped in reverse order, so `reply` is dropped after `filesystem`. That order is
             // needed, because the mount may count as ended as soon as the reply is dropped.
             let mut reply = reply;
             let filesystem = filesystem;
-            let answer = filesystem.call(request, interrupt).await;
+            let mut running = gate.pass(Stage::of(&request.op), &received).await;
+            let answer = loop {
+                if !matches!(request.op, Op::SetlkWait(_)) {
+                    drop(received);
+                    break filesystem.call(request, interrupt).await;
+                }
+                match wait_for_lock(&*filesystem, &request, &interrupt, &gate).await {
+                    Some(answer) => break answer,
+                    None => running = gate.pass_again(running, &received).await,
+                }
+            };
             let expected = reply.expected;
             reply.send(answer.and_then(|answer| encode(answer, expected)));
         });
@@ -149,6 +168,31 @@ impl<F: Filesystem> Server<F> {
             logs::error!(inode, count, "forgetting an inode panicked");
         }
     }
+}
+
+/// Serves a request that may wait for ever. A closing gate ends the wait as a signal would. The result is
+/// then `None`, and the request must begin anew.
+async fn wait_for_lock<F: Filesystem>(
+    filesystem: &F,
+    request: &Request,
+    signal: &Interrupt,
+    gate: &Gate,
+) -> Option<Result<Answer, Errno>> {
+    let either = Arc::<Interrupts>::default();
+    let mut call = Box::pin(filesystem.call(request.clone(), either.of(request.unique)));
+    // The call goes on below.
+    tokio::select! {
+        biased;
+        () = signal.interrupted() => {}
+        answer = &mut call => return Some(answer),
+        () = gate.closing() => {}
+    }
+    if signal.is_unmounted() {
+        either.interrupt_all();
+    } else {
+        either.interrupt(request.unique);
+    }
+    Some(call.await).filter(|answer| !matches!(answer, Err(Errno::INTR)) || signal.is_interrupted())
 }
 
 /// Sends the answer when told to; when dropped before that, sends EIO.

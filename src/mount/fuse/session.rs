@@ -9,6 +9,8 @@
 //! Holds: after [`Mount::start`] has succeeded, the mount answers; if it fails, nothing is mounted. After
 //! [`Mount::unmount`] none of its threads runs, unless they took longer than [`END_TIMEOUT`].
 
+pub(super) mod handover;
+
 use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,11 +19,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use zerocopy::FromBytes;
 
+use self::handover::Intake;
 use super::abi::{self, opcode};
-use super::device::{self, Device};
+use super::device::{self, Device, DeviceSink};
 use super::encode::Encoded;
 use super::error::{Errno, MountError};
 use super::filesystem::Filesystem;
+use super::gate::{Gate, Stage};
 use super::init::{self, Init};
 use super::interrupt::Interrupts;
 use super::life::{END_TIMEOUT, Phase, Until, spawn};
@@ -31,7 +35,7 @@ use super::options::{Negotiated, Options, Transport};
 use super::parse::Limits;
 use super::serve::{Server, Shared};
 use super::stats::Stats;
-use super::uring::Rings;
+use super::uring::{Rings, RunningRings};
 use crate::runtime::{self, Handle};
 
 /// Longest time to unmount a filesystem that is not in use; the kernel writes back its cache meanwhile. After
@@ -48,6 +52,7 @@ const GONE_TIMEOUT: Duration = Duration::from_millis(500);
 pub struct Mount {
     mountpoint: Mountpoint,
     device: Device,
+    intake: Intake,
     notifier: Notifier,
     stats: Arc<Stats>,
     negotiated: Negotiated,
@@ -180,13 +185,43 @@ fn start<F: Filesystem>(
         Transport::Dev => None,
         Transport::Uring | Transport::Auto => Some(Rings::prepare(options).map_err(MountError::Uring)?),
     };
-    let (mut mountpoint, device) = Mountpoint::mount(dir, options)?;
+    let (mountpoint, device) = Mountpoint::mount(dir, options)?;
     let negotiated = agree(&device, options, rings.is_some())?;
     if rings.is_some() && negotiated.transport != Transport::Uring {
         return Err(MountError::Uring(
             "the kernel does not offer FUSE over io_uring (Linux 6.14 and newer do)".to_owned(),
         ));
     }
+    // If there are rings, few requests arrive through the device.
+    let reader_count = if rings.is_some() { 1 } else { options.reader_count };
+    let mut devices = vec![device.clone()];
+    devices.extend((1..reader_count).map(|_| device.another().unwrap_or(device.clone())));
+    let agreed = Agreed { mountpoint, devices, rings, negotiated };
+    let mut mount = run(filesystem, notifier, agreed, Stage::Open, handle)?;
+    mount.mountpoint.mount_subdir(&options.subdir)?;
+    mount.mountpoint.set_read_ahead(options.read_ahead_kb);
+    Ok(mount)
+}
+
+/// A connection to the kernel after INIT, with one descriptor for each reader.
+struct Agreed {
+    mountpoint: Mountpoint,
+    devices: Vec<Device>,
+    rings: Option<Rings>,
+    negotiated: Negotiated,
+}
+
+/// Starts the threads, with the gate at `stage`.
+fn run<F: Filesystem>(
+    filesystem: &Arc<F>,
+    notifier: &Notifier,
+    agreed: Agreed,
+    stage: Stage,
+    handle: &Handle,
+) -> Result<Mount, MountError> {
+    let Agreed { mountpoint, devices, rings, negotiated } = agreed;
+    let (device, gate) = (devices[0].clone(), Arc::<Gate>::default());
+    gate.set(stage);
     filesystem.agreed(negotiated);
     let (phases, watching) = watch::channel(Phase::Mounted);
     let stats = Arc::new(Stats::default());
@@ -194,7 +229,7 @@ fn start<F: Filesystem>(
     let until_end = Until { phase: Phase::Ended, phases: phases.clone(), then: None };
     let server = Arc::new(Server {
         filesystem: filesystem.clone(),
-        shared: Arc::new(Shared { interrupts: interrupts.clone(), stats: stats.clone(), until_end }),
+        shared: Arc::new(Shared { gate, interrupts: interrupts.clone(), stats: stats.clone(), until_end }),
         limits: Limits {
             io_len_max: negotiated.io_len_max,
             setxattr_ext: negotiated.capabilities & abi::cap::SETXATTR_EXT != 0,
@@ -205,6 +240,8 @@ fn start<F: Filesystem>(
     let rings = rings.map_err(MountError::Uring)?;
     stats.agreed(negotiated);
     connect(notifier, device.clone(), stats.clone());
+    let intake =
+        Intake::new(&server, devices.clone(), rings.as_ref().map(RunningRings::queues).unwrap_or_default());
     let closing = notifier.clone();
     let when_gone = move || {
         closing.close();
@@ -212,22 +249,22 @@ fn start<F: Filesystem>(
         drop(rings);
     };
     let until_gone = Arc::new(Until { phase: Phase::Gone, phases, then: Some(Box::new(when_gone)) });
-    // If there are rings, few requests arrive through the device.
-    let reader_count = if negotiated.transport == Transport::Uring { 1 } else { options.reader_count.max(1) };
-    for number in 0..reader_count {
-        let device = if number == 0 { device.clone() } else { device.another().unwrap_or(device.clone()) };
+    for (index, device) in devices.into_iter().enumerate() {
         let (server, handle, until_gone) = (server.clone(), handle.clone(), until_gone.clone());
-        spawn(format!("fuse-read-{number}"), move || {
+        spawn(format!("fuse-read-{index}"), move || {
             let _until_gone = until_gone;
             let _runtime = handle.enter();
-            device::serve_all(&device, &server);
+            device::serve_all(&DeviceSink { device, index }, &server);
         })?;
     }
-    let (notifications, stats_of_notifier, shared) = (notifier.clone(), stats.clone(), server.shared.clone());
-    let told = device.clone();
+    start_notifier(notifier.clone(), device.clone(), server.shared.clone())?;
+    Ok(Mount { mountpoint, device, intake, notifier: notifier.clone(), stats, negotiated, phases: watching })
+}
+
+fn start_notifier(notifications: Notifier, told: Device, shared: Arc<Shared>) -> Result<(), MountError> {
     spawn("fuse-notify".to_owned(), move || {
         while let Some(next) = notifications.next() {
-            stats_of_notifier.notified();
+            shared.stats.notified();
             match next {
                 Next::Tell(notification) => tell(&told, &notification),
                 Next::DropPages(pages) => {
@@ -244,10 +281,7 @@ fn start<F: Filesystem>(
                 }
             }
         }
-    })?;
-    mountpoint.mount_subdir(&options.subdir)?;
-    mountpoint.set_read_ahead(options.read_ahead_kb);
-    Ok(Mount { mountpoint, device, notifier: notifier.clone(), stats, negotiated, phases: watching })
+    })
 }
 
 fn connect(notifier: &Notifier, device: Device, stats: Arc<Stats>) {
@@ -273,7 +307,8 @@ fn agree(device: &Device, options: &Options, rings: bool) -> Result<Negotiated, 
     let mut request = device::buffer(options.io_len_max);
     loop {
         request.clear();
-        let read = device.read(&mut request).map_err(|e| MountError::system("read /dev/fuse", e))?;
+        let read = rustix::io::retry_on_intr(|| device.read(&mut request));
+        let read = read.map_err(|e| MountError::system("read /dev/fuse", e))?;
         read.ok_or_else(|| protocol("another program unmounted the directory while it was being mounted"))?;
         let Ok((header, body)) = abi::InHeader::read_from_prefix(&request) else {
             return Err(protocol("the kernel's first request is too short"));

@@ -1,7 +1,7 @@
 //! System calls of the mount without a safe wrapper.
 #![allow(
     unsafe_code,
-    reason = "the effect of an ioctl depends on its number, and unshare(2) can separate threads"
+    reason = "the effect of an ioctl depends on its number; unshare(2) and signals act on threads"
 )]
 
 use std::fs::File;
@@ -9,7 +9,7 @@ use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
-use rustix::thread::{UnshareFlags, unshare_unsafe};
+use rustix::thread::{Pid, UnshareFlags, unshare_unsafe};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -35,4 +35,19 @@ pub fn own_mounts() -> Result<(), Errno> {
 pub fn watch(file: File, interest: Interest) -> io::Result<AsyncFd<File>> {
     // SAFETY: the file owns the descriptor while it is registered, and no other code can close or replace it.
     Ok(unsafe { AsyncFd::register_with_interest(file, interest)? })
+}
+
+/// Ends with EINTR the system call in which a thread of this process waits.
+pub fn interrupt(thread: Pid) -> io::Result<()> {
+    extern "C" fn nothing(_: libc::c_int) {}
+    // SAFETY: zeros are a valid `sigaction`, without `SA_RESTART`. The handler touches nothing, and the
+    // program has no other use for SIGURG.
+    let is_sent = unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        action.sa_sigaction = nothing as extern "C" fn(libc::c_int) as usize;
+        libc::sigaction(libc::SIGURG, &raw const action, std::ptr::null_mut()) == 0
+            && libc::syscall(libc::SYS_tgkill, libc::getpid(), thread.as_raw_nonzero().get(), libc::SIGURG)
+                == 0
+    };
+    if is_sent { Ok(()) } else { Err(io::Error::last_os_error()) }
 }

@@ -25,16 +25,18 @@ use std::task::{Context, Poll};
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use rustix::thread::CpuSet;
+use tokio::sync::oneshot;
 
 use super::connection::Connection;
 use super::device::Device;
 use super::encode::Encoded;
 use super::error::Errno;
 use super::filesystem::Filesystem;
+use super::gate::{Origin, Received};
 use super::life::{END_TIMEOUT, spawn};
 use super::options::Options;
 use super::ring::{Completion, Ring};
-use super::ring_memory::{Region, Slot};
+use super::ring_memory::{Layout, Region, Slot};
 use super::serve::{Server, Sink};
 use crate::runtime::{self, Local};
 
@@ -52,10 +54,19 @@ const SWITCH: &str = "/sys/module/fuse/parameters/enable_uring";
 struct Queue {
     number: u16,
     done: Mutex<Vec<Done>>,
+    orders: Mutex<Vec<Order>>,
     task: AtomicWaker,
     stopped: AtomicBool,
     waiting: AtomicUsize,
     waiting_max: usize,
+}
+
+/// Work for the thread of a queue, during a replacement.
+enum Order {
+    /// Serve a request that an earlier program has received in this entry.
+    Adopt(Arc<Region>, usize, Received),
+    /// Send all answers and fetch all requests. Then say where the entries lie.
+    Settle(oneshot::Sender<Vec<Layout>>),
 }
 
 /// An entry that holds an answer.
@@ -65,6 +76,11 @@ struct Done {
 }
 
 impl Queue {
+    fn order(&self, order: Order) {
+        self.orders.lock().push(order);
+        self.task.wake();
+    }
+
     fn push(&self, done: Done) {
         self.done.lock().push(done);
         self.task.wake();
@@ -79,6 +95,11 @@ struct RingSink {
 }
 
 impl Sink for RingSink {
+    fn origin(&self) -> Origin {
+        let region = self.slot.region().layout().address;
+        Origin::Ring { queue: self.queue.number, region, index: self.slot.index() }
+    }
+
     fn send(mut self, unique: u64, answer: Result<Encoded, Errno>) {
         self.slot.answer(unique, answer);
         if self.waits {
@@ -113,6 +134,37 @@ pub struct Rings {
 /// The rings of a running mount. Their threads end when this is dropped.
 pub struct RunningRings(Vec<Arc<Queue>>);
 
+/// The queues of a mount, for a replacement. A mount without rings has none.
+#[derive(Default)]
+pub struct Queues(Vec<Arc<Queue>>);
+
+impl Queues {
+    /// Returns when the kernel has all answers so far, and the server all requests: where the entries lie.
+    /// `None` if a queue has ended.
+    pub async fn settle(&self) -> Option<Vec<Layout>> {
+        let mut layouts = Vec::new();
+        for queue in &self.0 {
+            let (tell, told) = oneshot::channel();
+            queue.order(Order::Settle(tell));
+            layouts.extend(runtime::timeout(END_TIMEOUT, told).await.ok()?.ok()?);
+        }
+        Some(layouts)
+    }
+
+    /// Serves a request that an earlier program has received. `None` if there is no such entry.
+    pub fn adopt(&self, queue: u16, region: &Arc<Region>, index: usize, request: Received) -> Option<()> {
+        let queue = self.0.get(usize::from(queue)).filter(|_| index < region.count())?;
+        queue.order(Order::Adopt(region.clone(), index, request));
+        Some(())
+    }
+}
+
+impl RunningRings {
+    pub fn queues(&self) -> Queues {
+        Queues(self.0.clone())
+    }
+}
+
 impl Rings {
     /// Creates the rings. The error says why that is impossible.
     pub fn prepare(options: &Options) -> Result<Self, String> {
@@ -127,6 +179,7 @@ impl Rings {
             let queue = Arc::new(Queue {
                 number,
                 done: Mutex::default(),
+                orders: Mutex::default(),
                 task: AtomicWaker::new(),
                 stopped: AtomicBool::new(false),
                 waiting: AtomicUsize::new(0),
@@ -161,6 +214,7 @@ impl Rings {
                 device: device.clone(),
                 server: server.clone(),
                 in_use: 0,
+                settling: Vec::new(),
                 idle_len_max: self.idle_len_max,
                 connection,
             };
@@ -210,6 +264,8 @@ struct QueueThread<F> {
     server: Arc<Server<F>>,
     /// How many entries hold a request or an answer.
     in_use: usize,
+    /// Who waits until there is nothing left to do.
+    settling: Vec<oneshot::Sender<Vec<Layout>>>,
     idle_len_max: usize,
     connection: Connection,
 }
@@ -276,11 +332,18 @@ impl<F: Filesystem> QueueThread<F> {
         // the earlier events.
         self.queue.task.register(cx.waker());
         self.ring.wake_on_signal(cx)?;
+        self.take_orders();
         for _ in 0..TURNS_MAX {
             match self.turn() {
                 Ok(true) => {}
                 Ok(false) if ends(self) => return Poll::Ready(Ok(())),
-                Ok(false) => return Poll::Pending,
+                Ok(false) => {
+                    for tell in self.settling.drain(..) {
+                        // The replacement may have been given up.
+                        let _ = tell.send(self.ring.layouts());
+                    }
+                    return Poll::Pending;
+                }
                 Err(e) => match Errno::from_io_error(&e) {
                     // Completions that did not fit into the completion queue are fetched in the next turn.
                     Some(Errno::INTR | Errno::AGAIN | Errno::BUSY) => break,
@@ -290,6 +353,21 @@ impl<F: Filesystem> QueueThread<F> {
         }
         cx.waker().wake_by_ref();
         Poll::Pending
+    }
+
+    fn take_orders(&mut self) {
+        let orders = std::mem::take(&mut *self.queue.orders.lock());
+        for order in orders {
+            match order {
+                Order::Settle(tell) => self.settling.push(tell),
+                Order::Adopt(region, index, request) => {
+                    self.in_use += 1;
+                    let slot = self.ring.adopt(region, index);
+                    let sink = RingSink { slot, queue: self.queue.clone(), waits: false };
+                    self.server.serve(&request.header, request.body, sink);
+                }
+            }
+        }
     }
 
     /// Gives answered entries back to the kernel, and fetches new requests. False if there were none of

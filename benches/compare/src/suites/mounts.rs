@@ -46,6 +46,9 @@ pub fn mount(plan: &Plan) -> Vec<Table> {
         for ours in clusters.iter().filter(|_| plan.has("metadata")) {
             creates(ours, time, &ours.build.column("write-through"), &mut table);
         }
+        for ours in clusters.iter().filter(|_| plan.has("metadata")) {
+            replacement(ours, &mut table);
+        }
     }
     vec![table]
 }
@@ -107,6 +110,35 @@ pub fn keys(plan: &Plan) -> Vec<Table> {
         table.add_medians(&turns);
     }
     vec![table]
+}
+
+/// The longest write during `mount --replace`. A program without that command gets no figure.
+fn replacement(ours: &Ours, table: &mut Table) {
+    if !output(ours.command("mount").arg("--help")).contains("--replace") {
+        return;
+    }
+    for (name, mode) in [("write-through", "nowriteback"), ("write-back", "writeback")] {
+        let side = Side::ours(ours, name, mode, None);
+        let file = std::fs::File::create(side.root.join("replaced")).unwrap();
+        let mut replacing = ours
+            .command("mount --replace")
+            .arg(&side.root)
+            .stdout(std::process::Stdio::null())
+            .spawn()
+            .unwrap();
+        let mut longest = Duration::ZERO;
+        while replacing.try_wait().unwrap().is_none() {
+            let began = std::time::Instant::now();
+            std::os::unix::fs::FileExt::write_all_at(&file, &[1; 4096], 0).unwrap();
+            longest = longest.max(began.elapsed());
+        }
+        assert!(replacing.wait().unwrap().success());
+        table.add(
+            "pause while the program is replaced, ms",
+            &ours.build.column(name),
+            longest.as_secs_f64() * 1e3,
+        );
+    }
 }
 
 fn creates(ours: &Ours, time: Duration, column: &str, table: &mut Table) {

@@ -28,8 +28,8 @@ use crate::types::{FileKind, InodeId};
 
 pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
-pub(super) use self::nodes::number_of;
 use self::nodes::{Dentry, Nodes};
+pub(super) use self::nodes::{HandedNodes, number_of};
 use self::traffic::{Running, Traffic};
 
 /// A directory is quiet after this time without a request.
@@ -103,6 +103,19 @@ impl KernelCache {
     pub(super) fn new(root: InodeId, notifier: Notifier) -> Self {
         let (state, traffic, has_answers, has_orphans) = Default::default();
         Self { root, notifier, state, traffic, has_answers, has_orphans }
+    }
+
+    /// True if the kernel may still use an answer without asking.
+    pub(super) fn has_answers(&self) -> bool {
+        !self.state.lock().answers.is_empty()
+    }
+
+    pub(super) fn handed(&self) -> HandedNodes {
+        self.state.lock().nodes.handed()
+    }
+
+    pub(super) fn inherit(&self, handed: HandedNodes) {
+        self.state.lock().nodes = Nodes::inherit(handed, runtime::now());
     }
 
     /// The `st_ino` of an inode.

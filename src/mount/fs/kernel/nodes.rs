@@ -11,6 +11,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use super::super::super::fuse::{Attr, Request};
 use super::super::wakeup::STARVED_MAX;
 use super::answers::Arrival;
@@ -292,5 +294,59 @@ impl Nodes {
     pub(super) fn names_of_removed(&self, id: u64) -> Vec<Dentry> {
         let node = self.nodes.get(&key(id)).filter(|node| node.removed.is_some());
         node.map(|node| [node.names.clone(), self.misses_in(id)].concat()).unwrap_or_default()
+    }
+}
+
+/// [`Nodes`] on their way to the next program.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in super::super) struct HandedNodes {
+    nodes: Vec<HandedNode>,
+    misses: BTreeSet<Dentry>,
+    evicted_max: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct HandedNode {
+    id: u64,
+    reference_count: u64,
+    is_file: bool,
+    rights: [u32; 3],
+    parent: Option<u64>,
+    names: Vec<Dentry>,
+}
+
+impl Nodes {
+    pub(super) fn handed(&self) -> HandedNodes {
+        let nodes = self.nodes.iter().map(|(key, node)| {
+            let Node { reference_count, is_file, rights, parent, .. } = *node;
+            HandedNode {
+                id: key.rotate_right(8),
+                reference_count,
+                is_file,
+                rights,
+                parent,
+                names: node.names.clone(),
+            }
+        });
+        HandedNodes { nodes: nodes.collect(), misses: self.misses.clone(), evicted_max: self.evicted_max }
+    }
+
+    pub(super) fn inherit(handed: HandedNodes, now: Instant) -> Self {
+        let mut all = Self { misses: handed.misses, evicted_max: handed.evicted_max, ..Self::default() };
+        for HandedNode { id, reference_count, is_file, rights, parent, names } in handed.nodes {
+            all.names.extend(names.iter().map(|name| (name.clone(), (id, now))));
+            let node = Node {
+                reference_count,
+                is_file,
+                rights,
+                parent,
+                names,
+                shown: now,
+                is_cached: true,
+                removed: None,
+            };
+            all.nodes.insert(key(id), node);
+        }
+        all
     }
 }

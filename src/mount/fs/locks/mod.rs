@@ -72,6 +72,11 @@ impl Endings {
         Ending { endings: self.clone(), number }
     }
 
+    /// True if no close is giving locks back.
+    pub(super) fn are_over(&self) -> bool {
+        self.running.lock().numbers.is_empty()
+    }
+
     /// Number of closes that have ended.
     fn count(&self) -> u64 {
         let running = self.running.lock();

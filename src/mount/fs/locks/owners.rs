@@ -17,11 +17,12 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use crate::types::{InodeId, LockKind, LockOwner, LockRange, Unlock};
 
 /// A lock owner to which the kernel has given a number.
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 struct Known {
     id: u64,
     /// Files on which the owner has requested locks since it opened them. Each handle that the owner used
@@ -51,7 +52,23 @@ pub(in crate::fs) struct Owners {
     known: Mutex<HashMap<u64, Known>>,
 }
 
+/// [`Owners`] on their way to the next program.
+#[derive(Debug, Serialize, Deserialize)]
+pub(in crate::fs) struct HandedOwners {
+    last: u64,
+    known: HashMap<u64, Known>,
+}
+
 impl Owners {
+    pub(in crate::fs) fn handed(&self) -> HandedOwners {
+        HandedOwners { last: self.last.load(Ordering::Relaxed), known: self.known.lock().clone() }
+    }
+
+    pub(in crate::fs) fn inherit(&self, handed: HandedOwners) {
+        self.last.store(handed.last, Ordering::Relaxed);
+        *self.known.lock() = handed.known;
+    }
+
     fn new_id(&self) -> u64 {
         self.last.fetch_add(1, Ordering::Relaxed) + 1
     }

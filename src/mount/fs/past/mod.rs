@@ -37,7 +37,20 @@ pub(super) struct Past {
     is_everything: AtomicBool,
 }
 
+/// [`Past`] on its way to the next program.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub(super) struct HandedPast(Numbers);
+
 impl Past {
+    pub(super) fn handed(&self) -> HandedPast {
+        HandedPast(self.numbers.lock().clone())
+    }
+
+    pub(super) fn inherit(&self, HandedPast(numbers): HandedPast) {
+        self.is_everything.store(numbers.mounted.is_some(), Ordering::Relaxed);
+        *self.numbers.lock() = numbers;
+    }
+
     fn has(&self, number: u64) -> bool {
         is_tagged(number) || self.is_everything.load(Ordering::Relaxed)
     }

@@ -1,0 +1,71 @@
+//! The processes that the program of a mount starts. Each gets the arguments and the environment of the
+//! mount, and learns its role from a variable. So whatever configured the mount also configures them.
+
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::process::Command;
+use std::{env, io};
+
+use serde::{Deserialize, Serialize};
+
+use crate::mount::link::Link;
+use crate::mount::service::revival::Served;
+
+const ROLE: &str = "POHMELFS_MOUNT_ROLE";
+/// The directory in which the user has run `pohmelfs mount`. Relative paths in the arguments begin there.
+const HOME: &str = "POHMELFS_MOUNT_HOME";
+
+/// Programs of other versions read this.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Role {
+    /// Takes the mount over from the program at its standard input.
+    Successor,
+    /// Waits for the successors in this process group, in the place of a program in the foreground.
+    StandIn(i32),
+    /// Waits for the end of the program at its standard input.
+    Supervisor(Served),
+    /// Mounts anew after a crash.
+    Reviver(Served),
+}
+
+/// How this process was started.
+#[derive(Debug)]
+pub(super) struct Launch {
+    /// `None`: by a user.
+    pub(super) role: Option<Role>,
+    home: std::ffi::OsString,
+}
+
+impl Launch {
+    /// Call this before the working directory changes.
+    pub(super) fn of_this_process() -> Result<Self, String> {
+        let role = env::var(ROLE).ok().map(|text| serde_json::from_str(&text)).transpose();
+        let role = role.map_err(|e| format!("{ROLE} is for pohmelfs itself: unset it ({e})"))?;
+        let home = env::var_os(HOME).or_else(|| Some(env::current_dir().ok()?.into())).unwrap_or_default();
+        Ok(Self { role, home })
+    }
+
+    /// Goes to where relative paths begin, if this process was started by another program of the mount.
+    pub(super) fn enter_home(&self) {
+        if self.role.is_some() {
+            // The directory may be gone. A file that is needed from there gets its own error.
+            let _ = env::set_current_dir(&self.home);
+        }
+    }
+
+    pub(super) fn command(&self, program: &Path, role: &Role) -> io::Result<Command> {
+        let mut command = Command::new(program);
+        command.args(
+            super::helper::args_of_helper()
+                .map_or_else(|| Vec::from_iter(env::args_os().skip(1)), Vec::from_iter),
+        );
+        command.env(ROLE, serde_json::to_string(role)?).env(HOME, &self.home).current_dir("/");
+        Ok(command)
+    }
+}
+
+/// The link to the program that has started this one.
+pub(super) fn parent() -> io::Result<Link> {
+    Link::new(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), None)
+}

@@ -1,0 +1,115 @@
+//! The supervisor: a small process beside a mount in the background, which mounts anew after a crash.
+//!
+//! The program tells its supervisor each second what is at stake, and dismisses it before a planned end.
+//! Holds: the supervisor has no descriptor of the device, so calls fail after a crash instead of hanging. It
+//! never mounts a directory that somebody has unmounted.
+
+use std::io::{self, BufRead, BufReader};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, ExitCode, Stdio};
+use std::time::Duration;
+
+use super::super::Failure;
+use super::daemon::Outcome;
+use super::role::{self, Launch, Role};
+use crate::mount::link::Link;
+use crate::mount::service::Service;
+use crate::mount::service::revival::{AtStake, Served};
+use crate::runtime;
+
+/// Pause between two reports.
+pub(super) const REPORT_PERIOD: Duration = Duration::from_secs(1);
+/// Pause before the first attempt. A script that kills the program and unmounts is done by then.
+const FIRST_PAUSE: Duration = Duration::from_secs(2);
+/// The pause doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+/// The program's side.
+#[derive(Default)]
+pub(super) struct Supervisor {
+    link: Option<Link>,
+    told: AtStake,
+}
+
+impl Supervisor {
+    pub(super) fn start(service: &Service, launch: &Launch) -> Self {
+        let Some(served) = service.served() else { return Self::default() };
+        let start = || {
+            let (ours, theirs) = UnixStream::pair()?;
+            let mut command = launch.command(&std::env::current_exe()?, &Role::Supervisor(served))?;
+            command.arg0("pohmelfs-supervisor").stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).spawn()?;
+            Link::new(ours, Some(REPORT_PERIOD))
+        };
+        let link =
+            start().inspect_err(|error| logs::warn!(%error, "no supervisor: after a crash, mount again"));
+        Self { link: link.ok(), told: AtStake::default() }
+    }
+
+    pub(super) async fn report(&mut self, service: &Service) {
+        let Some(link) = &self.link else { return };
+        let now = service.at_stake(&self.told);
+        if now != self.told
+            && let Err(error) = link.send(&Some(&now)).await
+        {
+            logs::warn!(%error, "the supervisor is gone: after a crash, mount again");
+            self.link = None;
+        }
+        self.told = now;
+    }
+
+    pub(super) async fn dismiss(&self) {
+        if let Some(link) = &self.link
+            && let Err(error) = link.send(&None::<AtStake>).await
+        {
+            logs::debug!(%error, "the supervisor has already ended");
+        }
+    }
+}
+
+/// The supervisor's side.
+pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Failure> {
+    // Ask now: after an upgrade, the answer would name a deleted file.
+    let program = std::env::current_exe().map_err(Failure::new)?;
+    let (link, mut last) = (role::parent().map_err(Failure::new)?, AtStake::default());
+    while let Ok(report) = link.receive().await {
+        let Some(report) = report else { return Ok(ExitCode::SUCCESS) };
+        last = report;
+    }
+    logs::error!(
+        open_files = last.open_files,
+        files = ?last.names,
+        "the program of the mount has died. Its open files and locks are lost. Not stored at its last report: {}; \
+         unsynced writes of the last second may be lost too",
+        last.backlog
+    );
+    let mut pause = FIRST_PAUSE;
+    loop {
+        runtime::sleep(pause).await;
+        if served.mounts().is_empty() {
+            logs::warn!("the directory is unmounted, and is not mounted anew");
+            return Ok(ExitCode::SUCCESS);
+        }
+        let command = launch.command(&program, &Role::Reviver(served.clone()));
+        match runtime::blocking("mount anew", move || revive(command?)).await {
+            Ok(()) => break,
+            Err(error) => logs::error!(%error, "cannot mount anew yet"),
+        }
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+    logs::warn!("mounted anew: programs must open their files and enter their directories again");
+    Ok(ExitCode::SUCCESS)
+}
+
+fn revive(mut command: Command) -> io::Result<()> {
+    let (mut child, mut said) = (command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?, String::new());
+    if let Some(out) = child.stdout.take() {
+        BufReader::new(out).read_line(&mut said)?;
+    }
+    match serde_json::from_str(&said) {
+        Ok(Outcome { failure: None, .. }) => Ok(()),
+        // The child has logged its reason.
+        _ => Err(io::Error::other(child.wait()?.to_string())),
+    }
+}

@@ -1,0 +1,128 @@
+//! Moves a session, with its locks and orphans, to a client in another process.
+//!
+//! A mount uses this when its program is replaced. The servers take no part: they see one session.
+//! Holds: only one of the two clients sends updates, and no id of a request, block, claim, grant or loan is
+//! used twice. Until [`Frozen::leave`], the first client can go on.
+//! Not here: unpublished writes, which the caller stores first; leases, which expire.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::connection::unexpected;
+pub use super::file::lost_writes::{HandedTold, Losses};
+use super::metadata::retry::Patience;
+use super::metadata::session::{HandedSession, Making, Session};
+use super::{CLOSE_TIMEOUT, Client, ClientError};
+use crate::runtime;
+use crate::types::{Cred, Token, Update};
+use crate::wire::Applied;
+use crate::wire::message::{KeepAlive, MetaReply, MetaRequest};
+
+/// What the next client needs.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct HandedClient {
+    session: HandedSession,
+    last_claim: u64,
+    last_grant: u64,
+    loans: (u64, BTreeSet<u64>),
+    tokens: Vec<Token>,
+}
+
+/// While this value exists, no update of the session is in flight, and none begins.
+#[derive(Debug)]
+pub struct Frozen {
+    client: Client,
+    session: Arc<Session>,
+}
+
+impl Frozen {
+    /// The state of the client. `None` if it has unfinished work, or has lost the session.
+    pub fn handed(&self) -> Option<HandedClient> {
+        let core = &self.client.core;
+        Some(HandedClient {
+            session: self.session.handed()?,
+            last_claim: core.claims.last_number(),
+            last_grant: core.owner.last_ended_grant()?,
+            loans: core.loans.handed(),
+            tokens: core.connection.tokens.all(),
+        })
+    }
+
+    /// Ends this client, and leaves its session open.
+    pub async fn leave(self) {
+        let connection = &self.client.core.connection;
+        connection.set_closed();
+        self.session.set_gone();
+        connection.tasks.stop_within(CLOSE_TIMEOUT).await;
+    }
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        if !self.session.is_gone() {
+            self.session.thaw();
+        }
+    }
+}
+
+/// A session that this client may continue. While this value exists, the session claims to hold every
+/// orphan. So drop it after the files are open again.
+#[derive(Debug)]
+pub struct Inherited {
+    session: Arc<Session>,
+    loans: (u64, BTreeSet<u64>),
+    _holds_all: Making,
+}
+
+impl Client {
+    /// Gives owned inodes back, and waits until all updates are answered.
+    pub async fn freeze(&self) -> Result<Frozen, ClientError> {
+        let session = self.core.connection.session(self.core.deadline()).await?;
+        self.core.owner.end_write_back(self.core.deadline()).await;
+        session.freeze().await;
+        Ok(Frozen { client: self.clone(), session })
+    }
+
+    /// Closes the session of a new client, to make room for an inherited one.
+    pub async fn close_session(&self) -> Result<(), ClientError> {
+        let Some(session) = self.core.connection.live_session() else { return Ok(()) };
+        match self
+            .core
+            .updates
+            .send(&session, &Cred::root(), Update::CloseSession, self.core.deadline())
+            .await
+        {
+            Ok(_) | Err(ClientError::SessionExpired { .. }) => session.set_gone(),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the session lives, and that this client's key may use it.
+    pub async fn inherit(&self, handed: HandedClient) -> Result<Inherited, ClientError> {
+        let (core, session) = (&self.core, Arc::new(Session::inherit(handed.session)));
+        let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: Vec::new() });
+        let sent = runtime::now();
+        match core.connection.request(&request, Patience::Short, core.deadline()).await? {
+            MetaReply::KeptAlive { .. } => session.confirm(sent),
+            MetaReply::SessionGone => {
+                return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
+            }
+            other => return Err(unexpected(&other)),
+        }
+        core.claims.continue_after(handed.last_claim);
+        core.owner.continue_after(handed.last_grant);
+        core.connection.tokens.keep(handed.tokens);
+        Ok(Inherited { _holds_all: session.making(), session, loans: handed.loans })
+    }
+
+    /// Continues the session. The other client must have left it.
+    pub async fn resume(&self, inherited: &Inherited) {
+        self.core.connection.adopt(inherited.session.clone()).await;
+        self.core.loans.inherit(&inherited.loans);
+        // The cluster may recall claims of the other client. Their writes are published, so they end at once.
+        self.core.claims.listen();
+    }
+}

@@ -1,0 +1,131 @@
+//! The state that the next program of a mount needs: everything for which the kernel has a number.
+//!
+//! Holds: nothing is handed over that is not durable. The kernel keeps the pages of mapped files, and writes
+//! them back to the next program.
+//! Not here: caches and statistics, which begin anew.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::dirs::{HandedDir, OpenDir};
+use super::kernel::HandedNodes;
+use super::locks::owners::HandedOwners;
+use super::open_files::{HandedHandles, HandedInodes, OpenFile};
+use super::past::HandedPast;
+use super::{MountFs, Shared};
+use crate::client::Reader;
+use crate::client::handover::HandedTold;
+use crate::types::{Cred, InodeId};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct HandedFs {
+    nodes: HandedNodes,
+    inodes: HandedInodes,
+    files: HandedHandles<HandedFile>,
+    dirs: HandedHandles<HandedDir>,
+    owners: HandedOwners,
+    past: HandedPast,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct HandedFile {
+    inode: InodeId,
+    told: HandedTold,
+    cred: Cred,
+    readable: bool,
+    writable: bool,
+    is_cached: bool,
+    lockers: BTreeSet<u64>,
+    locked: Option<u64>,
+}
+
+fn handed_file(open: &OpenFile) -> HandedFile {
+    HandedFile {
+        inode: open.file.inode(),
+        told: open.told.handed(),
+        cred: open.cred.clone(),
+        readable: open.readable,
+        writable: open.writable,
+        is_cached: open.is_cached,
+        lockers: open.lockers.lock().clone(),
+        locked: *open.locked.lock(),
+    }
+}
+
+impl MountFs {
+    /// The directory that is served.
+    pub(crate) fn root(&self) -> InodeId {
+        self.shared.options.root
+    }
+
+    /// True while earlier requests still have effects: closes go on, or the kernel keeps answers.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.shared.inodes.are_closing() || self.shared.kernel.has_answers()
+    }
+
+    /// Stores all that the mount has received, and lets files notice an earlier loss of their session.
+    pub(crate) async fn settle(&self) -> io::Result<()> {
+        for open in self.shared.files.all() {
+            open.file.renew().await;
+        }
+        self.store_received().await.map_err(io::Error::other)?;
+        if let Err(error) = self.report(true).await {
+            logs::debug!(%error, "the last access times are not stored");
+        }
+        Ok(())
+    }
+
+    /// The state, while no request runs. `None` if there is unfinished work.
+    pub(crate) fn handed(&self) -> Option<HandedFs> {
+        let Shared { kernel, inodes, files, dirs, owners, .. } = &*self.shared;
+        if self.is_busy() || !inodes.unpublished().is_empty() {
+            return None;
+        }
+        Some(HandedFs {
+            nodes: kernel.handed(),
+            inodes: inodes.handed(),
+            files: files.handed(|open| Some(handed_file(open)))?,
+            dirs: dirs.handed(OpenDir::handed)?,
+            owners: owners.handed(),
+            past: self.shared.past.handed(),
+        })
+    }
+
+    /// Takes the state, before the first request. Asks no server.
+    pub(crate) async fn inherit(&self, handed: HandedFs) -> io::Result<()> {
+        let Shared { client, kernel, inodes, files, dirs, owners, .. } = &*self.shared;
+        kernel.inherit(handed.nodes);
+        self.shared.past.inherit(handed.past);
+        owners.inherit(handed.owners);
+        inodes.inherit(client, handed.inodes).await.map_err(io::Error::other)?;
+        dirs.inherit(handed.dirs, |dir| Some(OpenDir::inherit(dir, client)))
+            .and(files.inherit(handed.files, |file| self.inherit_file(file)))
+            .ok_or_else(|| io::Error::other("an open file has no open inode"))
+    }
+
+    fn inherit_file(&self, handed: HandedFile) -> Option<OpenFile> {
+        let HandedFile { inode, told, cred, readable, writable, is_cached, lockers, locked } = handed;
+        let inodes = &self.shared.inodes;
+        let (file, pages, (owed, endings)) = (inodes.get(inode)?, inodes.pages(inode), inodes.unlocks(inode));
+        pages.growth.opened(readable);
+        let (told, reader) = (file.inherit_told(told), Reader::new(file.clone()));
+        let (lockers, locked) = (Mutex::new(lockers), Mutex::new(locked));
+        Some(OpenFile {
+            file,
+            told,
+            reader,
+            cred,
+            readable,
+            writable,
+            is_cached,
+            lockers,
+            locked,
+            owed,
+            endings,
+            pages,
+        })
+    }
+}

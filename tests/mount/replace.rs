@@ -1,0 +1,34 @@
+//! A mount outlives its program. `POHMELFS_REPLACEMENTS` sets the number of replacements under load.
+
+use super::unmounts::{script, small_cluster};
+
+async fn run(story: &str) {
+    let Some(cluster) = small_cluster().await else { return };
+    script(&cluster, &format!(r#"python3 "$SOURCES/tests/mount/replace.py" {story}"#)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_do_not_notice_replacements_over_the_device() {
+    run("load transport=dev,writeback").await;
+}
+
+/// The transport is io_uring where the kernel has it.
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_do_not_notice_replacements_over_rings() {
+    run("load transport=auto,nowriteback").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_successor_changes_nothing_and_a_foreground_process_stays() {
+    run("failures").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crashed_mount_comes_back_on_all_its_directories_and_names_its_losses() {
+    run("crash").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshots_and_loans_pass_to_the_successor() {
+    run("history").await;
+}
