@@ -30,6 +30,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("meta", &["types", "namespace", "placement", "wire", "runtime", "net", "config", "client"]),
     ("data", &["types", "placement", "wire", "runtime", "net", "config"]),
     ("mount", &["types", "placement", "wire", "runtime", "net", "config", "client"]),
+    ("csi", &["types", "runtime", "net", "client", "mount"]),
     ("http", &["types", "wire", "runtime", "net", "config"]),
     (
         "cli",
@@ -45,6 +46,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "data",
             "client",
             "mount",
+            "csi",
             "http",
         ],
     ),
@@ -125,6 +127,7 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
             "src/client/backup/local.rs",
             "src/cli/",
             "src/config/",
+            "src/csi/node.rs",
             "src/mount/",
             "src/fuzz/",
         ],

@@ -20,6 +20,7 @@ mod bench;
 mod check;
 mod cluster;
 mod connect;
+mod csi;
 pub(crate) mod dump;
 mod fold;
 mod fs;
@@ -149,6 +150,8 @@ Examples:
     Mount(mount::MountArgs),
     /// Unmount the filesystem
     Umount(mount::UmountArgs),
+    /// Provide volumes to Kubernetes
+    Csi(csi::CsiArgs),
     /// Show what a mount does: operations, latencies, caches, transport
     Stats(mount::StatsArgs),
     /// Read files ahead of time into the caches of their mount
@@ -324,6 +327,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Workers(args) => tool(&global, cluster::workers(&global, &args)),
         Command::Mount(args) => mount::run(&global, &args),
         Command::Umount(args) => mount::umount(&global, &args),
+        Command::Csi(args) => csi::run(&global, args),
         Command::Stats(args) => tool(&global, mount::stats(&args)),
         Command::Warm(args) => tool(&global, mount::warm(&args)),
         Command::Fs(args) => tool(&global, fs::run(&global, &args)),

@@ -14,6 +14,7 @@ mod callers;
 mod capabilities;
 mod copies;
 mod crash;
+mod csi;
 mod exact_data;
 mod helper;
 mod hung;

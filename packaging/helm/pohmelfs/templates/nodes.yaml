@@ -1,0 +1,61 @@
+{{- $driver := .Values.driver }}
+{{- $sockets := printf "%s/plugins/%s" $driver.kubeletDir $driver.name }}
+{{- $pods := printf "%s/pods" $driver.kubeletDir }}
+{{- range $part := list "mount" "node" }}
+{{- $labels := include "pohmelfs.labels" (list $ $part) }}
+---
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {name: {{ $.Release.Name }}-{{ $part }}, labels: {{ $labels }}}
+spec:
+  # The end of a mount would break the pods of its node, so an upgrade leaves it alone.
+  updateStrategy: {type: {{ eq $part "mount" | ternary "OnDelete" "RollingUpdate" }}}
+  selector: {matchLabels: {{ $labels }}}
+  template:
+    metadata: {labels: {{ $labels }}}
+    spec:
+      {{- include "pohmelfs.pod" $ | nindent 6 }}
+      automountServiceAccountToken: false
+      priorityClassName: system-node-critical
+      nodeSelector: {{ toJson $driver.nodeSelector }}
+      tolerations: {{ toJson $driver.tolerations }}
+      {{- if eq $part "mount" }}
+      # The mount looks at its callers, to see their groups and whether they were killed.
+      hostPID: true
+      terminationGracePeriodSeconds: 120
+      containers:
+        - name: mount
+          image: {{ include "pohmelfs.image" $ }}
+          args: [csi, mount, /node/mount, -o, {{ join "," $driver.mountOptions | quote }}]
+          env: {{ include "pohmelfs.env" $ }}
+          securityContext: {privileged: true}
+          readinessProbe: {exec: {command: [/pohmelfs, stats, /node/mount]}, timeoutSeconds: 5}
+          volumeMounts:
+            - {name: node, mountPath: /node, mountPropagation: Bidirectional}
+            - {name: key, mountPath: /keys}
+      volumes:
+        - {{ include "pohmelfs.key" (list $ "nodes") }}
+      {{- else }}
+      containers:
+        - name: driver
+          image: {{ include "pohmelfs.image" $ }}
+          args: [csi, node, --socket=/csi/csi.sock, --name=$(NODE), --mount=/node/mount, --root, {{ quote $driver.root }}, --driver-name, {{ quote $driver.name }}]
+          env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
+          securityContext: {privileged: true}
+          volumeMounts:
+            - {name: socket, mountPath: /csi}
+            - {name: node, mountPath: /node, mountPropagation: HostToContainer}
+            - {name: pods, mountPath: {{ quote $pods }}, mountPropagation: Bidirectional}
+        - name: registrar
+          image: {{ quote $.Values.sidecars.registrar }}
+          args: [--csi-address=/csi/csi.sock, "--kubelet-registration-path={{ $sockets }}/csi.sock"]
+          securityContext: {runAsUser: 0}
+          volumeMounts: [{name: socket, mountPath: /csi}, {name: registry, mountPath: /registration}]
+      volumes:
+        - {name: socket, hostPath: {path: {{ quote $sockets }}, type: DirectoryOrCreate}}
+        - {name: pods, hostPath: {path: {{ quote $pods }}, type: Directory}}
+        - {name: registry, hostPath: {path: "{{ $driver.kubeletDir }}/plugins_registry", type: Directory}}
+      {{- end }}
+        # Not below the kubelet's directory: people remove that with `rm -r`.
+        - {name: node, hostPath: {path: "/run/{{ $driver.name }}", type: DirectoryOrCreate}}
+{{- end }}

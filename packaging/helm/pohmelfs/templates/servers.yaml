@@ -1,0 +1,104 @@
+{{- if not .Values.cluster }}
+{{- if not (has (int .Values.servers.meta.count) (list 1 3 5 7)) }}{{ fail "servers.meta.count must be 1, 3, 5 or 7" }}{{ end }}
+{{- range $role, $servers := .Values.servers }}
+{{- $name := printf "%s-%s" $.Release.Name $role }}
+{{- $labels := include "pohmelfs.labels" (list $ $role) }}
+{{- $running := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" $.Release.Namespace $name) | int }}
+{{- if and (eq $role "meta") $running (ne $running (int $servers.count)) }}{{ fail "servers.meta.count cannot change" }}{{ end }}
+{{- if lt (int $servers.count) (max 1 $running) }}{{ fail "too few data servers: drain and remove the last one first, as docs/kubernetes.md says" }}{{ end }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: {{ $name }}, labels: {{ $labels }}}
+data:
+  {{- range $index := until (int $servers.count) }}
+  {{ $name }}-{{ $index }}.toml: |
+    name = "{{ $role }}-{{ $index }}"
+    listen = "0.0.0.0:7000"
+    advertise = "{{ include "pohmelfs.host" (list $ $role $index) }}:7000"
+    http_listen = "0.0.0.0:8000"
+    key_file = "/keys/key"
+    unix_socket = false
+    {{- if eq $role "data" }}
+    node = {{ add 101 $index }}
+    directories = ["/data/blocks"]
+    meta_servers = {{ include "pohmelfs.cluster" $ | splitList "," | toJson }}
+    {{- else }}
+    node = {{ add1 $index }}
+    directory = "/data/meta"
+    replicas = {{ min 3 $.Values.servers.data.count }}
+    durable_min = {{ min 2 $.Values.servers.data.count }}
+    write_back = true
+    {{- range until (int $servers.count) }}
+    [[peers]]
+    node = {{ add1 . }}
+    name = "meta-{{ . }}"
+    address = "{{ include "pohmelfs.host" (list $ $role .) }}:7000"
+    {{- end }}
+    {{- end }}
+  {{- end }}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: {{ $name }}, labels: {{ $labels }}}
+spec:
+  clusterIP: None
+  # Servers must find each other before any of them is ready.
+  publishNotReadyAddresses: true
+  selector: {{ $labels }}
+  ports: [{name: pohmelfs, port: 7000}, {name: http, port: 8000}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {name: {{ $name }}, labels: {{ $labels }}}
+spec:
+  maxUnavailable: 1
+  selector: {matchLabels: {{ $labels }}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: {{ $name }}, labels: {{ $labels }}}
+spec:
+  serviceName: {{ $name }}
+  replicas: {{ $servers.count }}
+  podManagementPolicy: Parallel
+  # Time for a server to catch up before an upgrade stops the next one.
+  minReadySeconds: 30
+  selector: {matchLabels: {{ $labels }}}
+  template:
+    metadata: {labels: {{ $labels }}}
+    spec:
+      {{- include "pohmelfs.pod" $ | nindent 6 }}
+      automountServiceAccountToken: false
+      nodeSelector: {{ toJson $servers.nodeSelector }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ $labels }}}}
+      securityContext: {runAsUser: 7000, runAsGroup: 7000, fsGroup: 7000, fsGroupChangePolicy: OnRootMismatch}
+      containers:
+        - name: {{ $role }}
+          image: {{ include "pohmelfs.image" $ }}
+          args: [{{ $role }}, "--config=/config/$(POD).toml"]
+          env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
+          ports: [{name: pohmelfs, containerPort: 7000}, {name: http, containerPort: 8000}]
+          readinessProbe: {exec: {command: [/pohmelfs, health, "127.0.0.1:8000"]}, timeoutSeconds: 5}
+          resources: {{ toJson $servers.resources }}
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: config, mountPath: /config}
+            - {name: key, mountPath: /keys}
+      volumes:
+        - {name: config, configMap: {name: {{ $name }}}}
+        - {{ include "pohmelfs.key" (list $ "servers") }}
+  volumeClaimTemplates:
+    - metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ $servers.size }}}}
+        {{- with $servers.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+{{- end }}
+{{- end }}
