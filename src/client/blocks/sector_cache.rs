@@ -124,7 +124,8 @@ impl SectorCache {
 
     /// Bytes in the cache, reads that it served, and reads that it could not serve.
     pub(crate) fn usage(&self) -> (u64, u64, u64) {
-        (self.kept.weight(), self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
+        let len = self.kept.weight().saturating_sub(self.kept.len() as u64 * OVERHEAD);
+        (len, self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))
     }
 }
 

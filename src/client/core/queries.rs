@@ -59,7 +59,18 @@ impl Core {
         since: Option<LogIndex>,
         deadline: Instant,
     ) -> Result<(QueryReply, Option<LogIndex>), ClientError> {
-        let mut answer = self.query_past_owners(cred, &query, since, false, deadline).await?;
+        let answer = self.query_past_owners(cred, &query, since, false, deadline).await?;
+        self.query_past_claims(cred, query, answer, deadline).await
+    }
+
+    /// The rest of [`Core::query_since`] after its first `answer`.
+    pub(crate) async fn query_past_claims(
+        &self,
+        cred: &Cred,
+        query: Query,
+        mut answer: Answer,
+        deadline: Instant,
+    ) -> Result<(QueryReply, Option<LogIndex>), ClientError> {
         // Recall each file only once. If the file is claimed again, the writes under the new claim began
         // after this query, so the answer need not show them.
         let mut recalled = BTreeSet::new();

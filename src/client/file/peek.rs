@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use super::super::claims::exchange;
+use super::super::connection::unexpected;
 use super::super::{Client, ClientError};
 use super::overlay::Overlay;
 use crate::runtime;
@@ -19,13 +20,14 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 impl Client {
-    /// The result of `recalling`, or what the writer tells before that. Both are about the inode that
-    /// `query` finds.
-    pub(crate) async fn or_peek(
-        &self,
-        query: &Query,
-        recalling: impl Future<Output = Result<Attr, ClientError>>,
-    ) -> Result<Attr, ClientError> {
+    /// The attributes of the one inode that `query` finds.
+    pub(crate) async fn stat_or_peek(&self, query: &Query) -> Result<Attr, ClientError> {
+        let deadline = self.core.deadline();
+        let answer = self.core.query_past_owners(&self.cred, query, None, false, deadline).await?;
+        let recalling = async {
+            let (reply, _) = self.core.query_past_claims(&self.cred, query.clone(), answer, deadline).await?;
+            reply.attrs().pop().cloned().ok_or_else(|| unexpected(&reply))
+        };
         let peeking = async {
             let mut pause = PAUSE_MIN;
             loop {

@@ -499,8 +499,7 @@ impl Client {
             shown = self.core.show_by_records(&self.cred, &query).await;
         }
         let Some((reply, ttl)) = shown else {
-            let recalling = async { one(self.ask(query.clone()).await?) };
-            return Ok((Box::pin(self.or_peek(&query, recalling)).await?, Duration::ZERO));
+            return Ok((Box::pin(self.stat_or_peek(&query)).await?, Duration::ZERO));
         };
         let attr = one(reply?)?;
         self.core.ahead.names.used([attr.inode], crate::runtime::now());
@@ -515,11 +514,8 @@ impl Client {
     pub async fn shown_at(&self, inode: InodeId) -> Result<(Attr, Duration), ClientError> {
         match self.core.show_by_records(&self.cred, &here(inode)).await {
             Some((reply, ttl)) => Ok((one(reply?)?, ttl)),
-            // Use `getattr`, because older servers do not know `Query::Here`.
-            None => Ok((
-                Box::pin(self.or_peek(&Query::GetAttr { inode }, self.getattr(inode))).await?,
-                Duration::ZERO,
-            )),
+            // Use `GetAttr`, because older servers do not know `Query::Here`.
+            None => Ok((Box::pin(self.stat_or_peek(&Query::GetAttr { inode })).await?, Duration::ZERO)),
         }
     }
 
