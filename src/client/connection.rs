@@ -18,7 +18,7 @@ use crate::types::{
     BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, OpenSession, Query, QueryReply, RequestId,
     SessionId, Token, Update, UpdateReply, codec,
 };
-use crate::wire::claims::ClaimsRequest;
+use crate::wire::claims::{ClaimsRequest, Peek};
 use crate::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest};
 use crate::wire::needs::Need;
 use crate::wire::rights::RightsRequest;
@@ -92,6 +92,7 @@ impl Watch for Plain<'_> {
             MetaRequest::Query { query: Query::LockWaits { .. }, .. }
                 | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
                 | MetaRequest::Flush(_)
+                | MetaRequest::Peek(Peek::Ask(_))
         )
     }
 }
