@@ -12,11 +12,10 @@ use std::time::Duration;
 use super::leader::{Leader, NodeTimes};
 use super::notes;
 use super::raft::{Consensus, Members};
-use super::rewrite::{Rewriter, Tools};
+use super::rewrite;
 use super::service::Service;
 use super::state::State;
 use super::upkeep::{Patience, Upkeep};
-use crate::namespace::rewrite::Changed;
 use crate::namespace::{self, Op};
 use crate::runtime::{self, Failures, StopSignal};
 use crate::types::{ClusterId, Layout, MetaNode, NodeId, SessionId};
@@ -95,6 +94,7 @@ async fn lead(
     let leader = Arc::new(Leader::begin(runtime::now(), config.times));
     let patience = Patience { down_after: config.times.down_after, repair_after: config.repair_after };
     let upkeep = Arc::new(Upkeep::new(service.reader.clone(), service.proposer.clone(), patience));
+    upkeep.show_rewrite(rewrite::idle_line());
     *service.upkeep.write() = Some(upkeep.clone());
     service.leader.send_replace(Some(leader.clone()));
     logs::info!(term, node = %service.node, "this server is now the leader");
@@ -102,19 +102,6 @@ async fn lead(
     if let Some(note) = newest.and_then(|newest| notes::of_times(newest, runtime::wall_clock())) {
         logs::warn!(term, "{note}");
     }
-    *service.state.changed() = Some(Changed::default());
-    let recalling = service.clone();
-    let tools = Tools {
-        state: service.state.clone(),
-        reader: service.reader.clone(),
-        proposer: service.proposer.clone(),
-        recalls: service.recalls.clone(),
-        peers: service.peers.clone(),
-        data_servers: service.data_servers.clone(),
-        recall_grant: Box::new(move |grant| recalling.claims.tell(grant)),
-    };
-    let rewriter = Rewriter::new(tools, service.own.clone(), upkeep.clone(), config.rewrite_after);
-    let mut rewriter = runtime::spawn("rewriter", Box::pin(rewriter.run()));
     let raising = async {
         if config.is_founding {
             service.membership.raise_when_all_answer().await;
@@ -129,8 +116,6 @@ async fn lead(
     }
     *service.upkeep.write() = None;
     service.leader.send_replace(None);
-    rewriter.cancel().await;
-    *service.state.changed() = None;
     logs::info!(term, node = %service.node, "this server is no longer the leader");
 }
 

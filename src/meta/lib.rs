@@ -9,6 +9,7 @@
 //! and restores the state. `recalls` makes sure that an answer stays true while a client may
 //! reuse it. `status` reports how the server and the cluster are, and `upkeep` moves blocks between data
 //! servers. `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
+//! Followers share the work of `recalls` and `rewrite`; `division` has the messages for that.
 //!
 //! Each part owns its state and is handed what it needs. `service` holds the parts together, and `server`
 //! builds it. Two more files see all parts: `tasks` starts the background tasks of every server, and
@@ -29,6 +30,7 @@ mod batch_timing;
 mod check;
 mod claims;
 mod data_servers;
+mod division;
 mod errors;
 mod failover;
 mod guard;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
+use crate::division::Division;
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId, codec};
 use crate::wire::message::{Introduction, MetaReply, MetaRequest, PeerRequest, Process, Pulse, Topic, kind};
@@ -80,6 +81,17 @@ impl Peers {
     /// When the exchange failed, or the other server answered with an error.
     pub async fn forward(&self, to: NodeId, request: Bytes, deadline: Duration) -> Result<Bytes, RpcError> {
         self.call(to, &PeerRequest::Forward(request), deadline).await
+    }
+
+    /// Sends a request about divided work. `T` is the answer that [`Division`] names.
+    pub(crate) async fn divide<T: serde::de::DeserializeOwned>(
+        &self,
+        to: NodeId,
+        request: &Division,
+        deadline: Duration,
+    ) -> Result<T, RpcError> {
+        let meta = codec::encode(request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
+        decode(&self.channel(to)?.call(kind::DIVISION, meta, Bytes::new(), deadline).await?.meta)
     }
 
     /// Asks the leader for the index that a linearizable read must wait for.

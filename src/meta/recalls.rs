@@ -15,8 +15,14 @@
 //! client has confirmed the recall, or its leases have ended. A lease ends before another server can lead
 //! ([`Consensus::leads_until`]), so a new leader begins without leases; `raft/promises` sets the longest
 //! time. A lease is noted before the records are read. All leases are in memory only. (Decision 0026.)
+//! Followers give leases too, on inodes that the leader has lent them (`loans` and `lender`, `book` and
+//! `borrower`). An update first collects these leases. (Decision 0043.)
 //! Not here: which client has which lease (`table`), what a client does with records (`client/records`).
 
+mod book;
+mod borrower;
+mod lender;
+mod loans;
 mod table;
 
 use std::collections::BTreeSet;
@@ -26,14 +32,18 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::borrower::Borrowing;
+use self::lender::Lender;
 pub(super) use self::table::Own;
 use self::table::{Marks, Table};
+use super::division::{Borrower, Lent, Range, Season};
 use super::linearizer::Linearizer;
+use super::peers::Peers;
 use super::raft::Consensus;
 use super::reader::StateReader;
 use crate::namespace::{self, Recorder, Touched};
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, Epoch, InodeId, Query, Update};
+use crate::types::{Cred, Epoch, InodeId, LogIndex, Query, Records, Update};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, MetaReply, RecordsReply, Terms};
 
@@ -49,7 +59,9 @@ pub(super) struct Recalls {
     linearizer: Arc<Linearizer>,
     /// Longest wait until the state is new enough for an answer.
     wait_max: Duration,
-    table: Mutex<Table>,
+    table: Arc<Mutex<Table>>,
+    lender: Lender,
+    pub(super) borrowing: Borrowing,
     /// Notified when a client has carried out recalls.
     seen: Notify,
     /// Notified when an update has ended: another update may now change the same names.
@@ -81,12 +93,15 @@ impl Drop for Turn {
 impl Recalls {
     pub(super) fn new(
         consensus: Consensus,
+        peers: Arc<Peers>,
         reader: Arc<StateReader>,
         linearizer: Arc<Linearizer>,
         wait_max: Duration,
     ) -> Self {
         let (table, seen, freed) = Default::default();
-        Self { consensus, reader, linearizer, wait_max, table, seen, freed }
+        let lender = Lender::new(Arc::clone(&table), peers.clone());
+        let borrowing = Borrowing::new(consensus.clone(), peers);
+        Self { consensus, reader, linearizer, wait_max, table, lender, borrowing, seen, freed }
     }
 
     /// Waits until no other update changes the same names, and marks what this one touches.
@@ -106,8 +121,10 @@ impl Recalls {
     /// Notes the state that a client reports. Returns the `life` of the client: the random id of its set of
     /// leases (see `table`).
     fn heard(&self, holder: &Holder, term: u64, now: Instant) -> u64 {
-        let fresh = runtime::random_u64() | 1;
-        let (life, has_seen) = self.table.lock().heard(holder, fresh, term, now);
+        let mut table = self.table.lock();
+        let season = table.season(term, now);
+        let (life, has_seen) = table.heard(holder, season.life(runtime::random_u64()), season, now);
+        drop(table);
         if has_seen {
             self.seen.notify_waiters();
         }
@@ -125,10 +142,74 @@ impl Recalls {
         let until = runtime::now() + self.consensus.promise_max();
         let (leads, term) = (self.consensus.leads_until(until), self.term());
         let mut table = self.table.lock();
-        let is_sure = leads && table.is_current(client, life, term);
+        let season = table.season(term, began);
+        let is_sure = leads && table.is_current(client, life, season);
         let span = if is_sure { until.saturating_duration_since(began) } else { Duration::ZERO };
         let recalls = table.prolong(client, is_sure.then_some(until));
         Terms { life, span_ms: u32::try_from(span.as_millis()).unwrap_or(0), recalls }
+    }
+
+    /// Waits until the leader's state shows all that anybody has seen before `began`.
+    async fn catch_up(&self, began: Instant) -> Result<(), RpcError> {
+        let deadline = began + self.wait_max;
+        if self.consensus.leads_until(began) {
+            // No other server leads, so this server has applied every acknowledged update. But a follower may
+            // have applied a newer entry before this server, and shown the result to another reader. So wait
+            // until this server has applied every entry that it announced to followers as committed.
+            self.consensus.wait_applied(self.consensus.announced(), deadline).await?;
+        } else {
+            self.linearizer.linearize(deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// The records from which `queries` are answered, with the index and the epoch of their state.
+    pub(super) fn read(
+        &self,
+        cred: &Cred,
+        queries: &[Query],
+    ) -> Result<(LogIndex, Epoch, Records), RpcError> {
+        self.reader.read_at(|at, view, now| {
+            let finder = namespace::GrantFinder::new(view);
+            let recorder = Recorder::new(&finder);
+            for query in queries {
+                // Only the records are sent, not the answer: the client computes the answer from them.
+                let _ = namespace::query(&recorder, cred, query)?;
+            }
+            let mut records = recorder.finish();
+            namespace::leave_out_owned(&mut records, &finder.finish());
+            Ok((at, now, records))
+        })
+    }
+
+    /// Lends a follower those of `ranges` that are at rest.
+    pub(super) async fn lend_ranges(
+        &self,
+        to: Borrower,
+        season: Season,
+        ranges: &[Range],
+    ) -> Result<Lent, RpcError> {
+        self.catch_up(runtime::now()).await?;
+        let (term, now) = (self.term(), runtime::now());
+        let mut table = self.table.lock();
+        if table.season(term, now) != season {
+            return Err(RpcError::NotReady { reason: "the leases of this season are over".into() });
+        }
+        let inodes = ranges.iter().filter_map(|range| Some((*range, table.lend(to, *range, now)?))).collect();
+        let has_room = table.has_room();
+        drop(table);
+        // Read the index last: an update that was no longer marked above has been applied.
+        Ok(Lent { inodes, has_room, index: self.reader.read_at(|at, _, _| Ok(at))? })
+    }
+
+    /// Ends the loans of marked inodes. If a follower's leases are lost, returns the moment when they end.
+    async fn collect(&self, inodes: &[InodeId]) -> Option<Instant> {
+        if !self.table.lock().loans.borrowers(inodes).is_empty() {
+            // Half a lease is more than the longest round trip that the timers allow between voters.
+            let deadline = runtime::now() + self.consensus.promise_max() / 2;
+            self.lender.collect(inodes, self.term(), deadline).await;
+        }
+        self.table.lock().loans.void_until(inodes).filter(|until| runtime::now() < *until)
     }
 
     /// Reads the records from which `queries` are answered, and notes that the client relies on them.
@@ -140,29 +221,9 @@ impl Recalls {
         epoch: Epoch,
     ) -> Result<RecordsReply, RpcError> {
         let began = runtime::now();
-        let deadline = began + self.wait_max;
-        if self.consensus.leads_until(began) {
-            // No other server leads, so this server has applied every acknowledged update. But a follower may
-            // have applied a newer entry before this server, and shown the result to another reader. So wait
-            // until this server has applied every entry that it announced to followers as committed.
-            self.consensus.wait_applied(self.consensus.announced(), deadline).await?;
-        } else {
-            self.linearizer.linearize(deadline).await?;
-        }
+        self.catch_up(began).await?;
         let life = self.heard(holder, self.term(), began);
-        let read = || {
-            self.reader.read_at(|at, view, now| {
-                let finder = namespace::GrantFinder::new(view);
-                let recorder = Recorder::new(&finder);
-                for query in queries {
-                    // Only the records are sent, not the answer: the client computes the answer from them.
-                    let _ = namespace::query(&recorder, cred, query)?;
-                }
-                let mut records = recorder.finish();
-                namespace::leave_out_owned(&mut records, &finder.finish());
-                Ok((at, now, records))
-            })
-        };
+        let read = || self.read(cred, queries);
         let (mut at, mut now, mut records) = read()?;
         let mut refused = Vec::new();
         for tries in 1..=READS_MAX {
@@ -234,6 +295,7 @@ impl Recalls {
             let targets = self.reader.read(|view, _| touched.find_targets(view))?;
             self.table.lock().mark_more(&mut turn.marks, targets, own);
         }
+        let void_until = self.collect(&turn.marks.inodes).await;
         let mut waits = self.table.lock().recall(&turn.marks, own, runtime::now());
         while let Some(longest) = waits.iter().map(|wait| wait.until).max() {
             let seen = self.seen.notified();
@@ -249,11 +311,14 @@ impl Recalls {
                 let _ = runtime::timeout_at(longest, seen).await;
             }
         }
+        if let Some(until) = void_until {
+            runtime::sleep_until(until).await;
+        }
         Ok(Some(turn))
     }
 }
 
-/// Forgets clients that have fallen silent.
+/// Forgets clients that have fallen silent, and collects old loans.
 pub(super) async fn forget_silent(recalls: Arc<Recalls>, stop: runtime::StopSignal) {
     loop {
         tokio::select! {
@@ -261,5 +326,6 @@ pub(super) async fn forget_silent(recalls: Arc<Recalls>, stop: runtime::StopSign
             () = runtime::sleep(FORGET_PERIOD) => {}
         }
         recalls.table.lock().forget_silent(runtime::now());
+        recalls.lender.collect_old(recalls.term());
     }
 }

@@ -410,7 +410,7 @@ const FORWARD_LEN: u32 = 64;
 fn frame_limit(kind: u16) -> (u32, u32) {
     use crate::wire::message::{META_REQUEST_LEN_MAX, kind as kinds};
     match kind {
-        kinds::META => (META_REQUEST_LEN_MAX, 0),
+        kinds::META | kinds::LEASED | kinds::DIVISION => (META_REQUEST_LEN_MAX, 0),
         // A frame of a peer may hold a metadata request that the peer forwards.
         kinds::PEER => (META_REQUEST_LEN_MAX + FORWARD_LEN, 0),
         _ => (u32::MAX, u32::MAX),

@@ -13,7 +13,7 @@ use super::peers::Peers;
 use super::raft::Consensus;
 use super::reader::StateReader;
 use super::service::Service;
-use super::{notes, pulse, recalls};
+use super::{notes, pulse, recalls, rewrite};
 use crate::net::Server;
 use crate::runtime::{self, Failures, StopSignal, Tasks};
 use crate::types::{Layout, Level, NodeId};
@@ -53,6 +53,16 @@ pub(super) fn start_tasks(
     tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
     let (consensus, peers) = (service.consensus.clone(), service.peers.clone());
     tasks.spawn("follow-members", follow_members(service.node, consensus, peers, tasks.stopping()));
+    let tools = rewrite::Tools {
+        state: service.state.clone(),
+        reader: service.reader.clone(),
+        data_servers: service.data_servers.clone(),
+        desk: service.desk(),
+    };
+    tasks.spawn(
+        "offer-rewrites",
+        rewrite::offer(tools, service.own.clone(), config.rewrite_after, tasks.stopping()),
+    );
     tasks.spawn("leader-worker", leading::run(service, config, tasks.stopping()));
 }
 

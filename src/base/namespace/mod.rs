@@ -69,7 +69,9 @@ pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
 #[doc(hidden)]
 pub use owned::Basis;
 pub use owned::{Owned, owned_records};
-pub use partial::{Footprint, Keeps, Lacking, Partial, leave_out_groups, leave_out_owned, subjects};
+pub use partial::{
+    Footprint, Keeps, Lacking, Partial, lacks_inode, leave_out_groups, leave_out_owned, subjects,
+};
 pub use policies::policy_of;
 pub use query::query;
 pub use recorder::Recorder;

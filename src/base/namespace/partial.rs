@@ -314,6 +314,13 @@ pub fn subjects(records: &Records) -> impl Iterator<Item = InodeId> {
     single.chain(records.ranges.iter().map(|range| &range.from)).filter_map(|key| subject(key))
 }
 
+/// True if the records say that some inode does not exist.
+#[doc(hidden)]
+#[must_use]
+pub fn lacks_inode(records: &Records) -> bool {
+    records.single.iter().any(|(key, value)| key.first() == Some(&keys::INODE) && value.is_none())
+}
+
 /// True for the record of a directory without names.
 fn has_no_names(record: &[u8]) -> bool {
     Inode::decode(record).is_ok_and(|inode| inode.is_dir() && inode.size == 0)

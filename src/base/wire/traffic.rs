@@ -44,6 +44,7 @@ impl RequestKind {
             (kind::META, [1 | 16 | 20, ..]) => Some(Self::Query),
             // Update, Change.
             (kind::META, [0 | 22, ..]) => Some(Self::Update),
+            (kind::LEASED, _) => Some(Self::Query),
             (kind::DATA, [0, ..]) => Some(Self::Write),
             (kind::DATA, [1, ..]) => Some(Self::Read),
             _ => None,

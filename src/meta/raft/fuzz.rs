@@ -16,6 +16,7 @@ use super::messages::{
 };
 use super::types::{Commands, LogId, RaftEntryOf, TypeConfig, Vote, read_position};
 use crate::Position;
+use crate::division::{Assigned, Division, Leases, Lent};
 use crate::types::LogIndex;
 
 /// Decodes `meta` as a `T`. A decoded message must survive being encoded and decoded again.
@@ -42,6 +43,10 @@ pub fn message(input: &[u8]) {
     again::<VoteResponse<TypeConfig>>(meta);
     again::<TransferLeaderRequest<TypeConfig>>(meta);
     again::<SnapshotResponse<TypeConfig>>(meta);
+    again::<Division>(meta);
+    again::<Lent>(meta);
+    again::<Vec<Leases>>(meta);
+    again::<Assigned>(meta);
     again::<Probed>(meta);
     again::<History>(meta);
     again::<Compared>(meta);

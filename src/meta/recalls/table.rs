@@ -14,8 +14,10 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::loans::Loans;
+use crate::division::{Borrower, Leases, Mask, Range, Season};
 use crate::namespace::Touched;
-use crate::runtime::Instant;
+use crate::runtime::{self, Instant};
 use crate::types::{InodeId, Name};
 use crate::wire::message::{self, Recall};
 
@@ -36,10 +38,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 struct Holder {
     /// A random number that distinguishes these leases from earlier ones of the same client.
     life: u64,
-    /// The raft term in which `life` was drawn. Another server may lead between two terms of this server, and
-    /// the updates of that other leader recall none of these leases. So the client must forget its records in
-    /// each new term.
-    term: u64,
+    /// The season in which `life` was drawn. The client must forget its records in each new season.
+    season: Season,
     /// When these leases end, unless they are prolonged.
     until: Instant,
     /// When the client last sent a request.
@@ -83,6 +83,12 @@ pub(super) struct Marks {
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
+    /// See [`Table::season`]; `term` is the raft term in which the season began.
+    season: Season,
+    term: Option<u64>,
+    /// When the leases of earlier seasons end.
+    old_until: Option<Instant>,
+    pub(super) loans: Loans,
     holders: HashMap<u64, Holder>,
     /// Holders by inode.
     leases: HashMap<InodeId, Vec<u64>>,
@@ -106,19 +112,63 @@ pub(super) struct Table {
 }
 
 impl Table {
+    /// The current season. Each raft term begins a new one: another server may lead between two terms of this
+    /// server, and the updates of that leader recall none of these leases.
+    pub(super) fn season(&mut self, term: u64, now: Instant) -> Season {
+        if self.term.replace(term) != Some(term) {
+            self.begin_season(now);
+        }
+        self.season
+    }
+
+    pub(super) fn is_in(&self, season: Season) -> bool {
+        self.season == season
+    }
+
+    /// Voids all loans, and lets all leases run out.
+    pub(super) fn begin_season(&mut self, now: Instant) {
+        self.season = Season::of(runtime::random_u64());
+        self.old_until = self.holders.values().map(|holder| holder.until).max();
+        self.loans.void_all(self.old_until.unwrap_or(now));
+    }
+
+    /// Lends a follower the inodes of a range on which any client may get a lease.
+    pub(super) fn lend(&mut self, to: Borrower, range: Range, now: Instant) -> Option<Mask> {
+        let is_busy = |inode: &InodeId| {
+            self.marked.contains_key(inode) || self.cooling.get(inode).is_some_and(|until| *until > now)
+        };
+        let busy = range.inodes(Mask::MAX).filter(is_busy).map(|inode| Range::of(inode).1).sum();
+        self.loans.lend(to, range, busy, now)
+    }
+
+    pub(super) const fn has_room(&self) -> bool {
+        self.lease_count < LEASES_MAX
+    }
+
+    /// Adds leases that a follower has given. A client that is unknown here has no valid lease any more.
+    pub(super) fn take_over(&mut self, all: &[Leases]) {
+        for leases in all {
+            let Some(holder) = self.holders.get_mut(&leases.client) else { continue };
+            for inode in leases.range.inodes(leases.inodes).filter(|inode| holder.inodes.insert(*inode)) {
+                self.leases.entry(inode).or_default().push(leases.client);
+                self.lease_count += 1;
+            }
+        }
+    }
+
     /// Notes the state that a client reports. Returns the [`Holder::life`] of the client's leases, and
-    /// whether the client has confirmed a recall. At the client's first report in this `term`, `life` is set
-    /// to the random number `fresh`.
+    /// whether the client has confirmed a recall. At the client's first report in this `season`, `life` is
+    /// set to the random number `fresh`.
     pub(super) fn heard(
         &mut self,
         told: &message::Holder,
         fresh: u64,
-        term: u64,
+        season: Season,
         now: Instant,
     ) -> (u64, bool) {
         let holder = self.holders.entry(told.client).or_insert_with(|| Holder {
             life: fresh,
-            term,
+            season,
             until: now,
             heard: now,
             inodes: HashSet::new(),
@@ -127,8 +177,8 @@ impl Table {
             news: Arc::default(),
         });
         holder.heard = now;
-        if holder.term != term {
-            (holder.life, holder.term) = (fresh, term);
+        if holder.season != season {
+            (holder.life, holder.season) = (fresh, season);
         }
         let before = holder.recalls.len();
         // Confirmations count only if they are about the current life.
@@ -140,9 +190,9 @@ impl Table {
         (holder.life, holder.recalls.len() < before)
     }
 
-    /// True if the client's leases have the given `life` and `term`, so that they may be prolonged.
-    pub(super) fn is_current(&self, client: u64, life: u64, term: u64) -> bool {
-        self.holders.get(&client).is_some_and(|holder| (holder.life, holder.term) == (life, term))
+    /// True if the client's leases have the given `life` and `season`, so that they may be prolonged.
+    pub(super) fn is_current(&self, client: u64, life: u64, season: Season) -> bool {
+        self.holders.get(&client).is_some_and(|holder| (holder.life, holder.season) == (life, season))
     }
 
     /// Gives a client leases on the records of `inodes`. Returns the inodes for which the lease is refused.
@@ -289,8 +339,10 @@ impl Table {
     /// True once the client has carried out the recall, or its leases have ended.
     pub(super) fn is_over(&self, wait: &Wait, now: Instant) -> bool {
         let first_left = |holder: &Holder| holder.recalls.front().map(|recall| recall.number);
-        wait.until <= now
-            || self.holders.get(&wait.client).and_then(first_left).is_none_or(|first| first > wait.number)
+        let is_confirmed =
+            self.holders.get(&wait.client).and_then(first_left).is_none_or(|first| first > wait.number);
+        // With a new life, a client forgets for which recalls its kernel still keeps answers.
+        wait.until <= now || (is_confirmed && self.old_until.is_none_or(|until| until <= now))
     }
 
     /// Forgets clients that were silent for long or have missed too many recalls, once their leases have
@@ -334,7 +386,8 @@ mod tests {
 
     const A: u64 = 10;
     const B: u64 = 20;
-    const TERM: u64 = 1;
+    const SEASON: Season = Season::of(0);
+    const NEXT: Season = Season::of(u64::MAX);
     const FILE: InodeId = InodeId(7);
 
     fn told(client: u64, life: u64, seen: u64) -> message::Holder {
@@ -358,7 +411,7 @@ mod tests {
     fn shared(now: Instant) -> Table {
         let mut table = Table::default();
         for client in [A, B] {
-            table.heard(&told(client, 0, 0), client + 1, TERM, now);
+            table.heard(&told(client, 0, 0), client + 1, SEASON, now);
             assert_eq!(table.grant(client, [FILE], now), []);
             table.prolong(client, Some(after(now, 300)));
         }
@@ -385,8 +438,8 @@ mod tests {
             "nobody goes on without having heard of it"
         );
         assert!(!table.is_over(&waits[0], now));
-        assert!(!table.heard(&told(B, 99, 1), 1, TERM, now).1, "a number from another life says nothing");
-        assert_eq!(table.heard(&told(B, B + 1, 1), 1, TERM, now), (B + 1, true));
+        assert!(!table.heard(&told(B, 99, 1), 1, SEASON, now).1, "a number from another life says nothing");
+        assert_eq!(table.heard(&told(B, B + 1, 1), 1, SEASON, now), (B + 1, true));
         assert!(table.is_over(&waits[0], now));
         assert_eq!(table.counts(), (1, 1));
     }
@@ -402,18 +455,18 @@ mod tests {
         table.unmark(&mut first);
         let second = table.mark(&chmod(FILE), None).unwrap();
         assert_eq!(table.recall(&second, None, now), waits);
-        table.heard(&told(A, A + 1, 1), 1, TERM, now);
+        table.heard(&told(A, A + 1, 1), 1, SEASON, now);
         assert_eq!(table.recall(&second, None, now), waits[1..]);
         assert_eq!(table.recall(&second, None, after(now, 300)), []);
     }
 
     #[test]
-    fn leases_of_an_earlier_term_are_not_prolonged() {
+    fn leases_of_an_earlier_season_are_not_prolonged() {
         let now = crate::runtime::now();
         let mut table = shared(now);
-        assert!(table.is_current(A, A + 1, TERM) && !table.is_current(A, A + 1, TERM + 2));
-        assert_eq!(table.heard(&told(A, A + 1, 0), 77, TERM + 2, now).0, 77);
-        assert!(table.is_current(A, 77, TERM + 2) && !table.is_current(A, A + 1, TERM + 2));
+        assert!(table.is_current(A, A + 1, SEASON) && !table.is_current(A, A + 1, NEXT));
+        assert_eq!(table.heard(&told(A, A + 1, 0), 77, NEXT, now).0, 77);
+        assert!(table.is_current(A, 77, NEXT) && !table.is_current(A, A + 1, NEXT));
     }
 
     #[test]
@@ -459,7 +512,7 @@ mod tests {
         const READER: u64 = 30;
         let now = crate::runtime::now();
         let mut table = shared(now);
-        table.heard(&told(READER, 0, 0), 1, TERM, now);
+        table.heard(&told(READER, 0, 0), 1, SEASON, now);
         for client in [A, B] {
             assert_eq!(change(&mut table, client, &unlink("a"), now), 1);
         }
@@ -482,6 +535,17 @@ mod tests {
     }
 
     #[test]
+    fn in_a_new_season_a_confirmation_counts_only_after_the_old_leases() {
+        let now = crate::runtime::now();
+        let mut table = shared(now);
+        let marks = table.mark(&chmod(FILE), None).unwrap();
+        let wait = table.recall(&marks, None, now)[0];
+        table.begin_season(now);
+        assert_eq!(table.heard(&told(A, 77, 1), 77, NEXT, now), (77, true));
+        assert!(!table.is_over(&wait, after(now, 299)) && table.is_over(&wait, after(now, 300)));
+    }
+
+    #[test]
     fn updates_of_one_name_take_turns() {
         let mut table = Table::default();
         let mut marks = table.mark(&unlink("a"), None).unwrap();
@@ -501,6 +565,6 @@ mod tests {
         table.forget_silent(later);
         assert_eq!(table.counts(), (0, 0));
         assert!(table.leases.is_empty());
-        assert_eq!(table.heard(&told(A, A + 1, 0), 5, TERM, later), (5, false), "it hears of another life");
+        assert_eq!(table.heard(&told(A, A + 1, 0), 5, SEASON, later), (5, false), "it hears of another life");
     }
 }

@@ -1,6 +1,6 @@
 //! When the rewriter looks at a changed file, and when it crawls all files.
 //!
-//! Holds: nothing here needs to outlive this leader, because each term begins with a crawl. Changes that do
+//! Holds: nothing here needs to outlive this rewriter, because the next begins with a crawl. Changes that do
 //! not fit into memory are left to a crawl too.
 //! Not here: clocks; methods take `now`.
 

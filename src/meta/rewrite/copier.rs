@@ -1,4 +1,4 @@
-//! Carries out one rewrite: copies the bytes into a new block, recalls the leases on the files, and swaps.
+//! Carries out one rewrite: copies the bytes into a new block, and lets the leader swap it in.
 //!
 //! Holds: a block is swapped in only when all servers of its group have it, so a rewrite never lowers the
 //! number of copies below the policy. During the grace after a restore, no older block is replaced.
@@ -11,16 +11,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::super::data_servers::DataServers;
-use super::super::peers::Peers;
-use super::super::proposer::Proposer;
 use super::super::reader::StateReader;
-use super::super::recalls::Recalls;
 use super::super::state::State;
+use super::desk::Desk;
 use crate::client::{Client, ClientError};
+use crate::division::Errand;
+use crate::namespace;
 use crate::namespace::rewrite::{self, Rewrite};
-use crate::namespace::{self, Op, Touched};
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, Claim, ClusterMap, ExtentSource, FsError, Job, RewriteStep, StorageClass};
+use crate::types::{BlockRef, Claim, ClusterMap, ExtentSource, FsError, Job, StorageClass};
 use crate::wire::RpcError;
 
 /// A rewrite that takes more space than it frees must leave a reserve for writers on each data server: a
@@ -37,15 +36,12 @@ const ATTEMPTS_MAX: u32 = 3;
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 
 /// The parts of the server that the rewriter uses.
+#[derive(Clone)]
 pub(crate) struct Tools {
     pub(crate) state: State,
     pub(crate) reader: Arc<StateReader>,
-    pub(crate) proposer: Proposer,
-    pub(crate) recalls: Arc<Recalls>,
-    pub(crate) peers: Arc<Peers>,
     pub(crate) data_servers: Arc<DataServers>,
-    /// Asks the owner of a file to release it.
-    pub(crate) recall_grant: Box<dyn Fn(Claim) + Send + Sync>,
+    pub(crate) desk: Desk,
 }
 
 /// How a rewrite has ended.
@@ -73,7 +69,7 @@ pub(super) struct Copier<'a> {
 
 impl Copier<'_> {
     pub(super) async fn carry_out(&self, rewrite: Rewrite) -> Result<Outcome, RpcError> {
-        let Tools { state, reader, proposer, recalls, .. } = self.tools;
+        let Tools { state, reader, desk, .. } = self.tools;
         let (orders, retains) =
             reader.read(|view, _| Ok((namespace::orders(view)?, rewrite::retains_blocks(view)?)))?;
         if orders.paused.contains(&Job::Rewrite) || state.changed().as_ref().is_none_or(|c| c.has_new_policy)
@@ -108,13 +104,7 @@ impl Copier<'_> {
             }
         };
         for step in rewrite.swaps(block) {
-            let mut touched = Touched::default();
-            if let RewriteStep::Swap { pieces, .. } = &step {
-                touched.inodes.extend(pieces.iter().map(|piece| piece.inode));
-                touched.inodes.dedup();
-            }
-            let turn = recalls.recall_touched(touched, None).await?;
-            match proposer.submit_in_turn(Op::Rewrite(step), turn).await? {
+            match desk.commit(step).await? {
                 Ok(_) => {}
                 // Earlier steps swapped the new block in, but no file uses the block any more, so it is being
                 // deleted.
@@ -146,7 +136,9 @@ impl Copier<'_> {
             if grants.is_empty() {
                 return Ok(true);
             }
-            grants.into_iter().for_each(&self.tools.recall_grant);
+            for grants in grants.chunks(Claim::BATCH_MAX) {
+                self.tools.desk.ask(Errand::Recall(grants.to_vec())).await?;
+            }
             runtime::sleep(LOOK_PAUSE).await;
         }
         Ok(false)

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::proposer::Proposer;
 use super::super::reader::StateReader;
 use super::agenda::Agenda;
+use super::desk::Desk;
 use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Rewrite, SharedBlocks};
-use crate::namespace::{Op, View, ViewError};
+use crate::namespace::{View, ViewError};
 use crate::runtime;
 use crate::types::{BlockId, Cookie, InodeId, RewriteStep};
 use crate::wire::RpcError;
@@ -61,7 +61,7 @@ struct Crawl {
 
 pub(super) struct Finder {
     reader: Arc<StateReader>,
-    proposer: Proposer,
+    desk: Desk,
     pub(super) agenda: Agenda,
     crawl: Option<Crawl>,
     /// Crawls that have begun.
@@ -85,10 +85,10 @@ pub(super) struct Finder {
 }
 
 impl Finder {
-    pub(super) fn new(reader: Arc<StateReader>, proposer: Proposer, delay: Duration) -> Self {
+    pub(super) fn new(reader: Arc<StateReader>, desk: Desk, delay: Duration) -> Self {
         Self {
             reader,
-            proposer,
+            desk,
             agenda: Agenda::begin(delay, runtime::now()),
             crawl: None,
             crawl_count: 0,
@@ -203,13 +203,11 @@ impl Finder {
         Ok(())
     }
 
-    /// Commits a step without recalling leases. So the step must not change any record that a client may use
-    /// to answer queries.
     async fn commit(&self, step: Option<RewriteStep>) -> Result<(), RpcError> {
         let Some(step) = step else { return Ok(()) };
         let refused =
             |error| RpcError::Internal { reason: format!("the namespace refuses the step: {error}") };
-        self.proposer.submit(Op::Rewrite(step)).await?.map(drop).map_err(refused)
+        self.desk.commit(step).await?.map(drop).map_err(refused)
     }
 
     /// Scans a file, and queues it if it has work.

@@ -1,30 +1,35 @@
-//! The rewriter: the leader's job that moves ranges of files into new blocks, to compact the files and to
+//! The rewriter: the job that moves ranges of files into new blocks, to compact the files and to
 //! carry out their policies (decision 0032).
 //!
-//! `leading` runs the rewriter while this server leads. `agenda` says when files are scanned, `finder` scans
-//! them, and `copier` writes the new blocks and swaps them in. Holds: the rewriter may be dropped at any
-//! moment; blocks that it has not swapped in are reclaimed after its session ends.
+//! Every server offers to run it, and the leader picks one (`post`, `desk`). `agenda` says when files are
+//! scanned, `finder` scans them, and `copier` writes the new blocks. Holds: the rewriter may be dropped at
+//! any moment; blocks that it has not swapped in are reclaimed after its session ends.
 
 mod agenda;
 mod copier;
+mod desk;
 mod finder;
+mod post;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 pub(super) use self::copier::Tools;
 use self::copier::{Copier, Outcome};
+pub(super) use self::desk::Desk;
 use self::finder::{Amount, Finder};
-use super::upkeep::Upkeep;
+pub(super) use self::post::Post;
+use self::post::SILENCE_MAX;
 use crate::client::{Client, ClientOptions};
+use crate::division::Errand;
 use crate::namespace;
 use crate::namespace::rewrite::{Changed, Rewrite};
-use crate::runtime::{self, Failures, Instant};
-use crate::types::{Epoch, InodeId, Job, Level, MetaNode, Policy, ROOT_INODE, StorageClass};
+use crate::runtime::{self, Failures, Instant, StopSignal, Task};
+use crate::types::{Epoch, InodeId, Job, Level, LogIndex, MetaNode, Policy, ROOT_INODE, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
 
@@ -35,8 +40,56 @@ const IN_FLIGHT: usize = 4;
 /// A transfer is given up if it makes no progress for this long.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The rewriter during one term of a leader.
-pub(super) struct Rewriter {
+/// The line of a rewriter that has found no work yet.
+pub(super) fn idle_line() -> WorkStatus {
+    WorkStatus { name: Job::Rewrite.name().into(), state: "idle".into(), ..WorkStatus::default() }
+}
+
+/// Keeps offering this server to the leader, and runs a rewriter while the server has the job. `delay` is how
+/// long a file must be unchanged before it is rewritten.
+pub(super) async fn offer(tools: Tools, own: MetaNode, delay: Duration, stop: StopSignal) {
+    let (shown, mut line) = watch::channel(idle_line());
+    let (mut running, mut needed, mut until) = (None::<Task<()>>, LogIndex(0), None);
+    while !stop.is_stopping() {
+        let is_running = running.is_some();
+        let offered = runtime::timeout(SILENCE_MAX, async {
+            // A new state of the job is reported at once, its figures with the next tick.
+            let _ = runtime::timeout(TICK, line.changed()).await;
+            // A server that lags makes no offer, and so loses the job.
+            tools.desk.consensus.wait_applied(needed, runtime::now() + SILENCE_MAX).await?;
+            let json = is_running.then(|| serde_json::to_string(&*line.borrow())).transpose();
+            tools
+                .desk
+                .ask(Errand::Offer(json.map_err(|e| RpcError::Internal { reason: e.to_string() })?))
+                .await
+        });
+        // A dropped offer is harmless: the leader gives the job away when no other follows.
+        tokio::select! {
+            () = stop.stopped() => until = None,
+            answer = offered => match answer {
+                Ok(Ok(told)) => {
+                    needed = told.index;
+                    until = told.has_job.then(|| runtime::now() + SILENCE_MAX);
+                }
+                failed => logs::debug!(?failed, "the offer to rewrite has no answer"),
+            },
+        }
+        let has_job = !stop.is_stopping() && until.is_some_and(|until| runtime::now() < until);
+        if has_job && !is_running {
+            logs::info!("this server now rewrites files");
+            *tools.state.changed() = Some(Changed::default());
+            let rewriter = Rewriter::new(tools.clone(), own.clone(), shown.clone(), delay);
+            running = Some(runtime::spawn("rewriter", Box::pin(rewriter.run())));
+        } else if let Some(mut rewriter) = running.take_if(|_| !has_job) {
+            rewriter.cancel().await;
+            *tools.state.changed() = None;
+            logs::info!("this server no longer rewrites files");
+        }
+    }
+}
+
+/// The rewriter, while this server has the job.
+struct Rewriter {
     tools: Tools,
     own: MetaNode,
     finder: Finder,
@@ -54,7 +107,7 @@ pub(super) struct Rewriter {
 
 /// The job's line in the table of background work.
 struct Progress {
-    upkeep: Arc<Upkeep>,
+    shown: watch::Sender<WorkStatus>,
     line: WorkStatus,
     /// The work that has failed or waits. The next crawl finds it again.
     stuck: Amount,
@@ -77,28 +130,31 @@ impl Progress {
         (line.blocks_left, line.bytes_left) =
             (left.block_count + self.stuck.block_count, left.len + self.stuck.len);
         line.seconds_left = line.bytes_left.checked_div(line.rate);
-        self.upkeep.show_rewrite(line.clone());
+        self.shown.send_if_modified(|shown| std::mem::replace(shown, line.clone()).state != line.state);
     }
 }
 
 impl Rewriter {
-    /// Makes a rewriter. `delay` is how long a file must be unchanged before it is rewritten.
-    pub(super) fn new(tools: Tools, own: MetaNode, upkeep: Arc<Upkeep>, delay: Duration) -> Self {
-        let line = WorkStatus { name: Job::Rewrite.name().into(), ..WorkStatus::default() };
+    fn new(tools: Tools, own: MetaNode, shown: watch::Sender<WorkStatus>, delay: Duration) -> Self {
         Self {
-            finder: Finder::new(tools.reader.clone(), tools.proposer.clone(), delay),
+            finder: Finder::new(tools.reader.clone(), tools.desk.clone(), delay),
             tools,
             own,
             client: None,
             next_at: Mutex::new(runtime::now()),
             refusing: Mutex::default(),
             seen: (0, Epoch(0)),
-            progress: Progress { upkeep, line, stuck: Amount::default(), failures: Failures::new() },
+            progress: Progress {
+                shown,
+                line: idle_line(),
+                stuck: Amount::default(),
+                failures: Failures::new(),
+            },
         }
     }
 
     /// Runs rounds until the future is dropped.
-    pub(super) async fn run(mut self) {
+    async fn run(mut self) {
         self.progress.show(Amount::default(), false);
         loop {
             match self.round().await {
@@ -110,8 +166,9 @@ impl Rewriter {
                 Err(error) => {
                     // The failed round may have lost changes or work, so crawl everything.
                     self.finder.doubt_all();
-                    // `NotReady`: the cluster is being restored.
-                    if !matches!(error, RpcError::NotReady { .. }) {
+                    // A restore, or a change of leader or rewriter, is no failure of the job.
+                    if !matches!(error, RpcError::NotReady { .. } | RpcError::NoLeader | RpcError::LeaderLost)
+                    {
                         self.progress.failed(error.to_string());
                     }
                 }
@@ -161,7 +218,7 @@ impl Rewriter {
     async fn connect(&self) -> Result<Client, RpcError> {
         let label = format!("rewriter of {}", self.own.node);
         let options = ClientOptions { label, call_timeout: CALL_TIMEOUT, ..ClientOptions::default() };
-        let (servers, key) = (std::slice::from_ref(&self.own.address), self.tools.peers.key().cloned());
+        let (servers, key) = (std::slice::from_ref(&self.own.address), self.tools.desk.peers.key().cloned());
         let connected = Box::pin(Client::connect_with_key(servers, options, key)).await;
         connected
             .map_err(|error| RpcError::Internal { reason: format!("the rewriter cannot connect: {error}") })

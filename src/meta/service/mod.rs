@@ -9,6 +9,7 @@
 //! batching (`proposer`), how the leader watches over others (`leader`, `leading`).
 
 mod blocks;
+mod divided;
 mod dumps;
 mod queries;
 mod space;
@@ -21,7 +22,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use super::backup::dump::Dumps;
@@ -41,6 +42,7 @@ use super::pulse::Pulses;
 use super::raft::Consensus;
 use super::reader::{RESTORING, StateReader};
 use super::recalls::Recalls;
+use super::rewrite::Post;
 use super::space::SpaceKeeper;
 use super::state::State;
 use super::status::{Counts, Observed};
@@ -97,6 +99,7 @@ pub struct Service {
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
     /// The leader's upkeep. It is `Some` while the field `leader` is `Some`.
     pub(super) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
+    post: Arc<Mutex<Post>>,
     counts: Arc<Counts>,
     status: RwLock<Option<Arc<dyn StatusSource>>>,
 }
@@ -153,6 +156,7 @@ impl Service {
             data_servers: Arc::new(data_servers),
             recalls: Arc::new(Recalls::new(
                 consensus.clone(),
+                peers.clone(),
                 reader.clone(),
                 linearizer.clone(),
                 bounds.request_max,
@@ -175,6 +179,7 @@ impl Service {
             membership,
             leader: watch::Sender::new(None),
             upkeep: Arc::default(),
+            post: Arc::default(),
             counts: Arc::default(),
             status: RwLock::new(None),
         }
@@ -635,22 +640,25 @@ impl Handler for Entrance {
         if let Proof::Key(key) = &from.proof {
             // For a `MetaRequest`, check only the caller's role here; the guard checks the request later.
             // All other kinds need a server's key.
-            if request.kind == kind::META { Need::of_role(from.role) } else { Need::Server }.check(key)?;
+            let is_meta = matches!(request.kind, kind::META | kind::LEASED);
+            if is_meta { Need::of_role(from.role) } else { Need::Server }.check(key)?;
         }
         if let (Role::Data, Some(node)) = (from.role, from.node) {
             service.data_servers.note_caller(node, &from.program);
         }
         match request.kind {
-            kind::META => {
+            kind::LEASED if !service.leads() => service.answer_on_loan(from, request.meta).await,
+            kind::META | kind::LEASED => {
                 let (reply, tokens) = service.meta(from, request.meta, request.deadline).await?;
                 let payload = if tokens.is_empty() { Bytes::new() } else { encode(&tokens)?.into() };
                 Ok(Reply { meta: encode(&reply)?.into(), payload, ..Reply::default() })
             }
-            kind::PEER | kind::RAFT_FIRST..=kind::RAFT_LAST if from.role != Role::Meta => {
+            kind::PEER | kind::DIVISION | kind::RAFT_FIRST..=kind::RAFT_LAST if from.role != Role::Meta => {
                 Err(RpcError::Refused {
                     reason: format!("a {} may not speak for a metadata server", from.role),
                 })
             }
+            kind::DIVISION => service.divide(&request.meta).await,
             kind::PEER => {
                 let reply = service.peer(from.remote.ip(), &request.meta).await?;
                 Ok(Reply { meta: reply.into(), ..Reply::default() })

@@ -49,7 +49,7 @@ pub(super) struct Core {
     pub memory: RwLock<Memory>,
     /// The requests of clients that wait for locks on files.
     pub locks: LockWatch,
-    /// The changes since the rewriter last took them; `None` unless this server leads.
+    /// The changes since the rewriter last took them; `None` unless this server rewrites.
     pub changed: Mutex<Option<Changed>>,
     /// The blocks that were published lately. Never behind `memory`, except after a snapshot.
     pub published: Mutex<Published>,
@@ -358,6 +358,10 @@ impl Core {
         drop(disk);
         drop(old);
         self.locks.all_changed();
+        if let Some(changed) = &mut *self.changed.lock() {
+            // The snapshot may have changed any file and any policy.
+            changed.has_new_policy = true;
+        }
         recover::remove_views(&*self.config.disk, &self.config.dir, Some(manifest.view))
     }
 

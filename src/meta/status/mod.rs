@@ -222,7 +222,7 @@ impl MetaStatusSource {
             address: self.address.clone(),
             http: self.http.clone(),
             resident_bytes: runtime::resident_bytes(),
-            workers: vec![WorkerStatus { name: "proposer".into(), line, error_count: 0 }],
+            workers: vec![WorkerStatus { name: "proposer".into(), line, error_count: 0 }, counts.loans()],
             traffic: self.listener.get().map(Server::traffic),
             key_notes: self.listener.get().map(Server::key_notes).unwrap_or_default(),
             keys: self.listener.get().map(Server::keys_in_use).unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! The parts of a metadata server that the status reads. The status changes none of them.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -18,6 +18,7 @@ use crate::state::State;
 use crate::types::NodeId;
 use crate::upkeep::Upkeep;
 use crate::wire::Program;
+use crate::wire::status::WorkerStatus;
 
 /// Handles on the parts of one server.
 pub(crate) struct Observed {
@@ -47,4 +48,17 @@ pub(crate) struct Counts {
     pub queries: AtomicU64,
     /// Requests passed on to the leader.
     pub forwarded: AtomicU64,
+    /// Questions for records that this server has answered as a follower.
+    pub on_loan: AtomicU64,
+    /// Those that it has left to the leader.
+    pub declined: AtomicU64,
+}
+
+impl Counts {
+    /// The line about loans in the status.
+    pub(super) fn loans(&self) -> WorkerStatus {
+        let [answered, declined] = [&self.on_loan, &self.declined].map(|count| count.load(Ordering::Relaxed));
+        let line = format!("{answered} questions for records answered as a follower, {declined} declined");
+        WorkerStatus { name: "loans".into(), line, error_count: 0 }
+    }
 }

@@ -1,0 +1,130 @@
+//! The messages by which the leader divides work among the servers: loans, and the job of the rewriter.
+//!
+//! They travel in frames of the kind `DIVISION`, from format level 4 on. Holds: new variants go to the end.
+//! Not here: what they cause (`recalls`, `rewrite`).
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{Claim, InodeId, LogIndex, NodeId, RewriteStep, UpdateResult};
+
+/// Maximum number of ranges in one message.
+pub(crate) const RANGES_MAX: usize = 64;
+
+/// A request of one metadata server to another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Division {
+    /// To the leader, which refuses unless `season` is the current one. Answered by [`Lent`].
+    Borrow { borrower: Borrower, season: Season, ranges: Vec<Range> },
+    /// To a borrower: ends its loans. Answered by a list of [`Leases`].
+    Collect { book: u64, ranges: Vec<Range> },
+    /// From a server to the leader. Answered by [`Assigned`].
+    Rewrite(NodeId, Errand),
+}
+
+/// Inodes with consecutive ids: one for each bit of a [`Mask`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Range(u64);
+
+/// Some inodes of a range.
+pub(crate) type Mask = u128;
+
+impl Range {
+    const LEN: u64 = Mask::BITS as u64;
+
+    /// The range of an inode, and its bit.
+    pub(crate) const fn of(inode: InodeId) -> (Self, Mask) {
+        (Self(inode.0 / Self::LEN), 1 << (inode.0 % Self::LEN))
+    }
+
+    pub(crate) fn inodes(self, mask: Mask) -> impl Iterator<Item = InodeId> {
+        let first = self.0.wrapping_mul(Self::LEN);
+        (0..Self::LEN).filter(move |bit| mask & (1 << bit) != 0).map(move |bit| InodeId(first + bit))
+    }
+}
+
+/// Names a time in which one leader can find all leases. It is the upper half of each client's `life`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Season(u64);
+
+impl Season {
+    pub(crate) const fn of(life: u64) -> Self {
+        Self(life >> 32)
+    }
+
+    /// A life in this season; never 0.
+    pub(crate) const fn life(self, random: u64) -> u64 {
+        (self.0 << 32) | (random >> 32) | 1
+    }
+}
+
+/// A follower, and the random id of the book in which it notes leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Borrower {
+    pub(crate) node: NodeId,
+    pub(crate) book: u64,
+}
+
+/// New loans.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Lent {
+    pub(crate) inodes: Vec<(Range, Mask)>,
+    /// A state with this index has every change of these inodes.
+    pub(crate) index: LogIndex,
+    /// False if the leader has no room for more leases: answers then come without one.
+    pub(crate) has_room: bool,
+}
+
+/// The leases that a follower has given to one client in one range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Leases {
+    pub(crate) client: u64,
+    pub(crate) range: Range,
+    pub(crate) inodes: Mask,
+}
+
+/// What a rewriter needs from the leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Errand {
+    /// Asks to get or keep the job. A running rewriter adds its `WorkStatus` as JSON.
+    Offer(Option<String>),
+    /// Recalls the leases that the step touches, and commits it.
+    Commit(RewriteStep),
+    /// Asks owners to release files.
+    Recall(Vec<Claim>),
+}
+
+/// The answer to an [`Errand`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Assigned {
+    /// If false, the leader has done nothing.
+    pub(crate) has_job: bool,
+    /// The result of a commit.
+    pub(crate) result: Option<UpdateResult>,
+    /// How far the leader has applied the log.
+    pub(crate) index: LogIndex,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::golden::{check, of};
+
+    #[test]
+    fn golden_division() {
+        let (node, index, (range, inodes)) = (NodeId(2), LogIndex(9), Range::of(InodeId(1000)));
+        let errands = [
+            Errand::Offer(Some("{}".into())),
+            Errand::Commit(RewriteStep::Adopt(Vec::new())),
+            Errand::Recall(Vec::new()),
+        ];
+        let loans = [
+            Division::Borrow { borrower: Borrower { node, book: 3 }, season: Season(4), ranges: vec![range] },
+            Division::Collect { book: 3, ranges: vec![range] },
+        ];
+        let mut all = of("Division", loans.into_iter().chain(errands.map(|e| Division::Rewrite(node, e))));
+        all.extend(of("Lent", [Lent { inodes: vec![(range, inodes)], index, has_room: true }]));
+        all.extend(of("Leases", [Leases { client: 5, range, inodes }]));
+        all.extend(of("Assigned", [Assigned { has_job: true, result: None, index }]));
+        check("division", all);
+    }
+}

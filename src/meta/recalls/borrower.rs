@@ -1,0 +1,126 @@
+//! A follower gives records and leases from its own state, under loans from the leader (decision 0043).
+//!
+//! Holds: if the client's leases held when it asked, the answer is as exact as one of the leader. In any
+//! doubt the follower declines. It prolongs no lease and recalls none.
+//! Not here: which records answer a question (the caller reads them), the table of loans (`book`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use parking_lot::Mutex;
+
+use super::book::{Book, Lack};
+use crate::division::{Borrower, Division, Leases, Lent, Mask, RANGES_MAX, Range, Season};
+use crate::namespace;
+use crate::peers::Peers;
+use crate::raft::Consensus;
+use crate::runtime;
+use crate::types::{Epoch, LogIndex, Records};
+use crate::wire::RpcError;
+use crate::wire::message::{Holder, RecordsReply, Terms};
+
+/// Longest wait for loans and for the log. It ends before the client gives up on this server (50 ms).
+const PATIENCE: Duration = Duration::from_millis(40);
+/// Maximum number of attempts: one each may fail for the season, the loans and the index.
+const ATTEMPTS_MAX: usize = 4;
+
+/// The follower's side of loans.
+pub(crate) struct Borrowing {
+    consensus: Consensus,
+    peers: Arc<Peers>,
+    book: Mutex<Book>,
+}
+
+impl Borrowing {
+    pub(super) fn new(consensus: Consensus, peers: Arc<Peers>) -> Self {
+        Self { consensus, peers, book: Mutex::new(Book::new(runtime::random_u64(), Season::default())) }
+    }
+
+    /// Leases the records that `read` returns to a client whose map has this `epoch`. `None`: this server
+    /// declines.
+    pub(crate) async fn answer(
+        &self,
+        holder: &Holder,
+        epoch: Epoch,
+        read: impl Fn() -> Result<(LogIndex, Epoch, Records), RpcError>,
+    ) -> Result<Option<RecordsReply>, RpcError> {
+        let (season, deadline) = (Season::of(holder.life), runtime::now() + PATIENCE);
+        let (mut as_of, mut own_epoch, mut records) = read()?;
+        for _ in 0..ATTEMPTS_MAX {
+            // No loan is collected for a new map or a new inode, so this server may not know of them.
+            if own_epoch < epoch || namespace::lacks_inode(&records) {
+                break;
+            }
+            let mut wanted = BTreeMap::<Range, Mask>::new();
+            for (range, bit) in namespace::subjects(&records).map(Range::of) {
+                *wanted.entry(range).or_default() |= bit;
+            }
+            let granted = self.book.lock().grant(holder.client, season, &wanted, as_of);
+            let lack = match granted {
+                Ok(refused) => {
+                    if own_epoch == epoch {
+                        namespace::leave_out_groups(&mut records);
+                    }
+                    let terms = Terms { life: holder.life, span_ms: 0, recalls: Vec::new() };
+                    return Ok(Some(RecordsReply { terms, records, refused, as_of, epoch: own_epoch }));
+                }
+                Err(lack) => lack,
+            };
+            let made_up = match &lack {
+                Lack::Season => self.open_book(season).await,
+                Lack::Loans(ranges) => {
+                    try_join_all(ranges.chunks(RANGES_MAX).map(|ranges| self.borrow(ranges))).await.map(drop)
+                }
+                Lack::Index(index) => self.consensus.wait_applied(*index, deadline).await.map_err(Into::into),
+                Lack::Inode => break,
+            };
+            if let Err(error) = made_up {
+                logs::debug!(?lack, %error, "a question for records is left to the leader");
+                break;
+            }
+            if matches!(lack, Lack::Index(_)) {
+                (as_of, own_epoch, records) = read()?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Replaces the book, if the leader confirms that the client's season is the current one.
+    async fn open_book(&self, season: Season) -> Result<(), RpcError> {
+        let id = runtime::random_u64();
+        self.ask(id, season, &[]).await?;
+        let mut book = self.book.lock();
+        if book.season != season {
+            *book = Book::new(id, season);
+        }
+        Ok(())
+    }
+
+    async fn borrow(&self, ranges: &[Range]) -> Result<(), RpcError> {
+        let (id, season, stamp) = {
+            let book = self.book.lock();
+            (book.id, book.season, book.stamp())
+        };
+        let lent = self.ask(id, season, ranges).await?;
+        let is_whole = lent.inodes.len() == ranges.len();
+        self.book.lock().enter(stamp, lent);
+        if is_whole { Ok(()) } else { Err(RpcError::NotReady { reason: "the leader keeps a range".into() }) }
+    }
+
+    async fn ask(&self, book: u64, season: Season, ranges: &[Range]) -> Result<Lent, RpcError> {
+        // An index of a leader with another history says nothing about the state of this server.
+        let leader = self.consensus.leader().filter(|leader| self.consensus.agrees_with(leader.node));
+        let borrower = Borrower { node: self.consensus.node(), book };
+        let request = Division::Borrow { borrower, season, ranges: ranges.to_vec() };
+        self.peers.divide(leader.ok_or(RpcError::NoLeader)?.node, &request, PATIENCE).await
+    }
+
+    /// Answers a collection.
+    pub(crate) fn hand_over(&self, book: u64, ranges: &[Range]) -> Result<Vec<Leases>, RpcError> {
+        let lost =
+            || RpcError::NotReady { reason: "it has forgotten these leases, as after a restart".into() };
+        self.book.lock().hand_over(book, ranges).ok_or_else(lost)
+    }
+}

@@ -1,0 +1,78 @@
+//! Answers the requests by which followers share the leader's work.
+//!
+//! Holds: a follower admits a question for records by the same rules as the leader.
+//! Not here: loans (`recalls`), the job of the rewriter (`rewrite`).
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+
+use super::{Service, encode};
+use crate::admission;
+use crate::division::{Division, RANGES_MAX};
+use crate::net::{PeerInfo, Proof, Reply};
+use crate::rewrite::Desk;
+use crate::types::{Level, codec};
+use crate::wire::RpcError;
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::needs::Need;
+use crate::wire::rights::detach;
+
+impl Service {
+    /// True once this server has taken over the leader's duties.
+    pub(super) fn leads(&self) -> bool {
+        self.leader.borrow().is_some()
+    }
+
+    /// Answers a client whose leases hold, without the leader. An empty reply declines.
+    pub(super) async fn answer_on_loan(&self, caller: &PeerInfo, bytes: Bytes) -> Result<Reply, RpcError> {
+        let (request, _) = detach(&bytes)?;
+        admission::admit(caller.cluster, &self.reader, &self.consensus, &self.pulses)?;
+        if let Proof::Key(key) = &caller.proof {
+            Need::of_meta(&request).check(key)?;
+        }
+        let records = match request {
+            MetaRequest::Records(asked) if self.level()? >= Level::SAFEGUARDS => {
+                self.allow_records(&asked.holder)?;
+                let read = || self.recalls.read(&asked.cred, std::slice::from_ref(&asked.query));
+                self.recalls.borrowing.answer(&asked.holder, asked.epoch, read).await?
+            }
+            _ => None,
+        };
+        let Some(records) = records else {
+            self.counts.declined.fetch_add(1, Ordering::Relaxed);
+            return Ok(Reply::default());
+        };
+        self.counts.on_loan.fetch_add(1, Ordering::Relaxed);
+        Ok(Reply { meta: encode(&MetaReply::Records(records))?.into(), ..Reply::default() })
+    }
+
+    /// Answers another metadata server.
+    pub(super) async fn divide(&self, bytes: &[u8]) -> Result<Reply, RpcError> {
+        let meta = match codec::decode(bytes).map_err(|e| RpcError::Refused { reason: e.to_string() })? {
+            Division::Borrow { ranges, .. } if ranges.len() > RANGES_MAX => {
+                Err(RpcError::Refused { reason: format!("more than {RANGES_MAX} ranges") })
+            }
+            Division::Borrow { .. } if !self.leads() => Err(RpcError::NoLeader),
+            Division::Borrow { borrower, season, ranges } => {
+                encode(&self.recalls.lend_ranges(borrower, season, &ranges).await?)
+            }
+            Division::Collect { book, ranges } => encode(&self.recalls.borrowing.hand_over(book, &ranges)?),
+            Division::Rewrite(node, errand) => encode(&self.desk().answer(node, errand).await?),
+        };
+        Ok(Reply { meta: meta?.into(), ..Reply::default() })
+    }
+
+    pub(crate) fn desk(&self) -> Desk {
+        Desk {
+            consensus: self.consensus.clone(),
+            peers: self.peers.clone(),
+            reader: self.reader.clone(),
+            proposer: self.proposer.clone(),
+            recalls: self.recalls.clone(),
+            claims: self.claims.clone(),
+            upkeep: self.upkeep.clone(),
+            post: self.post.clone(),
+        }
+    }
+}
