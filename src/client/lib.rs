@@ -261,6 +261,16 @@ impl Client {
         self.core.records.pause(so_long.min(YEAR));
     }
 
+    /// Makes this client and its clones fetch names and attributes from one metadata server, given by name,
+    /// id or address. Answers stay exact: the leader steps in when that server is down, lags, or the records
+    /// are changing. With `None`, the default, the servers that answer fast take turns.
+    ///
+    /// # Errors
+    /// If `server` is neither a voter nor an address with which the client was connected.
+    pub fn read_from(&self, server: Option<&str>) -> Result<(), ClientError> {
+        Ok(self.core.records.sources.choose(server, &self.core.connection.servers, &self.map())?)
+    }
+
     /// Attaches the kernel that gets this client's answers.
     #[doc(hidden)]
     pub fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {

@@ -6,7 +6,8 @@ use rustix::process;
 
 use crate::types::Cred;
 
-/// How calls are distributed over the metadata servers.
+/// How calls are distributed over the metadata servers. Records for the cache come from all servers in
+/// either case: see [`super::Client::read_from`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spread {
     /// Queries go to one server, so that its caches stay warm. That server is chosen at random, and changed

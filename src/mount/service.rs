@@ -56,6 +56,7 @@ fn not_connected(error: &ClientError) -> String {
     match error {
         // This error has its own advice.
         ClientError::Rpc { last, .. } if last.is_bad_key() => last.to_string(),
+        ClientError::Io(error) if error.kind() == std::io::ErrorKind::InvalidInput => error.to_string(),
         _ => format!("cannot reach the cluster: {error}; check the addresses, and `pohmelfs status`"),
     }
 }
@@ -79,6 +80,8 @@ pub struct Extras {
     pub predecessor: Predecessor,
     /// The mount shows this snapshot of its `subdir`, read-only.
     pub snapshot: Option<String>,
+    /// See [`Client::read_from`].
+    pub read_from: Option<String>,
 }
 
 /// A mount.
@@ -132,11 +135,27 @@ impl Service {
             .map_err(StartError::Cluster)?;
         let (mut options, snapshot) = (within_key(&client, options), extras.snapshot.as_deref());
         options.separate |= snapshot.is_some();
-        let started = match extras.predecessor {
+        if let Err(error) = client.read_from(extras.read_from.as_deref()) {
+            if matches!(extras.predecessor, Predecessor::None) {
+                client.close().await;
+                return Err(StartError::Cluster(error));
+            }
+            // A server that was removed since the first start must not end the mount.
+            logs::warn!(%error, "the mount reads from all servers");
+        }
+        let mut started = match extras.predecessor {
             Predecessor::None => Self::mount(&client, dir, &options, snapshot, false).await,
             Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
             Predecessor::Dead(dead) => Box::pin(Self::revive(&client, &options, snapshot, &dead)).await,
         };
+        if let (Some(_), Ok(Self { behind: Behind::Other(joined), warnings, .. })) =
+            (&extras.read_from, &mut started)
+        {
+            let with = joined.with.display();
+            let warning = format!("-o read_from has no effect: this mount shares its filesystem with {with}");
+            logs::warn!("{warning}");
+            warnings.push(warning);
+        }
         if started.is_err() {
             client.close().await;
         }

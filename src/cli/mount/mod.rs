@@ -68,7 +68,8 @@ pub(crate) struct MountArgs {
     /// nosupervisor (do not mount anew after a crash),
     /// writeback (changes are durable after fsync, or else within a second), nowriteback, long_cookies,
     /// direct_io (exact reads, but no shared mappings before Linux 6.6; the default from 6.6 on),
-    /// nodirect_io, noatime, nodiratime, key=FILE, remount, and those that only mount(8) reads
+    /// nodirect_io, noatime, nodiratime, key=FILE, read_from=SERVER (the metadata server to ask for names and
+    /// attributes), remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
     /// Mount a snapshot: read-only, as a device of its own, with the original inode numbers. Also -o snapshot=
@@ -194,7 +195,7 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         .map_err(Failure::usage)?;
     logging::raise_file_limit();
     let manner = Manner { launch, tell: args.tell, is_supervised: args.tell && !given.no_supervisor };
-    let extras = Extras { predecessor: manner.predecessor()?, snapshot };
+    let extras = Extras { predecessor: manner.predecessor()?, snapshot, read_from: given.read_from };
     // A program that another one has started is in the namespace already.
     let ended = helper::enter(args.namespace.as_deref().filter(|_| launch.role.is_none()))
         .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, manner, options, extras, caches))));

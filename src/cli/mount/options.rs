@@ -46,6 +46,8 @@ pub(super) struct Given {
     pub(super) write_back: Option<bool>,
     pub(super) connect_timeout: Option<Duration>,
     pub(super) log_file: Option<PathBuf>,
+    /// The metadata server to ask for records.
+    pub(super) read_from: Option<String>,
     /// The name to show as the source in the table of mounts.
     pub(super) fsname: Option<String>,
     /// `sync` or `async`, if one of them was given.
@@ -156,6 +158,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "remount" => given.remount = true,
             "separate" => given.separate = true,
             "fsname" => given.fsname = Some(value("a name")?.to_owned()),
+            "read_from" => given.read_from = Some(value("a metadata server")?.to_owned()),
             "subdir" => given.subdir = Some(PathBuf::from(value("a path within the cluster")?)),
             "snapshot" => given.snapshot = Some(SnapshotPath::parse(value("DIR@NAME")?.as_ref())?),
             "transport" => given.transport = Some(value("auto, uring or dev")?.parse().map_err(named)?),
@@ -192,7 +195,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
                      cache=DIR, cache_size=SIZE, pagecache, nosupervisor, \
                      writeback, nowriteback, noatime, long_cookies, direct_io, nodirect_io, \
-                     key=FILE, log=FILE, fsname=NAME, and those of mount(8)"
+                     key=FILE, log=FILE, fsname=NAME, read_from=SERVER, and those of mount(8)"
                 ));
             }
         }

@@ -2,7 +2,7 @@
 //! which updates are sent.
 //!
 //! `connection` sends everything through here. Reading order: `servers`, `liveness`, `retry`,
-//! `majority_read`, `lockers`, `session`.
+//! `majority_read`, `lockers`, `session`, `sources`.
 //! Not here: what a request means (`names`, `file`).
 
 pub(super) mod liveness;
@@ -11,3 +11,4 @@ pub(super) mod majority_read;
 pub(super) mod retry;
 pub(super) mod servers;
 pub(super) mod session;
+pub(super) mod sources;

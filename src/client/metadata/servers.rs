@@ -15,7 +15,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::runtime::{self, Failures, Instant, Rounds, RuntimeId, current_runtime};
-use crate::types::{ClusterId, ClusterMap, InodeId, LogIndex, MetaNode, NodeAddress, NodeId, codec};
+use crate::types::{ClusterId, ClusterMap, InodeId, Level, LogIndex, MetaNode, NodeAddress, NodeId, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
@@ -233,6 +233,11 @@ impl MetaServer {
         self.of_peer(Channel::peer_node)
     }
 
+    /// True if the server's program can give records as a follower.
+    pub(super) fn knows_loans(&self) -> bool {
+        self.of_peer(Channel::peer_program).is_some_and(|program| program.levels.has(Level::SAFEGUARDS))
+    }
+
     /// What the server has said about itself on any connection.
     fn of_peer<T>(&self, said: impl Fn(&Channel) -> Option<T>) -> Option<T> {
         let at_home = self.home.channels.iter().find_map(&said);
@@ -336,8 +341,12 @@ impl MetaServers {
     /// Shortly after an update, the leader is asked first, because it has already applied the update. The
     /// other servers do not know that the update is committed until they get the next log entry.
     pub(super) fn start(&self) -> usize {
-        let updated_lately = self.since_began() < self.updated.load(Ordering::Relaxed) + UPDATED_LATELY_MS;
-        if updated_lately { self.start_of_update() } else { self.next_turn() }
+        if self.has_updated_lately() { self.start_of_update() } else { self.next_turn() }
+    }
+
+    /// See [`UPDATED_LATELY_MS`].
+    pub(super) fn has_updated_lately(&self) -> bool {
+        self.since_began() < self.updated.load(Ordering::Relaxed) + UPDATED_LATELY_MS
     }
 
     /// The list position of the first server to ask in an update. With `Spread::Pin` this is the leader, if

@@ -6,14 +6,12 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::super::connection::Connection;
 use super::KeptRecords;
 use crate::namespace::Partial;
 use crate::types::{Cred, Query, codec};
 use crate::wire::RpcError;
-use crate::wire::message::{MetaReply, MetaRequest, RecordsRequest, kind};
+use crate::wire::message::{MetaReply, MetaRequest, RecordsRequest};
 
 /// Longest wait for records that no call needs yet.
 const PATIENCE: Duration = Duration::from_millis(500);
@@ -33,8 +31,7 @@ impl KeptRecords {
         self.misses.fetch_add(1, Ordering::Relaxed);
         let request = RecordsRequest { holder: asked.holder, cred: Cred::root(), query, epoch: asked.epoch };
         let Ok(meta) = codec::encode(&MetaRequest::Records(request)) else { return Ok(false) };
-        let server = connection.servers.pick(connection.servers.start_of_update(), 0);
-        let reply = server.channel().call(kind::META, meta, Bytes::new(), PATIENCE).await?;
+        let reply = self.sources.ask(&connection.servers, meta, asked.suits_follower(), PATIENCE).await?;
         let Ok(MetaReply::Records(brought)) = codec::decode(&reply.meta) else { return Ok(false) };
         connection.saw_epoch(brought.epoch);
         let mut state = self.state.write();

@@ -1,6 +1,6 @@
-//! Fetches records from the leader, and receives its recalls.
+//! Fetches records from a server (`metadata/sources`), and receives the leader's recalls.
 //!
-//! Holds: a request for records goes to the leader once, with a short timeout. If there is no leader, or the
+//! Holds: a request for records goes to a server once, with a short timeout. If there is no leader, or the
 //! leader gives no leases, the query goes to the cluster in the ordinary way. While records are in use, one
 //! watch request is always open at the leader: its reply delivers recalls at once and extends the leases. An
 //! idle client lets its leases end, so that no update waits for it.
@@ -9,10 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::runtime::{self, StopSignal};
-use crate::types::{Cred, Query, codec};
+use crate::types::{Cred, Epoch, Query, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, RecordsReply, RecordsRequest, Terms, kind};
 
@@ -37,8 +35,15 @@ const WATCH_PATIENCE: Duration = Duration::from_millis(300);
 /// Pause after a watch request failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+impl Asked {
+    /// True if a follower may answer. Epoch 0 asks for the records of the cluster, which no loan covers.
+    pub(super) fn suits_follower(&self) -> bool {
+        self.is_leased && self.epoch != Epoch(0)
+    }
+}
+
 impl KeptRecords {
-    /// Asks the leader for the records that answer `query`. Pass them to [`KeptRecords::take`].
+    /// Asks a server for the records that answer `query`. Pass them to [`KeptRecords::take`].
     pub(crate) async fn fetch(
         &self,
         connection: &Connection,
@@ -53,8 +58,7 @@ impl KeptRecords {
         let (holder, epoch) = (asked.holder, asked.epoch);
         let request = RecordsRequest { holder, cred: cred.clone(), query: query.clone(), epoch };
         let meta = codec::encode(&MetaRequest::Records(request)).ok()?;
-        let server = connection.servers.pick(connection.servers.start_of_update(), 0);
-        match server.channel().call(kind::META, meta, Bytes::new(), PATIENCE).await {
+        match self.sources.ask(&connection.servers, meta, asked.suits_follower(), PATIENCE).await {
             Ok(reply) => {
                 let Ok(MetaReply::Records(brought)) = codec::decode(&reply.meta) else { return None };
                 connection.saw_epoch(brought.epoch);
@@ -63,7 +67,7 @@ impl KeptRecords {
             Err(error) => {
                 let is_refused = matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. });
                 self.pause(if is_refused { REFUSED_PAUSE } else { SILENT_PAUSE });
-                logs::debug!(server = %server.address(), %error, "cannot fetch records");
+                logs::debug!(%error, "cannot fetch records");
                 None
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   query ──> are its records cached and leased? ── yes ──> answer from the cache
-//!                        └── no ──> fetch records and a lease from the leader ──> cache them
+//!                        └── no ──> fetch records and a lease from a server ──> cache them
 //!   another client's update ──> the leader recalls the lease first ──> forget the records, confirm
 //!   own update ──> queries about the touched records go to the cluster, until the reply brings new records
 //! ```
@@ -36,6 +36,7 @@ pub(super) use self::ask::watch;
 use self::own_updates::{OwnUpdates, Touching};
 use self::shown::Shown;
 use super::connection::Observer;
+use super::metadata::sources::Sources;
 
 /// Maximum memory for records, in bytes. Beyond that, all records are forgotten, and those in use are fetched
 /// again.
@@ -55,6 +56,7 @@ const DRIFT: u32 = 64;
 #[derive(Debug)]
 pub(super) struct KeptRecords {
     state: RwLock<State>,
+    pub(super) sources: Sources,
     /// Notified when records are used: [`watch`] then prolongs their leases.
     wanted: Notify,
     /// Number of queries answered from the cache; `misses` counts those that went to the leader.
@@ -116,6 +118,8 @@ pub struct RecordUse {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Asked {
     at: Instant,
+    /// True if the leases held at that moment.
+    is_leased: bool,
     clock: u64,
     holder: Holder,
     epoch: Epoch,
@@ -154,7 +158,8 @@ impl State {
         let at = runtime::now();
         let waiting = self.late.iter().find(|(_, over)| *over > at);
         let seen = waiting.map_or(self.holder.told, |(number, _)| number - 1);
-        Asked { at, clock: self.clock, holder: Holder { seen, ..self.holder }, epoch: self.epoch }
+        let is_leased = self.until.is_some_and(|until| at < until);
+        Asked { at, is_leased, clock: self.clock, holder: Holder { seen, ..self.holder }, epoch: self.epoch }
     }
 
     fn note(&mut self, inode: InodeId, only_names: bool) {
@@ -244,6 +249,7 @@ impl Default for KeptRecords {
         state.begin();
         Self {
             state: RwLock::new(state),
+            sources: Sources::default(),
             wanted: Notify::new(),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),

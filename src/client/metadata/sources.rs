@@ -1,0 +1,199 @@
+//! Chooses the server that is asked for records (decision 0043).
+//!
+//! The servers take turns, except those that fail, decline, or answer much more slowly than another.
+//! Holds: a follower is asked only while the client's leases hold. What it does not answer goes to the
+//! leader. Not here: what is asked, and what becomes of the records (`records`).
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::servers::{MetaServer, MetaServers};
+use crate::net::Reply;
+use crate::runtime::{self, Instant};
+use crate::types::{ClusterMap, NodeAddress, NodeId};
+use crate::wire::RpcError;
+use crate::wire::message::kind;
+
+/// A server is judged by the fastest of this many answers, so that a few large ones do not count against it.
+const TIMES: usize = 8;
+/// A server is slow if it needs twice as long as the best one, plus this time: the noise of a local network.
+const NOISE: Duration = Duration::from_micros(500);
+/// A server that is slow or has failed gets its next question after this time.
+const REST: Duration = Duration::from_secs(2);
+/// A server that keeps declining misses twice as many turns each time, up to this number.
+const MISSED_MAX: u32 = 64;
+
+/// What became of a question.
+#[derive(Clone, Copy, Debug)]
+enum Outcome {
+    Answered(Duration),
+    Declined,
+    Failed,
+}
+
+/// How one server has answered lately.
+#[derive(Debug, Default)]
+struct Pace {
+    times: VecDeque<Duration>,
+    /// Until this moment, the server is asked only if it is known to be fast.
+    rests_until: Option<Instant>,
+    /// Turns that the server still misses, and turns that it will miss if it declines again.
+    misses: u32,
+    penalty: u32,
+}
+
+impl Pace {
+    fn time(&self) -> Option<Duration> {
+        self.times.iter().min().copied().filter(|_| self.times.len() == TIMES)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Turns {
+    paces: BTreeMap<NodeId, Pace>,
+    turn: usize,
+    /// The server that the user has chosen: its address, and its id if the map has it.
+    chosen: Option<(NodeAddress, Option<NodeId>)>,
+}
+
+impl Turns {
+    /// The position in `nodes` of the server whose turn it is.
+    fn next(&mut self, nodes: &[NodeId], now: Instant) -> Option<usize> {
+        self.paces.retain(|node, _| nodes.contains(node));
+        let best = self.paces.values().filter(|pace| pace.misses == 0).filter_map(Pace::time).min();
+        nodes.iter().find_map(|_| {
+            self.turn = (self.turn + 1) % nodes.len();
+            let pace = self.paces.entry(nodes[self.turn]).or_default();
+            let is_fast = pace.time().zip(best).is_some_and(|(own, best)| own <= 2 * best + NOISE);
+            let is_ready = pace.misses == 0 && (is_fast || pace.rests_until.is_none_or(|until| now >= until));
+            pace.misses = pace.misses.saturating_sub(1);
+            is_ready.then_some(self.turn)
+        })
+    }
+
+    fn note(&mut self, node: NodeId, outcome: Outcome, now: Instant) {
+        let pace = self.paces.entry(node).or_default();
+        match outcome {
+            Outcome::Answered(took) => {
+                pace.times.push_front(took);
+                pace.times.truncate(TIMES);
+                (pace.penalty, pace.rests_until) = (0, pace.time().map(|_| now + REST));
+            }
+            Outcome::Declined if self.chosen.is_some() => {}
+            Outcome::Declined => {
+                (pace.misses, pace.penalty) = (pace.penalty, (2 * pace.penalty).clamp(1, MISSED_MAX))
+            }
+            Outcome::Failed => *pace = Pace { rests_until: Some(now + REST), ..Pace::default() },
+        }
+    }
+}
+
+/// The servers as sources of records.
+#[derive(Debug, Default)]
+pub(crate) struct Sources(Mutex<Turns>);
+
+impl Sources {
+    /// Sends an encoded request for records. Each server that is asked has `patience` to answer.
+    pub(crate) async fn ask(
+        &self,
+        servers: &MetaServers,
+        meta: Vec<u8>,
+        may_ask_follower: bool,
+        patience: Duration,
+    ) -> Result<Reply, RpcError> {
+        let leader = servers.pick(servers.start_of_update(), 0);
+        if may_ask_follower && let Some((node, server)) = self.pick(servers) {
+            let began = runtime::now();
+            let reply = server.channel().call(kind::LEASED, meta.clone(), Bytes::new(), patience).await;
+            let outcome = match &reply {
+                Ok(reply) if reply.meta.is_empty() => Outcome::Declined,
+                Ok(_) => Outcome::Answered(began.elapsed()),
+                Err(_) => Outcome::Failed,
+            };
+            self.0.lock().note(node, outcome, runtime::now());
+            match outcome {
+                Outcome::Answered(_) => return reply,
+                Outcome::Failed if Arc::ptr_eq(&server, &leader) => return reply,
+                _ => {
+                    logs::debug!(%node, error = ?reply.err(), "no records: asking the leader")
+                }
+            }
+        }
+        leader.channel().call(kind::META, meta, Bytes::new(), patience).await
+    }
+
+    fn pick(&self, servers: &MetaServers) -> Option<(NodeId, Arc<MetaServer>)> {
+        let (list, mut turns) = (servers.list(), self.0.lock());
+        // A writer mostly asks about what it is changing, and loans would only delay its next update.
+        if turns.chosen.is_none() && servers.has_updated_lately() {
+            return None;
+        }
+        let is_wanted = |(node, server): &(NodeId, &Arc<MetaServer>)| {
+            turns
+                .chosen
+                .as_ref()
+                .is_none_or(|(address, id)| address == server.address() || *id == Some(*node))
+        };
+        let usable = list.iter().filter(|server| !server.is_suspect() && server.knows_loans());
+        let (nodes, usable): (Vec<_>, Vec<_>) =
+            usable.filter_map(|server| Some((server.node()?, server))).filter(is_wanted).unzip();
+        turns.next(&nodes, runtime::now()).map(|at| (nodes[at], usable[at].clone()))
+    }
+
+    /// Chooses the server with this name, id or address; with `None`, the servers take turns again.
+    pub(crate) fn choose(
+        &self,
+        word: Option<&str>,
+        servers: &MetaServers,
+        map: &ClusterMap,
+    ) -> io::Result<()> {
+        let find = |word: &str| {
+            let mut voters = map.meta.values();
+            let voter =
+                voters.find(|m| m.name == word || m.address.0 == word || word.parse() == Ok(m.node.0));
+            let given =
+                || servers.list().iter().find(|s| s.address().0 == word).map(|s| (s.address().clone(), None));
+            voter.map(|voter| (voter.address.clone(), Some(voter.node))).or_else(given).ok_or_else(|| {
+                let names = Vec::from_iter(map.meta.values().map(|voter| voter.name.as_str())).join(", ");
+                let text = format!(
+                    "read_from: no metadata server is called {word:?}: give one of {names}, or one of the \
+                     addresses that were given for the cluster"
+                );
+                io::Error::new(io::ErrorKind::InvalidInput, text)
+            })
+        };
+        *self.0.lock() = Turns { chosen: word.map(find).transpose()?, ..Turns::default() };
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_take_turns_unless_they_are_slow_or_fail_or_decline() {
+        let (nodes, start) = ([1, 2, 3].map(NodeId), runtime::now());
+        let after = |micros| Outcome::Answered(Duration::from_micros(micros));
+        for (third, expected) in
+            [(after(600), 300), (after(900), 8), (Outcome::Failed, 1), (Outcome::Declined, 13)]
+        {
+            let mut turns = Turns::default();
+            let mut count = |third, now| {
+                let asked = (0..900).filter(|_| {
+                    let at = turns.next(&nodes, now).unwrap();
+                    turns.note(nodes[at], if at == 2 { third } else { after(100) }, now);
+                    at == 2
+                });
+                asked.count()
+            };
+            assert_eq!(count(third, start), expected, "{third:?}");
+            assert!(count(after(100), start + REST) > 250, "it has recovered from {third:?}");
+        }
+    }
+}
