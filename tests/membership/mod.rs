@@ -2,6 +2,7 @@
 //! nothing is lost or done twice, and no configuration has to change first.
 
 mod blocks;
+mod followers;
 mod grow;
 mod leases;
 mod refusals;

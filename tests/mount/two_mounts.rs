@@ -41,6 +41,13 @@ pub fn steps() -> u32 {
     std::env::var("POHMELFS_STEPS").ok().and_then(|s| s.parse().ok()).unwrap_or(300)
 }
 
+/// Two mounts that read from different followers.
+async fn on_two_servers(cluster: &Cluster) -> (Mount, Mount) {
+    let leader = cluster.leader().await;
+    let [a, b] = [1, 2].map(|step| format!("read_from={}", cluster.meta()[(leader + step) % 3].address));
+    (Mount::start(cluster, "a", &["-o", &a]).await, Mount::start(cluster, "b", &["-o", &b]).await)
+}
+
 struct World {
     roots: [PathBuf; 2],
     model: Model,
@@ -252,7 +259,7 @@ async fn each_mount_sees_what_the_other_has_done() {
         return;
     }
     let cluster = Cluster::start(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let (a, b) = on_two_servers(&cluster).await;
     let roots = dirs([&a, &b], "random");
     let seed = seed();
     blocking(move || run(roots, seed, steps(), &AtomicU32::new(0))).await;
@@ -267,7 +274,7 @@ async fn mounts_agree_while_servers_die() {
         return;
     }
     let mut cluster = Cluster::start(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let (a, b) = on_two_servers(&cluster).await;
     let roots = dirs([&a, &b], "random");
     let seed = seed();
     let load = dirs([&a, &b], "load");
@@ -339,7 +346,7 @@ async fn a_file_removed_by_one_mount_stays_usable_on_the_other() {
         return;
     }
     let cluster = Cluster::start(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let (a, b) = on_two_servers(&cluster).await;
     fs::write(a.path("f"), vec![3; 100_000]).unwrap();
     let open = OpenOptions::new().read(true).write(true).open(a.path("f")).unwrap();
     fs::remove_file(b.path("f")).unwrap();

@@ -211,6 +211,23 @@ pub fn stop_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Ve
     (0..count).map(&mut stop).collect()
 }
 
+/// Stops one founder or cuts it off from the other two, for longer than the leader waits for its leases.
+/// Two times in three it is a follower. Clients still reach it.
+pub fn silent_server(seed: u64, from: Duration, to: Duration) -> Disturbance {
+    let mut dice = StdRng::seed_from_u64(seed.rotate_left(16) ^ TIME_STREAM);
+    let (host, at) = (dice.random_range(0..META), dice.random_range(from..to));
+    let end = (at + Duration::from_millis(dice.random_range(200..1_500))).min(to);
+    let mut pairs = vec![(Fault::Pause(host), Fault::Resume(host))];
+    if dice.random() {
+        let others = (0..META).filter(|other| *other != host);
+        pairs = others.map(|other| (Fault::Cut(other, host), Fault::Mend(other, host))).collect();
+    }
+    pairs
+        .into_iter()
+        .flat_map(|(fault, mend)| [Timed { at, fault }, Timed { at: end, fault: mend }])
+        .collect()
+}
+
 /// Picks about half of the hosts `0..hosts`, and makes their clocks run 1 % fast from the start.
 pub fn fast_clocks(seed: u64, hosts: usize) -> Disturbance {
     let mut dice = StdRng::seed_from_u64(!seed ^ TIME_STREAM);

@@ -15,6 +15,7 @@ mod distant;
 mod faults;
 mod host;
 mod lease_stories;
+mod loan_stories;
 mod members;
 mod moves;
 mod owner_outage;

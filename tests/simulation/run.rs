@@ -105,6 +105,8 @@ impl Plan {
             disturbances.extend((!moves.is_empty()).then_some(moves));
         }
         disturbances.extend(has_owners(seed).then(|| owners::stop_one(seed, FAULTS_FROM, FAULTS_UNTIL)));
+        disturbances
+            .extend((seed >= FULL_FROM).then(|| faults::silent_server(seed, FAULTS_FROM, FAULTS_UNTIL)));
         // A run with an older server must have no keys, moves, rewrites or owners: these features need a
         // format level that the older server does not know. Seeds with `seed % 12 == 8` have none of them.
         let has_older_server = seed >= FULL_FROM && seed % 12 == 8 && !has_newcomers;

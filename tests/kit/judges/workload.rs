@@ -317,6 +317,12 @@ impl Worker {
     async fn run(mut self) {
         let label = format!("client-{}", self.number);
         let client = connect_with(keys::of(KeyRole::Client), &label, &self.work.addresses).await;
+        // By itself, a client that writes so often would seldom ask a follower.
+        let voters = Vec::from_iter(client.map().meta.keys().map(|node| node.0.to_string()));
+        if let Some(voter) = voters.get(self.number as usize) {
+            // The voter may have been removed meanwhile.
+            drop(client.read_from(Some(voter)));
+        }
         if self.number == 0 {
             self.make_files(&client).await;
         }

@@ -62,6 +62,9 @@ impl Attempts {
                 MetaRequest::Claims(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Rights(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Register { spec, .. } => (spec.address, spec.http) = (own.clone(), own.clone()),
+                MetaRequest::Records(_) => {
+                    all.add("metadata", "Records (leased)".into(), kind::LEASED, &request)
+                }
                 MetaRequest::Replaced { address, .. } => *address = own.clone(),
                 MetaRequest::Space { query, .. } if query.uses().is_none() => {
                     name += " (of users, or all quotas)"
@@ -80,6 +83,7 @@ impl Attempts {
             }
             all.add("peer", variant(&request), kind::PEER, &request);
         }
+        all.add("peer", "Division".into(), kind::DIVISION, &());
         for request in samples::<DataRequest>("data_request") {
             all.add("data", variant(&request), kind::DATA, &request);
         }
@@ -197,7 +201,7 @@ async fn servers_allow_and_refuse_what_the_document_says() {
             let [client, peer, data] = callers.map(|(server, role)| Caller::new(&keyed, server, key, role));
             for (name, (frame, request)) in &attempts {
                 let caller = match *frame {
-                    kind::META => &client,
+                    kind::META | kind::LEASED => &client,
                     kind::DATA => &data,
                     _ if key.role == KeyRole::Server => &peer,
                     // Other keys alternate between the client role and the server role in the hello.

@@ -1,0 +1,142 @@
+//! Three metadata servers and a host for clients, which a story drives step by step.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use pohmelfs::client::{Client, ClientOptions};
+use pohmelfs::config::{MetaConfig, Peer};
+use pohmelfs::meta::MetaServer;
+use pohmelfs::net::simulated::{LinkQuality, Network};
+use pohmelfs::wire::members::MembersRequest;
+use pohmelfs::wire::message::MetaRequest;
+use pohmelfs::wire::status::{ServerStatus, StatusSource};
+
+use super::cluster::{META, address_of, meta_addresses, node_of};
+use super::host::{Host, Program, TICK};
+
+/// Values of `election_ms_max`: the default, and one whose leases last three seconds.
+pub const SHORT: u64 = 400;
+pub const LONG: u64 = 4000;
+/// No step of a story takes this long.
+pub const STEP_MAX: Duration = Duration::from_secs(60);
+
+/// What a story shares with the program of one server.
+pub struct Server {
+    pub election_ms_max: u64,
+    pub source: Option<Arc<dyn StatusSource>>,
+}
+
+/// The hosts of the servers, and after them one for the clients.
+pub struct Stage {
+    pub network: Network,
+    pub hosts: Vec<Host>,
+    pub servers: [Arc<Mutex<Server>>; META],
+    pub at: Duration,
+}
+
+fn program(index: usize, server: Arc<Mutex<Server>>) -> Program {
+    let peer = |index| {
+        let node = node_of(index);
+        Peer {
+            node: node.0,
+            name: format!("meta-{}", node.0),
+            address: address_of(node).0,
+            http: String::new(),
+        }
+    };
+    Box::new(move |disk| {
+        let (own, server) = (peer(index), server.clone());
+        let mut config = MetaConfig {
+            node: own.node,
+            name: own.name,
+            listen: format!("10.0.0.{}:7000", index + 1),
+            advertise: own.address,
+            directory: "/meta".into(),
+            peers: (0..META).map(peer).collect(),
+            ..MetaConfig::example()
+        };
+        config.timers.election_ms_max = server.lock().election_ms_max;
+        Box::pin(async move {
+            let running = MetaServer::start_with_key(disk, config, None).await.unwrap();
+            server.lock().source = Some(running.status_source());
+            panic!("{}", running.failed().await);
+        })
+    })
+}
+
+impl Stage {
+    /// A cluster that server 0 leads.
+    pub fn new(seed: u64, timers: [u64; META]) -> Self {
+        super::seeded::hold(seed);
+        pohmelfs::runtime::simulated::simulate(seed);
+        let network = Network::install();
+        let servers =
+            timers.map(|election_ms_max| Arc::new(Mutex::new(Server { election_ms_max, source: None })));
+        let host = |i: usize| Host::new(&network, &format!("meta-{}", i + 1), program(i, servers[i].clone()));
+        let mut hosts: Vec<Host> = (0..META).map(host).collect();
+        hosts.push(Host::new(&network, "clients", Box::new(|_disk| Box::pin(std::future::pending()))));
+        hosts.iter_mut().for_each(Host::start);
+        let mut stage = Self { network, hosts, servers, at: Duration::ZERO };
+        stage.pass(timers[0] + 2000);
+        let from = node_of(stage.leader());
+        if from != node_of(0) {
+            let client = stage.client(0);
+            let request = MetaRequest::Members(MembersRequest::TransferLeader { from, to: Some(node_of(0)) });
+            stage.run(async move { client.request(&request, STEP_MAX).await }).unwrap();
+        }
+        stage.pass(2000);
+        assert_eq!(stage.leader(), 0);
+        stage
+    }
+
+    pub fn pass(&mut self, millis: u64) {
+        for _ in 0..millis {
+            self.at += TICK;
+            self.network.advance(self.at);
+            self.hosts.iter_mut().for_each(|host| host.tick(self.at));
+        }
+    }
+
+    pub fn until<T>(&mut self, mut look: impl FnMut(&Self) -> Option<T>) -> T {
+        let began = self.at;
+        loop {
+            if let Some(seen) = look(self) {
+                return seen;
+            }
+            assert!(self.at < began + STEP_MAX, "the story does not go on");
+            self.pass(5);
+        }
+    }
+
+    /// Runs `call` on the host of the clients.
+    pub fn run<T: Send + 'static>(&mut self, call: impl Future<Output = T> + Send + 'static) -> T {
+        let runtime = self.hosts[META].ask(async { tokio::runtime::Handle::current() }).unwrap();
+        let mut task = runtime.spawn(call);
+        self.until(|_| (&mut task).now_or_never()).unwrap()
+    }
+
+    /// A client that knows the servers from index `first` on.
+    pub fn client(&mut self, first: usize) -> Client {
+        let options = ClientOptions { connect_timeout: STEP_MAX, ..ClientOptions::default() };
+        self.run(async move { Client::connect_with_key(&meta_addresses()[first..], options, None).await })
+            .unwrap()
+    }
+
+    pub fn status(&self, server: usize) -> Option<ServerStatus> {
+        let source = self.servers[server].lock().source.clone()?;
+        self.hosts[server].ask(async move { source.server().await })
+    }
+
+    /// Waits until a running server leads.
+    pub fn leader(&mut self) -> usize {
+        let leads = |status: ServerStatus| status.meta.unwrap().raft_state == "leader";
+        self.until(|stage| (0..META).find(|server| stage.status(*server).is_some_and(leads)))
+    }
+
+    pub fn set_round_trip(&self, millis: u64) {
+        let latency = Duration::from_millis(millis / 2);
+        self.network.set_quality(LinkQuality { latency_min: latency, latency_max: latency, lost_of_1000: 0 });
+    }
+}
