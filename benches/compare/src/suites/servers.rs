@@ -15,6 +15,9 @@ use crate::table::{Table, highest, median};
 
 const MOUNTS: usize = 6;
 const CLIENTS: usize = 15;
+/// Inodes that the leader lends together. Only the first update among them has to ask the follower, so the
+/// measured files are this far apart.
+const RANGE: usize = 128;
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
     let (dirs, inodes) = (plan.size(300, 20), plan.inodes(&[10_000])[0]);
@@ -85,7 +88,7 @@ fn time(mut ours: Ours, inodes: u64, column: &str, table: &mut Table) {
 }
 
 fn recalls(plan: &Plan, build: &Build, table: &mut Table) {
-    let (mut ours, count) = (Ours::start(plan, build, 3, 0), plan.size(500, 100));
+    let (mut ours, count) = (Ours::start(plan, build, 3, 0), plan.size(200, 20));
     let [writer, reader] = [(); 2].map(|()| wait(ours.cluster.client()));
     let mut add = |what: &str, figure| table.add(what, &build.column("POHMELFS"), figure);
     let update_ms = |file: &InodeId| {
@@ -93,7 +96,8 @@ fn recalls(plan: &Plan, build: &Build, table: &mut Table) {
         1e3 * seconds(|| wait(writer.setattr_at(*file, set, false)).unwrap())
     };
     let (leader, mut took) = (wait(ours.cluster.leader()), [Vec::new(), Vec::new()]);
-    for file in new_files(&writer, count) {
+    for (index, file) in new_files(&writer, count).into_iter().enumerate() {
+        reader.read_from(Some(&ours.cluster.nodes[(leader + index % 2) % 3].address)).unwrap();
         if let Some(server) = lease(&ours, leader, &reader, file) {
             took[usize::from(server != leader)].push(update_ms(&file));
         }
@@ -103,6 +107,7 @@ fn recalls(plan: &Plan, build: &Build, table: &mut Table) {
         add(&format!("update of a file leased from {from}, ms"), median(took));
     }
     add("the second time against the first", median(&took[1]) / median(&took[0]));
+    reader.read_from(None).unwrap();
     for event in ["killed", "stopped"] {
         let (leader, files) = (wait(ours.cluster.leader()), new_files(&writer, count));
         let servers: Vec<usize> =
@@ -129,8 +134,9 @@ fn recalls(plan: &Plan, build: &Build, table: &mut Table) {
 
 fn new_files(writer: &Client, count: usize) -> Vec<InodeId> {
     let dir = wait(writer.mkdir(format!("/{}", rand::random::<u64>()), 0o755)).unwrap().inode;
-    let create = |index| wait(writer.create_at(dir, names::file(index), 0o644, true)).unwrap().0.inode;
-    (0..count).map(create).collect()
+    let create = async |index| writer.create_at(dir, names::file(index), 0o644, true).await.unwrap().0.inode;
+    let range = |index| wait(futures::future::join_all((index * RANGE..(index + 1) * RANGE).map(&create)));
+    (0..count).filter_map(|index| range(index).into_iter().min()).collect()
 }
 
 /// Lets `reader` look at a file, and returns the server that gave it a lease, if one did. The counters of the
