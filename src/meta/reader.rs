@@ -110,7 +110,10 @@ impl StateReader {
     ) -> Result<MetaReply, RpcError> {
         self.read_at(|at, view, now| {
             let finder = namespace::GrantFinder::new(view);
-            let result = namespace::query(&finder, cred, query)?;
+            let result = match query {
+                Query::AccessKeys => Ok(namespace::access_keys(view)?),
+                _ => namespace::query(&finder, cred, query)?,
+            };
             let mut claims = finder.finish();
             if !claims.is_empty() {
                 if let (true, Ok(reply)) = (with_claims, &result) {

@@ -15,6 +15,8 @@
 #[cfg(test)]
 mod messages;
 #[cfg(test)]
+pub(crate) mod objects;
+#[cfg(test)]
 mod owners;
 #[cfg(test)]
 pub(crate) mod policies;

@@ -164,6 +164,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend(replacements());
     all.extend(super::space::updates().map(Update::Space));
     all.extend(super::snapshots::updates());
+    all.extend(super::objects::updates());
     all
 }
 
@@ -239,6 +240,9 @@ pub(super) fn queries() -> Vec<Query> {
         Query::Cuts { inode, size: 4096 },
         Query::Here { start: inode, names: names() },
         Query::Ahead { pages: vec![(inode, Cookie(5), 6)], files: vec![inode] },
+        super::objects::find(),
+        super::objects::list(),
+        Query::AccessKeys,
     ]
 }
 

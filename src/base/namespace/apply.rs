@@ -151,6 +151,8 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::MakeUnnamed(make) => ops::unnamed::make(txn, caller, make),
         Update::Clone(clone) => ops::clone::clone(txn, caller, clone),
         Update::Replace(replace) => ops::replace::replace(txn, caller, replace),
+        Update::Object(update) => super::objects::updates::update(txn, caller, update),
+        Update::AccessKey(update) => super::objects::access_keys::update(txn, update),
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
         Update::Owner(update) => ops::grant::update(txn, caller, update, logged_update),

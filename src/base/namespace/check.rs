@@ -53,6 +53,7 @@ pub fn check(view: &dyn View) -> Result<Vec<String>, ViewError> {
     };
     check.inodes()?;
     check.dentries()?;
+    check.bad.extend(super::sorted::check(view)?);
     check.tree();
     check.bad.extend(super::names::verify(view)?);
     check.bad.extend(super::snapshots::verify(view)?);

@@ -19,6 +19,7 @@
 
 use super::keys;
 use super::records::{Entry, Slot, Superblock, read};
+use super::sorted::{self, Progress, Target};
 use super::txn::{Naming, Overlay, Step};
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, FsError, InodeId, Name};
@@ -76,6 +77,23 @@ pub(super) fn find(
     Ok(None)
 }
 
+/// An owner has no sorted names: the servers change them when they apply its batch.
+fn is_sorted(records: &Overlay<'_>, parent: InodeId) -> Result<bool, ViewError> {
+    Ok(records.counts_blocks && Progress::of(records, parent)?.is_some())
+}
+
+fn sort_in(records: &Overlay<'_>, parent: InodeId, entry: &Entry) -> Result<(), ViewError> {
+    if is_sorted(records, parent)? {
+        records.put(&sorted::key(parent, entry), &Target(entry.inode))
+    } else {
+        Ok(())
+    }
+}
+
+fn sort_out(records: &Overlay<'_>, parent: InodeId, entry: &Entry) -> Result<(), ViewError> {
+    if is_sorted(records, parent)? { records.delete(&sorted::key(parent, entry)) } else { Ok(()) }
+}
+
 /// Adds a dentry. The directory must not have a dentry of that name yet.
 pub(super) fn insert(records: &Overlay<'_>, rule: HashRule, parent: InodeId, entry: Entry) -> Step<()> {
     let home = rule.home(&entry.name);
@@ -85,6 +103,7 @@ pub(super) fn insert(records: &Overlay<'_>, rule: HashRule, parent: InodeId, ent
         free => {
             note(records, entry.inode, parent, home, true);
             let chain = free.map_or(0, |tombstone| tombstone.chain);
+            sort_in(records, parent, &entry)?;
             return Ok(records.put(&home_key, &Slot { chain, entry: Some(entry) })?);
         }
     };
@@ -95,6 +114,7 @@ pub(super) fn insert(records: &Overlay<'_>, rule: HashRule, parent: InodeId, ent
             free => free.map_or(0, |tombstone| tombstone.chain),
         };
         note(records, entry.inode, parent, behind(home, steps), true);
+        sort_in(records, parent, &entry)?;
         records.put(&key, &Slot { chain, entry: Some(entry) })?;
         if steps > home_slot.chain {
             records.put(&home_key, &Slot { chain: steps, ..home_slot })?;
@@ -114,6 +134,7 @@ pub(super) fn remove(records: &Overlay<'_>, parent: InodeId, cookie: Cookie) -> 
     let slot = read::<Slot>(records, &key)?;
     if let Some(Slot { entry: Some(entry), .. }) = &slot {
         note(records, entry.inode, parent, cookie, false);
+        sort_out(records, parent, entry)?;
     }
     match slot {
         Some(slot) if slot.chain > 0 => records.put(&key, &Slot { chain: slot.chain, entry: None }),
@@ -135,8 +156,10 @@ pub(super) fn point(
     {
         note(records, entry.inode, parent, cookie, false);
         note(records, inode, parent, cookie, true);
+        sort_out(records, parent, entry)?;
         entry.inode = inode;
         entry.kind = kind;
+        sort_in(records, parent, entry)?;
         records.put(&key, &slot)?;
     }
     Ok(())

@@ -253,6 +253,9 @@ fn values() -> Vec<Sample> {
     assert_eq!(block_refs(&bench.view, &gone).unwrap(), [BlockUse::Reclaimed; 2]);
     let bitmap = bench.view.get(&keys::reclaimed(gone[0])).unwrap().unwrap();
     all.push(("bitmap of reclaimed blocks".to_owned(), bitmap.to_vec()));
+    all.push(of("", &super::sorted::Progress::DONE));
+    all.push(of("", &super::sorted::Target(InodeId(300))));
+    all.push(of("", &golden::objects::access_key()));
 
     // The cookies of names. The hash uses a different algorithm for each range of lengths, so each range has
     // a sample.
@@ -293,6 +296,8 @@ const TABLES: &[(u8, &str)] = &[
     (keys::CRAWL[0], "crawl of names"),
     (keys::WRITER, "writer"),
     (keys::LABEL[0], "label"),
+    (keys::SORTED, "sorted name"),
+    (keys::ACCESS_KEY, "access key"),
     (keys::LINEAGE[0], "lineage"),
     (keys::POLICY, "policy"),
     (keys::REWRITES, "retained block"),
@@ -379,6 +384,8 @@ fn golden_keys() {
         ("revoked key", keys::revoked(19).to_vec()),
         ("signature", keys::signature(NodeId(10)).to_vec()),
         ("label", keys::LABEL.to_vec()),
+        ("sorted name", keys::sorted(InodeId(2), b"a/")),
+        ("access key", keys::access_key("n")),
         ("lineage", keys::LINEAGE.to_vec()),
         ("policy", keys::policy(InodeId(20)).to_vec()),
         ("retained block", keys::retained(Timestamp(21), id)),

@@ -66,7 +66,11 @@ pub fn needed_by(update: &Update) -> Touched {
     match payload {
         // An access time is not worth a recall: `Accessed` skips owned inodes.
         Payload::Owner(_) | Payload::Reads(_) => return Touched::default(),
-        Payload::Plain(_) | Payload::Extents(_) | Payload::Unlinks(_) | Payload::Resend(_) => {}
+        Payload::Plain(_)
+        | Payload::Extents(_)
+        | Payload::Object(_)
+        | Payload::Unlinks(_)
+        | Payload::Resend(_) => {}
     }
     let only_read = reach.read.map(|(inode, _)| inode);
     let Touched { inodes, names, .. } = Touched::by(update);

@@ -40,10 +40,12 @@
 //! 22 session:8                      grant that has ended with its session
 //! 20 node:8                         signature of a data server
 //! 30 to 37                          sums, quotas and the trash (`space/records`)
+//! 38 dir:8 name                     name in a large directory, in the order of S3
+//! 39 name                           access key of S3
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
-//! the code that stores the view. Holds: a key is never longer than 9 + 255 bytes.
+//! the code that stores the view. Holds: a key is never longer than 9 + 256 bytes.
 //!
 //! Extents are keyed by their end because a view scans only forward: the first key above an offset belongs to
 //! the first extent that reaches beyond this offset, however long the extent is.
@@ -376,6 +378,29 @@ pub(super) fn reclaimed_of(session: SessionId) -> Range {
 /// The ranges of keys that hold all records of an inode except its locks.
 pub(super) fn of_inode(id: InodeId) -> [Range; 4] {
     [INODE, DENTRY, XATTR, EXTENT].map(|tag| Range::prefix(&one(tag, id.0)))
+}
+
+pub(super) const SORTED: u8 = 56;
+pub(super) const ACCESS_KEY: u8 = 57;
+
+pub(super) fn sorted(dir: InodeId, name: &[u8]) -> Vec<u8> {
+    [&one(SORTED, dir.0), name].concat()
+}
+
+pub(super) fn sorted_names(dir: InodeId) -> Range {
+    Range::prefix(&one(SORTED, dir.0))
+}
+
+pub(super) fn all_sorted() -> Range {
+    Range::prefix(&[SORTED])
+}
+
+pub(super) fn access_key(name: &str) -> Vec<u8> {
+    [&[ACCESS_KEY], name.as_bytes()].concat()
+}
+
+pub(super) fn all_access_keys() -> Range {
+    Range::prefix(&[ACCESS_KEY])
 }
 
 pub(super) fn all_locks() -> Range {

@@ -26,6 +26,8 @@ mod lookup;
 mod memory;
 mod mount_queries;
 mod names;
+mod notes;
+mod objects;
 mod ops;
 mod owned;
 mod partial;
@@ -40,6 +42,7 @@ mod routes;
 mod signatures;
 #[doc(hidden)]
 pub mod snapshots;
+mod sorted;
 #[doc(hidden)]
 pub mod space;
 mod touched;
@@ -64,6 +67,8 @@ pub use key::Key;
 pub use keys::counting_key_len;
 pub use locks::{lock_place, still_waits_at, waiting_at};
 pub use memory::MemoryView;
+#[doc(hidden)]
+pub use objects::access_keys::access_keys;
 pub use ops::claim::{claim_on, claims_in};
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
 #[doc(hidden)]

@@ -7,6 +7,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
+use super::objects::{AccessKey, Body, ObjectUpdate, Put};
 use super::snapshots::SnapshotUpdate;
 use super::space::SpaceUpdate;
 use super::{
@@ -72,6 +73,8 @@ pub enum Payload<'u> {
     Plain(usize),
     /// Extents of the subject. Only the length of a request bounds their number.
     Extents(&'u [Extent]),
+    /// The path, the extents and the notes of a new object.
+    Object(&'u Put),
     /// Names to remove.
     Unlinks(&'u [Unlink]),
     /// Access times to set.
@@ -160,6 +163,8 @@ impl Update {
                 }
                 NewContents::Of(from) => (4, Grows, Write, Sent, copies(*from, replace.inode), Plain(0)),
             },
+            Self::Object(update) => return of_object(update),
+            Self::AccessKey(_) => (4, Stays, Admin, Sent, NOTHING, Plain(AccessKey::LEN_MAX)),
         };
         Description { level: Level(level), space, need, delivery, reach, payload }
     }
@@ -205,7 +210,7 @@ impl Update {
             Payload::Reads(reads) => checked.extend(reads.iter().map(|read| read.inode)),
             // A confined key may not be an owner.
             Payload::Owner(_) | Payload::Resend(_) => {}
-            Payload::Plain(_) | Payload::Extents(_) => {}
+            Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
         }
         let single = [reach.read, reach.subject, reach.locked.map(|inode| (inode, Use::Lock))];
         single.into_iter().flatten().chain(checked.into_iter().map(|inode| (inode, Use::Checked))).collect()
@@ -232,6 +237,22 @@ const fn of_space(update: &SpaceUpdate) -> Description<'_> {
         reach,
         payload: Payload::Plain(len),
     }
+}
+
+const fn of_object(update: &ObjectUpdate) -> Description<'_> {
+    let (space, reach, payload) = match update {
+        ObjectUpdate::Put(put) => {
+            let file = if let Body::Unnamed(file) = put.body { changes(file) } else { NOTHING };
+            let reach =
+                Reach { names: [Some((put.parent, &put.name)), None], targets: true, makes: true, ..file };
+            (Space::Grows, reach, Payload::Object(put))
+        }
+        ObjectUpdate::Remove { names, .. } => (Space::Stays, NOTHING, Payload::Unlinks(names.as_slice())),
+        ObjectUpdate::Note(inode, _, bytes) => (Space::Grows, changes(*inode), Payload::Plain(bytes.len())),
+        // Neither leases nor grants cover sorted names.
+        ObjectUpdate::Sort(_) => (Space::Grows, NOTHING, Payload::Plain(0)),
+    };
+    Description { level: Level(4), space, need: Need::WholeWrite, delivery: Delivery::Sent, reach, payload }
 }
 
 const NOTHING: Reach<'static> =
@@ -290,6 +311,11 @@ impl<'u> Payload<'u> {
         match self {
             Self::Plain(len) => len,
             Self::Extents(extents) => extents.iter().map(of_extent).sum(),
+            Self::Object(put) => {
+                let names = put.below.iter().map(|name| 1 + name.as_bytes().len());
+                let notes = put.notes.iter().map(|(_, bytes)| 2 + bytes.len());
+                names.chain(notes).chain(self.extents().iter().map(of_extent)).sum()
+            }
             Self::Unlinks(unlinks) => unlinks.iter().map(|unlink| 16 + unlink.name.as_bytes().len()).sum(),
             Self::Reads(reads) => size_of_val(reads),
             Self::Owner(update) => update.weight(),
@@ -302,7 +328,7 @@ impl<'u> Payload<'u> {
     pub fn excess(self) -> Option<String> {
         let over = |len: usize, max: usize, items| (len > max).then(|| format!("more than {max} {items}"));
         match self {
-            Self::Plain(_) | Self::Extents(_) => None,
+            Self::Plain(_) | Self::Extents(_) | Self::Object(_) => None,
             Self::Unlinks(unlinks) => over(unlinks.len(), Update::UNLINKS_MAX, "names"),
             Self::Reads(reads) => over(reads.len(), Update::ACCESSED_MAX, "inodes"),
             Self::Owner(update) => {
@@ -317,6 +343,8 @@ impl<'u> Payload<'u> {
     pub const fn extents(self) -> &'u [Extent] {
         match self {
             Self::Extents(extents) => extents,
+            Self::Object(Put { body: Body::Extents(extents), .. }) => extents.as_slice(),
+            Self::Object(_) => &[],
             Self::Plain(_) | Self::Unlinks(_) | Self::Reads(_) | Self::Owner(_) | Self::Resend(_) => &[],
         }
     }

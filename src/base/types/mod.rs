@@ -22,6 +22,8 @@ mod key;
 mod level;
 mod lock;
 mod name;
+#[doc(hidden)]
+pub mod objects;
 mod params;
 #[doc(hidden)]
 pub mod past;

@@ -85,6 +85,12 @@ pub enum Update {
     /// Take, hold or remove a snapshot, or set a schedule.
     #[doc(hidden)]
     Snapshot(Box<super::snapshots::SnapshotUpdate>),
+    /// A change by an S3 gateway.
+    #[doc(hidden)]
+    Object(Box<super::objects::ObjectUpdate>),
+    /// Add or revoke an access key of S3.
+    #[doc(hidden)]
+    AccessKey(super::objects::AccessKeyUpdate),
 }
 
 impl Update {
@@ -315,6 +321,12 @@ pub enum Query {
         /// Files, for [`Query::first_extents`].
         files: Vec<InodeId>,
     },
+    /// A question of an S3 gateway about what lies below a directory.
+    #[doc(hidden)]
+    Object(InodeId, Box<super::objects::ObjectQuery>),
+    /// All access keys of S3, encoded in a [`QueryReply::Xattr`].
+    #[doc(hidden)]
+    AccessKeys,
 }
 
 impl Query {
@@ -407,6 +419,7 @@ impl Query {
             | Self::Steps { start: inode, .. }
             | Self::Here { start: inode, .. }
             | Self::List { inode, .. }
+            | Self::Object(inode, _)
             | Self::GetAttr { inode }
             | Self::Access { inode, .. }
             | Self::ReadLink { inode }
@@ -418,7 +431,7 @@ impl Query {
             | Self::Cuts { inode, .. }
             | Self::LockWaits { inode, .. } => Some(*inode),
             Self::TestLock { lock, .. } => Some(lock.inode),
-            Self::StatFs | Self::Map { .. } | Self::Ahead { .. } => None,
+            Self::StatFs | Self::Map { .. } | Self::Ahead { .. } | Self::AccessKeys => None,
         }
     }
 

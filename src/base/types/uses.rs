@@ -40,9 +40,9 @@ impl Query {
             | Self::ListXattr { .. }
             | Self::TestLock { .. }
             | Self::LockWaits { .. } => Use::Checked,
-            Self::ReadDir { .. } | Self::List { .. } | Self::Extents { .. } => Use::Read,
+            Self::ReadDir { .. } | Self::List { .. } | Self::Extents { .. } | Self::Object(..) => Use::Read,
             Self::Cuts { .. } => Use::Write,
-            Self::StatFs | Self::Map { .. } | Self::Ahead { .. } => return None,
+            Self::StatFs | Self::Map { .. } | Self::Ahead { .. } | Self::AccessKeys => return None,
         };
         self.subject().map(|inode| (inode, used))
     }

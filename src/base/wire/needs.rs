@@ -122,6 +122,9 @@ impl Need {
         match query {
             Query::Access { access, .. } if access.0 & Access::WRITE.0 != 0 => Self::Write,
             Query::Ahead { .. } => Self::WholeRead,
+            Query::Object(..) => Self::WholeRead,
+            // With the secrets, the caller can change any file.
+            Query::AccessKeys => Self::WholeWrite,
             Query::Lookup { .. }
             | Query::Walk { .. }
             | Query::GetAttr { .. }

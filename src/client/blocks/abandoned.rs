@@ -1,8 +1,7 @@
 //! Tells the cluster which blocks of failed uploads will never be published.
 //!
 //! Data servers keep an unpublished block as long as its session lives, which for a mount may be months.
-//! Holds: a block is given up only if no upload has returned it, and none can use its id again (`upload`).
-//! The exception are blocks that a quota has refused.
+//! Holds: a block is given up only if no later update names it, and no upload can use its id again.
 //! If the cluster does not get the message, the space comes back when the session ends.
 
 use std::sync::Arc;

@@ -45,7 +45,7 @@ pub(crate) struct Piece {
 }
 
 /// Cuts `offset..end` into pieces. `extents` are those that touch this range, in order.
-fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
+pub(super) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut at = offset;
     for extent in extents {

@@ -21,8 +21,8 @@ use super::super::{Client, ClientError};
 use super::extents::{Piece, PlanPage, Planned, Source};
 
 /// A file as it was when a get began.
-struct Begun {
-    attr: Attr,
+pub(super) struct Begun {
+    pub(super) attr: Attr,
     /// The end and the [`digest`] of each page of the plan. The pages themselves could fill the memory.
     pages: Vec<(u64, u64)>,
 }
@@ -49,7 +49,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::get`].
-    pub async fn get_inode(&self, inode: InodeId, mut writer: impl BlockWriter) -> Result<Attr, ClientError> {
+    pub async fn get_inode(&self, inode: InodeId, writer: impl BlockWriter) -> Result<Attr, ClientError> {
         let attr = self.access(inode, Access::READ).await?;
         match attr.kind {
             FileKind::File => {}
@@ -60,8 +60,19 @@ impl Client {
         let session = self.core.connection.session(self.core.deadline()).await?;
         let _handle = session.hold(inode);
         let first = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
-        let Begun { attr, pages } = self.survey(&first).await?;
-        let (mut first, mut at) = (Some(first).filter(|first| first.attr.version == attr.version), 0);
+        let begun = self.survey(&first, u64::MAX).await?;
+        self.get_begun(begun, first, 0, writer).await
+    }
+
+    /// Writes the surveyed pages. The first one begins at `at`.
+    pub(super) async fn get_begun(
+        &self,
+        Begun { attr, pages }: Begun,
+        first: PlanPage,
+        mut at: u64,
+        mut writer: impl BlockWriter,
+    ) -> Result<Attr, ClientError> {
+        let (mut first, inode) = (Some(first).filter(|first| first.attr.version == attr.version), attr.inode);
         for (end, surveyed) in pages {
             while at < end {
                 let page = match first.take() {
@@ -82,13 +93,13 @@ impl Client {
         Ok(attr)
     }
 
-    /// Plans the file to its end; it may grow meanwhile. The get shows the moment of the last page. An
+    /// Plans the file up to `end`; it may grow meanwhile. The get shows the moment of the last page. An
     /// earlier page belongs to that moment if it is still the same afterwards.
-    async fn survey(&self, first: &PlanPage) -> Result<Begun, ClientError> {
-        let note = |page: &PlanPage| (page.next.unwrap_or(page.attr.size), digest(&page.pieces));
+    pub(super) async fn survey(&self, first: &PlanPage, end: u64) -> Result<Begun, ClientError> {
+        let note = |page: &PlanPage| (page.next.unwrap_or(page.attr.size.min(end)), digest(&page.pieces));
         let (mut attr, mut pages, mut next) = (first.attr.clone(), vec![note(first)], first.next);
         while let Some(at) = next {
-            let page = self.core.plan_page(&self.cred, attr.inode, at, u64::MAX).await?;
+            let page = self.core.plan_page(&self.cred, attr.inode, at, end).await?;
             if page.attr.size <= attr.size && (page.attr.size, page.attr.mtime) != (attr.size, attr.mtime) {
                 return Err(replaced());
             }
@@ -180,7 +191,7 @@ enum Read {
     Zeros(u64),
 }
 
-fn replaced() -> ClientError {
+pub(super) fn replaced() -> ClientError {
     let text = "the file was replaced or overwritten while it was read: read it again";
     io::Error::new(io::ErrorKind::StaleNetworkFileHandle, text).into()
 }

@@ -28,6 +28,7 @@ pub(super) mod extents;
 mod get;
 mod logged;
 pub(super) mod lost_writes;
+pub(super) mod objects;
 pub(super) mod overlay;
 mod own_changes;
 mod paid;

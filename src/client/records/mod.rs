@@ -500,5 +500,7 @@ const fn is_about_records(query: &Query) -> bool {
             | Query::TestLock { .. }
             | Query::LockWaits { .. }
             | Query::Cuts { .. }
+            | Query::Object(..)
+            | Query::AccessKeys
     )
 }

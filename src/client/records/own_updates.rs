@@ -37,7 +37,7 @@ impl Touching {
             Payload::Reads(_) => return Some(Self { only_attrs: true, ..touching }),
             // When an owner takes inodes, it fetches their records with a separate request.
             Payload::Owner(_) => return Some(touching),
-            Payload::Plain(_) | Payload::Extents(_) => {}
+            Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
         }
         for (dir, name) in touched.names {
             touching.slots.push(part.slot(dir, &name)?);

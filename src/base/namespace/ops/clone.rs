@@ -10,7 +10,7 @@ use super::super::routes::Routes;
 use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, access};
-use super::xattr::drop_capability;
+use super::xattr::drop_outdated;
 use crate::types::{CloneRange, Extent, ExtentSource, FsError, UpdateReply};
 
 pub(crate) fn clone(txn: &mut Txn<'_>, caller: &Caller<'_>, clone: &CloneRange) -> Step<UpdateReply> {
@@ -68,7 +68,7 @@ pub(crate) fn clone(txn: &mut Txn<'_>, caller: &Caller<'_>, clone: &CloneRange) 
     let used = edit.write_counts()?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
-    drop_capability(txn, to, &target)?;
+    drop_outdated(txn, to, &target)?;
     let attr = txn.with_inode(to, |inode| {
         inode.size = inode.size.max(to_offset + done);
         inode.used = used.of(inode.used);

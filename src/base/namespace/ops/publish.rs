@@ -10,7 +10,7 @@ use super::super::routes::Routes;
 use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, ViewError, access};
-use super::xattr::drop_capability;
+use super::xattr::drop_outdated;
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, FsError, Level, Publish, UpdateReply};
 
 pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish) -> Step<UpdateReply> {
@@ -19,20 +19,16 @@ pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish)
     })
 }
 
-/// A publish in which `store` puts the checked extents into the file.
-pub(super) fn publish_with(
-    txn: &mut Txn<'_>,
+/// Checks extents that begin at `base`. Returns them, and their blocks as they are stored.
+pub(crate) fn admitted(
+    txn: &Txn<'_>,
     caller: &Caller<'_>,
-    publish: &Publish,
-    store: fn(&mut Edit<'_, '_>, Vec<Extent>) -> Result<(), ViewError>,
-) -> Step<UpdateReply> {
-    let id = publish.inode;
-    let inode = txn.inode(id)?;
-    require_file(&inode)?;
-    let base = if publish.append { inode.size } else { 0 };
-    let mut pieces: Vec<Extent> = Vec::with_capacity(publish.extents.len());
+    asked: &[Extent],
+    base: u64,
+) -> Step<(Vec<Extent>, BTreeMap<BlockId, BlockRef>)> {
+    let mut pieces: Vec<Extent> = Vec::with_capacity(asked.len());
     let mut blocks: BTreeMap<BlockId, BlockRef> = BTreeMap::new();
-    for extent in &publish.extents {
+    for extent in asked {
         let piece = extents::checked(extent, base)?;
         if let ExtentSource::Block { block, .. } = piece.source {
             // All references to one block within a publish must describe the block in the same way.
@@ -48,6 +44,21 @@ pub(super) fn publish_with(
         block.group = routes.tag_to_store(block)?;
         extents::admit(&txn.records, caller.session, block, group)?;
     }
+    Ok((pieces, blocks))
+}
+
+/// A publish in which `store` puts the checked extents into the file.
+pub(super) fn publish_with(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    publish: &Publish,
+    store: fn(&mut Edit<'_, '_>, Vec<Extent>) -> Result<(), ViewError>,
+) -> Step<UpdateReply> {
+    let id = publish.inode;
+    let inode = txn.inode(id)?;
+    require_file(&inode)?;
+    let base = if publish.append { inode.size } else { 0 };
+    let (mut pieces, blocks) = admitted(txn, caller, &publish.extents, base)?;
     let size = pieces.iter().map(Extent::end).chain(publish.grow_to).fold(inode.size, u64::max);
     if size > SIZE_MAX {
         return Err(FsError::TooBig.into());
@@ -73,7 +84,7 @@ pub(super) fn publish_with(
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     if changes {
-        drop_capability(txn, id, &inode)?;
+        drop_outdated(txn, id, &inode)?;
     }
     let written = match publish.written_at() {
         Some(at) if super::level::is_reached(txn, Level::SAFEGUARDS)? => {

@@ -9,7 +9,7 @@ use super::super::extents::{Edit, SIZE_MAX};
 use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, access};
-use super::xattr::drop_capability;
+use super::xattr::drop_outdated;
 use crate::types::{Extent, ExtentSource, FallocateMode, FsError, RangeChange, UpdateReply};
 
 pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange) -> Step<UpdateReply> {
@@ -59,7 +59,7 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
     let used = edit.write_counts()?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
-    drop_capability(txn, id, &inode)?;
+    drop_outdated(txn, id, &inode)?;
     let attr = txn.with_inode(id, |inode| {
         let reserves = matches!(mode, FallocateMode::Allocate | FallocateMode::AllocateKeepSize);
         if !reserves || size != inode.size {

@@ -8,7 +8,7 @@ use super::super::extents::{self, Edit, Used};
 use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, access};
-use super::xattr::drop_capability;
+use super::xattr::drop_outdated;
 use crate::types::{Extent, FsError, MODE_BITS, NewContents, Publish, Replace, UpdateReply};
 
 pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace) -> Step<UpdateReply> {
@@ -40,7 +40,7 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
     };
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
-    drop_capability(txn, id, &old)?;
+    drop_outdated(txn, id, &old)?;
     let attr = txn.with_inode(id, |inode| {
         inode.size = size;
         inode.used = used.of(inode.used);

@@ -6,7 +6,7 @@ use super::super::extents::{Edit, SIZE_MAX};
 use super::super::records::Inode;
 use super::super::txn::Step;
 use super::super::{Txn, ViewError};
-use super::xattr::drop_capability;
+use super::xattr::{drop_capability, drop_outdated};
 use crate::types::{Access, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttrs, SetTime, UpdateReply};
 
 pub(crate) fn set_attrs(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SetAttrs) -> Step<UpdateReply> {
@@ -29,7 +29,9 @@ pub(crate) fn set_attrs(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SetAttr
         truncate(txn, *id, size)?;
     }
     let is_given = !inode.is_dir() && (set.uid.is_some() || set.gid.is_some());
-    if set.size.is_some() || is_given {
+    if set.size.is_some() {
+        drop_outdated(txn, *id, &inode)?;
+    } else if is_given {
         drop_capability(txn, *id, &inode)?;
     }
     let attr = txn.with_inode(*id, |inode| {

@@ -15,7 +15,7 @@ use super::super::command::Caller;
 use super::super::records::Inode;
 use super::super::txn::Step;
 use super::super::view::scan;
-use super::super::{Txn, View, ViewError, access, keys};
+use super::super::{Txn, View, ViewError, access, keys, notes};
 use super::acl::Which;
 use super::xattr_record::{XATTR_COUNT_MAX, record_of, value_of};
 use crate::types::{
@@ -120,7 +120,7 @@ pub(crate) fn list(
 
 /// True if a listing for `cred` shows the name.
 fn is_listed(cred: &Cred, name: &[u8]) -> bool {
-    cred.is_root() || !name.starts_with(b"trusted.")
+    !name.starts_with(notes::PREFIX) && (cred.is_root() || !name.starts_with(b"trusted."))
 }
 
 pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetXattr) -> Step<UpdateReply> {
@@ -175,6 +175,12 @@ pub(crate) fn remove(txn: &mut Txn<'_>, caller: &Caller<'_>, remove: &RemoveXatt
         inode.changed(caller.at);
     })?;
     Ok(UpdateReply::Done)
+}
+
+/// Removes what held only for the old contents of a file.
+pub(super) fn drop_outdated(txn: &mut Txn<'_>, id: InodeId, inode: &Inode) -> Result<(), ViewError> {
+    notes::outdate(txn, id)?;
+    drop_capability(txn, id, inode)
 }
 
 /// Removes the capabilities of a program that is written, truncated or given to another owner, even if root

@@ -6,7 +6,8 @@
 //!
 //! ```text
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
-//!               reclaim queue, revoked keys, policies, retained blocks, places of names, snapshots
+//!               reclaim queue, revoked keys, policies, retained blocks, places of names, snapshots,
+//!               sorted names, access keys
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
 //! dropped       sessions, grants, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
@@ -28,8 +29,10 @@ use super::ops::rights::Revoked;
 use super::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
 use super::retained::{Dumps, RetainedAt};
 use super::routes::Route;
+use super::sorted::{Progress, Target};
 use super::view::corrupt;
 use super::{View, ViewError, extents, keys, level_record, snapshots};
+use crate::types::objects::AccessKey;
 use crate::types::{
     BlockRef, ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, Policy, ROOT_INODE, StateHash,
     Timestamp,
@@ -219,6 +222,9 @@ impl Fate {
                 | keys::LOCK
                 | keys::LOCK_COUNT,
             ) => Ok(Self::Dropped),
+            Some(keys::SORTED) if key.len() == 9 => Progress::decode(value).map(|_| Self::Kept),
+            Some(keys::SORTED) if key.len() > 9 => Target::decode(value).map(|_| Self::Kept),
+            Some(keys::ACCESS_KEY) => AccessKey::decode(value).map(|_| Self::Kept),
             Some(keys::REVOKED) => one().and_then(|_| Revoked::decode(value)).map(|_| Self::Kept),
             _ if key == keys::HEALTHY || key == keys::SIGNING || key == keys::BACKUPS => Ok(Self::Dropped),
             _ if key == keys::LEVEL => match level_record::decode(value)?.0 {

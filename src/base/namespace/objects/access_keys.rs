@@ -1,0 +1,58 @@
+//! The access keys of S3.
+//!
+//! Holds: `query` never reads these records, because a client that may only read gets the records behind
+//! any query. They are no files, so that no copy of a tree shows a secret or brings back a revoked key.
+
+use std::ops::ControlFlow;
+
+use super::super::records::Record;
+use super::super::txn::Step;
+use super::super::view::{corrupt, scan};
+use super::super::{Txn, View, ViewError, keys};
+use crate::types::objects::{AccessKey, AccessKeyUpdate};
+use crate::types::{FsError, QueryReply, UpdateReply, codec};
+
+impl Record for AccessKey {
+    const NAME: &'static str = "access key";
+}
+
+fn all(view: &dyn View) -> Result<Vec<AccessKey>, ViewError> {
+    let mut all = Vec::new();
+    scan(view, &keys::all_access_keys(), |_, value| {
+        all.push(AccessKey::decode(value)?);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(all)
+}
+
+/// The answer to `Query::AccessKeys`.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn access_keys(view: &dyn View) -> Result<QueryReply, ViewError> {
+    Ok(QueryReply::Xattr(codec::encode(&all(view)?).map_err(|e| corrupt(e.to_string()))?.into()))
+}
+
+pub(crate) fn update(txn: &mut Txn<'_>, update: &AccessKeyUpdate) -> Step<UpdateReply> {
+    let all = all(&txn.records)?;
+    let called = |word: &str| all.iter().find(|key| key.name == word || key.id == word);
+    match update {
+        AccessKeyUpdate::Add(key) => {
+            let is_short = codec::encode(key).is_ok_and(|bytes| bytes.len() <= AccessKey::LEN_MAX);
+            if !is_short || key.name.len() > AccessKey::NAME_LEN_MAX {
+                return Err(FsError::Invalid.into());
+            }
+            if called(&key.name).or(called(&key.id)).is_some() {
+                return Err(FsError::Exists.into());
+            }
+            if all.len() >= AccessKey::COUNT_MAX {
+                return Err(FsError::TooBig.into());
+            }
+            txn.records.put(&keys::access_key(&key.name), &**key)?;
+        }
+        AccessKeyUpdate::Revoke(word) => {
+            txn.records.delete(&keys::access_key(&called(word).ok_or(FsError::NotFound)?.name))?;
+        }
+    }
+    Ok(UpdateReply::Done)
+}

@@ -1,0 +1,217 @@
+//! Puts and removes objects. Each is several operations, so all that could refuse a later one is checked
+//! before the first.
+
+use bytes::Bytes;
+
+use super::super::command::Caller;
+use super::super::ops::xattr_record::XATTR_COUNT_MAX;
+use super::super::records::{Inode, Orphan, read};
+use super::super::sorted::{self, Progress, Target};
+use super::super::txn::{Step, Stop};
+use super::super::{Txn, access, keys, lookup, notes, ops};
+use super::UNSORTED_MAX;
+use crate::types::objects::{Body, DEPTH_MAX, Expect, NOTES_LEN_MAX, Note, ObjectUpdate, Put};
+use crate::types::{
+    Access, Cookie, Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Link, MakeNode, Name, Publish,
+    Unlink, UpdateReply,
+};
+
+/// Names that one command sorts, within a few milliseconds.
+const SORT_STEP: u32 = 1024;
+/// The bytes of [`Note::Implied`].
+const IMPLIED: &[u8] = &[1];
+
+pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &ObjectUpdate) -> Step<UpdateReply> {
+    match update {
+        ObjectUpdate::Put(asked) => {
+            let id = put(txn, caller, asked)?;
+            return Ok(UpdateReply::Attr(txn.named(id)?.attr(id)));
+        }
+        ObjectUpdate::Remove { names, expect, unless_last } => {
+            remove(txn, caller, names, *expect, *unless_last)?
+        }
+        ObjectUpdate::Note(id, note, bytes) => {
+            let notes = [(*note, bytes.clone())];
+            require_notes(&txn.inode(*id)?, caller, &notes)?;
+            set_notes(txn, *id, &notes)?;
+        }
+        ObjectUpdate::Sort(dir) => sort(txn, *dir)?,
+    }
+    Ok(UpdateReply::Done)
+}
+
+/// The inode under a name, if it meets the condition.
+fn expected(
+    txn: &mut Txn<'_>,
+    parent: InodeId,
+    name: &Name,
+    expect: Expect,
+) -> Step<Option<(InodeId, Inode)>> {
+    let found = match txn.child(parent, name)? {
+        Some((_, entry)) => Some((entry.inode, txn.named(entry.inode)?)),
+        None => None,
+    };
+    let holds = match (expect, &found) {
+        (Expect::Any, _) | (Expect::Absent, None) => true,
+        (_, Some((id, inode))) => expect == Expect::Unchanged(*id, inode.version) && inode.claim.is_none(),
+        (Expect::Unchanged(..), None) => false,
+    };
+    if holds { Ok(found) } else { Err(FsError::Busy.into()) }
+}
+
+fn require_room(xattr_count: u16, notes: &[(Note, Bytes)]) -> Result<(), FsError> {
+    let len: usize = notes.iter().map(|(_, bytes)| bytes.len()).sum();
+    let pieces: usize = notes.iter().map(|(_, bytes)| notes::piece_count(bytes)).sum();
+    let fits = len <= NOTES_LEN_MAX && usize::from(xattr_count) + pieces <= usize::from(XATTR_COUNT_MAX);
+    if fits { Ok(()) } else { Err(FsError::XattrTooBig) }
+}
+
+/// The rules for notes of an existing inode are those for `user.` attributes.
+fn require_notes(inode: &Inode, caller: &Caller<'_>, notes: &[(Note, Bytes)]) -> Result<(), FsError> {
+    if access::is_sticky_dir(inode) {
+        access::require_owner(inode, caller.rights)?;
+    }
+    access::require(inode, caller.rights, Access::WRITE)?;
+    require_room(inode.xattr_count, notes)
+}
+
+fn set_notes(txn: &mut Txn<'_>, id: InodeId, notes: &[(Note, Bytes)]) -> Step<()> {
+    for (note, bytes) in notes {
+        notes::remove(txn, id, *note)?;
+        notes::add(txn, id, *note, bytes)?;
+    }
+    Ok(())
+}
+
+fn put(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
+    let dir = txn.dir(put.parent)?;
+    access::require(&dir, caller.rights, Access::EXEC)?;
+    let expect = if put.below.is_empty() { put.expect } else { Expect::Absent };
+    let old = expected(txn, put.parent, &put.name, expect)?;
+    if let (Some((id, old)), Body::Dir) = (&old, &put.body) {
+        txn.dir(*id)?;
+        require_notes(old, caller, &put.notes)?;
+        notes::remove(txn, *id, Note::Implied)?;
+        return set_notes(txn, *id, &put.notes).map(|()| *id);
+    }
+    access::require_change(&dir, caller.rights)?;
+    admit(txn, caller, put)?;
+    match old.map(|(_, old)| old.kind) {
+        None => {}
+        Some(FileKind::File | FileKind::Dir) => {
+            ops::unlink::unlink(
+                txn,
+                caller,
+                &Unlink { parent: put.parent, name: put.name.clone(), dir: false },
+            )?;
+        }
+        // The caller cannot see a symlink or a special file, and so has not meant to replace it.
+        Some(_) => return Err(FsError::Exists.into()),
+    }
+    // An inherited access list may deny the caller the new directories, which must not stop the put halfway.
+    let id = store(txn, &Caller { rights: &Cred::root(), ..*caller }, put)?;
+    if dir.size == u64::from(UNSORTED_MAX) {
+        sort(txn, put.parent)?;
+    }
+    Ok(id)
+}
+
+/// Checks all that [`store`] needs.
+fn admit(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<()> {
+    // A new directory may inherit one attribute, its default access list.
+    let mut xattr_count = 1;
+    match &put.body {
+        _ if put.below.len() > DEPTH_MAX => return Err(FsError::NameTooLong.into()),
+        Body::Dir => {}
+        Body::Extents(extents) => {
+            let next = |at: u64, extent: &Extent| at.checked_add(extent.len).filter(|_| extent.offset == at);
+            extents.iter().try_fold(0, next).ok_or(FsError::BadExtent)?;
+            ops::publish::admitted(txn, caller, extents, 0)?;
+        }
+        Body::Unnamed(id) => {
+            xattr_count = txn.inode(*id)?.xattr_count;
+            let born = read::<Orphan>(&txn.records, &keys::orphan(*id))?.and_then(|orphan| orphan.born);
+            born.filter(|born| born.linkable && born.session == caller.session).ok_or(FsError::Invalid)?;
+        }
+    }
+    Ok(require_room(xattr_count, &put.notes)?)
+}
+
+fn store(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
+    let make = |txn: &mut Txn<'_>, parent, name: &Name, kind, content| -> Step<InodeId> {
+        let (id, name, umask) = (txn.founded()?.next_inode, name.clone(), put.umask);
+        let mode = if kind == FileKind::Dir { 0o777 } else { 0o666 };
+        let make = MakeNode { parent, name, kind, mode, umask, rdev: 0, content, exclusive: true };
+        ops::make::make(txn, caller, &make).map(|_| id)
+    };
+    let (mut parent, mut name) = (put.parent, &put.name);
+    for next in &put.below {
+        (parent, name) = (make(txn, parent, name, FileKind::Dir, Bytes::new())?, next);
+        notes::add(txn, parent, Note::Implied, IMPLIED)?;
+    }
+    let id = match &put.body {
+        Body::Dir => make(txn, parent, name, FileKind::Dir, Bytes::new())?,
+        Body::Extents(extents) => match extents.as_slice() {
+            [Extent { source: ExtentSource::Inline(bytes), .. }] => {
+                make(txn, parent, name, FileKind::File, bytes.clone())?
+            }
+            _ => {
+                let inode = make(txn, parent, name, FileKind::File, Bytes::new())?;
+                let publish =
+                    Publish { inode, extents: extents.clone(), grow_to: None, append: false, mtime: None };
+                ops::publish::publish(txn, caller, &publish).map(|_| inode)?
+            }
+        },
+        &Body::Unnamed(inode) => {
+            ops::link::link(txn, caller, &Link { inode, parent, name: name.clone() }).map(|_| inode)?
+        }
+    };
+    set_notes(txn, id, &put.notes).map(|()| id)
+}
+
+fn remove(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    names: &[Unlink],
+    expect: Expect,
+    unless_last: bool,
+) -> Step<()> {
+    let (first, above) = names.split_first().ok_or(FsError::Invalid)?;
+    let dir = txn.dir(first.parent)?;
+    let (id, inode) = expected(txn, first.parent, &first.name, expect)?.ok_or(FsError::NotFound)?;
+    access::require_remove(&dir, &inode, caller.rights)?;
+    if first.dir && inode.is_dir() && inode.size > 0 {
+        if notes::remove(txn, id, Note::Head)? {
+            set_notes(txn, id, &[(Note::Tags, Bytes::new()), (Note::Implied, IMPLIED.into())])?;
+        }
+        return Ok(());
+    }
+    if unless_last && dir.size == 1 {
+        return Err(FsError::Busy.into());
+    }
+    ops::unlink::unlink(txn, caller, first)?;
+    for (emptied, name) in names.iter().map(|name| name.parent).zip(above) {
+        let inode = txn.named(emptied)?;
+        let is_there = txn.child(name.parent, &name.name)?.is_some_and(|(_, entry)| entry.inode == emptied);
+        if !is_there || notes::get(&txn.records, emptied, &inode, Note::Implied)?.is_empty() {
+            break;
+        }
+        match ops::unlink::unlink(txn, caller, name) {
+            // The directory has other entries, or the caller may not remove it.
+            Err(Stop::Fs(_)) => break,
+            removed => removed?,
+        };
+    }
+    Ok(())
+}
+
+fn sort(txn: &mut Txn<'_>, dir: InodeId) -> Step<()> {
+    txn.dir(dir)?;
+    let Progress(after) = Progress::of(&txn.records, dir)?.unwrap_or(Progress(Cookie(0)));
+    let (entries, end) = lookup::dentries(&txn.records, dir, after, SORT_STEP)?;
+    for entry in &entries {
+        txn.records.put(&keys::sorted(dir, &sorted::form(&entry.name, entry.kind)), &Target(entry.inode))?;
+    }
+    let progress = entries.last().filter(|_| !end).map_or(Progress::DONE, |last| Progress(last.cookie));
+    Ok(txn.records.put(&keys::sorted(dir, b""), &progress)?)
+}

@@ -1,0 +1,229 @@
+//! Files as objects: the calls on which the S3 gateway is built (decision 0051).
+//!
+//! Holds: an answer includes the writes that other clients had not published; the contents of a [`Draft`]
+//! are freed unless a put takes them.
+//! Not here: S3 itself (`s3`).
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use serde::de::DeserializeOwned;
+
+use crate::types::objects::{
+    AccessKey, AccessKeyUpdate, Answer, Body, KeyPage, Listing, Note, ObjectQuery, ObjectUpdate, Put, Trail,
+};
+use crate::types::{
+    Attr, Claim, CloneRange, Extent, ExtentSource, FsError, InodeId, Name, Query, QueryReply, Update,
+    UpdateReply, codec,
+};
+
+use super::super::blocks::stream::{BlockReader, BlockWriter};
+use super::super::claims::exchange;
+use super::super::metadata::session::Handle;
+use super::super::{Client, ClientError};
+use super::contents::Contents;
+use super::extents::{PlanPage, plan};
+use super::get::replaced;
+use super::unpublished::PUBLISH_EXTENTS_MAX;
+
+/// Most rounds of recalls for one answer, as for any query.
+const RECALL_ROUNDS_MAX: usize = 3;
+/// Updates that one call has on their way, so that they share entries of the log.
+const AT_ONCE: usize = 16;
+
+/// Durable contents that have no name yet.
+pub struct Draft {
+    client: Client,
+    contents: Contents,
+    /// The file that holds the contents, if they do not travel in the put.
+    unnamed: Option<Handle>,
+}
+
+impl Draft {
+    /// The body of the put that takes these contents.
+    #[must_use]
+    pub fn body(&self) -> Body {
+        match &self.unnamed {
+            Some(file) => Body::Unnamed(file.inode()),
+            None => Body::Extents(self.contents.extents.clone()),
+        }
+    }
+
+    /// Sends a put of these contents. After a refusal, another put may take them.
+    pub async fn put(&mut self, put: Put) -> Result<Attr, ClientError> {
+        let update = Update::Object(Box::new(ObjectUpdate::Put(put)));
+        let attr = self.client.send_with(&self.contents, update).await?;
+        self.contents.extents.clear();
+        Ok(attr)
+    }
+}
+
+/// Gives the blocks up. That is safe even after a put without an answer: the cluster skips published
+/// blocks, and refuses to publish those that it has freed.
+impl Drop for Draft {
+    fn drop(&mut self) {
+        for extent in &self.contents.extents {
+            if let ExtentSource::Block { block, .. } = extent.source {
+                self.client.core.transfers.abandon([block]);
+            }
+        }
+    }
+}
+
+/// True if a file is as it was, except that it may have lost its last name.
+fn is_unchanged(was: &Attr, now: &Attr) -> bool {
+    now.version.0.wrapping_sub(was.version.0) == u64::from(now.nlink == 0)
+}
+
+#[doc(hidden)]
+impl Client {
+    /// Empty contents.
+    #[must_use]
+    pub fn draft(&self) -> Draft {
+        Draft { client: self.clone(), contents: Contents::default(), unnamed: None }
+    }
+
+    /// Stores the bytes of `reader` for a file in or below `dir`.
+    pub async fn draft_from(&self, mut reader: impl BlockReader, dir: InodeId) -> Result<Draft, ClientError> {
+        let (mut draft, head) = (self.draft(), Contents::head_of(&mut reader).await?);
+        self.upload(head, reader, dir, &mut draft.contents).await?;
+        if draft.contents.extents.len() > PUBLISH_EXTENTS_MAX {
+            let file = draft.unnamed.insert(self.unnamed(dir, 0o666).await?).inode();
+            self.publish_all(file, &draft.contents, None).await?;
+        }
+        Ok(draft)
+    }
+
+    /// Joins ranges of files without copying bytes. Fails with `Stale` if one of the files has changed.
+    pub async fn draft_of(
+        &self,
+        ranges: Vec<(Attr, Range<u64>)>,
+        dir: InodeId,
+    ) -> Result<Draft, ClientError> {
+        let (mut draft, mut clones, mut to_offset) = (self.draft(), Vec::new(), 0u64);
+        draft.contents.session = Some(self.core.connection.session(self.core.deadline()).await?);
+        let to = draft.unnamed.insert(self.unnamed(dir, 0o666).await?).inode();
+        for (source, range) in ranges {
+            let (from, from_offset, len) = (source.inode, range.start, range.end.saturating_sub(range.start));
+            clones.push((source, CloneRange { from, from_offset, to, to_offset, len }));
+            to_offset = to_offset.checked_add(len).ok_or(FsError::TooBig)?;
+        }
+        let cloning = stream::iter(clones).map(|(source, clone)| self.clone_unchanged(source, clone));
+        cloning.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+        Ok(draft)
+    }
+
+    async fn clone_unchanged(&self, source: Attr, mut clone: CloneRange) -> Result<(), ClientError> {
+        while clone.len > 0 {
+            match self.core.update(&self.cred, Update::Clone(clone)).await {
+                Ok(UpdateReply::Cloned { len, rest, .. }) if len > 0 => {
+                    (clone.from_offset, clone.to_offset, clone.len) =
+                        (clone.from_offset + len, clone.to_offset + len, rest);
+                }
+                Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Clone"))),
+                // The source has become shorter.
+                Err(ClientError::Fs(FsError::Invalid)) => return Err(FsError::Stale.into()),
+                Err(error) => return Err(error),
+            }
+        }
+        if is_unchanged(&source, &self.getattr(source.inode).await?) {
+            Ok(())
+        } else {
+            Err(FsError::Stale.into())
+        }
+    }
+
+    /// Sends an update that needs no [`Draft`].
+    pub async fn change_object(&self, update: ObjectUpdate) -> Result<(), ClientError> {
+        self.core.update(&self.cred, Update::Object(Box::new(update))).await.map(drop)
+    }
+
+    /// See [`ObjectQuery::Find`].
+    pub async fn find_object(
+        &self,
+        start: InodeId,
+        path: &[Name],
+        notes: &[Note],
+        extents: bool,
+    ) -> Result<Trail, ClientError> {
+        self.ask_objects(start, ObjectQuery::Find { path: path.to_vec(), notes: notes.to_vec(), extents })
+            .await
+    }
+
+    /// A page that has a key, or is the last. Sorts the directories that need it.
+    pub async fn list_objects(&self, dir: InodeId, listing: Listing) -> Result<KeyPage, ClientError> {
+        loop {
+            let page: KeyPage = self.ask_objects(dir, ObjectQuery::List(listing.clone())).await?;
+            match page.unsorted.filter(|_| page.keys.is_empty()) {
+                None => return Ok(page),
+                Some(large) => match self.change_object(ObjectUpdate::Sort(large)).await {
+                    Err(ClientError::Fs(FsError::NotFound | FsError::Stale)) => {}
+                    sorted => sorted?,
+                },
+            }
+        }
+    }
+
+    /// Writes a range of a file as it was at `attr`. `extents` are all that it had then, if they are known.
+    /// Fails with the kind `StaleNetworkFileHandle` rather than write other bytes.
+    pub async fn get_object(
+        &self,
+        attr: &Attr,
+        extents: Option<&[Extent]>,
+        range: Range<u64>,
+        writer: impl BlockWriter,
+    ) -> Result<(), ClientError> {
+        let _handle = self.core.connection.session(self.core.deadline()).await?.hold(attr.inode);
+        let first = match extents {
+            Some(all) => {
+                PlanPage { attr: attr.clone(), pieces: plan(all, range.start, range.end), next: None }
+            }
+            None => self.core.plan_page(&self.cred, attr.inode, range.start, range.end).await?,
+        };
+        let begun = self.survey(&first, range.end).await?;
+        if !is_unchanged(attr, &begun.attr) {
+            return Err(replaced());
+        }
+        self.get_begun(begun, first, range.start, writer).await.map(drop)
+    }
+
+    /// All access keys of S3, with their secrets.
+    pub async fn access_keys(&self) -> Result<Vec<AccessKey>, ClientError> {
+        self.ask_encoded(Query::AccessKeys).await
+    }
+
+    /// Adds or revokes an access key.
+    pub async fn change_access_keys(&self, update: AccessKeyUpdate) -> Result<(), ClientError> {
+        self.core.update(&self.cred, Update::AccessKey(update)).await.map(drop)
+    }
+
+    async fn ask_objects<T: DeserializeOwned>(
+        &self,
+        dir: InodeId,
+        query: ObjectQuery,
+    ) -> Result<T, ClientError> {
+        let (query, mut recalled, mut rounds) = (Query::Object(dir, Box::new(query)), BTreeSet::new(), 0);
+        loop {
+            let (answer, mut claims): Answer<T> = self.ask_encoded(query.clone()).await?;
+            claims
+                .retain(|claim| !self.core.connection.is_own(claim.session) && recalled.insert(claim.inode));
+            if claims.is_empty() || rounds == RECALL_ROUNDS_MAX {
+                return Ok(answer);
+            }
+            for part in claims.chunks(Claim::BATCH_MAX) {
+                exchange::recall(&self.core.connection, part.to_vec(), self.core.deadline()).await?;
+            }
+            rounds += 1;
+        }
+    }
+
+    async fn ask_encoded<T: DeserializeOwned>(&self, query: Query) -> Result<T, ClientError> {
+        match self.core.query(&self.cred, query).await? {
+            QueryReply::Xattr(bytes) => {
+                codec::decode(&bytes).map_err(|e| ClientError::Protocol(e.to_string()))
+            }
+            other => Err(ClientError::Protocol(format!("{other:?} to a query about objects"))),
+        }
+    }
+}
