@@ -6,6 +6,9 @@
 #   docker cp "$(docker-compose ps -q meta-1)":/keys/admin.key .
 #   pohmelfs mount --cluster 127.0.0.1:7201,127.0.0.1:7202,127.0.0.1:7203 --key admin.key /mnt      # on the host
 #
+# `docker-compose --profile s3 up -d` adds an S3 gateway at http://127.0.0.1:9000, and
+# `docker-compose exec s3 pohmelfs keys s3 add NAME --uid 0` makes an access key for it.
+#
 # `POHMELFS_ALLOW_KEYLESS=true docker-compose up -d` also lets in clients without a key.
 #
 # Clients get the addresses of the data servers from the cluster, so each address must work both in the
@@ -144,6 +147,19 @@ services:
       - "127.0.0.1:${POHMELFS_DATA_3_HTTP:-8103}:8000"
     volumes:
       - data-3:/data
+      - keys:/keys:ro
+
+  s3:
+    <<: *server
+    profiles: [s3]
+    command: ["s3", "--listen", "0.0.0.0:8000"]
+    hostname: s3
+    environment:
+      POHMELFS_CLUSTER: meta-1:7000,meta-2:7000,meta-3:7000
+      POHMELFS_KEY: /keys/admin.key
+    ports:
+      - "127.0.0.1:${POHMELFS_S3_PORT:-9000}:8000"
+    volumes:
       - keys:/keys:ro
 
 volumes:

@@ -28,7 +28,7 @@
 //!
 //! ```text
 //! types  →  namespace, placement (pure)  →  wire  →  runtime, net, config  →  client, data
-//!        →  meta, mount  →  http  →  cli (joins everything)
+//!        →  meta, mount, s3  →  http  →  cli (joins everything)
 //! ```
 //!
 //! `ARCHITECTURE.md` follows one create, one lookup, one write and one read through these folders;
@@ -47,6 +47,9 @@ pub use pohmelfs_transport::{net, runtime};
 #[cfg(feature = "server")]
 #[doc(inline)]
 pub use {pohmelfs_config as config, pohmelfs_data as data, pohmelfs_meta as meta, pohmelfs_mount as mount};
+
+#[cfg(feature = "server")]
+use pohmelfs_s3 as s3;
 
 #[cfg(feature = "server")]
 pub mod http;

@@ -11,6 +11,7 @@ mod membership;
 mod mount;
 mod pauses;
 mod proof;
+mod s3;
 mod server_process;
 mod siege;
 mod upgrade;

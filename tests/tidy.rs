@@ -31,6 +31,7 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("data", &["types", "placement", "wire", "runtime", "net", "config"]),
     ("mount", &["types", "placement", "wire", "runtime", "net", "config", "client"]),
     ("csi", &["types", "runtime", "net", "client", "mount"]),
+    ("s3", &["types", "runtime", "net", "client"]),
     ("http", &["types", "wire", "runtime", "net", "config"]),
     (
         "cli",
@@ -46,11 +47,12 @@ const MAY_USE: &[(&str, &[&str])] = &[
             "data",
             "client",
             "mount",
+            "s3",
             "csi",
             "http",
         ],
     ),
-    ("fuzz", &["types", "namespace", "wire", "net", "config", "client", "meta", "data", "cli"]),
+    ("fuzz", &["types", "namespace", "wire", "net", "config", "client", "meta", "data", "s3", "cli"]),
 ];
 
 /// Folders of pure functions: these take all they need as arguments, and return all their effects.
@@ -155,6 +157,7 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
 /// Exceptions: (file, word, reason). A reviewer checks each.
 const ALLOWED: &[(&str, &str, &str)] = &[
     ("src/cli/logging.rs", "SystemTime", "the library of the log writes the time of its other lines so"),
+    ("src/s3/server.rs", "tokio::net", "a gateway never runs in a simulation"),
     ("src/mount/ending.rs", "tracing", "it wraps a field, and logs nothing"),
 ];
 
@@ -176,6 +179,7 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/data/testing.rs", "answer"),
     ("src/mount/fuse/parse.rs", "op"),
     ("src/base/namespace/query.rs", "answer"),
+    ("src/base/types/description.rs", "describe"),
     ("tests/kit/memory_fs.rs", "call"),
     ("tests/kit/memory_fs.rs", "names"),
     ("tests/kit/judges/workload.rs", "call"),
@@ -298,7 +302,7 @@ fn rule_installed(source: &Source) -> Vec<String> {
     }
     let shipped = source.text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = shipped.lines().enumerate().filter(|(_, line)| {
-        let code = line.split("// ").next().unwrap_or_default();
+        let code = line.split("// ").next().unwrap_or_default().replace(".md5", "");
         let is_message = !code.contains("//!") && !code.contains("include_str!");
         is_message && ["scripts/", "cluster-configs", "cargo ", ".md"].iter().any(|word| code.contains(word))
     });

@@ -37,6 +37,7 @@ mod progress;
 mod quota;
 mod restore;
 mod roles;
+mod s3;
 mod serve;
 mod signals;
 mod snapshot;
@@ -136,6 +137,8 @@ Examples:
   pohmelfs data --config data-1.toml --check
   pohmelfs data --config data-1.toml --set directories=/disk1/pohmelfs,/disk2/pohmelfs")]
     Data(ServeArgs),
+    /// Serve the files over S3
+    S3(s3::S3Args),
     /// Show the state of the whole cluster: health, servers, groups, space
     Status(status::StatusArgs),
     /// Show the live activity of each client and server
@@ -320,6 +323,9 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Manual(args) => manual::pages(&args),
         Command::Meta(args) => serve::meta(&global, &args),
         Command::Data(args) => serve::data(&global, &args),
+        Command::S3(args) => {
+            args.parent.map_or(Ok(()), machine::end_with).and_then(|()| s3::run(&global, &args))
+        }
         Command::Status(args) => tool(&global, status::run(&global, &args)),
         Command::Top(args) => tool(&global, top::run(&global, &args)),
         Command::Cluster(args) => tool(&global, cluster::run(&global, &args)),
@@ -438,6 +444,7 @@ mod tests {
             ("docs/start.md", include_str!("../../docs/start.md")),
             ("docs/security.md", include_str!("../../docs/security.md")),
             ("docs/configuration.md", include_str!("../../docs/configuration.md")),
+            ("docs/s3.md", include_str!("../../docs/s3.md")),
             ("docs/members.md", include_str!("../../docs/members.md")),
             ("docs/backup.md", include_str!("../../docs/backup.md")),
             ("docs/upgrade.md", include_str!("../../docs/upgrade.md")),

@@ -19,6 +19,7 @@ mod mistakes;
 mod parts;
 mod plan;
 mod read;
+mod s3;
 #[doc(hidden)]
 pub mod units;
 mod values;
@@ -35,6 +36,8 @@ pub use meta::{MetaConfig, MetaLimits, MetaTimers, Peer};
 pub use mistakes::ConfigError;
 pub use parts::{Part, data_keys, meta_keys};
 pub use plan::{Host, Plan, STATE_DIRECTORY};
+#[doc(hidden)]
+pub use s3::load_s3;
 pub use write::Detail;
 
 use std::fmt::Display;

@@ -227,7 +227,7 @@ fn unknown_variable(name: &str, prefix: &str, path: &str, keys: &[Key]) -> Resul
 }
 
 /// The dotted path of the key that a variable names; `None` if the name lacks [`ENV_PREFIX`].
-fn path_of(name: &str) -> Option<String> {
+pub(super) fn path_of(name: &str) -> Option<String> {
     name.strip_prefix(ENV_PREFIX).map(|rest| rest.to_lowercase().replace("__", "."))
 }
 

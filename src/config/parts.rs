@@ -65,6 +65,9 @@ impl Part {
     }
 }
 
+/// The name of the part that configures an S3 gateway.
+pub(super) const S3: &str = "s3";
+
 /// A configuration file.
 #[derive(Debug, Default)]
 pub(super) struct File {
@@ -85,6 +88,10 @@ impl File {
 
     pub(super) fn founding(&self) -> Option<&toml::Table> {
         self.top.get(FOUNDING)?.as_table()
+    }
+
+    pub(super) fn s3(&self) -> Option<&toml::Table> {
+        self.top.get(S3)?.as_table()
     }
 
     pub(super) fn has_parts(&self) -> bool {
@@ -124,7 +131,7 @@ impl File {
 
     /// An error for each key that is outside both parts.
     pub(super) fn strays(&self) -> impl Iterator<Item = ConfigError> {
-        let parts = [Part::Meta.name(), Part::Data.name()];
+        let parts = [Part::Meta.name(), Part::Data.name(), S3];
         self.top.iter().filter(|_| self.has_parts()).filter_map(move |(name, value)| {
             let advice = match keys::nearest_of(&name.to_lowercase(), parts.into_iter()) {
                 _ if name == FOUNDING && value.is_table() => return None,
@@ -146,6 +153,6 @@ impl File {
         let other = part.other();
         let is_for_other =
             self.part(other).is_some() && (within(other).is_some() || (knows(other) && !knows(part)));
-        within(part).or((!is_for_other).then_some(path))
+        within(part).or((!is_for_other && !matches!(path.split_once('.'), Some((S3, _)))).then_some(path))
     }
 }

@@ -16,6 +16,7 @@ mod wire;
 mod world;
 
 use crate::client::backup::samples;
+use crate::s3::fuzz as s3;
 
 /// One decoder, or several related ones.
 #[derive(Clone, Copy)]
@@ -35,6 +36,9 @@ pub const TARGETS: &[Target] = &[
     Target { name: "key_file", run: keys::key_file, seeds: keys::key_file_seeds },
     Target { name: "handshake", run: keys::handshake, seeds: keys::handshake_seeds },
     Target { name: "login", run: keys::login, seeds: keys::login_seeds },
+    Target { name: "s3_request", run: s3::request, seeds: s3::request_seeds },
+    Target { name: "s3_chunks", run: s3::chunks, seeds: s3::chunks_seeds },
+    Target { name: "s3_xml", run: s3::xml, seeds: s3::xml_seeds },
     Target { name: "rpc_error", run: wire::rpc_error, seeds: wire::rpc_error_seeds },
     Target { name: "meta_request", run: world::request, seeds: world::request_seeds },
     Target { name: "meta_reply", run: wire::meta_reply, seeds: wire::meta_reply_seeds },

@@ -1,6 +1,6 @@
 //! `pohmelfs keys`.
 //!
-//! Holds: only `revoke` needs the cluster; no command prints a private key.
+//! Holds: only `revoke` and `s3` need the cluster; no command prints a private key.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -90,6 +90,9 @@ Copy each file over the old one. Running programs use it within seconds.")]
         /// The name or the serial of the key
         name: String,
     },
+    /// Make, list and revoke the access keys of S3
+    #[command(subcommand, after_help = "Examples:\n  pohmelfs keys s3 add backup\n  pohmelfs keys s3 list")]
+    S3(super::s3::Command),
     /// Print a login token, which is needed to see files on the web page and over HTTP
     #[command(after_help = "Examples:\n  pohmelfs keys login --key admin.key")]
     Login {
@@ -176,6 +179,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &KeysArgs) -> Result<Exit
         Command::List { json } => list(&Folder::open(dir)?.entries, *json),
         Command::Renew(args) => renew(Folder::open(dir)?, args)?,
         Command::Revoke { name } => revoke(&as_admin(global, dir), dir, name).await?,
+        Command::S3(command) => Box::pin(super::s3::run(&as_admin(global, dir), command)).await?,
         Command::Login { hours } => {
             let key = as_admin(global, dir).key()?;
             let key =

@@ -4,3 +4,4 @@
 pub(super) mod commands;
 pub(super) mod folder;
 pub(super) mod own;
+pub(super) mod s3;

@@ -16,7 +16,7 @@ impl From<KeyError> for Failure {
     }
 }
 
-pub(super) fn forbid_core_files() -> Result<(), Failure> {
+pub(in crate::cli) fn forbid_core_files() -> Result<(), Failure> {
     set_dumpable_behavior(DumpableBehavior::NotDumpable)
         .map_err(|e| Failure::new(format!("cannot keep the key out of core files: {e}")))
 }

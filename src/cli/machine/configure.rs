@@ -9,8 +9,8 @@ use rustix::fs::Access;
 use rustix::io::Errno;
 use serde_json::json;
 
-use super::files;
 use super::service::FileArgs;
+use super::{files, gateway};
 use crate::cli::keys::own::of_server;
 use crate::cli::{Failure, Global, logging, text};
 use crate::config::{Detail, Machine, Plan, STATE_DIRECTORY};
@@ -21,6 +21,7 @@ const EXAMPLE_HEADER: &str = "\
 # For several machines, `pohmelfs init --hosts A,B,C` writes the files.
 #
 # A machine may have [meta], [data] or both. A key after `#` shows its default.
+# A part [s3] adds an S3 gateway. Its keys are the flags of `pohmelfs s3`.
 # Sizes and times stand in quotes: \"4GiB\", \"10s\".
 ";
 
@@ -71,7 +72,15 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
         Command::Check { file, source, json } => {
             let machine = files::load(file.as_ref().unwrap_or(&source.config), &source.set)?;
             check_keys(&machine)?;
-            if *json { format!("{:#}\n", json!(machine)) } else { understood(&machine) }
+            let (mut values, mut text) = (json!(machine), understood(&machine));
+            if let Some(settings) = gateway::settings(file.as_ref().unwrap_or(&source.config), &source.set)? {
+                let lines = String::from_iter(
+                    settings.iter().map(|(key, value)| format!("{key} = {}\n", json!(value))),
+                );
+                text = format!("[s3]\n{lines}\n{text}#   an S3 gateway\n");
+                values["s3"] = json!(settings);
+            }
+            if *json { format!("{values:#}\n") } else { text }
         }
         Command::Directories(source) => {
             let mut lines = String::new();

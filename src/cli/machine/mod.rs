@@ -5,6 +5,7 @@
 
 pub(super) mod configure;
 mod files;
+mod gateway;
 pub(super) mod init;
 mod process;
 pub(super) mod service;

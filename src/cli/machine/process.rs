@@ -59,8 +59,14 @@ pub(super) struct Process {
 
 impl Process {
     pub(super) fn new(global: &Global, server: Server, file: &Path) -> Self {
+        let mut process = Self::without_arguments(global, server);
+        process.command.arg(process.server.part.name()).arg("--config").arg(file);
+        process
+    }
+
+    pub(super) fn without_arguments(global: &Global, server: Server) -> Self {
         let mut command = this_program();
-        command.arg(server.part.name()).arg("--config").arg(file).stdout(Stdio::null());
+        command.stdout(Stdio::null());
         command.env("POHMELFS_PARENT", std::process::id().to_string());
         command.env(
             "POHMELFS_LOG_FORMAT",

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::files;
 use super::process::{LOOK_GAP, Process, stop_all};
+use super::{files, gateway};
 use crate::cli::signals::Stop;
 use crate::cli::{Failure, Global, key_value, logging, run_to_end};
 use crate::config::{MACHINE_FILE, Part};
@@ -29,8 +29,8 @@ Examples:
   pohmelfs serve --config host1.toml
   pohmelfs serve --config host1.toml --set meta.limits.cache_bytes=4GiB
 
-The parts [meta] and [data] of the file each run as a process of their own.
-A server that ends is started again; the other one goes on meanwhile.")]
+The parts [meta], [data] and [s3] of the file each run as a process.
+A server that ends is started again; the others go on meanwhile.")]
 pub(in crate::cli) struct ServiceArgs {
     #[command(flatten)]
     source: FileArgs,
@@ -62,11 +62,15 @@ pub(in crate::cli) fn run(global: &Global, args: &ServiceArgs) -> Result<ExitCod
     for process in &mut processes {
         process.command.args(set.iter().map(|(key, value)| format!("--set={key}={value}")));
     }
+    let server_count = processes.len();
+    if let Some((settings, beside)) = gateway::settings(config, set)?.zip(machine.servers().next()) {
+        processes.push(gateway::process(global, &settings, beside, &machine.cluster()));
+    }
     run_to_end(tokio::runtime::Builder::new_current_thread().enable_all().build()?, async {
         let mut stop = Stop::listen()?;
         // It is safe to cancel `keep_running`: its only await is a sleep.
         let outcome = tokio::select! {
-            failed = keep_running(&mut processes) => failed,
+            failed = keep_running(&mut processes, server_count) => failed,
             () = stop.asked() => Ok(ExitCode::SUCCESS),
         };
         stop_all(&mut processes, &mut stop).await?;
@@ -94,10 +98,11 @@ impl Schedule {
 }
 
 /// Starts the servers, and restarts every server that ends. Runs forever, unless it returns an error.
-async fn keep_running(processes: &mut [Process]) -> Result<ExitCode, Failure> {
-    for process in processes.iter_mut() {
+/// A gateway comes after the `server_count` servers, and does not keep the command running by itself.
+async fn keep_running(processes: &mut [Process], server_count: usize) -> Result<ExitCode, Failure> {
+    for (index, process) in processes.iter_mut().enumerate() {
         process.start()?;
-        if process.server.part == Part::Data {
+        if process.server.part == Part::Data && index < server_count {
             // Turn `forget_missing` off for all later starts. That option makes the data server give up
             // directories that are missing, which an automatic restart must never do.
             process.command.arg("--set=forget_missing=false");
@@ -105,7 +110,7 @@ async fn keep_running(processes: &mut [Process]) -> Result<ExitCode, Failure> {
     }
     let first = Schedule { start: runtime::now(), pause: Duration::ZERO, cannot_start: false };
     let mut schedules = vec![first; processes.len()];
-    while !schedules.iter().all(|schedule| schedule.cannot_start) {
+    while !schedules[..server_count].iter().all(|schedule| schedule.cannot_start) {
         runtime::sleep(LOOK_GAP).await;
         let now = runtime::now();
         for (process, schedule) in processes.iter_mut().zip(&mut schedules) {

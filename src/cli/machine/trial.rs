@@ -13,6 +13,7 @@ use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::files::{cannot, quoted};
+use super::gateway;
 use super::process::{LOOK_GAP, Process, stop_all, this_program, why_not_ready};
 use super::trial_dir::TrialDir;
 use crate::cli::keys::own::of_server;
@@ -28,6 +29,9 @@ use crate::types::{Cred, NodeAddress, SetAttr};
 /// Longest wait for the cluster to become ready. A new cluster needs a second or two; an existing cluster may
 /// have to read a long log first.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The gateway has the last of the cluster's 60 ports.
+const S3_PORT: u16 = 59;
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -50,6 +54,9 @@ pub(in crate::cli) struct TryArgs {
     /// Make a new cluster without keys, open to all users of this machine
     #[arg(long)]
     no_keys: bool,
+    /// Also run an S3 gateway
+    #[arg(long)]
+    s3: bool,
 }
 
 pub(in crate::cli) async fn run(global: &Global, args: &TryArgs) -> Result<ExitCode, Failure> {
@@ -94,7 +101,8 @@ impl Trial {
         self.start_missing()?;
         self.await_ready().await?;
         let replica_count = self.prepare().await?;
-        text::print(&self.welcome(replica_count))?;
+        let s3 = if args.s3 { Box::pin(self.start_gateway(global)).await? } else { String::new() };
+        text::print(&self.welcome(replica_count, &s3))?;
         while self.processes.iter().any(|process| process.id().is_some()) {
             // No SIGUSR1 is missed: if the signal comes outside this select, `again` keeps it for the next
             // round.
@@ -160,9 +168,7 @@ impl Trial {
         servers.filter(|server| server.part == Part::Meta).map(|server| server.address.clone()).collect()
     }
 
-    /// If the cluster is new, gives its root directory to the user who runs the command; that user need not
-    /// be root. Then waits until blocks can be stored. Returns the number of replicas.
-    async fn prepare(&self) -> Result<u8, Failure> {
+    async fn connect(&self) -> Result<Client, Failure> {
         let options = ClientOptions {
             label: "pohmelfs try".to_owned(),
             cred: Cred::root(),
@@ -170,7 +176,33 @@ impl Trial {
         };
         let first = &self.processes[0].server;
         let key = of_server(&first.key_file, first.allow_keyless)?;
-        let client = Client::connect_with_key(&self.cluster(), options, key).await?;
+        Ok(Client::connect_with_key(&self.cluster(), options, key).await?)
+    }
+
+    /// Returns how to use the gateway.
+    async fn start_gateway(&mut self, global: &Global) -> Result<String, Failure> {
+        let beside = self.processes[0].server.clone();
+        let mut listen: std::net::SocketAddr = beside.listen.parse().map_err(Failure::new)?;
+        listen.set_port(listen.port().saturating_add(S3_PORT));
+        let cluster = Vec::from_iter(self.cluster().into_iter().map(|address| address.0));
+        self.processes.push(gateway::process(
+            global,
+            &[("listen".to_owned(), listen.to_string())].into(),
+            beside,
+            &cluster,
+        ));
+        self.start_missing()?;
+        self.await_ready().await?;
+        let client = self.connect().await?;
+        let welcome = gateway::welcome(&client, &listen.to_string()).await;
+        client.close().await;
+        welcome
+    }
+
+    /// If the cluster is new, gives its root directory to the user who runs the command; that user need not
+    /// be root. Then waits until blocks can be stored. Returns the number of replicas.
+    async fn prepare(&self) -> Result<u8, Failure> {
+        let client = self.connect().await?;
         let (user, group) = (rustix::process::geteuid(), rustix::process::getegid());
         let mark = self.dir.new_mark();
         if mark.exists() {
@@ -196,7 +228,7 @@ impl Trial {
         Ok(replica_count)
     }
 
-    fn welcome(&self, replica_count: u8) -> String {
+    fn welcome(&self, replica_count: u8, s3: &str) -> String {
         let cluster = self.cluster().into_iter().map(|address| address.0).collect::<Vec<_>>().join(",");
         let replicas = match replica_count {
             1 => "one replica of each block".to_owned(),
@@ -220,7 +252,7 @@ impl Trial {
              Use it, in another terminal:\n  export POHMELFS_CLUSTER={cluster}\n{export}  {program} status\n\n\
              Its page:\n  http://{page}/\n\n\
              Mount it:\n  {program} mount --cluster {cluster}{flag} {mount_point}\n\n\
-             Stop it with Ctrl-C or `kill {own}`.\n{fate}\n",
+             {s3}Stop it with Ctrl-C or `kill {own}`.\n{fate}\n",
             dir = quoted(&self.dir.path),
             servers = self.processes.iter().map(line).collect::<String>(),
             program = program(),

@@ -1,0 +1,166 @@
+//! `pohmelfs keys s3`: the access keys of S3. The cluster keeps them, because every gateway needs them.
+//!
+//! Holds: only `add` prints a secret.
+
+use clap::{Args, Subcommand};
+use comfy_table::Cell;
+use serde_json::{Value, json};
+
+use crate::cli::connect::connect;
+use crate::cli::{Failure, Global, status};
+use crate::client::{Client, ClientOptions};
+use crate::s3::new_access_key;
+use crate::types::objects::{AccessKey, AccessKeyUpdate};
+use crate::types::{Cred, FileKind, FsError, Name, ROOT_INODE};
+
+#[derive(Clone, Debug, Subcommand)]
+pub(super) enum Command {
+    /// Make an access key, and print its secret
+    #[command(after_help = "\
+Examples:
+  pohmelfs keys s3 add backup
+  pohmelfs keys s3 add ann --uid 1000 --path /home/ann
+  pohmelfs keys s3 add frame --bucket photos --read-only")]
+    Add(AddArgs),
+    /// List the access keys, without their secrets
+    #[command(after_help = "Examples:\n  pohmelfs keys s3 list --json")]
+    List {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Make all gateways refuse an access key
+    #[command(after_help = "Examples:\n  pohmelfs keys s3 revoke backup")]
+    Revoke {
+        /// The name or the id of the key
+        #[arg(value_parser = name)]
+        name: String,
+    },
+}
+
+#[derive(Clone, Debug, Args)]
+pub(super) struct AddArgs {
+    /// A name for the key
+    #[arg(value_parser = name)]
+    name: String,
+    /// The directory whose subdirectories are the key's buckets
+    #[arg(long, value_name = "DIR", default_value = "/")]
+    path: String,
+    /// Allow only this bucket
+    #[arg(long, value_parser = |text: &str| Name::new(text))]
+    bucket: Option<Name>,
+    /// Allow no changes
+    #[arg(long)]
+    read_only: bool,
+    /// The user whose rights the key has [default: you]
+    #[arg(long, value_parser = id())]
+    uid: Option<u32>,
+    /// With --uid: the group [default: the same number]
+    #[arg(long, requires = "uid", value_parser = id())]
+    gid: Option<u32>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+fn id() -> clap::builder::RangedI64ValueParser<u32> {
+    clap::value_parser!(u32).range(0..i64::from(u32::MAX))
+}
+
+fn name(text: &str) -> Result<String, &'static str> {
+    let is_plain = text.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c));
+    let fits = is_plain && (1..=AccessKey::NAME_LEN_MAX).contains(&text.len());
+    fits.then(|| text.to_owned()).ok_or("give 1 to 64 letters, digits, '-', '_', '.' or '@'")
+}
+
+pub(super) async fn run(global: &Global, command: &Command) -> Result<String, Failure> {
+    let client = connect(global, ClientOptions::default()).await?;
+    let report = match command {
+        Command::Add(args) => add(&client, args).await,
+        Command::List { json } => {
+            client.access_keys().await.map(|keys| list(&keys, *json)).map_err(Failure::from)
+        }
+        Command::Revoke { name } => match client
+            .change_access_keys(AccessKeyUpdate::Revoke(name.clone()))
+            .await
+        {
+            Ok(()) => Ok(format!("The access key {name} is revoked. Gateways refuse it within a second.\n")),
+            Err(error) if error.is_not_found() => {
+                Err(Failure::new(format!("there is no access key {name}: `pohmelfs keys s3 list` shows all")))
+            }
+            Err(error) => Err(error.into()),
+        },
+    };
+    client.close().await;
+    report
+}
+
+async fn add(client: &Client, args: &AddArgs) -> Result<String, Failure> {
+    let wrong = || {
+        Failure::usage(format!(
+            "--path {:?}: give a directory of the cluster that exists, from / on, without symlinks or `..`",
+            args.path
+        ))
+    };
+    let names =
+        args.path.strip_prefix('/').ok_or_else(wrong)?.split('/').filter(|name| !matches!(*name, "" | "."));
+    let path: Vec<Name> = names.map(Name::new).collect::<Result<_, _>>().map_err(|_| wrong())?;
+    let trail = client.with_cred(Cred::root()).find_object(ROOT_INODE, &path, &[], false).await?;
+    trail.steps.get(path.len()).filter(|end| end.kind == FileKind::Dir).ok_or_else(wrong)?;
+    let (uid, gid) =
+        (args.uid.unwrap_or(client.cred().uid), args.gid.or(args.uid).unwrap_or(client.cred().gid));
+    let key = AccessKey {
+        path,
+        bucket: args.bucket.clone(),
+        read_only: args.read_only,
+        ..new_access_key(args.name.clone(), uid, gid)
+    };
+    client.change_access_keys(AccessKeyUpdate::Add(Box::new(key.clone()))).await.map_err(
+        |error| match error.fs() {
+            Some(FsError::Exists) => {
+                Failure::new(format!("the access key {} exists: revoke it, or choose another name", key.name))
+            }
+            Some(FsError::TooBig) => Failure::new(format!(
+                "a cluster has at most {} access keys: revoke one",
+                AccessKey::COUNT_MAX
+            )),
+            Some(FsError::Invalid) => Failure::usage("--path is too long for an access key"),
+            _ => error.into(),
+        },
+    )?;
+    let mut shown = described(&key);
+    shown["secret"] = json!(key.secret);
+    Ok(if args.json { format!("{shown:#}\n") } else { exports(&key) + "\n" })
+}
+
+/// The line with which a shell hands a key to clients of S3.
+pub(in crate::cli) fn exports(key: &AccessKey) -> String {
+    format!("export AWS_ACCESS_KEY_ID={} AWS_SECRET_ACCESS_KEY={}", key.id, key.secret)
+}
+
+fn path_of(names: &[Name]) -> String {
+    format!("/{}", Vec::from_iter(names.iter().map(Name::to_string)).join("/"))
+}
+
+fn described(key: &AccessKey) -> Value {
+    json!({
+        "name": key.name, "id": key.id, "uid": key.uid, "gid": key.gid, "path": path_of(&key.path),
+        "bucket": key.bucket.as_ref().map(Name::to_string), "read_only": key.read_only,
+    })
+}
+
+fn list(keys: &[AccessKey], json: bool) -> String {
+    if json {
+        return format!("{:#}\n", Value::from_iter(keys.iter().map(described)));
+    }
+    let rows = keys.iter().map(|key| {
+        let bucket = key.bucket.as_ref().map_or("*".to_owned(), Name::to_string);
+        let buckets =
+            format!("{}/{bucket}", path_of(&key.path).trim_end_matches('/')).escape_debug().to_string();
+        let may = if key.read_only { "read" } else { "read, write" };
+        [key.name.as_str(), &key.id, &format!("{}:{}", key.uid, key.gid), &buckets, may]
+            .map(Cell::new)
+            .to_vec()
+    });
+    status::table(&["name", "id", "user", "buckets", "may"], rows, &[], None)
+}

@@ -1,0 +1,108 @@
+//! `pohmelfs s3`: runs a gateway until a signal ends it.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+
+use super::connect::connect;
+use super::keys::own::forbid_core_files;
+use super::signals::Stop;
+use super::{Failure, Global, logging, run_to_end, text};
+use crate::client::ClientOptions;
+use crate::config::units;
+use crate::s3::{Gateway, Options};
+
+#[derive(Clone, Debug, Parser)]
+#[command(after_help = "\
+Examples:
+  pohmelfs s3
+  pohmelfs s3 --listen 0.0.0.0:443 --tls-cert chain.pem --tls-key key.pem
+
+Buckets are directories, and objects are files. Any number of gateways may run.
+`pohmelfs keys s3 add NAME` makes the credentials for a client.")]
+pub(super) struct S3Args {
+    /// The address to listen on
+    #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:9000")]
+    listen: SocketAddr,
+    /// Also accept hosts of the form BUCKET.DOMAIN
+    #[arg(long, default_value = "localhost", value_parser = domain)]
+    domain: String,
+    /// Speak TLS, with this chain of certificates. The file is PEM, and is read again every hour
+    #[arg(long, value_name = "FILE", requires = "tls_key")]
+    tls_cert: Option<PathBuf>,
+    /// The private key of the certificate
+    #[arg(long, value_name = "FILE", requires = "tls_cert")]
+    tls_key: Option<PathBuf>,
+    /// Remove a multipart upload that has got no part for so long
+    #[arg(long, value_name = "TIME", default_value = "7d", value_parser = expiry, hide_short_help = true)]
+    upload_expiry: Duration,
+    /// Most memory for the bytes of objects on their way
+    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = memory, hide_short_help = true)]
+    memory: usize,
+    /// The process id of the parent, set by `serve` and `try`. The gateway stops when the parent ends
+    #[arg(long, env = "POHMELFS_PARENT", hide = true, value_name = "PID")]
+    pub(super) parent: Option<i32>,
+}
+
+fn domain(text: &str) -> Result<String, &'static str> {
+    let is_label =
+        |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+    text.split('.')
+        .all(is_label)
+        .then(|| text.to_owned())
+        .ok_or("give a host name without a port, such as s3.example.com")
+}
+
+/// A bare number is refused: whoever means days would lose uploads after seconds.
+fn expiry(text: &str) -> Result<Duration, &'static str> {
+    units::time(text, Duration::ZERO)
+        .filter(|time| time.as_secs() > 0)
+        .ok_or("give a time with its unit, such as 12h or 7d")
+}
+
+fn memory(text: &str) -> Result<usize, &'static str> {
+    let len = units::bytes(text).and_then(|len| usize::try_from(len).ok());
+    len.filter(|len| *len >= 16 << 20).ok_or("give a size of at least 16MiB")
+}
+
+pub(super) fn run(global: &Global, args: &S3Args) -> Result<ExitCode, Failure> {
+    logging::start(global, "info").map_err(Failure::usage)?;
+    logging::raise_file_limit();
+    forbid_core_files()?;
+    run_to_end(super::runtime(global)?, Box::pin(serve(global, args.clone())))
+}
+
+async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
+    let S3Args { listen, domain, tls_cert, tls_key, upload_expiry, memory, .. } = args;
+    // Fewer blocks in flight than usual, because clients of S3 open several connections for one object.
+    let options = ClientOptions { memory_max: memory, blocks_in_flight: 4, ..ClientOptions::default() };
+    let client = connect(global, options).await?;
+    let served = async {
+        let keys = client.access_keys().await.map_err(|error| match () {
+            () if error.is_about_key() => {
+                Failure::new(format!("a gateway must be able to change all files: {error}"))
+            }
+            () if error.is_unknown_to_servers() => {
+                Failure::new(format!("upgrade the metadata servers first: {error}"))
+            }
+            () => error.into(),
+        })?;
+        if keys.is_empty() {
+            logs::warn!("nobody can use the gateway yet: `pohmelfs keys s3 add NAME` makes an access key");
+        }
+        let mut stop = Stop::listen()?;
+        let options = Options { listen, domain, tls: tls_cert.zip(tls_key), upload_expiry };
+        let gateway = Gateway::start(&client, options).await.map_err(Failure::new)?;
+        logs::info!(url = gateway.url(), "s3 listens");
+        text::print(&format!("{}\n", gateway.url()))?;
+        stop.asked().await;
+        gateway.stop().await;
+        Ok(ExitCode::SUCCESS)
+    }
+    .await;
+    client.close().await;
+    served
+}

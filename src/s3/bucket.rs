@@ -1,0 +1,216 @@
+//! A bucket as a directory, and its keys as paths.
+//!
+//! A change first looks at the path, and then sends one command that expects what it has seen. If another
+//! client came between, the command fails, and the change looks again.
+//! Holds: no symlink is followed; all calls have the rights of the access key's user.
+
+use crate::client::{Client, ClientError, Draft};
+use crate::head::{self, Head};
+use crate::protocol::conditions::Conditions;
+use crate::protocol::error::{Code, Error, Result};
+use crate::types::objects::{Body, Expect, KEY_LEN_MAX, Note, Notes, ObjectUpdate, Put, Trail, UPLOADS};
+use crate::types::{Attr, FileKind, FsError, InodeId, Name, NameError, ROOT_INODE, Unlink, Update};
+
+/// The umask of new files and directories.
+pub(crate) const UMASK: u32 = 0o022;
+/// How often a request looks again before it gives way to other writers.
+pub(crate) const LOOKS_MAX: usize = 16;
+
+/// A valid key.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Key {
+    pub(crate) names: Vec<Name>,
+    /// True if it ends with a slash.
+    pub(crate) is_dir: bool,
+}
+
+impl Key {
+    pub(crate) fn new(text: &str) -> Result<Self> {
+        Code::KeyTooLongError.unless(text.len() <= KEY_LEN_MAX, "a key has at most 1024 bytes")?;
+        let names = text.strip_suffix('/').unwrap_or(text).split('/').map(name);
+        Ok(Self { names: names.collect::<Result<_>>()?, is_dir: text.ends_with('/') })
+    }
+}
+
+/// The name of a bucket, or a component of a key.
+pub(crate) fn name(text: &str) -> Result<Name> {
+    Code::InvalidArgument.unless(text != UPLOADS, "the name .s3-uploads is reserved")?;
+    Name::new(text).map_err(|error| {
+        let code = if matches!(error, NameError::TooLong(_)) {
+            Code::KeyTooLongError
+        } else {
+            Code::InvalidArgument
+        };
+        code.because(format!("each part of a key between slashes is the name of a file, and {error}"))
+    })
+}
+
+/// True if an inode shows as an object. A directory does if it was put, or while it is empty.
+pub(crate) fn is_object(attr: &Attr, head: &[u8]) -> bool {
+    attr.kind == FileKind::File || (attr.kind == FileKind::Dir && (attr.size == 0 || !head.is_empty()))
+}
+
+pub(crate) fn size_of(attr: &Attr) -> u64 {
+    if attr.kind == FileKind::File { attr.size } else { 0 }
+}
+
+/// True if a call has failed because its path or file has changed since the last look.
+pub(crate) fn is_outdated(error: &ClientError) -> bool {
+    matches!(error.fs(), Some(FsError::Busy | FsError::NotFound))
+        || error.kind() == std::io::ErrorKind::StaleNetworkFileHandle
+}
+
+/// What a key led to at one moment.
+pub(crate) struct Look {
+    pub(crate) key: Key,
+    /// Its steps begin with the bucket.
+    pub(crate) trail: Trail,
+}
+
+impl Look {
+    /// The inode at the end of the path.
+    pub(crate) fn end(&self) -> Option<&Attr> {
+        self.trail.steps.get(self.key.names.len())
+    }
+
+    /// The deepest directory above the end, and the index of the key's name in it.
+    pub(crate) fn parent(&self) -> (InodeId, usize) {
+        let dirs =
+            self.trail.steps.iter().take(self.key.names.len()).filter(|step| step.kind == FileKind::Dir);
+        let depth = dirs.count().saturating_sub(1);
+        (self.trail.steps[depth].inode, depth)
+    }
+
+    fn existing(&self) -> Option<&Attr> {
+        let head = head::raw(&self.trail, Note::Head);
+        self.end().filter(|end| is_object(end, head) && self.key.is_dir == (end.kind == FileKind::Dir))
+    }
+
+    /// The object, if the caller may read it.
+    pub(crate) fn object(&self) -> Result<(&Attr, Head)> {
+        let attr = self.existing().ok_or_else(|| Code::NoSuchKey.because("there is no such key"))?;
+        Code::AccessDenied
+            .unless(self.trail.may_read, "the user of this access key may not read the file")?;
+        Ok((attr, head::note(&self.trail, Note::Head)?))
+    }
+
+    /// Checks the conditions of a change, and says on what they rest.
+    fn expect(&self, conditions: &Conditions) -> Result<Expect> {
+        if conditions.are_none() {
+            return Ok(Expect::Any);
+        }
+        if self.existing().is_some() || conditions.matches.is_some() {
+            let (attr, head) = self.object()?;
+            conditions.require(&head.etag(attr), attr.mtime)?;
+        }
+        Ok(self.end().map_or(Expect::Absent, |end| Expect::Unchanged(end.inode, end.version)))
+    }
+
+    /// Checks that a put would succeed now.
+    pub(crate) fn admit(&self, conditions: &Conditions) -> Result<Expect> {
+        let is_last = |depth| depth + 1 == self.key.names.len();
+        let (_, depth) = self.parent();
+        match self.trail.steps.get(depth + 1).map(|there| (there.kind, self.key.is_dir)) {
+            Some((FileKind::Dir, true)) => return self.expect(conditions),
+            Some((FileKind::File, false)) if is_last(depth) => {}
+            Some(_) => return Err(FsError::Exists.into()),
+            None => {}
+        }
+        Code::AccessDenied
+            .unless(self.trail.may_change, "the user of this access key may not write the directory")?;
+        self.expect(conditions)
+    }
+}
+
+pub(crate) struct Bucket {
+    pub(crate) client: Client,
+    /// The path of its directory.
+    pub(crate) path: Vec<Name>,
+}
+
+impl Bucket {
+    /// Looks at a key, with its head and the notes in `more`. The default key is the bucket itself.
+    pub(crate) async fn look(&self, key: Key, more: &[Note], with_extents: bool) -> Result<Look> {
+        let (path, notes) = ([&self.path[..], &key.names].concat(), [&[Note::Head], more].concat());
+        let mut trail = Box::pin(self.client.find_object(ROOT_INODE, &path, &notes, with_extents)).await?;
+        let exists = trail.steps.get(self.path.len()).is_some_and(|bucket| bucket.kind == FileKind::Dir);
+        Code::NoSuchBucket.unless(exists, "there is no such bucket")?;
+        trail.steps.drain(..self.path.len());
+        Ok(Look { key, trail })
+    }
+
+    /// The bucket's directory and its notes, if the caller may read it.
+    pub(crate) async fn own(&self, notes: &[Note]) -> Result<(Attr, Trail)> {
+        let Look { trail, .. } = self.look(Key::default(), notes, false).await?;
+        Code::AccessDenied
+            .unless(trail.may_read, "the user of this access key may not read the directory")?;
+        Ok((trail.steps[0].clone(), trail))
+    }
+
+    pub(crate) async fn put(
+        &self,
+        mut look: Look,
+        conditions: &Conditions,
+        mut draft: Draft,
+        notes: Notes,
+    ) -> Result<Attr> {
+        for _ in 0..LOOKS_MAX {
+            let (expect, (parent, depth)) = (look.admit(conditions)?, look.parent());
+            let (name, below) = (look.key.names[depth].clone(), look.key.names[depth + 1..].to_vec());
+            let body = if look.key.is_dir { Body::Dir } else { draft.body() };
+            match Box::pin(draft.put(Put {
+                parent,
+                name,
+                below,
+                expect,
+                body,
+                umask: UMASK,
+                notes: notes.clone(),
+            }))
+            .await
+            {
+                Err(error) if is_outdated(&error) => look = self.look(look.key, &[], false).await?,
+                done => return Ok(done?),
+            }
+        }
+        Err(contested(conditions))
+    }
+
+    /// Removes an object if there is one.
+    pub(crate) async fn remove(&self, key: Key, conditions: &Conditions) -> Result<()> {
+        for attempt in 0..LOOKS_MAX {
+            let look = self.look(key.clone(), &[], false).await?;
+            let (expect, (_, depth)) = (look.expect(conditions)?, look.parent());
+            if look.existing().is_none() {
+                return Ok(());
+            }
+            let unless_last = attempt == 0 && depth > 0 && look.trail.steps[depth].size > 1;
+            let unlink = |at: usize| Unlink {
+                parent: look.trail.steps[at].inode,
+                name: key.names[at].clone(),
+                dir: at < depth || key.is_dir,
+            };
+            let names = (0..=depth)
+                .rev()
+                .take(if unless_last { 1 } else { Update::UNLINKS_MAX })
+                .map(unlink)
+                .collect();
+            match Box::pin(self.client.change_object(ObjectUpdate::Remove { names, expect, unless_last }))
+                .await
+            {
+                Err(error) if is_outdated(&error) => {}
+                done => return Ok(done?),
+            }
+        }
+        Err(contested(conditions))
+    }
+
+    pub(crate) async fn set_note(&self, inode: InodeId, note: Note, bytes: bytes::Bytes) -> Result<()> {
+        Ok(Box::pin(self.client.change_object(ObjectUpdate::Note(inode, note, bytes))).await?)
+    }
+}
+
+fn contested(conditions: &Conditions) -> Error {
+    let code = if conditions.are_none() { Code::SlowDown } else { Code::ConditionalRequestConflict };
+    code.because("others keep changing this key: try again")
+}

@@ -1,0 +1,124 @@
+//! CompleteMultipartUpload: clones the parts into one file, and gives that file its name.
+//!
+//! Holds: no byte is read or copied. A completion that fails leaves the upload as it was; one that has
+//! succeeded may be repeated, as long as its object exists.
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::call::{AT_ONCE, Call};
+use super::parts::Unfinished;
+use crate::head::{self, Head, Parts};
+use crate::protocol::body::Body;
+use crate::protocol::checksum::{Algorithm, Summing};
+use crate::protocol::error::{Code, Result};
+use crate::protocol::response::Response;
+use crate::protocol::xml::{Element, Xml};
+use crate::types::Attr;
+use crate::types::objects::Note;
+
+/// Least length of each part but the last, as in S3.
+const PART_LEN_MIN: u64 = 5 << 20;
+
+pub(super) async fn complete(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+    let (request, stated) = (call.request, body.take_stated());
+    let document = call.document(body, "CompleteMultipartUpload").await?;
+    let (attr, head) = match Box::pin(join(call, &document, stated)).await {
+        Ok(made) => made,
+        // An earlier attempt may have succeeded, even on another gateway and at this moment.
+        Err(error) => match call.look(&[], false).await?.object() {
+            Ok((attr, head)) if !head.upload.is_empty() && head.upload == request.text("uploadId") => {
+                (attr.clone(), head)
+            }
+            _ => return Err(error),
+        },
+    };
+    let mut xml = Xml::new("CompleteMultipartUploadResult");
+    xml.add("Location", request.uri.path()).add("Bucket", &request.bucket).add("Key", &request.key);
+    Ok(Response::xml(head.add_checksum(xml.add("ETag", head.etag(&attr)))))
+}
+
+async fn join(
+    call: &Call<'_>,
+    document: &Element,
+    stated: Option<(Algorithm, String)>,
+) -> Result<(Attr, Head)> {
+    let unfinished = Unfinished::of(call).await?;
+    let found = listed_parts(&unfinished, document).await?;
+    let (head, parts) = describe(&unfinished, &found, stated)?;
+    let size: u64 = parts.iter().map(|(len, _)| len).sum();
+    let has_size = call.request.number::<u64>("x-amz-mp-object-size")?.is_none_or(|stated| stated == size);
+    Code::InvalidRequest.unless(has_size, "x-amz-mp-object-size is not the length of the parts")?;
+
+    let look = call.target().await?;
+    let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
+    let draft = Box::pin(call.client.draft_of(ranges, look.parent().0)).await?;
+    let notes = vec![
+        (Note::Tags, head::encode(&unfinished.upload.tags)?),
+        (Note::Head, head::encode(&head)?),
+        (Note::Parts, head::encode(&parts)?),
+    ];
+    let attr = call.bucket()?.put(look, &call.conditions(), draft, notes).await?;
+    if let Err(error) = Box::pin(unfinished.remove()).await {
+        logs::warn!(upload = %unfinished.id, %error, "the parts of a completed upload stay until it expires");
+    }
+    Ok((attr, head))
+}
+
+/// The parts that the document lists, if they are as it says.
+async fn listed_parts(unfinished: &Unfinished, document: &Element) -> Result<Vec<(Attr, Head)>> {
+    document.required("Part")?;
+    let numbers: Option<Vec<u16>> =
+        document.all("Part").map(|part| part.get("PartNumber")?.trim().parse().ok()).collect();
+    let numbers = numbers.ok_or_else(|| Code::MalformedXML.because("a part lacks a valid PartNumber"))?;
+    Code::InvalidPartOrder
+        .unless(numbers.is_sorted_by(|a, b| a < b), "the numbers of the parts must ascend")?;
+    let looks = stream::iter(numbers.clone()).map(|number| unfinished.part(number));
+    let found: Vec<_> = looks.buffered(AT_ONCE).try_collect().await?;
+    let mut parts = Vec::new();
+    for ((number, listed), found) in numbers.into_iter().zip(document.all("Part")).zip(found) {
+        let etag = listed.required("ETag")?.trim().trim_matches('"');
+        let is_it = |(attr, head): &(Attr, Head)| {
+            let agrees = |(algorithm, sum): (Algorithm, String)| {
+                listed.get(algorithm.element()).is_none_or(|said| said == sum)
+            };
+            head.etag(attr).trim_matches('"') == etag && head.checksum_text().is_none_or(agrees)
+        };
+        let wrong = || {
+            Code::InvalidPart.because(format!("part {number} is missing, or has another ETag or checksum"))
+        };
+        parts.push(found.filter(is_it).ok_or_else(wrong)?);
+    }
+    let are_long = parts.iter().rev().skip(1).all(|(attr, _)| attr.size >= PART_LEN_MIN);
+    Code::EntityTooSmall.unless(are_long, "each part but the last needs at least 5 MiB").map(|()| parts)
+}
+
+/// The notes of the whole object, if it has the stated checksum.
+fn describe(
+    Unfinished { upload, id, .. }: &Unfinished,
+    found: &[(Attr, Head)],
+    stated: Option<(Algorithm, String)>,
+) -> Result<(Head, Parts)> {
+    let algorithm = upload.algorithm.or(stated.as_ref().map(|(algorithm, _)| *algorithm));
+    let (mut md5s, mut sums, mut parts) = (Summing::new(None), Summing::new(algorithm), Parts::new());
+    for (attr, head) in found {
+        let sum = head.checksum.clone().filter(|(own, _)| Some(*own) == algorithm).map(|(_, sum)| sum);
+        Code::InvalidRequest
+            .unless(sum.is_some() == algorithm.is_some(), "the parts lack this kind of checksum")?;
+        md5s.update(&head.stamp.unwrap_or_default().0);
+        sums.update(sum.as_deref().unwrap_or_default());
+        parts.push((attr.size, sum.unwrap_or_default()));
+    }
+    let whole = algorithm.filter(|_| !upload.is_composite).and_then(|one| Some((one, one.combine(&parts)?)));
+    let head = Head {
+        stamp: Some((md5s.finish().md5, u16::try_from(parts.len()).unwrap_or(u16::MAX).to_be_bytes())),
+        is_composite: whole.is_none(),
+        checksum: whole.or(sums.finish().checksum),
+        headers: upload.headers.clone(),
+        upload: id.to_string(),
+    };
+    if let Some(((kind, stated), (own, text))) = stated.zip(head.checksum_text()) {
+        let matches = kind == own && (text == stated || text.split('-').next() == Some(&stated));
+        Code::BadDigest.unless(matches, "the checksum does not match the parts")?;
+    }
+    Ok((head, parts))
+}

@@ -1,0 +1,163 @@
+//! ListObjects in both versions, and ListObjectVersions.
+//!
+//! Holds: keys come in the order of their bytes. With the delimiter `/`, no subdirectory is read.
+
+use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
+
+use super::call::Call;
+use crate::bucket::{Key, is_object, size_of};
+use crate::client::Client;
+use crate::head::{self, Head};
+use crate::protocol::error::{Code, Result};
+use crate::protocol::response::{Response, xml_time};
+use crate::protocol::xml::Xml;
+use crate::types::objects::{KEY_LEN_MAX, ListedKey, Listing, Note, PAGE_MAX};
+use crate::types::{FsError, InodeId};
+
+/// Entries that are fetched beyond the wanted ones, because some may be no objects.
+const SPARE: usize = 16;
+
+/// The entries below a directory whose keys are UTF-8, in order.
+pub(super) struct Entries<'c> {
+    client: &'c Client,
+    dir: InodeId,
+    listing: Listing,
+    page: std::vec::IntoIter<ListedKey>,
+    /// How many entries of the last page were not skipped. If few, the next page is short.
+    used: usize,
+    end: bool,
+}
+
+impl<'c> Entries<'c> {
+    pub(super) fn new(client: &'c Client, dir: InodeId, prefix: &str, deep: bool) -> Self {
+        let listing = Listing { prefix: prefix.to_owned().into(), from: Bytes::new(), deep, limit: 0 };
+        Self { client, dir, listing, page: Vec::new().into_iter(), used: PAGE_MAX.into(), end: false }
+    }
+
+    pub(super) fn skip_to(&mut self, key: &[u8]) {
+        self.listing.from = Bytes::copy_from_slice(key.max(&self.listing.from));
+    }
+
+    /// The caller wants about `wanted` more entries.
+    pub(super) async fn next(&mut self, wanted: usize) -> Result<Option<(String, ListedKey)>> {
+        loop {
+            while let Some(entry) = self.page.find(|entry| entry.key >= self.listing.from) {
+                self.listing.from = [&entry.key[..], &[0]].concat().into();
+                self.used += 1;
+                if let Ok(key) = String::from_utf8(entry.key.to_vec()) {
+                    return Ok(Some((key, entry)));
+                }
+            }
+            if self.end {
+                return Ok(None);
+            }
+            self.listing.limit = u16::try_from(wanted.min(4 * self.used) + SPARE).unwrap_or(PAGE_MAX);
+            let page = match Box::pin(self.client.list_objects(self.dir, self.listing.clone())).await {
+                // The directory has gone with its last key.
+                Err(error) if matches!(error.fs(), Some(FsError::NotFound | FsError::Stale)) => {
+                    return Ok(None);
+                }
+                page => page?,
+            };
+            (self.page, self.end, self.used) = (page.keys.into_iter(), page.end, 0);
+        }
+    }
+}
+
+/// The common prefix that stands for a key which begins with `prefix`.
+pub(super) fn rolled_up<'k>(key: &'k str, prefix: &str, delimiter: &str) -> Option<&'k str> {
+    let at = key.strip_prefix(prefix)?.find(delimiter).filter(|_| !delimiter.is_empty())?;
+    key.get(..prefix.len() + at + delimiter.len())
+}
+
+/// Up to `count` objects and common prefixes after `marker`. A common prefix has no entry.
+async fn gather(call: &Call<'_>, marker: &str, count: usize) -> Result<Vec<(String, Option<ListedKey>)>> {
+    let (prefix, delimiter) = (call.request.text("prefix"), call.request.text("delimiter"));
+    let (above, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
+    let key = if above.is_empty() { Some(Key::default()) } else { Key::new(above).ok() };
+    let look = call.bucket()?.look(key.clone().unwrap_or_default(), &[], false).await?;
+    let dir = look.end().filter(|end| key.is_some() && end.kind == crate::types::FileKind::Dir);
+    let mut items = Vec::new();
+    let Some(dir) = dir.filter(|_| marker < above || marker.starts_with(above)) else { return Ok(items) };
+    let head = Bytes::copy_from_slice(head::raw(&look.trail, Note::Head));
+    if start.is_empty() && marker < above && is_object(dir, &head) {
+        items.push((above.to_owned(), Some(ListedKey { key: Bytes::new(), attr: dir.clone(), head })));
+    }
+    let mut entries = Entries::new(&call.client, dir.inode, start, delimiter != "/");
+    entries.skip_to(marker.strip_prefix(above).unwrap_or_default().as_bytes());
+    while items.len() < count
+        && let Some((rest, entry)) = entries.next(count - items.len()).await?
+    {
+        let is_shown = is_object(&entry.attr, &entry.head);
+        let (rest, entry) = match rolled_up(&rest, start, delimiter) {
+            Some(common) if is_shown || rest.ends_with('/') => {
+                // No byte of UTF-8 is 0xff.
+                entries.skip_to(&[common.as_bytes(), &[0xff]].concat());
+                (common, None)
+            }
+            None if is_shown => (rest.as_str(), Some(entry)),
+            _ => continue,
+        };
+        let key = [above, rest].concat();
+        if key.as_str() > marker && key.len() <= KEY_LEN_MAX {
+            items.push((key, entry));
+        }
+    }
+    Ok(items)
+}
+
+pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
+    let request = call.request;
+    let (is_second, of_versions) = (request.text("list-type") == "2", request.param("versions").is_some());
+    let marker = match request.text("continuation-token") {
+        _ if of_versions => Some(request.text("key-marker").to_owned()),
+        _ if !is_second => Some(request.text("marker").to_owned()),
+        "" => Some(request.text("start-after").to_owned()),
+        token => {
+            BASE64URL_NOPAD.decode(token.as_bytes()).ok().and_then(|bytes| String::from_utf8(bytes).ok())
+        }
+    };
+    let marker =
+        marker.ok_or_else(|| Code::InvalidArgument.because("the continuation token is not valid"))?;
+    let count = request.page_len("max-keys")?;
+    let mut items = gather(call, &marker, count + 1).await?;
+    let goes_on = items.len() > count;
+    items.truncate(count);
+    let next = items.last().filter(|_| goes_on).map(|(key, _)| key.as_str());
+
+    let shown = |key: &str| request.shown(key);
+    let mut xml = Xml::new(if of_versions { "ListVersionsResult" } else { "ListBucketResult" });
+    xml.add("Name", &request.bucket).add("Prefix", shown(request.text("prefix"))).add("MaxKeys", count);
+    xml.add_all("Delimiter", request.param("delimiter").filter(|text| !text.is_empty()).map(shown));
+    xml.add_all("EncodingType", request.param("encoding-type")).add("IsTruncated", next.is_some());
+    if of_versions {
+        xml.add("KeyMarker", shown(&marker)).add_all("NextKeyMarker", next.map(shown));
+        xml.add_all("NextVersionIdMarker", next.map(|_| "null"));
+    } else if is_second {
+        xml.add("KeyCount", items.len()).add_all("StartAfter", request.param("start-after").map(shown));
+        xml.add_all("ContinuationToken", request.param("continuation-token"));
+        xml.add_all("NextContinuationToken", next.map(|key| BASE64URL_NOPAD.encode(key.as_bytes())));
+    } else {
+        xml.add("Marker", shown(&marker)).add_all("NextMarker", next.map(shown));
+    }
+    let with_owner = !is_second || request.text("fetch-owner") == "true";
+    for (key, entry) in &items {
+        let Some(ListedKey { attr, head, .. }) = entry else { continue };
+        if of_versions {
+            xml.open("Version").add("VersionId", "null").add("IsLatest", true);
+        } else {
+            xml.open("Contents");
+        }
+        xml.add("Key", shown(key)).add("LastModified", xml_time(attr.mtime));
+        xml.add("ETag", Head::listed(head).etag(attr)).add("Size", size_of(attr));
+        if with_owner {
+            xml.add_user("Owner", attr.uid);
+        }
+        xml.add("StorageClass", "STANDARD").close();
+    }
+    for (prefix, _) in items.iter().filter(|(_, entry)| entry.is_none()) {
+        xml.open("CommonPrefixes").add("Prefix", shown(prefix)).close();
+    }
+    Ok(Response::xml(&mut xml))
+}

@@ -1,0 +1,127 @@
+//! The operations of S3, and which of them a request means.
+//!
+//! Holds: a parameter or a header that asks for something which is not offered gets 501. It is never
+//! ignored: `DELETE /bucket?policy` would otherwise delete the bucket.
+
+mod buckets;
+pub(crate) mod call;
+mod completion;
+mod copies;
+pub(crate) mod cors;
+mod listings;
+pub(crate) mod parts;
+mod reads;
+mod tags;
+mod uploads;
+mod writes;
+
+use futures::FutureExt;
+use futures::future::BoxFuture;
+
+use self::call::Call;
+use crate::protocol::body::Body;
+use crate::protocol::checksum::Algorithm;
+use crate::protocol::error::{Code, Error, Result};
+use crate::protocol::request::Request;
+use crate::protocol::response::Response;
+
+/// The parameters that only refine a read. All others choose the operation.
+const OF_READS: [&str; 17] = [
+    "bucket-region",
+    "continuation-token",
+    "delimiter",
+    "encoding-type",
+    "fetch-owner",
+    "key-marker",
+    "list-type",
+    "marker",
+    "max-buckets",
+    "max-keys",
+    "max-parts",
+    "max-uploads",
+    "part-number-marker",
+    "prefix",
+    "start-after",
+    "upload-id-marker",
+    "version-id-marker",
+];
+/// How the names of refused headers go on after `x-amz-`.
+const REFUSED: [&str; 11] = [
+    "copy-source-server-side-encryption",
+    "expected-bucket-owner",
+    "grant-",
+    "if-match-",
+    "mfa",
+    "object-lock-",
+    "rename-",
+    "server-side-encryption",
+    "source-expected-bucket-owner",
+    "website-",
+    "write-offset-",
+];
+
+pub(crate) fn route<'c>(
+    call: &'c Call<'_>,
+    body: &'c mut Body<'_>,
+) -> Result<BoxFuture<'c, Result<Response>>> {
+    let (request, method) = (call.request, call.request.method.as_str());
+    let reads = matches!(method, "GET" | "HEAD");
+    Code::AccessDenied.unless(reads || !call.access.read_only, "this access key may only read")?;
+    require_offered(request)?;
+    let is_plain = |name: &str| {
+        name.to_ascii_lowercase().starts_with("x-")
+            || (name == "versionId" && request.text(name) == "null" && !request.key.is_empty())
+            || (reads && (OF_READS.contains(&name) || name.starts_with("response-")))
+    };
+    let chosen = Vec::from_iter(request.query.keys().map(String::as_str).filter(|name| !is_plain(name)));
+    let (of_bucket, copies) = (request.key.is_empty(), request.header(copies::SOURCE).is_some());
+    Ok(match (of_bucket, method, chosen.as_slice()) {
+        (true, "GET", []) if request.bucket.is_empty() => buckets::list(call).boxed(),
+        (true, "PUT", []) => buckets::create(call, body).boxed(),
+        (true, "DELETE", []) => buckets::delete(call).boxed(),
+        (true, "HEAD", []) | (true, "GET", ["location"]) => {
+            buckets::unset(call, "LocationConstraint").boxed()
+        }
+        (true, "GET", ["versioning"]) => buckets::unset(call, "VersioningConfiguration").boxed(),
+        (true, "GET", [] | ["versions"]) => listings::list(call).boxed(),
+        (true, "GET", ["uploads"]) => uploads::list(call).boxed(),
+        (true, "POST", ["delete"]) => writes::delete_many(call, body).boxed(),
+        (true, "GET", ["cors"]) => cors::get(call).boxed(),
+        (true, "PUT" | "DELETE", ["cors"]) => cors::set(call, body).boxed(),
+        (_, "GET", ["tagging"]) => tags::get(call).boxed(),
+        (_, "PUT" | "DELETE", ["tagging"]) => tags::set(call, body).boxed(),
+        (_, "GET" | "PUT", ["acl"]) if reads || request.header("x-amz-acl").is_some() => {
+            buckets::private_acl(call).boxed()
+        }
+        (false, "GET" | "HEAD", [] | ["partNumber"]) => reads::get(call).boxed(),
+        (false, "GET", ["attributes"]) => reads::attributes(call).boxed(),
+        (false, "PUT", []) if copies => copies::object(call).boxed(),
+        (false, "PUT", []) => writes::put(call, body).boxed(),
+        (false, "DELETE", []) => writes::delete(call).boxed(),
+        (false, "POST", ["uploads"]) => uploads::create(call).boxed(),
+        (false, "PUT", ["partNumber", "uploadId"]) if copies => copies::part(call).boxed(),
+        (false, "PUT", ["partNumber", "uploadId"]) => uploads::put_part(call, body).boxed(),
+        (false, "GET", ["uploadId"]) => uploads::list_parts(call).boxed(),
+        (false, "DELETE", ["uploadId"]) => uploads::abort(call).boxed(),
+        (false, "POST", ["uploadId"]) => completion::complete(call, body).boxed(),
+        _ => return Err(Error::not_offered(format!("{method} with the parameters {chosen:?} here"))),
+    })
+}
+
+fn require_offered(request: &Request) -> Result<()> {
+    for (name, value) in &request.headers {
+        let value = value.to_str().unwrap_or_default();
+        let is_offered = match name.as_str().strip_prefix("x-amz-") {
+            None | Some("checksum-mode" | "checksum-type" | "checksum-algorithm") => true,
+            Some("acl") => matches!(value, "" | "private" | "bucket-owner-full-control"),
+            Some("storage-class") => matches!(value, "" | "STANDARD"),
+            Some("bucket-object-lock-enabled") => value.eq_ignore_ascii_case("false"),
+            Some(rest) if rest.starts_with("checksum-") => Algorithm::named(name.as_str()).is_ok(),
+            Some(rest) => !REFUSED.iter().any(|start| rest.starts_with(start)),
+        };
+        if !is_offered {
+            return Err(Error::not_offered(format!("what the header {name} asks for")));
+        }
+    }
+    Ok(())
+}

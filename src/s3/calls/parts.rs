@@ -1,0 +1,196 @@
+//! Where unfinished uploads are kept, so that any gateway can continue them.
+//!
+//! ```text
+//! BUCKET/.s3-uploads/           of root, and open to all like /tmp; it goes with the last upload
+//!                    ID/        of the uploader, with the note `Upload`
+//!                       00001   a part, with its head
+//! ```
+//!
+//! Holds: parts count towards the quota of their bucket. Only a directory with that note is ever emptied.
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::call::{AT_ONCE, Call};
+use super::listings::Entries;
+use crate::bucket::{self, Key, LOOKS_MAX, UMASK, is_outdated};
+use crate::client::{Client, ClientError, Draft};
+use crate::head::{self, Head, Upload};
+use crate::protocol::error::{Code, Error, Result};
+use crate::runtime;
+use crate::types::objects::{Body, Expect, Note, Put, UPLOADS};
+use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, Timestamp};
+
+/// An unfinished upload.
+pub(super) struct Unfinished {
+    client: Client,
+    bucket: InodeId,
+    /// The directory of all uploads.
+    home: InodeId,
+    pub(super) id: Name,
+    pub(super) dir: Attr,
+    pub(super) upload: Upload,
+}
+
+fn home_name() -> Name {
+    Name::new(UPLOADS).expect("the constant is a valid name")
+}
+
+fn no_such_upload() -> Error {
+    Code::NoSuchUpload.because("there is no such upload: it may be completed, aborted or expired")
+}
+
+pub(super) fn part_name(number: Option<u16>) -> Result<Name> {
+    let number = number.unwrap_or(0);
+    Code::InvalidArgument.unless((1..=10_000).contains(&number), "parts have the numbers 1 to 10,000")?;
+    bucket::name(&format!("{number:05}"))
+}
+
+/// The directory of the uploads of a bucket.
+pub(super) async fn home(client: &Client, bucket: InodeId) -> Result<Option<InodeId>> {
+    match client.child(bucket, &home_name()).await? {
+        Some(other) if other.kind != FileKind::Dir => Err(FsError::NotDir.into()),
+        home => Ok(home.map(|home| home.inode)),
+    }
+}
+
+/// Makes the directory of an upload. Ids sort by their time.
+pub(super) async fn begin(client: &Client, bucket: InodeId, upload: &Upload) -> Result<Name> {
+    let id = bucket::name(&format!("{:016x}{:016x}", runtime::wall_clock().0, runtime::random_u64()))?;
+    for _ in 0..LOOKS_MAX {
+        let parent = match home(client, bucket).await? {
+            Some(home) => home,
+            None => {
+                match client.with_cred(Cred::root()).with_umask(0).mkdir_at(bucket, home_name(), 0o1777).await
+                {
+                    Err(error) if error.is_exists() => continue,
+                    made => made?.inode,
+                }
+            }
+        };
+        let (name, notes) = (id.clone(), vec![(Note::Upload, head::encode(upload)?)]);
+        let put = Put {
+            parent,
+            name,
+            below: Vec::new(),
+            expect: Expect::Absent,
+            body: Body::Dir,
+            umask: 0o077,
+            notes,
+        };
+        match client.draft().put(put).await {
+            Err(error) if is_outdated(&error) => {}
+            made => return Ok(made.map(|_| id)?),
+        }
+    }
+    Err(FsError::Busy.into())
+}
+
+impl Unfinished {
+    /// The upload that a request names.
+    pub(super) async fn of(call: &Call<'_>) -> Result<Self> {
+        let (bucket, _) = call.bucket()?.look(Key::default(), &[], false).await?.parent();
+        let found = Self::find(&call.client, bucket, call.request.text("uploadId")).await?;
+        found.filter(|found| found.upload.key == call.request.key).ok_or_else(no_such_upload)
+    }
+
+    /// `None` also if the caller may not read the upload.
+    pub(super) async fn find(client: &Client, bucket: InodeId, id: &str) -> Result<Option<Self>> {
+        let Ok(id) = Name::new(id.trim_end_matches('/')) else { return Ok(None) };
+        let trail = client.find_object(bucket, &[home_name(), id.clone()], &[Note::Upload], false).await?;
+        let upload: Upload = head::note(&trail, Note::Upload)?;
+        Ok(match &trail.steps[..] {
+            [_, home, dir] if !upload.key.is_empty() => {
+                Some(Self { client: client.clone(), bucket, home: home.inode, id, dir: dir.clone(), upload })
+            }
+            _ => None,
+        })
+    }
+
+    pub(super) async fn put_part(&self, name: Name, mut draft: Draft, head: &Head) -> Result<Attr> {
+        let (parent, body, notes) = (self.dir.inode, draft.body(), vec![(Note::Head, head::encode(head)?)]);
+        draft
+            .put(Put { parent, name, below: Vec::new(), expect: Expect::Any, body, umask: UMASK, notes })
+            .await
+            .map_err(unless_gone)
+    }
+
+    pub(super) async fn part(&self, number: u16) -> Result<Option<(Attr, Head)>> {
+        let path = [part_name(Some(number))?];
+        let trail = self
+            .client
+            .find_object(self.dir.inode, &path, &[Note::Head], false)
+            .await
+            .map_err(unless_gone)?;
+        let head: Head = head::note(&trail, Note::Head)?;
+        Ok(trail.steps.get(1).filter(|_| head.stamp.is_some()).map(|attr| (attr.clone(), head)))
+    }
+
+    /// Removes the upload with its parts, also those that arrive meanwhile.
+    pub(super) async fn remove(&self) -> Result<()> {
+        for _ in 0..LOOKS_MAX {
+            let parts = done_by_anyone(self.client.readdir_at(self.dir.inode, false).all().await)?;
+            let unlink = |name| async move {
+                done_by_anyone(self.client.unlink_at(self.dir.inode, name).await.map(drop))
+            };
+            stream::iter(parts)
+                .map(|part| unlink(part.name))
+                .buffer_unordered(AT_ONCE)
+                .try_collect::<()>()
+                .await?;
+            match self.client.rmdir_at(self.home, self.id.clone()).await {
+                Err(ClientError::Fs(FsError::NotEmpty)) => continue,
+                removed => done_by_anyone(removed)?,
+            }
+            return remove_empty_home(&self.client, self.bucket).await;
+        }
+        Err(FsError::Busy.into())
+    }
+}
+
+fn unless_gone(error: ClientError) -> Error {
+    if is_outdated(&error) { no_such_upload() } else { error.into() }
+}
+
+/// A removal is done even if another gateway was faster.
+fn done_by_anyone<T: Default>(result: std::result::Result<T, ClientError>) -> Result<T> {
+    result.or_else(|error| if is_outdated(&error) { Ok(T::default()) } else { Err(error.into()) })
+}
+
+async fn remove_empty_home(client: &Client, bucket: InodeId) -> Result<()> {
+    match client.with_cred(Cred::root()).rmdir_at(bucket, home_name()).await {
+        Err(ClientError::Fs(FsError::NotEmpty)) => Ok(()),
+        removed => done_by_anyone(removed),
+    }
+}
+
+/// Removes the uploads of a bucket that have got no part since `since`.
+pub(super) async fn remove_older(client: &Client, bucket: InodeId, since: Timestamp) -> Result<()> {
+    let Some(home) = home(client, bucket).await? else { return Ok(()) };
+    let mut entries = Entries::new(client, home, "", false);
+    while let Some((id, entry)) = entries.next(usize::MAX).await? {
+        if entry.attr.mtime < since
+            && let Some(unfinished) = Unfinished::find(client, bucket, &id).await?
+        {
+            Box::pin(unfinished.remove()).await?;
+            logs::info!(%bucket, upload = %unfinished.id, key = ?unfinished.upload.key, "an unfinished upload was removed");
+        }
+    }
+    remove_empty_home(client, bucket).await
+}
+
+/// Does [`remove_older`] for each bucket in the directory at `path`.
+pub(crate) async fn sweep(client: &Client, path: &[Name], since: Timestamp) -> Result<()> {
+    let trail = client.find_object(ROOT_INODE, path, &[], false).await?;
+    let Some(top) = trail.steps.get(path.len()).filter(|top| top.kind == FileKind::Dir) else {
+        return Ok(());
+    };
+    let mut entries = client.readdir_at(top.inode, false);
+    while let Some(entry) = entries.next().await? {
+        if entry.kind == FileKind::Dir
+            && let Err(error) = Box::pin(remove_older(client, entry.inode, since)).await
+        {
+            logs::warn!(bucket = %entry.inode, %error, "cannot remove abandoned uploads");
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! GetObject, HeadObject and GetObjectAttributes.
+//!
+//! Holds: headers and bytes show one state of the file. If that state is out of reach before the first byte,
+//! the request looks again; after the first byte, the connection breaks.
+
+use std::io;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use data_encoding::BASE64;
+use tokio::sync::mpsc;
+
+use super::call::Call;
+use crate::bucket::{LOOKS_MAX, Look, is_outdated, size_of};
+use crate::client::{BlockWriter, Client};
+use crate::head::{self, Head, KEPT, Pairs, Parts};
+use crate::protocol::conditions;
+use crate::protocol::error::{Code, Error, Result};
+use crate::protocol::request::{self, Request};
+use crate::protocol::response::{Payload, Response, header_time};
+use crate::protocol::xml::Xml;
+use crate::runtime;
+use crate::types::objects::Note;
+use crate::types::{Attr, Extent, FsError};
+
+/// A reader must take this many bytes in this time, because the blocks that wait for it take memory.
+const SLICE_LEN: usize = 256 << 10;
+const SLICE_TIME: Duration = Duration::from_secs(60);
+
+pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
+    let (request, with_bytes) = (call.request, call.request.method == "GET");
+    let notes: &[Note] =
+        if request.param("partNumber").is_some() { &[Note::Tags, Note::Parts] } else { &[Note::Tags] };
+    for _ in 0..LOOKS_MAX {
+        let look = call.look(notes, with_bytes).await?;
+        let (attr, head) = look.object()?;
+        let etag = head.etag(attr);
+        let response =
+            Response::empty(200).with("etag", &etag).with("last-modified", header_time(attr.mtime));
+        if !call.conditions().is_modified(&etag, attr.mtime)? {
+            return Ok(Response { status: 304, ..response }
+                .with_some("cache-control", head.headers.get("cache-control")));
+        }
+        let (mut response, range) = choose(request, &look, (attr, &head), response)?;
+        let tag_count = head::note::<Pairs>(&look.trail, Note::Tags)?.len();
+        response = response
+            .with("content-length", range.end - range.start)
+            .with("accept-ranges", "bytes")
+            .with("content-type", "application/octet-stream")
+            .with_some("x-amz-tagging-count", Some(tag_count).filter(|count| *count > 0));
+        response = head.headers.iter().fold(response, |response, (name, value)| response.with(name, value));
+        for (name, value) in &request.query {
+            if let Some(name) = name.strip_prefix("response-").filter(|name| KEPT.contains(name)) {
+                let (name, value) = request::header(name, value)?;
+                response.headers.insert(name, value);
+            }
+        }
+        if !with_bytes || range.is_empty() {
+            return Ok(response);
+        }
+        match begin(call.client.clone(), attr.clone(), look.trail.extents, range).await {
+            Err(Error { code: Code::SlowDown, .. }) => {}
+            payload => return Ok(Response { payload: payload?, ..response }),
+        }
+    }
+    Err(FsError::Busy.into())
+}
+
+/// The bytes that the request asks for, and the headers that go with this choice.
+fn choose(
+    request: &Request,
+    look: &Look,
+    (attr, head): (&Attr, &Head),
+    mut response: Response,
+) -> Result<(Response, Range<u64>)> {
+    let size = size_of(attr);
+    let mut range = conditions::range(request, size, &head.etag(attr), attr.mtime)?;
+    let with_checksum = range.is_none()
+        && request.header("x-amz-checksum-mode").is_some_and(|mode| mode.eq_ignore_ascii_case("enabled"));
+    if with_checksum {
+        response = head.with_checksum(response);
+    }
+    if let Some(number) = request.number::<usize>("partNumber")? {
+        let parts: Parts = head::note(&look.trail, Note::Parts)?;
+        Code::InvalidRequest.unless(range.is_none(), "give a range or a part, not both")?;
+        Code::InvalidPart
+            .unless((1..=parts.len().max(1)).contains(&number), "the object has no such part")?;
+        let end_of =
+            |count: usize| parts[..count].iter().fold(0, |at, (len, _)| len.saturating_add(at)).min(size);
+        range = Some(if parts.is_empty() { 0..size } else { end_of(number - 1)..end_of(number) });
+        response = response.with_some("x-amz-mp-parts-count", Some(parts.len()).filter(|count| *count > 0));
+        if let (true, Some((algorithm, _)), Some((_, sum))) =
+            (with_checksum, &head.checksum, parts.get(number - 1))
+        {
+            response = response.with(algorithm.header(), BASE64.encode(sum));
+        }
+    }
+    if let Some(Range { start, end }) = range.clone().filter(|range| !range.is_empty()) {
+        response = Response { status: 206, ..response }
+            .with("content-range", format!("bytes {start}-{}/{size}", end - 1));
+    }
+    Ok((response, range.unwrap_or(0..size)))
+}
+
+/// Starts to read, and waits for the first bytes.
+async fn begin(
+    client: Client,
+    attr: Attr,
+    extents: Option<Vec<Extent>>,
+    range: Range<u64>,
+) -> Result<Payload> {
+    let (sender, mut rest) = mpsc::channel(2);
+    let reading = async move {
+        let read = client.get_object(&attr, extents.as_deref(), range, Outflow(sender.clone())).await;
+        if let Err(error) = read
+            && !sender.is_closed()
+        {
+            logs::info!(inode = %attr.inode, %error, "the read of an object has ended early");
+            let error = if is_outdated(&error) { FsError::Stale.into() } else { error.into() };
+            // If the reader has gone meanwhile, nobody needs the error.
+            let _ = sender.send(Err(error)).await;
+        }
+    };
+    // The task ends when the answer is sent or dropped.
+    runtime::spawn("s3-read", Box::pin(reading)).detach();
+    let first = rest.recv().await.ok_or_else(|| Code::InternalError.because("the read gave no bytes"))??;
+    Ok(Payload { first, rest: Some(rest) })
+}
+
+struct Outflow(mpsc::Sender<Result<Bytes>>);
+
+impl BlockWriter for Outflow {
+    async fn take(&mut self, mut bytes: Bytes) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let sent =
+                runtime::timeout(SLICE_TIME, self.0.send(Ok(bytes.split_to(bytes.len().min(SLICE_LEN)))))
+                    .await;
+            sent.map_err(|_| io::ErrorKind::TimedOut)?.map_err(|_| io::ErrorKind::BrokenPipe)?;
+        }
+        Ok(())
+    }
+
+    async fn end(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+pub(super) async fn attributes(call: &Call<'_>) -> Result<Response> {
+    let (request, look) = (call.request, call.look(&[Note::Parts], false).await?);
+    let ((attr, head), wanted) = (look.object()?, request.joined("x-amz-object-attributes"));
+    let (etag, parts) = (head.etag(attr), head::note::<Parts>(&look.trail, Note::Parts)?);
+    call.conditions().require(&etag, attr.mtime)?;
+    let mut xml = Xml::new("GetObjectAttributesResponse");
+    xml.add_all("ETag", wanted.contains("ETag").then(|| etag.trim_matches('"')));
+    xml.add_all("ObjectSize", wanted.contains("ObjectSize").then(|| size_of(attr)));
+    xml.add_all("StorageClass", wanted.contains("StorageClass").then_some("STANDARD"));
+    if wanted.contains("Checksum") && head.checksum.is_some() {
+        head.add_checksum(xml.open("Checksum")).close();
+    }
+    if wanted.contains("ObjectParts") && !parts.is_empty() {
+        let after = usize::from(request.number::<u16>("x-amz-part-number-marker")?.unwrap_or(0));
+        let count = request.page_len("x-amz-max-parts")?;
+        let last = parts.len().min(after + count);
+        xml.open("ObjectParts")
+            .add("PartsCount", parts.len())
+            .add("PartNumberMarker", after)
+            .add("MaxParts", count);
+        xml.add("NextPartNumberMarker", last).add("IsTruncated", last < parts.len());
+        for (number, (len, sum)) in (1..=last).zip(&parts).skip(after) {
+            xml.open("Part").add("PartNumber", number).add("Size", len);
+            if let Some((algorithm, _)) = &head.checksum {
+                xml.add(algorithm.element(), BASE64.encode(sum));
+            }
+            xml.close();
+        }
+    }
+    Ok(Response::xml(&mut xml).with("last-modified", header_time(attr.mtime)))
+}

@@ -1,0 +1,51 @@
+//! Tags of objects and buckets, with the limits of S3.
+
+use super::call::Call;
+use crate::head::{self, Pairs};
+use crate::protocol::body::Body;
+use crate::protocol::error::{Code, Result};
+use crate::protocol::request::{self, Request};
+use crate::protocol::response::Response;
+use crate::protocol::xml::Xml;
+use crate::types::objects::Note;
+
+pub(super) fn in_header(request: &Request) -> Result<Pairs> {
+    checked(request, request::pairs(request.header("x-amz-tagging").unwrap_or_default())?)
+}
+
+fn checked(request: &Request, tags: Pairs) -> Result<Pairs> {
+    let count_max = if request.key.is_empty() { 50 } else { 10 };
+    Code::InvalidTag.unless(tags.len() <= count_max, "an object has at most 10 tags, and a bucket 50")?;
+    let fit = tags
+        .iter()
+        .all(|(key, value)| (1..=128).contains(&key.chars().count()) && value.chars().count() <= 256);
+    Code::InvalidTag.unless(fit, "the key of a tag has 1 to 128 characters, and its value at most 256")?;
+    Ok(tags)
+}
+
+pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
+    let tags: Pairs = head::note(&call.subject(&[Note::Tags]).await?.1, Note::Tags)?;
+    Code::NoSuchTagSet.unless(!tags.is_empty() || !call.request.key.is_empty(), "the bucket has no tags")?;
+    let mut xml = Xml::new("Tagging");
+    xml.open("TagSet");
+    for (key, value) in tags {
+        xml.open("Tag").add("Key", key).add("Value", value).close();
+    }
+    Ok(Response::xml(&mut xml))
+}
+
+/// Replaces or deletes the tags.
+pub(super) async fn set(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+    let (mut tags, puts) = (Pairs::new(), call.request.method == "PUT");
+    if puts {
+        let document = call.document(body, "Tagging").await?;
+        document.required("TagSet")?;
+        for tag in document.all("TagSet").flat_map(|set| set.all("Tag")) {
+            let old = tags.insert(tag.required("Key")?.to_owned(), tag.required("Value")?.to_owned());
+            Code::InvalidTag.unless(old.is_none(), "two tags have the same key")?;
+        }
+    }
+    let bytes = head::encode(&checked(call.request, tags)?)?;
+    call.bucket()?.set_note(call.subject(&[]).await?.0.inode, Note::Tags, bytes).await?;
+    Ok(Response::empty(if puts && !call.request.key.is_empty() { 200 } else { 204 }))
+}

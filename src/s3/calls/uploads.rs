@@ -1,0 +1,134 @@
+//! Begins, continues, lists and aborts multipart uploads.
+//!
+//! Not here: where they are kept (`parts`), and their `completion`.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt, TryStreamExt, stream};
+
+use super::call::{AT_ONCE, Call};
+use super::listings::{Entries, rolled_up};
+use super::parts::{self, Unfinished, part_name};
+use super::tags;
+use super::writes::DIRECTORY_IS_EMPTY;
+use crate::head::{self, Head, Pairs, Upload, checksum_type};
+use crate::protocol::body::Body;
+use crate::protocol::checksum::Algorithm;
+use crate::protocol::error::{Code, Result};
+use crate::protocol::response::{Response, xml_time};
+use crate::protocol::xml::Xml;
+
+pub(super) async fn create(call: &Call<'_>) -> Result<Response> {
+    let request = call.request;
+    let algorithm = request.header("x-amz-checksum-algorithm").map(Algorithm::named).transpose()?;
+    let is_composite = match (request.header("x-amz-checksum-type"), algorithm) {
+        (None, None | Some(Algorithm::Crc64Nvme)) => false,
+        (Some("FULL_OBJECT"), Some(algorithm)) if algorithm.crc().is_some() => false,
+        (None | Some("COMPOSITE"), Some(_)) => true,
+        _ => return Err(Code::InvalidRequest.because("x-amz-checksum-type does not fit the algorithm")),
+    };
+    let (headers, tags) = (head::headers_of(request)?, tags::in_header(request)?);
+    let look = call.target().await?;
+    Code::InvalidArgument.unless(!look.key.is_dir, DIRECTORY_IS_EMPTY)?;
+    let upload = Upload { key: request.key.clone(), algorithm, is_composite, headers, tags };
+    let id = parts::begin(&call.client, look.trail.steps[0].inode, &upload).await?;
+    let mut xml = Xml::new("InitiateMultipartUploadResult");
+    Ok(Response::xml(xml.add("Bucket", &request.bucket).add("Key", &request.key).add("UploadId", id))
+        .with_some("x-amz-checksum-algorithm", algorithm.map(Algorithm::name))
+        .with_some("x-amz-checksum-type", algorithm.map(|_| checksum_type(is_composite))))
+}
+
+pub(super) async fn put_part(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
+    let (name, unfinished) = (part_name(call.request.number("partNumber")?)?, Unfinished::of(call).await?);
+    if let Some(algorithm) = unfinished.upload.algorithm {
+        body.sum_with(algorithm)?;
+    }
+    // The blocks become those of the object, so they follow the policy of its directory.
+    let (dir, _) = call.look(&[], false).await?.parent();
+    let draft = Box::pin(call.client.draft_from(&mut *body, dir)).await?;
+    let head = Head::new(body.sums()?, Pairs::new());
+    let attr = unfinished.put_part(name, draft, &head).await?;
+    Ok(head.with_checksum(Response::empty(200).with("etag", head.etag(&attr))))
+}
+
+pub(super) async fn abort(call: &Call<'_>) -> Result<Response> {
+    Unfinished::of(call).await?.remove().await.map(|()| Response::empty(204))
+}
+
+pub(super) async fn list_parts(call: &Call<'_>) -> Result<Response> {
+    let (request, unfinished) = (call.request, Unfinished::of(call).await?);
+    let (after, count) =
+        (request.number::<u16>("part-number-marker")?.unwrap_or(0), request.page_len("max-parts")?);
+    let (mut entries, mut numbers) =
+        (Entries::new(&call.client, unfinished.dir.inode, "", false), Vec::new());
+    entries.skip_to(format!("{after:05}\0").as_bytes());
+    while numbers.len() <= count
+        && let Some((name, _)) = entries.next(count).await?
+    {
+        numbers.extend(name.parse::<u16>());
+    }
+    let mut xml = Xml::new("ListPartsResult");
+    xml.add("Bucket", &request.bucket).add("Key", &request.key).add("UploadId", &unfinished.id);
+    xml.add_user("Initiator", unfinished.dir.uid)
+        .add_user("Owner", unfinished.dir.uid)
+        .add("StorageClass", "STANDARD");
+    xml.add_all("ChecksumAlgorithm", unfinished.upload.algorithm.map(Algorithm::name));
+    xml.add("PartNumberMarker", after).add("MaxParts", count).add("IsTruncated", numbers.len() > count);
+    numbers.truncate(count);
+    xml.add("NextPartNumberMarker", numbers.last().unwrap_or(&after));
+    let looks = stream::iter(numbers.clone()).map(|number| unfinished.part(number));
+    let parts: Vec<_> = looks.buffered(AT_ONCE).try_collect().await?;
+    for (number, part) in numbers.into_iter().zip(parts) {
+        let Some((attr, head)) = part else { continue };
+        xml.open("Part").add("PartNumber", number).add("LastModified", xml_time(attr.mtime));
+        head.add_checksum(xml.add("ETag", head.etag(&attr)).add("Size", attr.size)).close();
+    }
+    Ok(Response::xml(&mut xml))
+}
+
+/// Reads all uploads of the bucket, because they are kept by id and listed by key.
+pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
+    let (request, bucket) = (call.request, call.subject(&[]).await?.0.inode);
+    let [prefix, delimiter, after_key, after_id] =
+        ["prefix", "delimiter", "key-marker", "upload-id-marker"].map(|name| request.text(name));
+    // A common prefix has an empty id.
+    let (count, mut page, mut goes_on) = (request.page_len("max-uploads")?, BTreeMap::new(), false);
+    let mut all =
+        parts::home(&call.client, bucket).await?.map(|home| Entries::new(&call.client, home, "", false));
+    while let Some(all) = &mut all
+        && let Some((id, _)) = all.next(usize::MAX).await?
+    {
+        let Some(found) = Unfinished::find(&call.client, bucket, &id).await? else { continue };
+        let (key, id) = match rolled_up(&found.upload.key, prefix, delimiter) {
+            Some(common) => (common, String::new()),
+            None => (found.upload.key.as_str(), found.id.to_string()),
+        };
+        if key.starts_with(prefix)
+            && (key > after_key || (key == after_key && !after_id.is_empty() && *id > *after_id))
+        {
+            page.insert((key.to_owned(), id), found.dir);
+            goes_on |= page.len() > count && page.pop_last().is_some();
+        }
+    }
+    let mut xml = Xml::new("ListMultipartUploadsResult");
+    xml.add("Bucket", &request.bucket).add("Prefix", request.shown(prefix)).add("MaxUploads", count);
+    xml.add("KeyMarker", request.shown(after_key))
+        .add("UploadIdMarker", after_id)
+        .add("IsTruncated", goes_on);
+    xml.add_all("Delimiter", request.param("delimiter").map(|text| request.shown(text)));
+    xml.add_all("EncodingType", request.param("encoding-type"));
+    if let Some((key, id)) = page.keys().next_back() {
+        xml.add("NextKeyMarker", request.shown(key)).add("NextUploadIdMarker", id);
+    }
+    for ((key, id), dir) in page.iter().filter(|((_, id), _)| !id.is_empty()) {
+        xml.open("Upload")
+            .add("Key", request.shown(key))
+            .add("UploadId", id)
+            .add("Initiated", xml_time(dir.btime));
+        xml.add_user("Initiator", dir.uid).add_user("Owner", dir.uid).add("StorageClass", "STANDARD").close();
+    }
+    for (common, _) in page.keys().filter(|(_, id)| id.is_empty()) {
+        xml.open("CommonPrefixes").add("Prefix", request.shown(common)).close();
+    }
+    Ok(Response::xml(&mut xml))
+}

@@ -1,0 +1,187 @@
+//! What a gateway stores in the notes of an inode. Each note is a version byte, and a value in the
+//! encoding of `types::codec`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use data_encoding::{BASE64, HEXLOWER};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::checksum::{Algorithm, Sums};
+use crate::protocol::error::{Code, Result};
+use crate::protocol::request::Request;
+use crate::protocol::response::Response;
+use crate::protocol::xml::Xml;
+use crate::types::objects::{HEAD_LISTED, Note, Trail};
+use crate::types::{Attr, codec};
+
+const VERSION: u8 = 1;
+/// The headers that an object keeps, beside those that begin with `x-amz-meta-`.
+pub(crate) const KEPT: [&str; 6] = [
+    "cache-control",
+    "content-disposition",
+    "content-encoding",
+    "content-language",
+    "content-type",
+    "expires",
+];
+/// Most bytes of these headers together. S3 allows as many in a whole request.
+const HEADERS_LEN_MAX: usize = 8 << 10;
+
+/// Headers or tags.
+pub(crate) type Pairs = BTreeMap<String, String>;
+/// [`Note::Parts`]: the length and the checksum of each part.
+pub(crate) type Parts = Vec<(u64, Vec<u8>)>;
+/// An MD5, and the number of parts (big-endian), which is 0 for an object that came in one request.
+type Stamp = Option<([u8; 16], [u8; 2])>;
+
+/// [`Note::Head`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Head {
+    /// It comes first, and fills the bytes that a listing has.
+    pub(crate) stamp: Stamp,
+    pub(crate) checksum: Option<(Algorithm, Vec<u8>)>,
+    /// True if the checksum is that of the parts' checksums.
+    pub(crate) is_composite: bool,
+    pub(crate) headers: Pairs,
+    /// The id of the upload that made the object, so that its completion can be repeated.
+    pub(crate) upload: String,
+}
+
+/// [`Note::Upload`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Upload {
+    pub(crate) key: String,
+    pub(crate) algorithm: Option<Algorithm>,
+    pub(crate) is_composite: bool,
+    pub(crate) headers: Pairs,
+    pub(crate) tags: Pairs,
+}
+
+/// [`Note::Cors`] is a list of these.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct CorsRule {
+    pub(crate) id: Option<String>,
+    pub(crate) origins: Vec<String>,
+    pub(crate) methods: Vec<String>,
+    pub(crate) headers: Vec<String>,
+    pub(crate) exposed: Vec<String>,
+    pub(crate) max_age: Option<u32>,
+}
+
+/// The bytes of a note. An empty list needs none.
+pub(crate) fn encode(value: &impl Serialize) -> Result<Bytes> {
+    let bytes =
+        codec::encode(&(VERSION, value)).map_err(|e| Code::MetadataTooLarge.because(e.to_string()))?;
+    Ok(if bytes == [VERSION, 0] { Bytes::new() } else { bytes.into() })
+}
+
+pub(crate) fn raw(trail: &Trail, note: Note) -> &[u8] {
+    trail.notes.iter().find(|(kind, _)| *kind == note).map_or(&[], |(_, bytes)| bytes)
+}
+
+/// A note of the inode at the end of `trail`; the default if it has none.
+pub(crate) fn note<T: DeserializeOwned + Default>(trail: &Trail, note: Note) -> Result<T> {
+    let value = match raw(trail, note) {
+        [] => Some(T::default()),
+        [VERSION, rest @ ..] => codec::decode(rest).ok(),
+        _ => None,
+    };
+    value.ok_or_else(|| {
+        Code::InternalError.because(format!("the note {note:?} is damaged, or from a newer gateway"))
+    })
+}
+
+pub(crate) const fn checksum_type(is_composite: bool) -> &'static str {
+    if is_composite { "COMPOSITE" } else { "FULL_OBJECT" }
+}
+
+impl Head {
+    pub(crate) fn new(Sums { md5, checksum }: Sums, headers: Pairs) -> Self {
+        Self { stamp: Some((md5, [0; 2])), checksum, headers, ..Self::default() }
+    }
+
+    /// As much of a head as a listing has.
+    pub(crate) fn listed(start: &[u8]) -> Self {
+        let stamp = start.get(1..HEAD_LISTED).filter(|_| start[0] == VERSION);
+        Self { stamp: stamp.and_then(|stamp| codec::decode::<Stamp>(stamp).ok()?), ..Self::default() }
+    }
+
+    pub(crate) fn part_count(&self) -> u16 {
+        self.stamp.map_or(0, |(_, count)| u16::from_be_bytes(count))
+    }
+
+    /// The ETag, in quotes. That of a file without an MD5 ends with `-1`, so that no client takes it for one.
+    pub(crate) fn etag(&self, attr: &Attr) -> String {
+        match (self.stamp, self.part_count()) {
+            (Some((md5, _)), 0) => format!("\"{}\"", HEXLOWER.encode(&md5)),
+            (Some((md5, _)), count) => format!("\"{}-{count}\"", HEXLOWER.encode(&md5)),
+            // The time keeps ETags apart after a restore has taken the version back.
+            (None, _) => format!(
+                "\"{:016x}{:016x}-1\"",
+                attr.inode.0,
+                attr.version.0.rotate_left(32) ^ attr.mtime.0.cast_unsigned()
+            ),
+        }
+    }
+
+    pub(crate) fn checksum_text(&self) -> Option<(Algorithm, String)> {
+        let (algorithm, sum) = self.checksum.as_ref()?;
+        let count = if self.is_composite { format!("-{}", self.part_count()) } else { String::new() };
+        Some((*algorithm, BASE64.encode(sum) + &count))
+    }
+
+    pub(crate) fn with_checksum(&self, response: Response) -> Response {
+        let Some((algorithm, text)) = self.checksum_text() else { return response };
+        response.with(algorithm.header(), text).with("x-amz-checksum-type", checksum_type(self.is_composite))
+    }
+
+    pub(crate) fn add_checksum<'x>(&self, xml: &'x mut Xml) -> &'x mut Xml {
+        let Some((algorithm, text)) = self.checksum_text() else { return xml };
+        xml.add(algorithm.element(), text).add("ChecksumType", checksum_type(self.is_composite))
+    }
+}
+
+/// The headers of a request that its object keeps.
+pub(crate) fn headers_of(request: &Request) -> Result<Pairs> {
+    let names = request.headers.keys().map(|name| name.as_str());
+    let kept = names.filter(|name| KEPT.contains(name) || name.starts_with("x-amz-meta-"));
+    let mut headers = Pairs::from_iter(kept.map(|name| (name.to_owned(), request.joined(name))));
+    if let Some((name, all)) = headers.remove_entry("content-encoding") {
+        let others = Vec::from_iter(all.split(',').filter(|one| one.trim() != "aws-chunked")).join(",");
+        headers.extend((!others.is_empty()).then(|| (name, others.trim().to_owned())));
+    }
+    let len: usize = headers.iter().map(|(name, value)| name.len() + value.len()).sum();
+    Code::MetadataTooLarge.unless(len <= HEADERS_LEN_MAX, "an object keeps at most 8 KiB of headers")?;
+    Ok(headers)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_notes_are_frozen() {
+        let pairs = || Pairs::from([("a".into(), "b".into())]);
+        let sums = Sums { md5: [7; 16], checksum: Some((Algorithm::Sha256, vec![9])) };
+        let head = Head { upload: "u".into(), ..Head::new(sums, pairs()) };
+        let bytes = encode(&head).unwrap();
+        assert_eq!(bytes, [&[1, 1][..], &[7; 16], b"\0\0\x01\x04\x01\x09\0\x01\x01a\x01b\x01u"].concat());
+        assert_eq!(Head::listed(&bytes[..HEAD_LISTED]).stamp, head.stamp);
+        let upload = Upload {
+            key: "k".into(),
+            algorithm: Some(Algorithm::Crc32c),
+            tags: pairs(),
+            ..Upload::default()
+        };
+        assert_eq!(encode(&upload).unwrap(), b"\x01\x01k\x01\x01\0\0\x01\x01a\x01b"[..]);
+        let [origins, methods, headers, exposed] = ["o", "m", "h", "x"].map(|word| vec![word.to_owned()]);
+        let rule = CorsRule { id: None, origins, methods, headers, exposed, max_age: Some(5) };
+        assert_eq!(
+            encode(&vec![rule]).unwrap(),
+            b"\x01\x01\0\x01\x01o\x01\x01m\x01\x01h\x01\x01x\x01\x05"[..]
+        );
+        assert_eq!(encode(&Pairs::new()).unwrap(), "");
+    }
+}

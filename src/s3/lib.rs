@@ -1,0 +1,23 @@
+//! The S3 gateway: buckets are directories, and objects are files (decision 0051).
+//!
+//! Holds: a gateway has no state of its own. An object appears in one command of the cluster, after all its
+//! checksums have matched, and that command decides the request's conditions.
+//!
+//! Reading order: `protocol` (S3 on the wire), `head` (what is stored with an object), `credentials`,
+//! `bucket` (keys as paths), `calls` (the operations), `service` (one request), `server` (connections).
+
+use pohmelfs_base::types;
+use pohmelfs_client as client;
+use pohmelfs_transport::{net, runtime};
+
+mod bucket;
+mod calls;
+mod credentials;
+pub mod fuzz;
+mod head;
+mod protocol;
+mod server;
+mod service;
+
+pub use credentials::new_access_key;
+pub use server::{Gateway, Options};

@@ -1,0 +1,231 @@
+//! Reads the body of a request.
+//!
+//! Holds: a body ends without an error only if its length, its signatures and all its checksums are right.
+//! A sender that is too slow gets an error, and so cannot keep memory.
+
+use std::future::poll_fn;
+use std::io;
+use std::pin::Pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
+use hyper::body::{Body as _, Incoming};
+use ring::digest::{Context, SHA256};
+
+use super::checksum::{Algorithm, Summing, Sums};
+use super::chunks::Chunks;
+use super::error::{Code, Error, Result};
+use super::request::Request;
+use super::signature::{Chain, UNSIGNED, content_hash};
+use crate::client::BlockReader;
+use crate::runtime::{self, Buffer};
+
+/// Longest object in one request, and longest part, as in S3.
+pub(crate) const LEN_MAX: u64 = 5 << 30;
+/// Longest wait for bytes, as in S3. Each byte that comes gives [`BYTE_TIME`] of it back.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// 4,000 bytes a second.
+const BYTE_TIME: Duration = Duration::from_micros(250);
+/// For how long the body of a refused request is read and dropped.
+const DRAIN_MAX: Duration = Duration::from_secs(2);
+
+/// The bytes of a body as they arrive.
+pub(crate) struct Inflow {
+    incoming: Incoming,
+    patience: Duration,
+    /// True while the sender waits for `100 Continue`.
+    is_withheld: bool,
+}
+
+impl Inflow {
+    pub(crate) const fn new(incoming: Incoming, is_withheld: bool) -> Self {
+        Self { incoming, patience: PATIENCE, is_withheld }
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>> {
+        self.is_withheld = false;
+        let began = runtime::now();
+        let frame =
+            runtime::timeout(self.patience, poll_fn(|cx| Pin::new(&mut self.incoming).poll_frame(cx))).await;
+        let frame =
+            frame.map_err(|_| Code::RequestTimeout.because("the body has stopped, or comes too slowly"))?;
+        let Some(frame) = frame else { return Ok(None) };
+        let frame = frame.map_err(|_| Code::IncompleteBody.because("the body is shorter than announced"))?;
+        let bytes = frame.into_data().unwrap_or_default();
+        let earned = BYTE_TIME * u32::try_from(bytes.len()).unwrap_or(u32::MAX);
+        self.patience = (self.patience.saturating_sub(began.elapsed()) + earned).min(PATIENCE);
+        Ok(Some(bytes))
+    }
+
+    /// Drops the rest, because many clients read no answer before they have sent all. Returns whether the
+    /// connection can take another request.
+    pub(crate) async fn drain(&mut self) -> bool {
+        // Some versions of botocore misread the next answer if they have waited in vain, even without a body.
+        if self.is_withheld {
+            return false;
+        }
+        let all = async {
+            while !self.incoming.is_end_stream() && self.next().await?.is_some() {}
+            Ok::<_, Error>(())
+        };
+        matches!(runtime::timeout(DRAIN_MAX, all).await, Ok(Ok(())))
+    }
+}
+
+/// The decoded and verified bytes of a body.
+pub(crate) struct Body<'r> {
+    inflow: &'r mut Inflow,
+    undecoded: Bytes,
+    unread: Bytes,
+    chunks: Option<Chunks>,
+    len: u64,
+    pub(crate) announced_len: Option<u64>,
+    sha256: Option<(Vec<u8>, Context)>,
+    md5: Option<Vec<u8>>,
+    /// The checksum that the sender states. Without a value, it comes in the trailer.
+    stated: Option<(Algorithm, Option<String>)>,
+    summing: Summing,
+    /// Set once the whole body is verified.
+    sums: Option<Sums>,
+}
+
+impl<'r> Body<'r> {
+    pub(crate) fn new(request: &Request, inflow: &'r mut Inflow, chain: Chain) -> Result<Self> {
+        let (mut chunks, mut sha256) = (None, None);
+        match content_hash(request) {
+            UNSIGNED => {}
+            "STREAMING-UNSIGNED-PAYLOAD-TRAILER" => chunks = Some(Chunks::new(None)),
+            "STREAMING-AWS4-HMAC-SHA256-PAYLOAD" | "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER" => {
+                chunks = Some(Chunks::new(Some(chain)))
+            }
+            hex => {
+                let hash = HEXLOWER_PERMISSIVE.decode(hex.as_bytes()).unwrap_or_default();
+                Code::InvalidArgument.unless(hash.len() == 32, "x-amz-content-sha256 is not valid")?;
+                sha256 = Some((hash, Context::new(&SHA256)));
+            }
+        }
+        let decoded_len = request.number("x-amz-decoded-content-length")?;
+        let announced_len = decoded_len.or(inflow.incoming.size_hint().exact().filter(|_| chunks.is_none()));
+        require_short(announced_len.unwrap_or(0))?;
+        let md5 =
+            request.header("content-md5").map(|text| BASE64.decode(text.as_bytes()).unwrap_or_default());
+        Code::InvalidDigest
+            .unless(md5.as_ref().is_none_or(|md5| md5.len() == 16), "Content-MD5 is not valid")?;
+        let trailer = request.header("x-amz-trailer").map(Algorithm::named).transpose()?;
+        let in_header = |one: Algorithm| Some((one, Some(request.header(one.header())?.to_owned())));
+        let mut all = Algorithm::ALL.into_iter().filter_map(in_header).chain(trailer.map(|one| (one, None)));
+        let stated = all.next();
+        Code::InvalidRequest.unless(all.next().is_none(), "a request may have only one checksum")?;
+        let summing = Summing::new(stated.as_ref().map(|(algorithm, _)| *algorithm));
+        let (undecoded, unread) = Default::default();
+        Ok(Self {
+            inflow,
+            undecoded,
+            unread,
+            chunks,
+            len: 0,
+            announced_len,
+            sha256,
+            md5,
+            stated,
+            summing,
+            sums: None,
+        })
+    }
+
+    /// Computes this checksum even if the sender states none. Call it before the first read.
+    pub(crate) fn sum_with(&mut self, algorithm: Algorithm) -> Result<()> {
+        self.summing = Summing::new(Some(algorithm));
+        let agrees = self.stated.as_ref().is_none_or(|(stated, _)| *stated == algorithm);
+        Code::InvalidRequest
+            .unless(agrees, "a part must have the kind of checksum that its upload began with")
+    }
+
+    /// Takes a stated checksum that is not about this body.
+    pub(crate) fn take_stated(&mut self) -> Option<(Algorithm, String)> {
+        let (algorithm, value) = self.stated.take_if(|(_, value)| value.is_some())?;
+        Some((algorithm, value?))
+    }
+
+    /// The next bytes; none at the end.
+    async fn next(&mut self) -> Result<Bytes> {
+        while self.sums.is_none() {
+            if self.undecoded.is_empty() {
+                match self.inflow.next().await? {
+                    Some(bytes) => self.undecoded = bytes,
+                    None => self.sums = Some(self.verify()?),
+                }
+                continue;
+            }
+            let bytes = match &mut self.chunks {
+                Some(chunks) => chunks.take(&mut self.undecoded)?,
+                None => std::mem::take(&mut self.undecoded),
+            };
+            self.len += bytes.len() as u64;
+            require_short(self.len)?;
+            Code::IncompleteBody.unless(
+                self.announced_len.is_none_or(|len| self.len <= len),
+                "the body is longer than announced",
+            )?;
+            self.summing.update(&bytes);
+            self.sha256.iter_mut().for_each(|(_, hash)| hash.update(&bytes));
+            if !bytes.is_empty() {
+                return Ok(bytes);
+            }
+        }
+        Ok(Bytes::new())
+    }
+
+    fn verify(&mut self) -> Result<Sums> {
+        let awaited = self.stated.as_ref().filter(|(_, value)| value.is_none()).map(|(one, _)| one.header());
+        let trailer = self.chunks.take().map_or(Ok(None), |chunks| chunks.end(awaited))?;
+        Code::IncompleteBody.unless(
+            self.announced_len.is_none_or(|len| self.len == len),
+            "the body is shorter than announced",
+        )?;
+        let is_signed = self.sha256.take().is_none_or(|(stated, hash)| hash.finish().as_ref() == stated);
+        Code::XAmzContentSHA256Mismatch.unless(is_signed, "the body is not the one that was signed")?;
+        let sums = std::mem::take(&mut self.summing).finish();
+        Code::BadDigest.unless(
+            self.md5.as_ref().is_none_or(|md5| *md5 == sums.md5),
+            "Content-MD5 does not match the body",
+        )?;
+        let computed = sums.checksum.as_ref().map(|(_, sum)| BASE64.encode(sum));
+        let matches = self.stated.take().is_none_or(|(_, value)| value.or(trailer) == computed);
+        Code::BadDigest.unless(matches, "the checksum does not match the body").map(|()| sums)
+    }
+
+    /// The whole body, which may have `len_max` bytes.
+    pub(crate) async fn all(&mut self, len_max: u32) -> Result<Vec<u8>> {
+        let mut all = Vec::new();
+        while self.sums.is_none() {
+            let fits = self.announced_len.unwrap_or(self.len) <= u64::from(len_max);
+            Code::MaxMessageLengthExceeded.unless(fits, "the body is too long for this request")?;
+            all.extend_from_slice(&self.next().await?);
+        }
+        Ok(all)
+    }
+
+    pub(crate) fn sums(&self) -> Result<Sums> {
+        self.sums.clone().ok_or_else(|| Code::InternalError.because("the body was not read to its end"))
+    }
+}
+
+fn require_short(len: u64) -> Result<()> {
+    Code::EntityTooLarge.unless(len <= LEN_MAX, "one request stores at most 5 GiB: use a multipart upload")
+}
+
+impl BlockReader for &mut Body<'_> {
+    async fn fill(&mut self, mut room: Buffer, mut filled: usize) -> io::Result<(Buffer, usize)> {
+        while filled < room.len() && self.sums.is_none() {
+            if self.unread.is_empty() {
+                self.unread = self.next().await.map_err(io::Error::other)?;
+            }
+            let len = self.unread.len().min(room.len() - filled);
+            room[filled..filled + len].copy_from_slice(&self.unread.split_to(len));
+            filled += len;
+        }
+        Ok((room, filled))
+    }
+}

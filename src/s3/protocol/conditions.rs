@@ -1,0 +1,93 @@
+//! Conditions and ranges of requests (RFC 9110, sections 13 and 14).
+
+use std::ops::Range;
+
+use chrono::DateTime;
+
+use super::error::{Code, Result};
+use super::request::Request;
+use crate::types::Timestamp;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Conditions {
+    pub(crate) matches: Option<String>,
+    pub(crate) matches_none: Option<String>,
+    pub(crate) modified_since: Option<i64>,
+    pub(crate) unmodified_since: Option<i64>,
+}
+
+impl Conditions {
+    /// The conditions in the headers whose names begin with `prefix`.
+    pub(crate) fn of(request: &Request, prefix: &str) -> Self {
+        let text = |name: &str| {
+            let name = [prefix, name].concat();
+            request.header(&name).map(|_| request.joined(&name))
+        };
+        Self {
+            matches: text("if-match"),
+            matches_none: text("if-none-match"),
+            modified_since: text("if-modified-since").as_deref().and_then(seconds),
+            unmodified_since: text("if-unmodified-since").as_deref().and_then(seconds),
+        }
+    }
+
+    pub(crate) fn are_none(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// For a read: false if the caller has this object already.
+    pub(crate) fn is_modified(&self, etag: &str, mtime: Timestamp) -> Result<bool> {
+        require(match &self.matches {
+            Some(list) => names(list, etag),
+            None => self.unmodified_since.is_none_or(|since| mtime.secs() <= since),
+        })?;
+        Ok(match &self.matches_none {
+            Some(list) => !names(&list.replace("W/", ""), etag),
+            None => self.modified_since.is_none_or(|since| mtime.secs() > since),
+        })
+    }
+
+    /// For a change, and for the source of a copy.
+    pub(crate) fn require(&self, etag: &str, mtime: Timestamp) -> Result<()> {
+        require(self.is_modified(etag, mtime)?)
+    }
+}
+
+fn require(holds: bool) -> Result<()> {
+    Code::PreconditionFailed.unless(holds, "the object does not meet a condition of the request")
+}
+
+fn names(list: &str, etag: &str) -> bool {
+    list.split(',').map(str::trim).any(|one| one == "*" || one.trim_matches('"') == etag.trim_matches('"'))
+}
+
+fn seconds(date: &str) -> Option<i64> {
+    DateTime::parse_from_rfc2822(date).ok().map(|time| time.timestamp())
+}
+
+/// The bytes that a read asks for. As in S3, it gets the whole object if `Range` is not one valid range.
+pub(crate) fn range(
+    request: &Request,
+    size: u64,
+    etag: &str,
+    mtime: Timestamp,
+) -> Result<Option<Range<u64>>> {
+    let is_same =
+        request.header("if-range").is_none_or(|was| was == etag || seconds(was) == Some(mtime.secs()));
+    let range = match request.header("range").filter(|_| is_same).and_then(ends) {
+        Some((Some(first), Some(last))) if first <= last => first..size.min(last.saturating_add(1)),
+        Some((Some(first), None)) => first..size,
+        Some((None, Some(len))) => size.saturating_sub(len)..size,
+        _ => return Ok(None),
+    };
+    Code::InvalidRange
+        .unless(!range.is_empty(), "the range lies beyond the end of the object")
+        .map(|()| Some(range))
+}
+
+/// The numbers in `bytes=FIRST-LAST`.
+pub(crate) fn ends(text: &str) -> Option<(Option<u64>, Option<u64>)> {
+    let (first, last) = text.strip_prefix("bytes=")?.split_once('-')?;
+    let number = |text: &str| if text.is_empty() { Some(None) } else { text.parse().ok().map(Some) };
+    number(first).zip(number(last))
+}

@@ -1,0 +1,11 @@
+//! S3 on the wire. Nothing here asks the cluster.
+
+pub(crate) mod body;
+pub(crate) mod checksum;
+pub(crate) mod chunks;
+pub(crate) mod conditions;
+pub(crate) mod error;
+pub(crate) mod request;
+pub(crate) mod response;
+pub(crate) mod signature;
+pub(crate) mod xml;

@@ -1,0 +1,214 @@
+//! Accepts connections, with or without TLS, and runs the gateway's chores.
+//!
+//! Holds: the number of connections is bounded, and those without a valid signature cannot lock out the
+//! others. A request runs to its end even if its connection breaks, so that it frees what it has stored.
+
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use parking_lot::Mutex;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::either::Either;
+
+use crate::client::Client;
+use crate::net::Lobby;
+use crate::runtime::{self, Failures, Tasks};
+use crate::service::Service;
+
+/// Most connections. Further ones wait in the kernel's queue.
+const CONNECTIONS_MAX: usize = 4096;
+/// Most connections that have not sent a valid signature yet.
+const STRANGERS_MAX: usize = 1024;
+/// Most bytes that a connection buffers, and so the longest head of a request.
+const BUFFER_LEN: usize = 128 << 10;
+/// Longest wait for a handshake, for the head of a request, and for a peer that takes no bytes.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// Pause after accept has failed, for instance for lack of descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Time between two searches for abandoned uploads, and two readings of the certificate.
+const CHORES_PERIOD: Duration = Duration::from_secs(3600);
+
+/// How a gateway runs.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The address to listen on.
+    pub listen: SocketAddr,
+    /// The host `BUCKET.DOMAIN` names a bucket.
+    pub domain: String,
+    /// The PEM files of the certificate chain and of its key. With them, the gateway speaks only TLS.
+    pub tls: Option<(PathBuf, PathBuf)>,
+    /// An upload that gets no part for so long is removed.
+    pub upload_expiry: Duration,
+}
+
+/// A running gateway.
+pub struct Gateway {
+    url: String,
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    options: Options,
+    service: Service,
+    tls: Mutex<Option<TlsAcceptor>>,
+    tasks: Tasks,
+}
+
+impl Gateway {
+    /// Listens, and serves the files of `client`. That client must be allowed to change all files.
+    ///
+    /// # Errors
+    /// When the address or the certificate cannot be used.
+    pub async fn start(client: &Client, options: Options) -> io::Result<Self> {
+        let tls = options.tls.as_ref().map(acceptor).transpose()?;
+        let bound = TcpListener::bind(options.listen).await;
+        let listener =
+            bound.map_err(|e| runtime::cannot_listen(format_args!("{} for S3", options.listen), &e))?;
+        let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
+        // With leases, each write through another gateway would wait for a recall.
+        client.pause_caching(Duration::MAX);
+        let service = Service::new(client, &options.domain);
+        let shared = Arc::new(Shared { options, service, tls: Mutex::new(tls), tasks: Tasks::new() });
+        let (own, stop) = (shared.clone(), shared.tasks.stopping());
+        shared.tasks.spawn("s3", async move {
+            // A sweep that is cut off leaves parts for the next one.
+            tokio::select! {
+                () = own.accept(listener) => {}
+                () = Box::pin(own.do_chores()) => {}
+                () = stop.stopped() => {}
+            }
+        });
+        Ok(Self { url, shared })
+    }
+
+    /// The endpoint.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Waits a bounded time for the requests in flight, and closes.
+    pub async fn stop(&self) {
+        self.shared.tasks.stop().await;
+    }
+}
+
+impl Shared {
+    async fn accept(self: &Arc<Self>, listener: TcpListener) {
+        let (places, lobby) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Lobby::new(STRANGERS_MAX));
+        while let Ok(place) = places.clone().acquire_owned().await {
+            let (stream, peer) = match listener.accept().await {
+                Ok(accepted) => accepted,
+                Err(error) => {
+                    static FAILURES: Failures = Failures::new();
+                    if let Some(failures) = FAILURES.failed(&error) {
+                        logs::warn!(%error, failures, "s3 accept failed");
+                    }
+                    runtime::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                }
+            };
+            let (shared, guest) = (self.clone(), lobby.enter(peer.ip()));
+            self.tasks.spawn("s3-connection", async move {
+                let connection = Arc::new(Connection { shared, signed: Notify::new(), _place: place });
+                let mut serving = Box::pin(connection.serve(stream));
+                // Only a connection that has changed nothing can be displaced.
+                let ended = tokio::select! {
+                    ended = &mut serving => ended,
+                    () = connection.signed.notified() => serving.await,
+                    () = guest.displaced() => Ok(()),
+                };
+                if let Err(error) = ended {
+                    logs::debug!(%peer, %error, "connection broke");
+                }
+            });
+        }
+    }
+
+    async fn do_chores(&self) {
+        loop {
+            runtime::sleep(CHORES_PERIOD.min(self.options.upload_expiry)).await;
+            match self.options.tls.as_ref().map(acceptor).transpose() {
+                Ok(tls) => *self.tls.lock() = tls,
+                Err(error) => logs::warn!(%error, "the old certificate stays in use"),
+            }
+            if let Err(error) = self.service.sweep(self.options.upload_expiry).await {
+                logs::warn!(%error, "cannot search for abandoned uploads");
+            }
+        }
+    }
+}
+
+/// A request keeps its connection's place, so the number of requests is bounded too.
+struct Connection {
+    shared: Arc<Shared>,
+    signed: Notify,
+    _place: OwnedSemaphorePermit,
+}
+
+impl Connection {
+    async fn serve(self: &Arc<Self>, stream: TcpStream) -> io::Result<()> {
+        stream.set_nodelay(true)?;
+        socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(IDLE_MAX))?;
+        let tls = self.shared.tls.lock().clone();
+        let stream = match tls {
+            None => Either::Left(stream),
+            Some(tls) => Either::Right(
+                runtime::timeout(IDLE_MAX, tls.accept(stream))
+                    .await
+                    .map_err(|_| io::ErrorKind::TimedOut)??,
+            ),
+        };
+        let service = service_fn(|request| {
+            let (own, (sender, answer)) = (self.clone(), oneshot::channel());
+            self.shared.tasks.spawn("s3-request", async move {
+                // If the connection is gone, nobody needs the answer.
+                let _ = sender.send(own.shared.service.answer(request, &own.signed).await.finish());
+            });
+            answer
+        });
+        let mut builder = http1::Builder::new();
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(IDLE_MAX)
+            .max_buf_size(BUFFER_LEN)
+            .half_close(true);
+        let (mut serving, stop) =
+            (pin!(builder.serve_connection(TokioIo::new(stream), service)), self.shared.tasks.stopping());
+        // At a stop, the request in flight is still answered.
+        tokio::select! {
+            ended = &mut serving => return ended.map_err(io::Error::other),
+            () = stop.stopped() => serving.as_mut().graceful_shutdown(),
+        }
+        serving.await.map_err(io::Error::other)
+    }
+}
+
+#[allow(deprecated, reason = "only because ring has no post-quantum key exchange")]
+fn acceptor((chain, key): &(PathBuf, PathBuf)) -> io::Result<TlsAcceptor> {
+    let load = || -> Result<_, Box<dyn std::error::Error>> {
+        let chain = CertificateDer::pem_file_iter(chain)?.collect::<Result<_, _>>()?;
+        let builder =
+            rustls::ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
+        Ok(Arc::new(builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(key)?)?).into())
+    };
+    load().map_err(|why| {
+        io::Error::other(format!(
+            "cannot use the certificate {} with the key {}: {why}",
+            chain.display(),
+            key.display()
+        ))
+    })
+}

@@ -1,0 +1,132 @@
+//! Answers one request: checks its signature, and runs its operation with the rights of the access key.
+//!
+//! Holds: without a valid signature, a request learns only whether the gateway is ready, and what the CORS
+//! rules of a bucket allow.
+
+use std::time::Duration;
+
+use hyper::HeaderMap;
+use hyper::body::Incoming;
+use hyper::http::request::Parts;
+use tokio::sync::{Notify, Semaphore};
+
+use crate::bucket::{self, Bucket, UMASK};
+use crate::calls::call::Call;
+use crate::calls::{self, cors, parts};
+use crate::client::Client;
+use crate::credentials::Credentials;
+use crate::protocol::body::{Body, Inflow};
+use crate::protocol::error::{Code, Result};
+use crate::protocol::request::Request;
+use crate::protocol::response::Response;
+use crate::protocol::signature::Signature;
+use crate::runtime::{self, Failures};
+use crate::types::{Cred, Timestamp};
+
+/// Bytes of XML that may be arriving at one time.
+const DOCUMENTS_LEN_MAX: usize = 64 << 20;
+/// In how many directories of buckets a preflight that names no access key is looked up.
+const PREFLIGHT_PATHS_MAX: usize = 32;
+
+pub(crate) struct Service {
+    /// It has the rights of root.
+    client: Client,
+    domain: String,
+    credentials: Credentials,
+    documents: Semaphore,
+}
+
+impl Service {
+    pub(crate) fn new(client: &Client, domain: &str) -> Self {
+        let client = client.with_cred(Cred::root()).with_umask(UMASK);
+        let (credentials, documents) = (Credentials::new(client.clone()), Semaphore::new(DOCUMENTS_LEN_MAX));
+        Self { client, domain: domain.to_ascii_lowercase(), credentials, documents }
+    }
+
+    /// Notifies `signed` if the signature is right.
+    pub(crate) async fn answer(&self, request: hyper::Request<Incoming>, signed: &Notify) -> Response {
+        let (parts, incoming) = request.into_parts();
+        let (method, uri, id) =
+            (parts.method.clone(), parts.uri.clone(), format!("{:016X}", runtime::random_u64()));
+        let (mut inflow, mut cors) =
+            (Inflow::new(incoming, parts.headers.contains_key("expect")), HeaderMap::new());
+        let mut response = Box::pin(self.run(parts, &mut inflow, &mut cors, signed)).await.unwrap_or_else(|error| {
+            static FAILURES: Failures = Failures::new();
+            let is_ours = error.code.status() >= 500 && error.code != Code::NotImplemented;
+            if is_ours && let Some(failures) = FAILURES.failed(error.code.status()) {
+                logs::warn!(request = %id, %method, path = uri.path(), %error, failures, "request failed");
+            }
+            Response::error(&error, &id)
+        });
+        logs::debug!(request = %id, %method, path = uri.path(), status = response.status, "request answered");
+        response.headers.extend(cors);
+        let closes = (!inflow.drain().await).then_some("close");
+        response.with("x-amz-request-id", id).with("vary", "Origin").with_some("connection", closes)
+    }
+
+    async fn run(
+        &self,
+        parts: Parts,
+        inflow: &mut Inflow,
+        cors: &mut HeaderMap,
+        signed: &Notify,
+    ) -> Result<Response> {
+        let mut request = Request::new(parts, &self.domain)?;
+        match (
+            request.method.as_str(),
+            request.uri.path(),
+            request.uri.query(),
+            request.header("authorization"),
+        ) {
+            ("OPTIONS", ..) => return self.preflight(&request).await,
+            ("GET" | "HEAD", "/healthz", None, None) => return Ok(Response::empty(200)),
+            ("GET" | "HEAD", "/readyz", None, None) => {
+                return self.credentials.paths().await.map(|_| Response::empty(200));
+            }
+            _ => {}
+        }
+        let signature = Signature::of(&request, runtime::wall_clock().secs())?;
+        let access = self.credentials.get(signature.key_id).await?;
+        let chain = signature.verify(&request, &access.secret)?;
+        signed.notify_one();
+        request.restore_headers()?;
+        let client = self.client.with_cred(Cred { uid: access.uid, gid: access.gid, groups: Vec::new() });
+        let call = Call { request: &request, access: &access, client, documents: &self.documents };
+        if request.header("origin").is_some() && !request.bucket.is_empty() {
+            *cors = cors::permission(call.bucket()?, &request).await?;
+        }
+        let mut body = Body::new(&request, inflow, chain)?;
+        calls::route(&call, &mut body)?.await
+    }
+
+    /// A preflight is not signed, so its bucket may lie in the directory of any access key. The browser
+    /// checks again with the answer to the real request.
+    async fn preflight(&self, request: &Request) -> Result<Response> {
+        let is_whole =
+            request.header("origin").and(request.header("access-control-request-method")).is_some();
+        Code::InvalidRequest
+            .unless(is_whole, "a preflight needs Origin and Access-Control-Request-Method")?;
+        let paths = match request.text("X-Amz-Credential").split_once('/') {
+            Some((id, _)) => [self.credentials.get(id).await?.path.clone()].into(),
+            None => self.credentials.paths().await?,
+        };
+        for mut path in paths.into_iter().take(PREFLIGHT_PATHS_MAX) {
+            path.push(bucket::name(&request.bucket)?);
+            let headers = cors::permission(Bucket { client: self.client.clone(), path }, request).await?;
+            if !headers.is_empty() {
+                return Ok(Response { headers, ..Response::empty(200) });
+            }
+        }
+        Err(Code::AccessForbidden.because("no CORS rule of the bucket allows this request"))
+    }
+
+    /// Removes the uploads that have got no part for so long.
+    pub(crate) async fn sweep(&self, age: Duration) -> Result<()> {
+        let since =
+            Timestamp(runtime::wall_clock().0.saturating_sub(age.as_nanos().try_into().unwrap_or(i64::MAX)));
+        for path in self.credentials.paths().await? {
+            parts::sweep(&self.client, &path, since).await?;
+        }
+        Ok(())
+    }
+}

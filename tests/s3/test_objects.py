@@ -1,0 +1,143 @@
+"""Objects are files, and all gateways and mounts agree on them."""
+
+import base64
+import hashlib
+import os
+import zlib
+
+from botocore.exceptions import BotoCoreError, ClientError
+from world import MIB, Case, client, gateway, needs_mount, run, until, world
+
+
+class Objects(Case):
+    def test_objects_keep_their_bytes_headers_and_tags(self) -> None:
+        key = "d/<a&b> +%ü"
+        for size, checksum in [(0, "CRC32"), (4096, "SHA1"), (4097, "SHA256"), (4 * MIB + 9, "CRC32")]:
+            body = os.urandom(size)
+            extras = {"Metadata": {"a": "b  c"}, "ContentType": "a/b", "Tagging": "t=1+2"}
+            self.tls.put_object(**self.at(key), Body=body, ChecksumAlgorithm=checksum, **extras)
+            self.s3.copy_object(**self.at("copy"), CopySource=self.at(key))
+            got = self.s3.get_object(**self.at("copy"))
+            self.assertEqual(got["Body"].read(), body)
+            self.assertEqual(got["ETag"], f'"{hashlib.md5(body).hexdigest()}"')
+            self.assertEqual((got["Metadata"], got["ContentType"]), ({"a": "b  c"}, "a/b"))
+            self.assertTrue(f"Checksum{checksum}" in got and "ContentEncoding" not in got)
+        self.assertEqual(self.get(key, Range="bytes=-20"), body[-20:])
+        tags = self.s3.get_object_tagging(**self.at("copy"))["TagSet"]
+        self.assertEqual(tags, [{"Key": "t", "Value": "1 2"}])
+        self.assertEqual(self.keys(), ["copy", key])
+
+    def test_listings_are_in_byte_order_and_implied_directories_go(self) -> None:
+        keys = ["a-b", "a.b", "a/x/y", "a/z", "a0", "m/", "m/n"]
+        for key in reversed(keys):
+            self.put(key)
+        self.assertEqual(self.keys(MaxKeys=2), keys)
+        self.assertEqual(self.keys(MaxKeys=1, Delimiter="/"), ["a-b", "a.b", "a/", "a0", "m/"])
+        self.assertEqual(self.keys(Prefix="a/", StartAfter="a/x/y"), ["a/z"])
+        for key in ["a", "a0/b", "a0/"]:
+            with self.refused("KeyConflict"):
+                self.put(key)
+        self.s3.delete_objects(Bucket=self.bucket, Delete={"Objects": [{"Key": key} for key in keys]})
+        self.s3.delete_bucket(Bucket=self.bucket)
+
+    def test_any_gateway_continues_an_upload(self) -> None:
+        first, kind = os.urandom(5 * MIB + 1), {"ChecksumAlgorithm": "CRC32", "ChecksumType": "FULL_OBJECT"}
+        self.put("source", b"0123456789")
+        at = self.at("d/big")
+        at["UploadId"] = self.s3.create_multipart_upload(**at, **kind)["UploadId"]
+        self.tls.upload_part(**at, PartNumber=1, Body=first)
+        self.s3.upload_part_copy(
+            **at, PartNumber=7, CopySource=self.at("source"), CopySourceRange="bytes=2-4"
+        )
+        self.assertEqual(self.keys(Delimiter="/"), ["source"])
+        parts = [
+            {"PartNumber": p["PartNumber"], "ETag": p["ETag"]} for p in self.s3.list_parts(**at)["Parts"]
+        ]
+        with self.refused("InvalidPart"):
+            self.s3.complete_multipart_upload(**at, MultipartUpload={"Parts": [parts[0] | {"ETag": "x"}]})
+        for s3 in [self.tls, self.s3]:
+            done = s3.complete_multipart_upload(**at, MultipartUpload={"Parts": parts}, IfNoneMatch="*")
+            crc = int.from_bytes(base64.b64decode(done["ChecksumCRC32"]), "big")
+            self.assertEqual(crc, zlib.crc32(first + b"234"))
+        self.assertEqual((self.get("d/big"), self.get("d/big", PartNumber=2)), (first + b"234", b"234"))
+        self.assertNotIn(".s3-uploads", run("fs", "ls", "-a", f"/{self.bucket}"))
+
+    def test_an_abandoned_upload_expires(self) -> None:
+        upload = self.s3.create_multipart_upload(**self.at("a"))["UploadId"]
+        self.s3.upload_part(**self.at("a"), UploadId=upload, PartNumber=1, Body=b"x")
+        self.assertEqual(self.s3.list_multipart_uploads(Bucket=self.bucket)["Uploads"][0]["UploadId"], upload)
+        sweeper, _ = gateway("--upload-expiry=1s")
+        until("the expiry", lambda: "Uploads" not in self.s3.list_multipart_uploads(Bucket=self.bucket))
+        sweeper.terminate()
+        self.assertEqual(sweeper.wait(), 0)
+
+    def test_an_access_key_stays_in_its_bounds_until_it_is_revoked(self) -> None:
+        self.put("inner/a", b"a")
+        self.put("other/a", b"b")
+        key = self.access_key("--path", f"/{self.bucket}", "--bucket", "inner")
+        bound, reader = client(world().url, key), client(world().url, self.access_key("--read-only"))
+        user = client(world().url, self.access_key("--uid", "4321"))
+        self.assertEqual([bucket["Name"] for bucket in bound.list_buckets()["Buckets"]], ["inner"])
+        with self.refused("AccessDenied"):
+            bound.copy_object(Bucket="inner", Key="b", CopySource="other/a")
+        for s3 in [reader, user]:
+            self.assertEqual(s3.get_object(**self.at("inner/a"))["Body"].read(), b"a")
+            for call in [
+                s3.put_object,
+                s3.delete_object,
+                s3.create_multipart_upload,
+                s3.delete_object_tagging,
+            ]:
+                with self.refused("AccessDenied"):
+                    call(**self.at("inner/a"))
+        (world().dir / "private").touch(0o600)
+        run("fs", "put", str(world().dir / "private"), f"/{self.bucket}/")
+        with self.refused("AccessDenied"):
+            user.get_object(**self.at("private"))
+        self.assertNotIn(key["secret"], run("keys", "s3", "list", "--json"))
+        run("keys", "s3", "revoke", key["name"])
+        with self.refused("InvalidAccessKeyId"):
+            until("the revocation", lambda: not bound.list_buckets())
+
+    @needs_mount
+    def test_a_mount_sees_objects_and_its_unsent_writes_count(self) -> None:
+        top, etag = world().mount / self.bucket, self.put("a", b"old", Metadata={"m": "1"})
+        self.assertEqual(((top / "a").read_bytes(), os.listxattr(top / "a")), (b"old", []))
+        (top / "a").chmod(0o640)
+        self.assertEqual(self.get("a", IfMatch=etag), b"old")
+        with open(top / "a", "r+b", buffering=0) as file:
+            file.write(b"n")
+            with self.refused("PreconditionFailed"):
+                self.put("a", b"lost", IfMatch=etag)
+            file.write(b"ew")
+            head = self.s3.head_object(**self.at("a"))
+            self.assertEqual((self.get("a"), head["ETag"][-3:], head["Metadata"]), (b"new", '-1"', {}))
+            self.put("a", b"newer", IfMatch=head["ETag"])
+        self.assertEqual((top / "a").read_bytes(), b"newer")
+        (top / "d/empty").mkdir(parents=True)
+        (top / "link").symlink_to("d")
+        names = sorted(f"d/{number}" for number in range(300))
+        for name in [*names, os.fsdecode(b"\xff")]:
+            (top / name).touch()
+        self.assertEqual(self.keys(MaxKeys=100), ["a", *names, "d/empty/"])
+        with self.refused("NoSuchKey"):
+            self.get("link/1")
+        for key in ["link", "link/new"]:
+            with self.refused("KeyConflict"):
+                self.put(key)
+
+    @needs_mount
+    def test_a_read_of_many_extents_gives_one_state_or_breaks(self) -> None:
+        old = (b"o" * 10 + bytes(MIB - 10)) * 24
+        with open(world().mount / self.bucket / "a", "wb", buffering=0) as file:
+            file.truncate(len(old))
+            for offset in range(0, len(old), MIB):
+                os.pwrite(file.fileno(), b"o" * 10, offset)
+            self.assertEqual(self.get("a", Range=f"bytes=5-{MIB + 4}"), old[5 : MIB + 5])
+            body = self.s3.get_object(**self.at("a"))["Body"]
+            os.pwrite(file.fileno(), b"n", 23 * MIB)
+            os.fsync(file.fileno())
+        try:
+            self.assertTrue(body.read() == old)
+        except (BotoCoreError, ClientError):
+            self.assertEqual(self.get("a")[23 * MIB], ord("n"))

@@ -1,0 +1,173 @@
+"""Requests made by hand: each bad one gets the error of S3, and leaves nothing."""
+
+import hashlib
+import hmac
+import http.client
+import os
+import re
+import socket
+import subprocess
+import time
+
+from world import MIB, Case, until, world
+
+BODY, CRC32C = b"123456789", "4waSgw=="
+SIGNED_CHUNKS = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+
+
+def sha256(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()
+
+
+def send(method: str, target: str, headers: dict[str, str], body: bytes = b"") -> http.client.HTTPConnection:
+    connection = http.client.HTTPConnection(world().url.removeprefix("http://"), timeout=120)
+    connection.request(method, target.removeprefix(world().url), body, headers)
+    return connection
+
+
+def code(connection: http.client.HTTPConnection) -> str:
+    response = connection.getresponse()
+    found = re.search("<Code>(.*?)</Code>", response.read().decode())
+    connection.close()
+    return found[1] if found else str(response.status)
+
+
+class Signed:
+    def __init__(self, method: str, target: str, headers: dict[str, str] | None = None, age: int = 0) -> None:
+        self.method, self.target, self.previous = method, target, ""
+        self.time = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time() - age))
+        self.scope = f"{self.time[:8]}/any/s3/aws4_request"
+        usual = {"host": "localhost", "x-amz-date": self.time, "x-amz-content-sha256": "UNSIGNED-PAYLOAD"}
+        self.headers = dict(sorted((usual | (headers or {})).items()))
+        names, lines = ";".join(self.headers), "".join(f"{k}:{v}\n" for k, v in self.headers.items())
+        path, _, query = target.partition("?")
+        canonical = "\n".join([method, path, query, lines, names, self.headers["x-amz-content-sha256"]])
+        self.headers["authorization"] = (
+            f"AWS4-HMAC-SHA256 Credential={os.environ['AWS_ACCESS_KEY_ID']}/{self.scope},"
+            f"SignedHeaders={names},Signature={self.sign('', sha256(canonical.encode()))}"
+        )
+
+    def sign(self, kind: str, hashes: str) -> str:
+        key = f"AWS4{os.environ['AWS_SECRET_ACCESS_KEY']}".encode()
+        text = f"AWS4-HMAC-SHA256{kind}\n{self.time}\n{self.scope}\n{self.previous}{hashes}"
+        for word in [*self.scope.split("/"), text]:
+            key = hmac.digest(key, word.encode(), "sha256")
+        self.previous = f"{key.hex()}\n"
+        return key.hex()
+
+    def chunks(self, trailer: str) -> bytes:
+        text = ""
+        for chunk in [BODY[:4], BODY[4:], b""]:
+            signature = self.sign("-PAYLOAD", f"{sha256(b'')}\n{sha256(chunk)}")
+            text += f"{len(chunk):x};chunk-signature={signature}\r\n{chunk.decode()}\r\n"
+        if trailer:
+            signature = self.sign("-TRAILER", sha256(f"{trailer}\n".encode()))
+            text = f"{text[:-2]}{trailer}\r\nx-amz-trailer-signature:{signature}\r\n\r\n"
+        return text.encode()
+
+    def send(self, body: bytes = BODY) -> http.client.HTTPConnection:
+        return send(self.method, self.target, self.headers, body)
+
+
+class Requests(Case):
+    def test_signatures_are_bound_to_their_request_and_time(self) -> None:
+        path = f"/{self.bucket}/d/a"
+        url, expired, endless = (
+            self.s3.generate_presigned_url("put_object", self.at("d/a"), seconds)
+            for seconds in [600, -9, 10**7]
+        )
+        for expected, sent in [
+            ("AccessDenied", send("PUT", path, {})),
+            ("InvalidRequest", send("PUT", path, {"authorization": "AWS id:version2"})),
+            ("RequestTimeTooSkewed", Signed("PUT", path, age=1000).send()),
+            ("SignatureDoesNotMatch", send("PUT", path + "b", Signed("PUT", path).headers)),
+            ("SignatureDoesNotMatch", send("DELETE", url, {})),
+            ("AccessDenied", send("PUT", url, {"x-amz-copy-source": "a/b"})),
+            ("AccessDenied", send("PUT", expired, {})),
+            ("AuthorizationQueryParametersError", send("PUT", endless, {})),
+        ]:
+            self.assertEqual(code(sent), expected)
+        self.assertEqual(self.keys(), [])
+        self.assertEqual(code(send("PUT", url, {}, BODY)), "200")
+        self.assertEqual(code(Signed("PUT", "/b", {"host": f"{self.bucket}.localhost:1"}).send()), "200")
+        self.assertEqual([self.get(key) for key in self.keys()], [BODY, BODY])
+
+    def test_bad_keys_headers_and_documents(self) -> None:
+        top = f"/{self.bucket}"
+        for key in ["../a", "a/%2e%2e/b", "a//b", "./a", "a%00", ".s3-uploads/a", "full/"]:
+            self.assertEqual(code(Signed("PUT", f"{top}/{key}").send()), "InvalidArgument", key)
+        self.assertEqual(code(Signed("PUT", f"{top}/{'n' * 256}").send()), "KeyTooLongError")
+        self.assertEqual(code(Signed("PUT", "/../a").send()), "InvalidBucketName")
+        self.assertEqual(code(Signed("DELETE", f"{top}?policy=").send()), "NotImplemented")
+        for expected, name, value in [
+            ("BadDigest", "content-md5", "A" * 22 + "=="),
+            ("InvalidDigest", "content-md5", "x"),
+            ("BadDigest", "x-amz-checksum-crc32", CRC32C),
+            ("BadDigest", "x-amz-trailer", "x-amz-checksum-crc32"),
+            ("XAmzContentSHA256Mismatch", "x-amz-content-sha256", sha256(b"")),
+            ("EntityTooLarge", "x-amz-decoded-content-length", str(6 << 30)),
+            ("MetadataTooLarge", "x-amz-meta-a", "a" * 9000),
+            ("NotImplemented", "x-amz-acl", "public-read"),
+            ("NotImplemented", "x-amz-server-side-encryption", "AES256"),
+        ]:
+            self.assertEqual(code(Signed("PUT", f"{top}/d/a", {name: value}).send()), expected, name)
+        for expected, document in [
+            ("MalformedXML", b"<Delete>" * 100_000),
+            (
+                "MalformedXML",
+                b'<!DOCTYPE a [<!ENTITY b "c">]><Delete><Object><Key>&b;</Key></Object></Delete>',
+            ),
+            ("MaxMessageLengthExceeded", b" " * (4 * MIB + 1)),
+        ]:
+            self.assertEqual(code(Signed("POST", f"{top}?delete=").send(document)), expected)
+        self.assertEqual(self.keys(), [])
+        self.put("a", BODY, ChecksumCRC64NVME="rosUhgp5mIg=")
+        with self.refused("InvalidArgument"):
+            self.get("a", ResponseContentType="a\r\nb: c")
+
+    def test_signed_chunks(self) -> None:
+        for expected, length, checksum, old, new in [
+            ("IncompleteBody", 8, "", b"", b""),
+            ("IncompleteBody", 10, "", b"", b""),
+            ("IncompleteBody", 9, "", b"\n1234\r", b"\n12345\r"),
+            ("SignatureDoesNotMatch", 9, "", b"\n1234\r", b"\n4321\r"),
+            ("SignatureDoesNotMatch", 9, "AAAAAA==", b"AAAAAA==", CRC32C.encode()),
+            ("BadDigest", 9, "AAAAAA==", b"", b""),
+            ("200", 9, "", b"", b""),
+            ("200", 9, CRC32C, b"", b""),
+        ]:
+            headers = {"x-amz-content-sha256": SIGNED_CHUNKS, "x-amz-decoded-content-length": str(length)}
+            if checksum:
+                headers["x-amz-content-sha256"] += "-TRAILER"
+                headers["x-amz-trailer"] = "x-amz-checksum-crc32c"
+            request = Signed("PUT", f"/{self.bucket}/a", headers)
+            body = request.chunks(checksum and f"x-amz-checksum-crc32c:{checksum}")
+            self.assertEqual(code(request.send(body.replace(old, new))), expected)
+            self.assertEqual([self.get(key) for key in self.keys()], [BODY] * (expected == "200"))
+
+    def test_bodies_that_end_early_or_stall_leave_no_block(self) -> None:
+        def blocks() -> set[str]:
+            command = ["find", *world().dir.glob("data-?"), "-ignore_readdir_race", "-size", "+3M"]
+            return set(subprocess.check_output(command, text=True).splitlines())
+
+        request = Signed("PUT", f"/{self.bucket}/d/a", {"content-length": str(9 * MIB)})
+        stalled, before = request.send(), blocks()
+        cut = request.send(bytes(5 * MIB))
+        until("the first block", lambda: blocks() - before)
+        cut.sock.shutdown(socket.SHUT_WR)
+        self.assertEqual((code(cut), code(stalled), self.keys()), ("IncompleteBody", "RequestTimeout", []))
+        until("the block to be freed", lambda: not blocks() - before)
+
+    def test_cors_rules_decide_preflights_and_answers(self) -> None:
+        rules = [
+            {"AllowedOrigins": ["https://*.example"], "AllowedMethods": ["PUT"], "ExposeHeaders": ["ETag"]}
+        ]
+        self.s3.put_bucket_cors(Bucket=self.bucket, CORSConfiguration={"CORSRules": rules})
+        self.assertEqual(self.tls.get_bucket_cors(Bucket=self.bucket)["CORSRules"], rules)
+        url = self.s3.generate_presigned_url("put_object", self.at("a"))
+        for origin, is_allowed in [("https://a.example", True), ("https://a.example.test", False)]:
+            for method, target in [("OPTIONS", url), ("OPTIONS", url.split("?")[0]), ("PUT", url)]:
+                sent = send(method, target, {"origin": origin, "access-control-request-method": "PUT"})
+                allowed = sent.getresponse().getheader("access-control-allow-origin")
+                sent.close()
+                self.assertEqual(allowed, origin if is_allowed else None)
