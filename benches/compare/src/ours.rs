@@ -75,8 +75,8 @@ impl Ours {
     }
 
     /// Runs a command with an admin's key.
-    pub fn order(&self, words: &str) {
-        output(self.command(words).envs(self.key_files.iter().map(|[_, admin]| ("POHMELFS_KEY", admin))));
+    pub fn order(&self, words: &str) -> String {
+        output(self.command(words).envs(self.key_files.iter().map(|[_, admin]| ("POHMELFS_KEY", admin))))
     }
 
     /// The measurements of `pohmelfs bench`.

@@ -13,7 +13,7 @@ use crate::machine::sh;
 #[derive(Clone, Parser)]
 #[command(bin_name = "scripts/bench")]
 pub struct Plan {
-    /// meta, data, keys, memory, servers, size, quotas, snapshots, compaction, backup, mount, turns, link
+    /// meta, data, keys, s3, memory, servers, size, quotas, snapshots, compaction, backup, mount, turns, link
     #[arg(required = true)]
     pub suites: Vec<String>,
     /// One run at small sizes: shows that a suite works, not how fast the product is

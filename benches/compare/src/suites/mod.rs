@@ -7,6 +7,7 @@ mod files;
 mod meta;
 mod mounts;
 mod quotas;
+mod s3;
 mod servers;
 mod size;
 mod snapshots;
@@ -29,6 +30,7 @@ pub const ALL: &[Suite] = &[
     Suite::new("meta", "performance", meta::measure, &[]),
     Suite::new("data", "performance", data::measure, &[]).with_root(),
     Suite::new("keys", "performance", mounts::keys, &["calls", "mount", "bulk"]).with_root(),
+    Suite::new("s3", "performance", s3::measure, &["objects", "pages"]).with_root(),
     Suite::new("memory", "performance", size::memory, &[]),
     Suite::new("servers", "performance", servers::measure, &["share", "time", "recalls"]).with_root(),
     Suite::new(
