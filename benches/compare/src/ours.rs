@@ -75,7 +75,12 @@ impl Ours {
     }
 
     /// Runs a command with an admin's key.
-    pub fn order(&self, words: &str) -> String {
+    pub fn order(&self, words: &str) {
+        self.answer_to(words);
+    }
+
+    /// Like [`Ours::order`], and returns what the command has printed.
+    pub fn answer_to(&self, words: &str) -> String {
         output(self.command(words).envs(self.key_files.iter().map(|[_, admin]| ("POHMELFS_KEY", admin))))
     }
 

@@ -25,7 +25,7 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
     for run in 0..plan.runs(3) {
         for build in plan.builds() {
             let ours = Ours::start(plan, &build, 1, 1);
-            let key: Value = serde_json::from_str(&ours.order("keys s3 add bench --json")).unwrap();
+            let key: Value = serde_json::from_str(&ours.answer_to("keys s3 add bench --json")).unwrap();
             let user = ["id", "secret"].map(|field| key[field].as_str().unwrap()).join(":");
             let server = Server::start(&mut ours.command(&format!("s3 --listen {ADDRESS}")), user);
             let mut add = |row: &str, figure| table.add(row, &build.column("POHMELFS"), figure);
