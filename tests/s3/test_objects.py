@@ -71,6 +71,26 @@ class Objects(Case):
         sweeper.terminate()
         self.assertEqual(sweeper.wait(), 0)
 
+    def test_quotas_and_the_trash_hold(self) -> None:
+        top = f"/{self.bucket}"
+        run("quota", "set", top, "--bytes", "1M")
+        run("trash", "set", top, "--keep", "1h")
+        etag, at = self.put("d/e/a", b"old"), self.at("big")
+        at["UploadId"] = self.s3.create_multipart_upload(**at)["UploadId"]
+        self.s3.upload_part(**at, PartNumber=1, Body=bytes(MIB // 2))
+        for key in ["d/e/a", "new/a"]:
+            with self.refused("QuotaExceeded"):
+                self.put(key, bytes(MIB // 2 + 1))
+        self.assertEqual((self.keys(), self.get("d/e/a")), (["d/e/a"], b"old"))
+        self.s3.abort_multipart_upload(**at)
+        self.assertNotIn("s3-uploads", run("trash", "ls", top))
+        run("snapshot", "create", top, "before")
+        self.s3.delete_object(**self.at("d/e/a"))
+        self.assertEqual(self.keys(), [])
+        run("trash", "restore", f"{top}/d")
+        self.assertEqual(self.get("d/e/a", IfMatch=etag), b"old")
+        run("check")
+
     def test_an_access_key_stays_in_its_bounds_until_it_is_revoked(self) -> None:
         self.put("inner/a", b"a")
         self.put("other/a", b"b")

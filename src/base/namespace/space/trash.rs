@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use super::super::command::Caller;
 use super::super::records::{Entry, Inode, Orphan, Record, Slot, read};
 use super::super::txn::{Before, Overlay, Step};
-use super::super::{Txn, ViewError, access, dentry, keys};
+use super::super::{Txn, ViewError, access, dentry, keys, notes};
 use super::records::{self, EXPIRY, Expiry, ITEM, Item, RULE, Rule, State, expiry_key, key};
 use super::sums::way_up;
+use crate::types::objects::{Note, UPLOADS};
 use crate::types::space::{Amount, SpaceUpdate, TrashTotals};
 use crate::types::{Access, Attr, Cred, FsError, InodeId, Name, ROOT_INODE, Timestamp};
 
@@ -63,6 +64,12 @@ pub(super) fn follow(txn: &mut Txn<'_>, before: &Before, caller: &Caller<'_>) ->
         let (top, keep_ms @ 1..) = rule(txn, Some(before), if is_dir { inode } else { dir })? else {
             continue;
         };
+        // Nobody wants the parts of an S3 upload back, and they would crowd real files out.
+        if (is_dir && name.as_bytes() == UPLOADS.as_bytes())
+            || is_upload(txn, if is_dir { inode } else { dir })?
+        {
+            continue;
+        }
         if State::of(&txn.records)?.trash.is_bypassed {
             State::change(&txn.records, |state| gave_way(&mut state.trash, caller.at))?;
             continue;
@@ -72,6 +79,11 @@ pub(super) fn follow(txn: &mut Txn<'_>, before: &Before, caller: &Caller<'_>) ->
         put(&txn.records, inode, &Item { dir, name, top, by, removed: caller.at, expires, bytes })?;
     }
     Ok(())
+}
+
+fn is_upload(txn: &mut Txn<'_>, dir: InodeId) -> Result<bool, ViewError> {
+    let inode = txn.named(dir)?;
+    Ok(!notes::get(&txn.records, dir, &inode, Note::Upload)?.is_empty())
 }
 
 const fn gave_way(totals: &mut TrashTotals, at: Timestamp) {
