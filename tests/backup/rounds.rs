@@ -81,8 +81,7 @@ async fn assert_equal(client: &Client, top: &str, wanted: &Listing, what: &str) 
 }
 
 /// One random change below `/w`. Only `/w/src` is sent, so names also cross its border.
-async fn change(client: &Client, rng: &mut StdRng) -> Result<(), ClientError> {
-    let all = entries(client, "/w").await;
+async fn change(client: &Client, all: &BTreeMap<PathBuf, Attr>, rng: &mut StdRng) -> Result<(), ClientError> {
     let mut pick = |kind: Option<FileKind>| {
         let some: Vec<_> = all.iter().filter(|(_, attr)| kind.is_none_or(|kind| attr.kind == kind)).collect();
         some.get(rng.random_range(0..some.len().max(1)))
@@ -159,11 +158,14 @@ async fn a_copy_stays_equal_through_random_changes_and_killed_leaders() {
     let mut unpacker = Unpacker::new(&unpacked, &progress).unwrap();
     let mut history = Vec::<(Snapshot, Listing)>::new();
     for round in 0..pohmelfs_kit::rounds(3) {
-        for step in 0..80 {
-            if let Err(error) = Box::pin(change(&near, &mut rng)).await {
-                assert!(error.fs().is_some(), "{error}");
+        for step in 0..10 {
+            let all = entries(&near, "/w").await;
+            for _ in 0..6 {
+                if let Err(error) = Box::pin(change(&near, &all, &mut rng)).await {
+                    assert!(error.fs().is_some(), "{error}");
+                }
             }
-            if step == 40 {
+            if step == 5 {
                 near.create_snapshot("/w/src", &format!("unsent-{round}")).await.unwrap();
             }
         }

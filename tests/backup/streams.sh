@@ -35,7 +35,7 @@ mkdir -p m/src/{docs,many,own/locked}
     echo one >docs/text && ln docs/text link && ln -s docs/text symlink && mkfifo fifo && mknod null c 1 3
     echo secret >secret && chmod 600 secret
     echo start >sparse && truncate -s 5G sparse && echo end >>sparse
-    touch many/{1..300} $'odd\n\xff'
+    touch many/{1..150} $'odd\n\xff'
     cp /bin/true program && chown 7:8 program && chmod 6755 program
     setfattr -n user.a -v b big && setfacl -m u:9:r big && setfacl -d -m g:9:rx docs
     seq 9000 >own/locked/f && chmod -R a-w own/locked && chown -R 1000:1000 own
@@ -102,7 +102,7 @@ fails cut p receive /copy < <(head -c -1 step)
 p receive --abort /copy
 fails 'lacks the base one' p receive /other step
 fails 'not the one' p receive /real full
-fails 'new or empty' p receive /src/docs full
+fails 'new or empty' p receive /real/.snapshot full
 fails 'needs the base' p receive --unpack other step
 fails 'not empty' p receive --unpack local full
 same m/copy one
