@@ -192,15 +192,14 @@ impl Loans {
         self.book.lock().unasked_until = Some(runtime::now() + PAYERS_TERM);
     }
 
-    /// Notes the attributes of an inode that is `like` itself, or was made in the directory `like`.
-    pub(super) fn follow(&self, like: InodeId, attr: &Attr) {
+    /// Notes the attributes of an inode that lies under the same quotas of directories as `like`. False if
+    /// those are not known.
+    pub(super) fn follow(&self, like: InodeId, attr: &Attr) -> bool {
         let payers = &mut self.book.lock().payers;
-        if let Some(&(Payer { dir, owner }, _, asked)) = payers.get(&like) {
-            payers.insert(
-                attr.inode,
-                (Payer { dir, owner: owner.and(Some((attr.uid, attr.gid))) }, attr.mode, asked),
-            );
-        }
+        let Some(&(Payer { dir, owner }, _, asked)) = payers.get(&like) else { return false };
+        let payer = Payer { dir, owner: owner.and(Some((attr.uid, attr.gid))) };
+        payers.insert(attr.inode, (payer, attr.mode, asked));
+        true
     }
 
     pub(super) fn forget_payers(&self) {

@@ -14,7 +14,9 @@ use super::super::metadata::session::Session;
 use super::Core;
 use crate::runtime::{self, Instant, StopSignal};
 use crate::types::space::{Amount, Payer, ROOM_IS_LENT, SpaceAnswer, SpaceQuery, SpaceUpdate};
-use crate::types::{Cred, ExtentSource, FsError, InodeId, ROOT_INODE, Update, UpdateReply, UpdateResult};
+use crate::types::{
+    Cred, ExtentSource, FileKind, FsError, InodeId, Query, ROOT_INODE, Update, UpdateReply, UpdateResult,
+};
 use crate::wire::message::{MetaReply, MetaRequest};
 
 /// Time between two repayments, and between two attempts of an update that waits for one.
@@ -72,13 +74,34 @@ impl Core {
             ) => {
                 self.loans.follow(make.parent, attr);
             }
-            (Update::SetAttrs(_), UpdateReply::Attr(attr)) => self.loans.follow(attr.inode, attr),
+            (Update::SetAttrs(_), UpdateReply::Attr(attr)) => {
+                self.loans.follow(attr.inode, attr);
+            }
             _ => {}
         }
     }
 
     fn pay_now(&self, session: &Session, expense: Expense<'_>, spends: bool) -> Paid {
-        self.loans.pay(self.connection.newest_epoch(), session.id(), expense, spends)
+        loop {
+            match self.loans.pay(self.connection.newest_epoch(), session.id(), expense, spends) {
+                Err(Lack::Payer(inode)) => self.derive_payer(inode)?,
+                paid => return paid,
+            }
+        }
+    }
+
+    /// An owned inode has the quotas of its directory, so one question serves all files there. A file with
+    /// several names is an exception: only the cluster knows in which directory it counts.
+    fn derive_payer(&self, inode: InodeId) -> Result<(), Lack> {
+        let dir = self.owner.policy_source(inode);
+        let query = Query::Here { start: inode, names: Vec::new() };
+        let reply = self.owner.usable().and_then(|grant| grant.answer(&Cred::root(), &query)?.ok());
+        match reply.as_ref().and_then(|reply| reply.attrs().pop()) {
+            Some(attr) if attr.kind == FileKind::Dir || attr.nlink == 1 => {
+                self.loans.follow(dir, attr).then_some(()).ok_or(Lack::Payer(dir))
+            }
+            _ => Err(Lack::Payer(inode)),
+        }
     }
 
     /// Gets from the cluster what is needed to pay for a change, and pays if `spends` is true.

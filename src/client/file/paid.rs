@@ -28,6 +28,13 @@ impl File {
         self.writable(state).await.map(|()| true)
     }
 
+    /// True if the owner's log can pay for `len` bytes. After an error they are sent as usual, and that
+    /// request reports it.
+    pub(super) async fn has_loan(&self, len: usize) -> bool {
+        let (core, expense) = (self.core(), Expense::Write(self.inode(), len as u64));
+        core.has_no_quotas() || matches!(core.pay(&self.session(), expense, false).await, Ok(Ok(_)))
+    }
+
     pub(super) async fn write_unpaid(
         &self,
         state: &mut State,
