@@ -39,6 +39,13 @@ function quotasView({ quotas, quota_count }) {
   ];
 }
 
+// Keeps shown quotas up to date. After an error they stay, and the page's own status says what is wrong.
+async function refreshQuotas() {
+  const box = document.querySelector("#view-quotas h2")?.parentNode;
+  const holdings = box && (await askWithLogin("/holdings").catch(() => null));
+  if (holdings) update(box, ...quotasView(holdings));
+}
+
 const removalsView = ({ removals, complete }) => [
   table(removals, "Nothing is kept here. pohmelfs trash set turns the trash on.", [
     ["path", "text", (r) => readable(r.path)],

@@ -60,5 +60,6 @@ refreshCluster().then(() => {
   repeat(1000, refreshCluster);
   repeat(3000, returnHome);
   repeat(1000, () => isSeen("clients", "work") && refreshActivity());
+  repeat(2000, () => isSeen("quotas") && refreshQuotas());
   repeat(5000, () => isSeen("overview") && refreshCharts());
 });
