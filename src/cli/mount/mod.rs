@@ -72,7 +72,7 @@ pub(crate) struct MountArgs {
     /// attributes), remount, and those that only mount(8) reads
     #[arg(long = "options", short = 'o', value_name = "OPTIONS")]
     options: Vec<String>,
-    /// Mount a snapshot: read-only, as a device of its own, with the original inode numbers. Also -o snapshot=
+    /// Mount a snapshot: read-only, as its own device, with the original inode numbers. Also -o snapshot=
     #[arg(long, value_name = "DIR@NAME", value_parser = SnapshotPath::parser())]
     snapshot: Option<SnapshotPath>,
     /// How requests come from the kernel: auto, uring, dev

@@ -35,7 +35,7 @@ impl Progress {
         *self.totals.lock()
     }
 
-    /// Makes a clone or a rollback fail soon. Unlike a future that is dropped, a clone then removes its parts.
+    /// Makes a clone or a rollback fail soon. Unlike a dropped future, a clone then removes its parts.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
     }

@@ -42,7 +42,7 @@ impl fmt::Debug for Sending {
 }
 
 impl Client {
-    /// Prepares the stream of a snapshot: all of it, or its changes `since` another snapshot. If `resume` is a
+    /// Prepares the stream of a snapshot: all of it, or its changes `since` another one. If `resume` is a
     /// place in this very stream, the steps before it are left out. Otherwise the stream begins at its start.
     ///
     /// # Errors
