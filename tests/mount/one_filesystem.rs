@@ -231,7 +231,7 @@ async fn the_order_of_mounts_does_not_matter() {
     drop((photos, all));
 
     let places: Vec<Place> = (0..4).map(|n| Place::new(&cluster, &format!("at-once-{n}"))).collect();
-    let subdirs = ["subdir=/", "subdir=/photos", "subdir=/", "subdir=/photos"];
+    let subdirs = ["nosupervisor,subdir=/", "nosupervisor,subdir=/photos"].repeat(2);
     let commands = places.iter().zip(subdirs).map(|(place, subdir)| mount(&cluster, place, subdir));
     let said = futures::future::join_all(commands).await;
     assert_eq!(said, vec![String::new(); 4]);
