@@ -83,7 +83,7 @@ impl Client {
             found.sort_by_key(|snapshot| snapshot.number);
             found.dedup_by_key(|snapshot| snapshot.number);
         }
-        missing.filter(|_| found.is_empty()).map_or(Ok(found), Err)
+        missing.filter(|_| found.is_empty() && name.is_none()).map_or(Ok(found), Err)
     }
 
     /// The snapshots of all directories that the key may use, the oldest first. A user other than root gets
