@@ -13,13 +13,17 @@ use crate::namespace::space::{Outlook, outlook};
 use crate::namespace::{self, Op};
 use crate::runtime::{self, Instant};
 use crate::types::space::{Amount, SpaceStep, TrashTotals};
-use crate::types::{Cred, FsTotals, Level, Query, QueryReply};
+use crate::types::{Cred, FsTotals, Level, NodeState, Query, QueryReply, Timestamp};
 use crate::wire::RpcError;
 
 /// Time between two looks while there is nothing to do.
 const PAUSE: Duration = Duration::from_millis(250);
 /// Space is short when less than this part of the data servers is free. The trash then frees twice as much.
 const SHORT_PARTS: u64 = 20;
+/// The same while a data server is away. Its room may come back, and freed items would not.
+const SHORT_PARTS_IN_OUTAGE: u64 = 100;
+/// A clock that gains more than this at once has jumped.
+const JUMP_MS: u64 = 60_000;
 /// After giving way, the trash waits this long: blocks must be deleted, and their space must be reported.
 const SETTLING: Duration = Duration::from_secs(30);
 
@@ -38,9 +42,13 @@ impl SpaceKeeper {
 
     /// Never returns. It may be dropped at any await.
     pub(super) async fn run(&self) {
-        let mut settled = runtime::now();
+        let (mut settled, mut looked, mut trusted) = (runtime::now(), runtime::now(), runtime::wall_clock());
         loop {
-            match Box::pin(self.work(&mut settled)).await {
+            // The trusted time follows the wall clock, but runs at most twice as fast as time passes.
+            let passed = std::mem::replace(&mut looked, runtime::now()).elapsed().as_millis();
+            let most = trusted.plus_millis(u64::try_from(2 * passed).unwrap_or(u64::MAX));
+            trusted = runtime::wall_clock().min(most).max(trusted);
+            match Box::pin(self.work(&mut settled, trusted)).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(error) => logs::debug!(%error, "the work for quotas and the trash waits"),
@@ -50,15 +58,17 @@ impl SpaceKeeper {
     }
 
     /// False if there was nothing to do.
-    async fn work(&self, settled: &mut Instant) -> Result<bool, RpcError> {
+    async fn work(&self, settled: &mut Instant, trusted: Timestamp) -> Result<bool, RpcError> {
         let (seen, is_full) = (self.look()?, self.pulses.is_full());
         let step = if seen.had_trash && seen.trash.is_bypassed != is_full {
             SpaceStep::Bypass(is_full)
-        } else if seen.next_expiry.is_some_and(|at| at <= runtime::wall_clock()) {
+        } else if seen.next_expiry.is_some_and(|at| at <= runtime::wall_clock())
+            && !self.has_jumped(trusted)?
+        {
             SpaceStep::Expire
         } else if seen.trash.inodes > 0
             && runtime::now() >= *settled
-            && let Some(rest) = rest(&seen.trash, &self.totals()?, is_full)
+            && let Some(rest) = rest(&seen.trash, &self.totals()?, self.short_parts()?, is_full)
         {
             self.give_way(seen.trash, rest).await?;
             *settled = runtime::now() + SETTLING;
@@ -86,6 +96,19 @@ impl SpaceKeeper {
         Ok(())
     }
 
+    /// True if the next command would get a time far ahead, at which the whole trash might expire.
+    fn has_jumped(&self, trusted: Timestamp) -> Result<bool, RpcError> {
+        let newest = self.reader.read(|view, _| namespace::superblock(view))?.map(|found| found.newest);
+        Ok(newest.unwrap_or_default().max(runtime::wall_clock()) > trusted.plus_millis(JUMP_MS))
+    }
+
+    fn short_parts(&self) -> Result<u64, RpcError> {
+        let map = self.reader.map()?;
+        let is_away =
+            map.data.values().any(|node| matches!(node.state, NodeState::Suspect | NodeState::Down));
+        Ok(if is_away { SHORT_PARTS_IN_OUTAGE } else { SHORT_PARTS })
+    }
+
     fn look(&self) -> Result<Outlook, RpcError> {
         self.reader.read(|view, _| outlook(view))
     }
@@ -105,8 +128,8 @@ impl SpaceKeeper {
 
 /// What the trash may keep, if that is less than it has. Nobody knows how many inodes must go from full
 /// metadata disks, so half of them go each time.
-fn rest(trash: &TrashTotals, totals: &FsTotals, is_metadata_full: bool) -> Option<Amount> {
-    let short = totals.total / SHORT_PARTS;
+fn rest(trash: &TrashTotals, totals: &FsTotals, parts: u64, is_metadata_full: bool) -> Option<Amount> {
+    let short = totals.total / parts;
     let lacking = if totals.free < short { trash.bytes.min(2 * short - totals.free) } else { 0 };
     (lacking > 0 || is_metadata_full).then_some(Amount {
         bytes: if lacking > 0 { trash.bytes - lacking } else { u64::MAX },
