@@ -124,7 +124,7 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
             // A simulation needs no key files: it has its keys in memory.
             "src/transport/net/keys/file.rs",
             // sled opens its files by itself.
-            "src/meta/state/engine.rs",
+            "src/meta/state/database.rs",
             // These folders access files of the user or of the kernel, not the files of a server.
             "src/client/backup/local.rs",
             "src/cli/",

@@ -7,7 +7,7 @@
 //! snapshot_work   one build, install or close at a time
 //! applier         one run of entries, or the swap to an installed snapshot, at a time;
 //!                 this lock also guards the `Memo`, which passes what one run has learnt to the next run
-//! disk            one batch of the writer or one chunk of a cut at a time; sled does not change meanwhile
+//! disk            one step of the writer, or that swap, at a time
 //! memory          overlay, stamp, engine; locked for writing only to add changes to the overlay, to drop
 //!                 written changes from it, or to swap the engine
 //! queue, locks, manifest, failure   no other lock is taken while one of these is held
@@ -16,12 +16,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 
 use super::super::{Position, Room, SnapshotFile, StoreError};
-use super::cut::{Cut, Disk};
-use super::engines::Engine;
+use super::copy::{self, Contents, Failure};
 use super::frozen::Frozen;
 use super::lock_watch::LockWatch;
 use super::manifest::{DirLock, Manifest};
@@ -34,18 +34,23 @@ use super::snapshots::Snapshots;
 use super::writer::{self, Ended, Queue};
 use super::{StateConfig, aside};
 use crate::namespace::rewrite::Changed;
-use crate::namespace::{ChangeSet, Memo, Published, ViewError};
+use crate::namespace::{ChangeSet, Memo, Published};
+use crate::runtime;
+
+/// While entries are applied, the building of a snapshot rests after each slice of work. All servers build
+/// theirs at the same index, so writers would otherwise lose a processor on each.
+const SNAPSHOT_SLICE: Duration = Duration::from_millis(10);
+const SNAPSHOT_REST: Duration = Duration::from_millis(90);
 
 /// Shared by all clones of the state and its writer.
 pub(super) struct Core {
     pub config: StateConfig,
     pub snapshots: Snapshots,
-    pub snapshot_work: Mutex<()>,
+    /// What the last snapshot of this view has.
+    pub snapshot_work: Mutex<Contents>,
     pub applier: Mutex<Memo>,
-    pub disk: Mutex<Disk>,
-    /// Signalled when the cut (see `cut`) has moved on or ended. The thread that signals holds the `disk`
-    /// lock.
-    pub cut_progress: Condvar,
+    /// The stamp of the state in sled.
+    pub disk: Mutex<Stamp>,
     pub memory: RwLock<Memory>,
     /// The requests of clients that wait for locks on files.
     pub locks: LockWatch,
@@ -77,8 +82,7 @@ impl Core {
             snapshots,
             snapshot_work: Mutex::default(),
             applier: Mutex::default(),
-            disk: Mutex::new(Disk { stamp, cut: None }),
-            cut_progress: Condvar::new(),
+            disk: Mutex::new(stamp),
             memory: RwLock::new(memory),
             locks: LockWatch::default(),
             changed: Mutex::default(),
@@ -194,35 +198,59 @@ impl Core {
     /// Builds a snapshot of the applied state. The snapshot may include entries that are applied during this
     /// call.
     pub(super) fn build_snapshot(&self, packing: Packing) -> Result<SnapshotFile, StoreError> {
-        let _work = self.snapshot_work.lock();
-        self.copy(
-            packing,
+        let mut last = self.snapshot_work.lock();
+        let (file, contents) = self.copy(
+            (packing, &last),
+            &mut self.pace(),
             |stamp| self.snapshots.building_path(&Snapshots::id(stamp)),
             |out, stamp, path| {
                 out.finish()?;
                 self.snapshots.adopt(path, stamp)
             },
-        )
+        )?;
+        *last = contents;
+        last.path.clone_from(&file.path);
+        Ok(file)
+    }
+
+    /// Returns a function that rests after each [`SNAPSHOT_SLICE`] in which entries were applied. On a nearly
+    /// full disk it does not, because the log grows meanwhile.
+    fn pace(&self) -> impl FnMut() {
+        let may_rest =
+            self.config.disk.has_threads() && self.room().is_ok_and(|room| !room.is_low(room.reserve));
+        let mut slice = None;
+        move || {
+            let (began, set) = *slice.get_or_insert_with(|| (runtime::now(), self.queue.next_number()));
+            if may_rest && began.elapsed() >= SNAPSHOT_SLICE {
+                let newest = self.queue.next_number();
+                if newest != set {
+                    std::thread::sleep(SNAPSHOT_REST);
+                }
+                slice = Some((runtime::now(), newest));
+            }
+        }
     }
 
     /// Writes the applied state into a folder of `aside`, and returns that folder.
     pub(super) fn set_aside(&self) -> Result<PathBuf, StoreError> {
-        let _work = self.snapshot_work.lock();
+        let last = self.snapshot_work.lock();
         self.copy(
-            Packing::Lz4,
+            (Packing::Lz4, &last),
+            &mut || (),
             |stamp| self.snapshots.building_path(&Snapshots::id(stamp)),
             |out, stamp, path| {
                 out.finish()?;
                 aside::keep(&self.config, path, &Snapshots::id(stamp))
             },
         )
+        .map(|(folder, _)| folder)
     }
 
     /// Makes a copy of the applied state, to be read while the state changes. The copy may include entries
     /// that are applied during this call. Building or installing a snapshot must wait while the copy is made,
     /// but not while it is read.
     pub(super) fn freeze(&self) -> Result<Frozen, StoreError> {
-        let _work = self.snapshot_work.lock();
+        let last = self.snapshot_work.lock();
         let room = self.room()?;
         if room.is_short() {
             let reason = format!(
@@ -238,75 +266,47 @@ impl Core {
         }
         // Always pack the copy, whatever the format level is: no older program will ever read this file.
         self.copy(
-            Packing::Lz4,
+            (Packing::Lz4, &last),
+            &mut || (),
             |_| self.snapshots.frozen_path(),
             |out, _, path| {
                 out.finish_for_now()?;
                 Frozen::open(&*self.config.disk, path).map_err(|fault| fault.into_error("reading", path))
             },
         )
+        .map(|(frozen, _)| frozen)
     }
 
     /// Writes a cut of the state to a file. The closure `place` chooses the path. The closure `end` finishes
     /// the file and makes the return value. The caller holds `snapshot_work`.
     fn copy<R>(
         &self,
-        packing: Packing,
+        (packing, last): (Packing, &Contents),
+        rest: &mut dyn FnMut(),
         place: impl FnOnce(&Stamp) -> PathBuf,
         end: impl FnOnce(SnapshotWriter, &Stamp, &Path) -> Result<R, StoreError>,
-    ) -> Result<R, StoreError> {
+    ) -> Result<(R, Contents), StoreError> {
         self.usable()?;
         writer::wait_until_written(self).map_err(|e| self.ended(e))?;
         let Some(engine) = self.memory.read().engine.clone() else {
             return Err(StoreError::new("building a snapshot", "the state is shut down"));
         };
-        let stamp = {
-            let mut disk = self.disk.lock();
-            disk.cut = Some(Cut::default());
-            disk.stamp.clone()
-        };
-        let path = place(&stamp);
-        let written = {
-            let _end = EndCut(self);
-            self.write_cut(&engine, &stamp, &path, packing)
-        };
-        written.and_then(|out| end(out, &stamp, &path)).inspect_err(|_| {
+        let (stamp, parts) = engine.cut()?;
+        let (disk, path) = (&*self.config.disk, place(&stamp));
+        let written = SnapshotWriter::create(disk, &path, &stamp, packing).and_then(|mut out| {
+            match copy::write(&engine, parts, (disk, last), &mut out, rest) {
+                Ok(contents) => Ok((end(out, &stamp, &path)?, contents)),
+                Err(Failure::File(error)) => Err(error),
+                Err(Failure::View(reason)) => {
+                    self.damaged(&reason);
+                    Err(StoreError::new("building a snapshot", reason))
+                }
+            }
+        });
+        written.inspect_err(|_| {
             // If the unlink fails too, the partial file does no harm, and the next open removes it.
             let _left_over = self.config.disk.unlink(&path);
         })
-    }
-
-    fn write_cut(
-        &self,
-        engine: &Engine,
-        stamp: &Stamp,
-        path: &Path,
-        packing: Packing,
-    ) -> Result<SnapshotWriter, StoreError> {
-        let unreadable = |e: ViewError| {
-            self.damaged(&e.reason);
-            StoreError::new("building a snapshot", e.reason)
-        };
-        let mut out = SnapshotWriter::create(&*self.config.disk, path, stamp, packing)?;
-        loop {
-            let chunk = match &mut self.disk.lock().cut {
-                Some(cut) => cut.chunk(engine).map_err(unreadable)?,
-                None => {
-                    return Err(StoreError::new("building a snapshot", "the state was replaced meanwhile"));
-                }
-            };
-            self.cut_progress.notify_all();
-            let Some(records) = chunk else { break };
-            for (key, value) in &records {
-                out.add(key, value)?;
-            }
-        }
-        if !out.complete() {
-            let reason = "the records of the database do not match its stored count and hash";
-            self.damaged(reason);
-            return Err(StoreError::new("building a snapshot of the view", reason));
-        }
-        Ok(out)
     }
 
     /// Verifies a received snapshot, and replaces the state by it.
@@ -315,7 +315,7 @@ impl Core {
     /// state stays. After the rename, the newest snapshot is newer than the view, so the next open loads that
     /// snapshot. Once the new manifest is written, the next open uses the new view and removes the old one.
     pub(super) fn install_snapshot(&self, received: &Path) -> Result<SnapshotFile, StoreError> {
-        let _work = self.snapshot_work.lock();
+        let mut last = self.snapshot_work.lock();
         self.usable()?;
         let disk = &*self.config.disk;
         let (stamp, level) =
@@ -329,7 +329,7 @@ impl Core {
             .and_then(|file| file.sync())
             .map_err(|e| StoreError::new(format!("syncing {}", received.display()), e))?;
         let mut memo = self.applier.lock();
-        *memo = Memo::default();
+        (*memo, *last) = (Memo::default(), Contents::default());
         let file = self.snapshots.adopt(received, &stamp)?;
         self.replace_by(&file.path).inspect_err(|e| {
             self.fail(&e.to_string());
@@ -348,7 +348,7 @@ impl Core {
         manifest.write(&*self.config.disk, &self.config.dir)?;
         *self.manifest.lock() = manifest.clone();
         self.queue.clear();
-        disk.stamp = stamp.clone();
+        disk.clone_from(&stamp);
         let old = {
             let mut memory = self.memory.write();
             memory.overlay.clear();
@@ -368,7 +368,7 @@ impl Core {
     /// Room on the disk of the state.
     pub(super) fn room(&self) -> Result<Room, StoreError> {
         let engine = self.memory.read().engine.clone();
-        self.snapshots.room(engine.map_or(0, |engine| engine.disk_bytes()))
+        self.snapshots.room(engine.map_or(0, |engine| engine.layers.store.disk_bytes()))
     }
 
     /// Closes sled cleanly, and marks the view as clean in the manifest unless something failed before. The
@@ -383,21 +383,11 @@ impl Core {
         };
         let Some(engine) = engine.and_then(Arc::into_inner) else { return Ok(()) };
         engine.close()?;
-        if healthy && self.disk.lock().stamp == stamp {
+        if healthy && *self.disk.lock() == stamp {
             let mut manifest = self.manifest.lock();
             manifest.clean = true;
             manifest.write(&*self.config.disk, &self.config.dir)?;
         }
         Ok(())
-    }
-}
-
-/// Ends a cut on drop, even if its reader fails, because the writer may be waiting for the cut.
-struct EndCut<'a>(&'a Core);
-
-impl Drop for EndCut<'_> {
-    fn drop(&mut self) {
-        self.0.disk.lock().cut = None;
-        self.0.cut_progress.notify_all();
     }
 }

@@ -2,8 +2,11 @@
 
 use std::path::Path;
 
+use super::engine::Root;
+use super::layer::Layer;
+use super::legacy;
 use super::packing::Packing;
-use super::page;
+use super::page::{Page, PageWriter};
 use super::record::{Stamp, Tally, seal, unseal};
 use super::snapshot::{SnapshotWriter, reseal, verify};
 use crate::runtime::disk::{Disk, MemoryDisk};
@@ -30,10 +33,14 @@ pub fn record(input: &[u8]) {
         assert_eq!(seal(key, value), stored, "one value has one form");
     }
     assert_eq!(unseal(key, &seal(key, stored)), Some(stored));
-    if let Some(same) = page::changed(stored, []) {
-        assert_eq!(same, stored, "one page has one form");
+    for packed in [stored.to_vec(), Packing::Lz4.pack(&mut stored.to_vec())] {
+        if let Ok(page) = Page::unpack(packed.into()) {
+            assert!(page.seek(key) <= page.records().count());
+        }
     }
-    drop(codec::decode::<Stamp>(stored));
+    drop(legacy::records(key, stored, &mut |_, _| Ok(())));
+    drop(Layer::decode(key, &seal(key, stored)));
+    drop(codec::decode::<Root>(stored));
 }
 
 /// Valid inputs of [`snapshot`].
@@ -63,7 +70,16 @@ pub fn record_seeds() -> Vec<Vec<u8>> {
         let len = u8::try_from(key.len()).unwrap_or(u8::MAX);
         [&[len][..], key, &seal(key, value)].concat()
     };
-    let stamp = codec::encode(&Stamp::default()).unwrap_or_default();
-    let page = page::changed(&[], [(0, Some(&b"first"[..])), (7, Some(b"eighth"))]).unwrap_or_default();
-    vec![sealed(b"key", b"value"), sealed(b"", &stamp), sealed(&[2; 9], &page), [&[0][..], &page].concat()]
+    let root = codec::encode(&Root::default()).unwrap_or_default();
+    let mut page = PageWriter::default();
+    page.add((b"deleted", None));
+    page.add((b"key", Some(b"value")));
+    let page = page.finish()[0].pack();
+    let shared = b"\x07\x06\0\0\0eighth";
+    vec![
+        sealed(b"key", b"value"),
+        [&[0][..], &root].concat(),
+        sealed(&[2; 9], shared),
+        [&[0][..], &page].concat(),
+    ]
 }

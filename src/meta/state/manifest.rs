@@ -15,13 +15,15 @@ use crate::runtime::disk::{Disk, DiskLock};
 
 const MANIFEST: &str = "view.json";
 /// Version of the view's format: manifest, stamp and records. A view of another version is rebuilt.
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
+/// The version of releases 0.1 and 0.2, whose views are converted.
+pub(super) const LEGACY_VERSION: u32 = 2;
 const LOCK: &str = "lock";
 
 /// What is known of the view in this directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
-    version: u32,
+    pub version: u32,
     /// The view is in `view-<number>`.
     pub view: u64,
     /// Boot id of the machine when the view was last opened; empty if unknown.
@@ -43,7 +45,9 @@ impl Manifest {
         let text = String::from_utf8(disk.read(&dir.join(MANIFEST)).ok()?).ok()?;
         let (json, crc) = text.trim_end().rsplit_once('\n')?;
         (u32::from_str_radix(crc, 16).ok()? == crc32c::crc32c(json.as_bytes())).then_some(())?;
-        serde_json::from_str::<Self>(json).ok().filter(|manifest| manifest.version == VERSION)
+        serde_json::from_str::<Self>(json)
+            .ok()
+            .filter(|manifest| (LEGACY_VERSION..=VERSION).contains(&manifest.version))
     }
 
     /// Replaces the manifest of `dir`, durably.

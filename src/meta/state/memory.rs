@@ -10,13 +10,14 @@
 //! is current.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, ControlFlow};
+use std::collections::btree_map::Entry;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::core::Core;
-use super::engines::Engine;
+use super::engine::Engine;
 use super::record::Stamp;
 use crate::namespace::{Change, Key, View, ViewError};
 
@@ -54,8 +55,10 @@ impl Memory {
     /// Forgets `keys`, which sled now has as of set number `set`. Keys that changed again since then stay.
     pub(super) fn retire<'a>(&mut self, set: u64, keys: impl Iterator<Item = &'a Key>) {
         for key in keys {
-            if self.overlay.get(key).is_some_and(|slot| slot.set <= set) {
-                self.overlay.remove(key);
+            if let Entry::Occupied(slot) = self.overlay.entry(key.clone())
+                && slot.get().set <= set
+            {
+                slot.remove();
             }
         }
     }
@@ -76,7 +79,8 @@ pub(super) struct ReadView<'a> {
 
 impl View for ReadView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
-        if let Some(slot) = self.memory.overlay.get(&Key::from(key)) {
+        let key = &Key::from(key);
+        if let Some(slot) = self.memory.overlay.get(key) {
             return Ok(slot.value.clone());
         }
         self.memory.engine()?.get(key).inspect_err(|e| self.core.damaged(&e.reason))
@@ -88,9 +92,12 @@ impl View for ReadView<'_> {
         to: &[u8],
         each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
-        let Some(bounds) = bounds(from, to) else { return Ok(()) };
-        let overlay = self.memory.overlay.range(held(bounds)).map(|(k, slot)| (k, &slot.value));
-        merge_scan(overlay, self.memory.engine()?, bounds, each)
+        if from >= to {
+            return Ok(());
+        }
+        let overlay =
+            self.memory.overlay.range(Key::from(from)..Key::from(to)).map(|(k, slot)| (k, &slot.value));
+        merge_scan(overlay, self.memory.engine()?, (from, to), each)
             .map(|_| ())
             .inspect_err(|e| self.core.damaged(&e.reason))
     }
@@ -108,7 +115,8 @@ pub(super) struct ApplyView<'a> {
 
 impl View for ApplyView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
-        if let Some(slot) = self.core.memory.read().overlay.get(&Key::from(key)) {
+        let key = &Key::from(key);
+        if let Some(slot) = self.core.memory.read().overlay.get(key) {
             return Ok(slot.value.clone());
         }
         self.engine.get(key).inspect_err(|e| self.core.damaged(&e.reason))
@@ -120,43 +128,28 @@ impl View for ApplyView<'_> {
         to: &[u8],
         each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
-        let Some((start, end)) = bounds(from, to) else { return Ok(()) };
-        let mut done: Option<Key> = None;
-        loop {
-            let start = done.as_ref().map_or(start, |key| Bound::Excluded(key.as_ref()));
+        let (mut from, to) = (Key::from(from), Key::from(to));
+        while from < to {
             // Read the overlay first, then sled. A record that moves into sled between the two reads is then
             // seen twice, and never missed.
-            let chunk: Vec<(Key, Option<Bytes>)> = {
+            let mut chunk: Vec<(Key, Option<Bytes>)> = {
                 let memory = self.core.memory.read();
-                let range = memory.overlay.range(held((start, end)));
+                let range = memory.overlay.range::<Key, _>(&from..&to);
                 range.take(SCAN_CHUNK).map(|(key, slot)| (key.clone(), slot.value.clone())).collect()
             };
-            let more =
-                if chunk.len() == SCAN_CHUNK { chunk.last().map(|(key, _)| key.clone()) } else { None };
-            let chunk_end = more.as_ref().map_or(end, |key| Bound::Included(key.as_ref()));
+            // The last key of a full chunk begins the next chunk.
+            let next = if chunk.len() == SCAN_CHUNK { chunk.pop() } else { None };
+            let end = next.map_or_else(|| to.clone(), |(key, _)| key);
             let entries = chunk.iter().map(|(key, value)| (key, value));
-            let flow = merge_scan(entries, &self.engine, (start, chunk_end), each)
+            let flow = merge_scan(entries, &self.engine, (&from[..], &end[..]), each)
                 .inspect_err(|e| self.core.damaged(&e.reason))?;
-            if more.is_none() || flow.is_break() {
-                return Ok(());
+            if flow.is_break() {
+                break;
             }
-            done = more;
+            from = end;
         }
+        Ok(())
     }
-}
-
-type Bounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-
-/// Converts bounds to the key type of the overlay.
-fn held((from, to): Bounds<'_>) -> (Bound<Key>, Bound<Key>) {
-    (from.map(Key::from), to.map(Key::from))
-}
-
-/// The bounds for the range `from <= key < to`. They exclude the empty key, because that key does not belong
-/// to a record. `None` if `from` is not below `to`.
-fn bounds<'a>(from: &'a [u8], to: &'a [u8]) -> Option<Bounds<'a>> {
-    let start = if from.is_empty() { Bound::Excluded(from) } else { Bound::Included(from) };
-    (from < to).then_some((start, Bound::Excluded(to)))
 }
 
 /// Calls `each` for the records of the overlay and of sled, in key order. If both have a key, the value in
@@ -164,31 +157,23 @@ fn bounds<'a>(from: &'a [u8], to: &'a [u8]) -> Option<Bounds<'a>> {
 fn merge_scan<'a>(
     overlay: impl Iterator<Item = (&'a Key, &'a Option<Bytes>)>,
     engine: &Engine,
-    (start, end): Bounds<'_>,
+    (from, to): (&[u8], &[u8]),
     each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
 ) -> Result<ControlFlow<()>, ViewError> {
     let mut overlay = overlay.peekable();
-    for record in engine.range(start, end) {
-        let (key, value) = record?;
-        let mut replaced = false;
-        while let Some((newer_key, newer)) = overlay.next_if(|(k, _)| k[..] <= key[..]) {
-            replaced = newer_key[..] == key[..];
-            if let Some(newer) = newer
-                && each(newer_key, newer).is_break()
-            {
-                return Ok(ControlFlow::Break(()));
+    let mut up_to = |key: &[u8], mut stored: Option<&[u8]>| {
+        while let Some((newer_key, newer)) = overlay.next_if(|(k, _)| k[..] <= *key) {
+            stored = stored.filter(|_| newer_key[..] != *key);
+            if let Some(newer) = newer {
+                each(newer_key, newer)?;
             }
         }
-        if !replaced && each(&key, &value).is_break() {
-            return Ok(ControlFlow::Break(()));
-        }
-    }
-    for (key, value) in overlay {
-        if let Some(value) = value
-            && each(key, value).is_break()
-        {
-            return Ok(ControlFlow::Break(()));
-        }
-    }
-    Ok(ControlFlow::Continue(()))
+        stored.map_or(ControlFlow::Continue(()), |value| each(key, &Bytes::copy_from_slice(value)))
+    };
+    let mut flow = ControlFlow::Continue(());
+    engine.scan(from, to, &mut |key, value| {
+        flow = up_to(key, Some(value));
+        flow
+    })?;
+    Ok(if flow.is_break() { flow } else { up_to(to, None) })
 }

@@ -6,31 +6,34 @@
 //! sled always holds the state at one log index; every value read from a file is checked before it is used.
 //! Not here: what the records mean (`namespace`), when to take a snapshot or purge the log (`raft`).
 //!
-//! Reading order: `record`, `memory` (how reads find a record), `writer`, `engines`, `engine`, `cache`,
-//! `filter`, `parts`, `journal`, `cut` and `snapshot`, `recover`, `core`.
+//! Reading order: `record`, `memory` (how reads find a record), `engine`, `layer`, `page`, `writer`, `batch`,
+//! `snapshot` and `copy`, `recover`, `core`.
 
 mod aside;
-mod cache;
+mod batch;
+mod copy;
 mod core;
-mod cut;
+mod database;
 mod engine;
-mod engines;
 mod filter;
 mod frozen;
 #[doc(hidden)]
 pub mod fuzz;
 mod journal;
+mod layer;
+mod legacy;
 mod lock_watch;
 mod manifest;
 mod memory;
+mod merge;
 mod packing;
 mod page;
-mod parts;
 mod record;
 mod recover;
 mod salvage;
 mod snapshot;
 mod snapshots;
+mod store;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -67,8 +70,7 @@ pub struct StateConfig {
     /// Limit of the read cache, in bytes with overhead.
     pub cache_bytes: u64,
     /// Limit of the changes that are applied but not yet in sled, in bytes with overhead. Above the limit,
-    /// apply waits, but a single run of entries may overshoot the limit. While a snapshot is written, old
-    /// values are saved for it (see `cut`). These values take extra memory: at most half of this limit.
+    /// apply waits, but a single run of entries may overshoot the limit.
     pub overlay_bytes_max: u64,
     /// Limit of sled's own page cache, in bytes. sled's real use of memory exceeds this limit
     /// (benches/view.rs).
@@ -175,8 +177,7 @@ impl Drop for StopOnDrop {
 }
 
 impl State {
-    /// Opens the state. If sled's files cannot be trusted, rebuilds them from the newest good snapshot. Reads
-    /// the whole view to verify it: about two seconds for a million records.
+    /// Opens the state. If sled's files cannot be trusted, rebuilds them from the newest good snapshot.
     ///
     /// # Errors
     /// The directory is in use by another process, or cannot be read or written, or the state has a format
@@ -313,8 +314,8 @@ impl State {
             let engine = memory.engine.as_ref();
             (
                 memory.stamp.clone(),
-                engine.map_or(0, |e| e.cache_bytes()),
-                engine.map_or(0, |e| e.disk_bytes()),
+                engine.map_or(0, |e| e.layers.cache_bytes()),
+                engine.map_or(0, |e| e.layers.store.disk_bytes()),
             )
         };
         let (overlay_bytes, overlay_records) = core.queue.size();
@@ -322,7 +323,7 @@ impl State {
         let name = |path: &PathBuf| path.file_stem().map(|name| name.to_string_lossy().into_owned());
         StateStatus {
             applied_index: stamp.position.index,
-            sled_index: core.disk.try_lock().map(|disk| disk.stamp.position.index),
+            sled_index: core.disk.try_lock().map(|stamp| stamp.position.index),
             hash: stamp.tally.hash.to_string(),
             record_count: stamp.tally.records,
             overlay_bytes,

@@ -1,188 +1,139 @@
-//! Stores several records in one entry of sled, a *page*: up to sixteen records with consecutive keys.
+//! A *page*: about 4 KiB of records in key order. It is one entry of the store, and never changes.
 //!
-//! sled takes as long to write an entry of a few bytes as one of a kilobyte. Inodes, blocks and remembered
-//! replies have consecutive numbers, so the records that one batch writes are neighbours:
+//! Holds: a page has at least one record, and all its offsets lie within it. A record without a value says
+//! that its key was deleted. Not here: checksums (`layer`).
 //!
 //! ```text
-//! records   02 ..1230 -> a    02 ..1231 -> b    02 ..1235 -> c
-//! in sled   02 ..1230 -> [0 len a | 1 len b | 5 len c]
+//! stored   len u32 | LZ4 block of the page
+//! page     count u16 | (mark of the key u8)* | (offset from the first record u16)* | record*
+//! record   key len u16 (0x8000 is added if there is no value) | key | value, up to the next record
 //! ```
 //!
-//! A page is stored under the key of the first record that it could hold, so sled keeps pages and single
-//! records in the key order of the records. `engine` reads and writes pages. Holds: the numbers in a page go
-//! up; a page without records is not stored. Not here: checksums (`record`), which cover a page as a whole.
+//! All numbers are little-endian.
 
-use crate::namespace;
+use std::sync::Arc;
 
-/// The bits of a key's last byte that number the records of a page.
-const NUMBER_BITS: u8 = 0x0f;
-/// Bytes before each value: its number and its length.
-const HEAD_LEN: usize = 5;
-/// Longest key of a record in a page.
-const KEY_LEN_MAX: usize = 17;
+use bytes::Bytes;
 
-/// The key of a page, or of a record in it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct PageKey {
-    bytes: [u8; KEY_LEN_MAX],
-    len: u8,
+use super::filter::Probe;
+use super::packing::Packing;
+
+/// Only a page of a single record is longer. With the counters of its `Arc`, a page takes 4 KiB of the heap.
+/// sled reads up to sixteen entries at once, so longer pages would slow down a miss of the cache.
+pub(super) const PAGE_LEN: usize = 4096 - 16;
+const DELETED: usize = 0x8000;
+
+/// A key and its value, or `None` if the key was deleted.
+pub(super) type Record<'a> = (&'a [u8], Option<&'a [u8]>);
+
+/// Bytes that a record takes in a page.
+pub(super) fn record_len((key, value): Record<'_>) -> usize {
+    5 + key.len() + value.map_or(0, <[u8]>::len)
 }
 
-impl PageKey {
-    /// The key as sled has it.
-    pub(super) fn as_bytes(&self) -> &[u8] {
-        &self.bytes[..usize::from(self.len)]
+#[derive(Clone)]
+pub(super) struct Page(Arc<[u8]>);
+
+impl Page {
+    pub(super) fn pack(&self) -> Vec<u8> {
+        lz4_flex::block::compress_prepend_size(&self.0)
     }
 
-    /// The key of record `number` of the page.
-    pub(super) fn record(mut self, number: u8) -> Self {
-        if let Some(last) = self.bytes[..usize::from(self.len)].last_mut() {
-            *last |= number & NUMBER_BITS;
-        }
-        self
-    }
-}
-
-/// Takes the first `len` bytes of `key` as the key of a record. Returns the key of that record's page, and
-/// the record's number within the page.
-fn split(key: &[u8], len: usize) -> Option<(PageKey, u8)> {
-    let mut page = PageKey { bytes: [0; KEY_LEN_MAX], len: u8::try_from(len).ok()? };
-    page.bytes.get_mut(..len)?.copy_from_slice(key.get(..len)?);
-    let last = page.bytes[..len].last_mut()?;
-    let number = *last & NUMBER_BITS;
-    *last &= !NUMBER_BITS;
-    Some((page, number))
-}
-
-/// The key of the page that holds the record `key`, and the record's number within that page. `None` if the
-/// record is not stored in a page, but has its own entry in sled.
-pub(super) fn place(key: &[u8]) -> Option<(PageKey, u8)> {
-    let len = namespace::counting_key_len(*key.first()?)?;
-    if key.len() == len { split(key, len) } else { None }
-}
-
-/// The key of the first entry of sled that may hold a record at or after `key`. `None` means that the search
-/// can begin at `key` itself.
-pub(super) fn first_page(key: &[u8]) -> Option<PageKey> {
-    let len = namespace::counting_key_len(*key.first()?)?;
-    split(key, len).map(|(page, _)| page)
-}
-
-/// The records of a page. An item is None if the page is damaged there.
-pub(super) struct Records<'a> {
-    rest: &'a [u8],
-    next: u8,
-}
-
-/// Reads a page.
-pub(super) fn records(page: &[u8]) -> Records<'_> {
-    Records { rest: page, next: 0 }
-}
-
-impl<'a> Iterator for Records<'a> {
-    type Item = Option<(u8, &'a [u8])>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.rest.is_empty() {
-            return None;
-        }
-        let record = self.take();
-        if record.is_none() {
-            self.rest = &[];
-        }
-        Some(record)
-    }
-}
-
-impl<'a> Records<'a> {
-    fn take(&mut self) -> Option<(u8, &'a [u8])> {
-        let (head, rest) = self.rest.split_at_checked(HEAD_LEN)?;
-        let (number, len) = head.split_first()?;
-        let len = u32::from_le_bytes(len.try_into().ok()?) as usize;
-        let (value, rest) = rest.split_at_checked(len)?;
-        if *number < self.next || *number > NUMBER_BITS {
-            return None;
-        }
-        self.next = number + 1;
-        self.rest = rest;
-        Some((*number, value))
-    }
-}
-
-/// The page with some of its records changed. `changes` are record numbers and new values; None removes a
-/// record. Returns None if the page is damaged.
-pub(super) fn changed<'a>(
-    page: &'a [u8],
-    changes: impl IntoIterator<Item = (u8, Option<&'a [u8]>)>,
-) -> Option<Vec<u8>> {
-    let mut values: [Option<&[u8]>; NUMBER_BITS as usize + 1] = [None; NUMBER_BITS as usize + 1];
-    for record in records(page) {
-        let (number, value) = record?;
-        values[usize::from(number)] = Some(value);
-    }
-    for (number, value) in changes {
-        values[usize::from(number & NUMBER_BITS)] = value;
-    }
-    let len = values.iter().flatten().map(|value| HEAD_LEN + value.len()).sum();
-    let mut out = Vec::with_capacity(len);
-    for (number, value) in (0..).zip(values) {
-        if let Some(value) = value {
-            out.push(number);
-            out.extend_from_slice(&u32::try_from(value.len()).ok()?.to_le_bytes());
-            out.extend_from_slice(value);
-        }
-    }
-    Some(out)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn inode(number: u64) -> Vec<u8> {
-        let mut key = vec![2];
-        key.extend_from_slice(&number.to_be_bytes());
-        key
+    pub(super) fn unpack(stored: Bytes) -> Result<Self, String> {
+        let page = Self(Packing::Lz4.unpack(stored)?[..].into());
+        let is_whole = page.count() > 0 && (0..page.count()).all(|index| page.record(index).is_some());
+        is_whole.then_some(page).ok_or_else(|| "its records do not fit into it".into())
     }
 
-    #[test]
-    fn neighbouring_inodes_share_a_page_and_other_keys_have_no_page() {
-        let (page, number) = place(&inode(0x1235)).unwrap();
-        assert_eq!((page.as_bytes(), number), (&inode(0x1230)[..], 5));
-        assert_eq!(page.record(5).as_bytes(), inode(0x1235));
-        assert_eq!(place(&inode(0x1230)).unwrap().0, page);
-        assert_ne!(place(&inode(0x1240)).unwrap().0, page);
-        assert_eq!(place(page.as_bytes()), Some((page, 0)));
-        let mut longer = inode(7);
-        longer.push(0);
-        for alone in [&[][..], &[2], &longer, &[3; 17], b"dense"] {
-            assert_eq!(place(alone), None);
-        }
-        assert_eq!(first_page(&longer).unwrap().as_bytes(), inode(0));
-        assert_eq!(first_page(&[2, 1]), None, "every page of it begins with those bytes");
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
     }
 
-    #[test]
-    fn a_page_is_what_was_put_into_it() {
-        let page = changed(&[], [(3, Some(&b"c"[..])), (1, Some(b"")), (15, Some(b"last"))]).unwrap();
-        let page = changed(&page, [(3, None), (0, Some(&b"first"[..]))]).unwrap();
-        let read: Vec<_> = records(&page).map(Option::unwrap).collect();
-        assert_eq!(read, [(0, &b"first"[..]), (1, b""), (15, b"last")]);
-        assert_eq!(changed(&page, [(0, None), (1, None), (15, None)]), Some(Vec::new()));
+    pub(super) fn count(&self) -> usize {
+        number(&self.0, 0).unwrap_or(0)
     }
 
-    #[test]
-    fn a_damaged_page_is_refused() {
-        let page = changed(&[], [(1, Some(&b"ab"[..])), (2, Some(b"c"))]).unwrap();
-        for len in 1..page.len() {
-            if len != HEAD_LEN + 2 {
-                assert!(records(&page[..len]).any(|record| record.is_none()), "cut at {len}");
+    /// `None` after the last record.
+    #[inline]
+    pub(super) fn record(&self, index: usize) -> Option<Record<'_>> {
+        let (offsets, records) = self.0.get(2 + self.count()..)?.split_at_checked(2 * self.count())?;
+        let bytes =
+            records.get(number(offsets, index)?..number(offsets, index + 1).unwrap_or(records.len()))?;
+        let head = number(bytes, 0)?;
+        let (key, value) = bytes[2..].split_at_checked(head & !DELETED)?;
+        Some((key, (head & DELETED == 0).then_some(value)))
+    }
+
+    pub(super) fn records(&self) -> impl Iterator<Item = Record<'_>> {
+        (0..self.count()).map_while(|index| self.record(index))
+    }
+
+    /// The record of `key`. The marks lead to it with fewer slow accesses to memory than a binary search.
+    pub(super) fn find(&self, key: &[u8], probe: Probe) -> Option<Record<'_>> {
+        let marks = self.0.get(2..2 + self.count())?.iter().enumerate();
+        let candidates = marks.filter(|(_, mark)| **mark == probe.mark());
+        candidates.filter_map(|(index, _)| self.record(index)).find(|(found, _)| *found == key)
+    }
+
+    /// The index of the first record whose key is not below `key`.
+    pub(super) fn seek(&self, key: &[u8]) -> usize {
+        let (mut low, mut high) = (0, self.count());
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.record(middle).is_some_and(|(found, _)| found < key) {
+                low = middle + 1;
+            } else {
+                high = middle;
             }
         }
-        let swapped = [&page[HEAD_LEN + 2..], &page[..HEAD_LEN + 2]].concat();
-        assert_eq!(changed(&swapped, []), None);
-        let mut beyond = page;
-        beyond[0] = 16;
-        assert_eq!(changed(&beyond, []), None);
+        low
+    }
+}
+
+#[inline]
+fn number(numbers: &[u8], index: usize) -> Option<usize> {
+    Some(u16::from_le_bytes(*numbers.get(2 * index..)?.first_chunk()?).into())
+}
+
+fn bytes_of(number: usize) -> [u8; 2] {
+    u16::try_from(number).expect("keys are short, and records begin within PAGE_LEN").to_le_bytes()
+}
+
+/// Cuts records with ascending keys into pages.
+#[derive(Default)]
+pub(super) struct PageWriter {
+    pub full: Vec<Page>,
+    marks: Vec<u8>,
+    offsets: Vec<u8>,
+    records: Vec<u8>,
+}
+
+impl PageWriter {
+    pub(super) fn add(&mut self, (key, value): Record<'_>) {
+        if 2 + self.marks.len() + self.offsets.len() + self.records.len() + record_len((key, value))
+            > PAGE_LEN
+        {
+            self.end_page();
+        }
+        self.marks.push(Probe::of(key).mark());
+        self.offsets.extend_from_slice(&bytes_of(self.records.len()));
+        self.records.extend_from_slice(&bytes_of(key.len() | value.map_or(DELETED, |_| 0)));
+        self.records.extend_from_slice(key);
+        self.records.extend_from_slice(value.unwrap_or_default());
+    }
+
+    fn end_page(&mut self) {
+        if !self.offsets.is_empty() {
+            let count = bytes_of(self.marks.len());
+            self.full.push(Page([&count[..], &self.marks, &self.offsets, &self.records].concat().into()));
+            self.marks.clear();
+            self.offsets.clear();
+            self.records.clear();
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Vec<Page> {
+        self.end_page();
+        self.full
     }
 }

@@ -1,14 +1,8 @@
-//! The form of a stored record, and how the state hash follows changes.
+//! The bounds of a record, the stamp of a state, and the checksum of an entry in the store.
 //!
-//! `engine` and `snapshot` use this module. Holds: the hash and the checksum cover key and value, so a value
-//! that turns up under another key is noticed.
-//!
-//! ```text
-//! value in sled:  value bytes | crc32c(key, value) u32 le   (of a page: its bytes, under its key)
-//! stamp in sled:  the same, under the empty key, which no record has
-//! ```
+//! Holds: the hash and the checksum cover key and value, so a value that turns up under another key is
+//! noticed.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::super::Position;
@@ -23,8 +17,7 @@ pub(super) const VALUE_LEN_MAX: usize = 16 << 20;
 /// Bytes of the checksum after each value.
 const CRC_LEN: usize = 4;
 
-/// Identifies a state: position, hash and count of records. Stored in the same batch as the
-/// records themselves.
+/// Identifies a state: position, hash and count of records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stamp {
     /// How far the log is applied.
@@ -33,22 +26,16 @@ pub(super) struct Stamp {
     pub tally: Tally,
 }
 
-/// A change: a key and its new value. None deletes the key.
-pub(super) type Put<'a> = (&'a [u8], Option<&'a Bytes>);
-
-/// The changes of a batch to one key, merged.
-pub(super) struct Merged {
-    /// The value before the batch, which sled has.
-    pub old: Option<Bytes>,
-    /// The value after the batch.
-    pub new: Option<Bytes>,
-}
-
-impl Merged {
-    /// True if the change must be written. False if the batch both made and deleted the key, so that sled
-    /// never had it.
-    pub(super) fn counts(&self) -> bool {
-        self.old.is_some() || self.new.is_some()
+impl Stamp {
+    /// An error unless `found` is the sum of this state's records.
+    pub(super) fn check(&self, found: Tally) -> Result<(), String> {
+        if found == self.tally {
+            return Ok(());
+        }
+        Err(format!(
+            "the records of the view ({}, hash {}) are not those of its stamp ({}, hash {})",
+            found.records, found.hash, self.tally.records, self.tally.hash
+        ))
     }
 }
 

@@ -1,8 +1,7 @@
 //! Opening a directory: keeps the view that is there if it can be trusted, or rebuilds it from a snapshot.
 //!
-//! `State::open` calls this module. Holds: the returned engine has exactly the state that its stamp
-//! describes, and every record was read and summed to prove that; any other view is removed. The entries
-//! after the stamp's position are replayed from the log.
+//! `State::open` calls this module. Holds: the returned engine gives only records of the state that its stamp
+//! describes; any other view is removed. The entries after the stamp's position are replayed from the log.
 //!
 //! ```text
 //! manifest good, not marked bad, same boot or closed in order,
@@ -21,15 +20,22 @@
 use std::path::{Path, PathBuf};
 
 use super::super::StoreError;
-use super::StateConfig;
-use super::engines::Engine;
+use super::batch::Batch;
+use super::database::Database;
+use super::engine::Engine;
+use super::journal::Journal;
 use super::manifest::Manifest;
 use super::record::Stamp;
 use super::snapshot::{Fault, SnapshotReader, verify};
 use super::snapshots::Snapshots;
+use super::store::Store;
+use super::{StateConfig, legacy};
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
 
+/// Parts that are read before the first answer: up to 64 MiB, in a fraction of a second. Damage in them is
+/// repaired by this start; damage that is found later needs another one.
+const PARTS_AT_START: usize = if cfg!(test) { 8 } else { 256 };
 /// The maximum number of attempts to remove a view.
 const REMOVE_TRIES: u32 = 10;
 /// Pause between two attempts to remove a view.
@@ -134,12 +140,18 @@ pub(super) fn open(
         None => {
             // Clear `clean` in the manifest first: from here on, the view changes without being fsynced.
             manifest.write(disk, dir)?;
-            match keep(config, number, snapshots) {
+            match keep(config, &mut manifest.view, snapshots) {
                 Ok((engine, stamp)) => {
-                    remove_views(disk, dir, Some(number))?;
+                    if manifest.view != number {
+                        manifest.write(disk, dir)?;
+                    }
+                    remove_views(disk, dir, Some(manifest.view))?;
                     return Ok(Opened { engine, stamp, manifest, rebuilt: None });
                 }
                 Err(e) => {
+                    if manifest.view != number {
+                        remove_views(disk, dir, Some(number))?;
+                    }
                     check_rebuild(config, needed, &e.to_string())?;
                     e.to_string()
                 }
@@ -169,9 +181,13 @@ fn distrust(disk: &dyn Disk, dir: &Path, manifest: Option<&Manifest>, boot: &str
     disk.list(&view_dir(dir, manifest.view)).is_err().then(|| "its directory is missing".into())
 }
 
-fn keep(config: &StateConfig, number: u64, snapshots: &Snapshots) -> Result<(Engine, Stamp), StoreError> {
-    let engine = open_engine(config, number)?;
-    let stamp = engine.verify()?;
+fn keep(
+    config: &StateConfig,
+    number: &mut u64,
+    snapshots: &Snapshots,
+) -> Result<(Engine, Stamp), StoreError> {
+    let (engine, stamp) = open_or_convert(config, number)?;
+    (0..PARTS_AT_START).try_for_each(|_| engine.read_ahead().map(drop))?;
     let behind = |newest: LogIndex| newest > stamp.position.index;
     // Give up the view for a newer snapshot only if that snapshot is undamaged. That check reads the whole
     // snapshot, so first see whether its name claims a later index at all.
@@ -198,11 +214,11 @@ fn rebuild(config: &StateConfig, number: u64, snapshots: &Snapshots) -> Result<(
         }
         remove_views(&*config.disk, &config.dir, None)?;
     }
-    Ok((open_engine(config, number)?, Stamp::default()))
+    open_engine(config, number)
 }
 
 /// Loads a snapshot into view `number`, which must not exist yet. The stamp is written last, so an
-/// interrupted load fails verification.
+/// interrupted load leaves an empty state.
 pub(super) fn load(
     config: &StateConfig,
     number: u64,
@@ -212,27 +228,52 @@ pub(super) fn load(
         Ok(reader) => reader,
         Err(fault) => return Ok(Err(fault)),
     };
-    let engine = open_engine(config, number)?;
-    engine.expect(reader.record_count());
+    let (engine, _) = open_engine(config, number)?;
+    let mut batch = Batch::begin(&engine, &|| false);
     loop {
-        if !engine.has_room() {
-            let full = std::io::Error::from(std::io::ErrorKind::StorageFull);
-            return Err(StoreError::of_disk(format!("loading {}", path.display()), &full));
-        }
         match reader.block() {
-            Ok(Some(records)) => {
-                engine.write(records.iter().map(|(key, value)| (&key[..], Some(value))), None)?
-            }
+            Ok(Some(records)) => records.iter().try_for_each(|(key, value)| batch.append(key, value))?,
             Ok(None) => break,
             Err(fault) => return Ok(Err(fault)),
         }
     }
-    engine.write(std::iter::empty(), Some(&reader.stamp))?;
+    batch.end(&reader.stamp)?;
     Ok(Ok((engine, reader.stamp)))
 }
 
-pub(super) fn open_engine(config: &StateConfig, number: u64) -> Result<Engine, StoreError> {
-    Engine::open(config, &view_dir(&config.dir, number))
+/// Opens view `number`. A view of an earlier release is copied into a new one, and `number` becomes that of
+/// the copy.
+pub(super) fn open_or_convert(config: &StateConfig, number: &mut u64) -> Result<(Engine, Stamp), StoreError> {
+    let (store, dir) = (open_store(config, *number)?, view_dir(&config.dir, *number));
+    let failed = |reason: String| StoreError::new(format!("reading the view {}", dir.display()), reason);
+    if !legacy::is_in(&*store).map_err(failed)? {
+        return Engine::open(store, &dir, config.cache_bytes);
+    }
+    logs::info!(dir = %dir.display(), "the view of an earlier release is converted");
+    *number = views(&*config.disk, &config.dir)?.iter().fold(*number, |most, view| most.max(view.0)) + 1;
+    let (engine, _) = open_engine(config, *number)?;
+    let (mut batch, mut unwritten) = (Batch::begin(&engine, &|| false), None);
+    let stamp = legacy::read(&*store, &mut |key, value| {
+        batch.append(key, value).map_err(|error| unwritten.insert(error).to_string())
+    });
+    batch.end(&stamp.map_err(|reason| unwritten.unwrap_or_else(|| failed(reason)))?)?;
+    // The copy must be on the disk before the original is removed.
+    engine.close()?;
+    open_engine(config, *number)
+}
+
+pub(super) fn open_engine(config: &StateConfig, number: u64) -> Result<(Engine, Stamp), StoreError> {
+    Engine::open(open_store(config, number)?, &view_dir(&config.dir, number), config.cache_bytes)
+}
+
+/// Opens or makes the store of view `number`: sled on the system's disks, and a journal on any other.
+pub(super) fn open_store(config: &StateConfig, number: u64) -> Result<Box<dyn Store>, StoreError> {
+    let dir = view_dir(&config.dir, number);
+    let failed = |reason: String| StoreError::new(format!("opening the view {}", dir.display()), reason);
+    if config.disk.is_the_systems() {
+        return Ok(Box::new(Database::open(&dir, config.sled_cache_bytes).map_err(failed)?));
+    }
+    Ok(Box::new(Journal::open(config.disk.clone(), &dir).map_err(|e| failed(e.to_string()))?))
 }
 
 /// Directory of view `number`.

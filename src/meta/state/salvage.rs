@@ -24,15 +24,15 @@ pub(super) fn copy(config: &StateConfig, from: &Path, notes: &mut Vec<String>) -
     let opened =
         |number, engine, stamp| Opened { engine, stamp, manifest: Manifest::new(number, ""), rebuilt: None };
     let mut number = 0;
-    let mut best = opened(number, recover::open_engine(config, number)?, Stamp::default());
+    let mut best = opened(number, recover::open_engine(config, number)?.0, Stamp::default());
     let views = recover::views(disk, from).inspect_err(|e| notes.push(e.to_string()));
     for (_, path) in views.unwrap_or_default() {
         number += 1;
         let to = recover::view_dir(&config.dir, number);
         let verified = copy_tree(disk, &path, &to)
             .map_err(|e| StoreError::of_disk(format!("copying the view to {}", to.display()), &e))
-            .and_then(|()| recover::open_engine(config, number))
-            .and_then(|engine| engine.verify().map(|stamp| opened(number, engine, stamp)));
+            .and_then(|()| recover::open_or_convert(config, &mut number))
+            .and_then(|(engine, stamp)| engine.verify().map(|()| opened(number, engine, stamp)));
         match verified {
             Ok(view) if view.stamp.position.index > best.stamp.position.index => best = view,
             Ok(_) => {}

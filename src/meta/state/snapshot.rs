@@ -18,10 +18,11 @@ use std::io::{BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::{StateHash, StoreError};
 use super::packing::{BLOCK_LEN, Packing};
-use super::record::{Stamp, Tally, show};
+use super::record::{KEY_LEN_MAX, Stamp, Tally, show};
 use crate::namespace;
 use crate::runtime::disk::{Disk, DiskFile, FileStream};
 use crate::types::{Level, codec, unpack_records};
@@ -69,6 +70,21 @@ impl Fault {
     }
 }
 
+/// Where the payload of a block was written, and what is in it.
+pub(super) struct Block {
+    at: u64,
+    len: usize,
+    checksum: u64,
+    tally: Tally,
+}
+
+impl Block {
+    /// The payload, if `file` still has it.
+    pub(super) fn read(&self, file: &dyn DiskFile) -> Option<Vec<u8>> {
+        file.read_at(self.at, self.len).ok().filter(|packed| xxh3_64(packed) == self.checksum)
+    }
+}
+
 /// Writes one snapshot file. The caller names and renames it.
 pub(super) struct SnapshotWriter {
     path: PathBuf,
@@ -77,7 +93,11 @@ pub(super) struct SnapshotWriter {
     tally: Tally,
     packing: Packing,
     block: Vec<u8>,
+    block_tally: Tally,
     blocks: u32,
+    /// The blocks since the end of the last part.
+    part: Vec<Block>,
+    len: u64,
 }
 
 impl SnapshotWriter {
@@ -105,6 +125,9 @@ impl SnapshotWriter {
             tally: Tally::default(),
             packing,
             block: Vec::with_capacity(BLOCK_LEN + 4096),
+            block_tally: Tally::default(),
+            part: Vec::new(),
+            len: 0,
             blocks: 0,
         };
         out.put(&header)?;
@@ -112,12 +135,13 @@ impl SnapshotWriter {
     }
 
     fn put(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
+        self.len += bytes.len() as u64;
         self.file.write_all(bytes).map_err(|e| Fault::Io(e).into_error("writing", &self.path))
     }
 
     /// Adds a record. Keys must come in ascending order.
     pub(super) fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        self.tally.add(key, value);
+        self.block_tally.add(key, value);
         for len in [key.len(), value.len()] {
             // Lengths were bounded when the record was applied.
             self.block.extend_from_slice(&u32::try_from(len).unwrap_or(u32::MAX).to_le_bytes());
@@ -128,21 +152,44 @@ impl SnapshotWriter {
     }
 
     fn end_block(&mut self) -> Result<(), StoreError> {
-        let block = self.packing.pack(&mut self.block);
+        if self.block.is_empty() {
+            return Ok(());
+        }
+        let (packed, tally) = (self.packing.pack(&mut self.block), std::mem::take(&mut self.block_tally));
+        self.put_block(&packed, xxh3_64(&packed), tally)
+    }
+
+    /// Adds a block of another file with the same packing. A part has either records or such blocks.
+    pub(super) fn copy(&mut self, block: &Block, packed: &[u8]) -> Result<(), StoreError> {
+        self.put_block(packed, block.checksum, block.tally)
+    }
+
+    /// Ends the block, and returns the blocks since the last call.
+    pub(super) fn end_part(&mut self) -> Result<Vec<Block>, StoreError> {
+        self.end_block().map(|()| std::mem::take(&mut self.part))
+    }
+
+    pub(super) const fn packing(&self) -> Packing {
+        self.packing
+    }
+
+    fn put_block(&mut self, block: &[u8], checksum: u64, tally: Tally) -> Result<(), StoreError> {
         let mut head = [0; 12];
         head[..4].copy_from_slice(&u32::try_from(block.len()).unwrap_or(u32::MAX).to_le_bytes());
         head[4..8].copy_from_slice(&self.blocks.to_le_bytes());
-        let crc = crc32c::crc32c_append(crc32c::crc32c(&head[..8]), &block);
+        let crc = crc32c::crc32c_append(crc32c::crc32c(&head[..8]), block);
         head[8..].copy_from_slice(&crc.to_le_bytes());
         self.put(&head)?;
-        self.put(&block)?;
+        self.part.push(Block { at: self.len, len: block.len(), checksum, tally });
+        self.put(block)?;
+        self.tally.join(tally);
         self.blocks += 1;
         Ok(())
     }
 
-    /// True if the records added so far have the count and the state hash that the stamp names.
-    pub(super) fn complete(&self) -> bool {
-        self.tally == self.stamp.tally
+    /// An error unless the blocks so far have the count and the state hash that the stamp names.
+    pub(super) fn check(&self) -> Result<(), String> {
+        self.stamp.check(self.tally)
     }
 
     /// Ends the file and makes its bytes durable.
@@ -154,9 +201,7 @@ impl SnapshotWriter {
 
     /// Ends a file that need not survive a crash.
     pub(super) fn finish_for_now(mut self) -> Result<Box<dyn DiskFile>, StoreError> {
-        if !self.block.is_empty() {
-            self.end_block()?;
-        }
+        self.end_block()?;
         let mut trailer = Vec::with_capacity(36);
         trailer.extend_from_slice(&0u32.to_le_bytes());
         trailer.extend_from_slice(&self.blocks.to_le_bytes());
@@ -183,15 +228,12 @@ pub(super) struct SnapshotReader {
     last_key: Bytes,
     /// Bytes read so far.
     at: u64,
-    /// Bytes of the file.
-    len: u64,
 }
 
 impl SnapshotReader {
     /// Opens a file and checks its header.
     pub(super) fn open(disk: &dyn Disk, path: &Path) -> Result<Self, Fault> {
         let opened = disk.open(path)?;
-        let file_len = opened.length()?;
         let mut file = BufReader::with_capacity(BUFFER_LEN, FileStream::new(opened));
         let mut header = [0; 16];
         file.read_exact(&mut header)?;
@@ -211,12 +253,7 @@ impl SnapshotReader {
         let stamp = codec::decode(&body).map_err(|e| Fault::Damaged(e.to_string()))?;
         let at = (header.len() + body.len() + 4) as u64;
         let (level, tally) = (Level::FIRST, Tally::default());
-        Ok(Self { file, stamp, packing, level, tally, blocks: 0, last_key: Bytes::new(), at, len: file_len })
-    }
-
-    /// How many records the header claims, but at most as many as a file of this length can hold.
-    pub(super) fn record_count(&self) -> u64 {
-        self.stamp.tally.records.min(self.len)
+        Ok(Self { file, stamp, packing, level, tally, blocks: 0, last_key: Bytes::new(), at })
     }
 
     /// How the blocks of this snapshot are packed.
@@ -239,8 +276,8 @@ impl SnapshotReader {
         self.at += 12 + payload.len() as u64;
         let records = records(&self.packing.unpack(payload).map_err(Fault::Damaged)?, self.blocks)?;
         for (key, value) in &records {
-            if *key <= self.last_key {
-                return Err(Fault::Damaged(format!("key {} is out of order", show(key))));
+            if *key <= self.last_key || key.len() > KEY_LEN_MAX {
+                return Err(Fault::Damaged(format!("key {} is out of order, or too long", show(key))));
             }
             let level = namespace::level_in(key, value).map_err(|e| Fault::Damaged(e.to_string()))?;
             self.level = level.unwrap_or(self.level);
@@ -347,6 +384,20 @@ pub(super) fn verify(disk: &dyn Disk, path: &Path) -> Result<(Stamp, Level), Fau
     let mut reader = SnapshotReader::open(disk, path)?;
     while reader.block()?.is_some() {}
     Ok((reader.stamp, reader.level))
+}
+
+/// Compares all checksums of a file, and unpacks nothing. That finds any damage to a file whose records have
+/// been added up before.
+pub(super) fn verify_checksums(disk: &dyn Disk, path: &Path) -> Result<Stamp, Fault> {
+    let mut reader = SnapshotReader::open(disk, path)?;
+    reader.tally = reader.stamp.tally;
+    loop {
+        let head = read(&mut reader.file, 8)?;
+        if payload(&mut reader.file, &head, reader.blocks, reader.packing)?.is_none() {
+            return reader.trailer(&head).map(|()| reader.stamp);
+        }
+        reader.blocks += 1;
+    }
 }
 
 /// Returns a copy of a snapshot file with corrected checksums, as far as the lengths in the file make sense.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::super::{Room, SnapshotFile, StoreError};
 use super::record::Stamp;
-use super::snapshot::{Fault, verify};
+use super::snapshot::{Fault, verify, verify_checksums};
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
 
@@ -195,8 +195,8 @@ impl Snapshots {
             if let Some(known) = known.filter(|known| known.path == path) {
                 return Ok(Some(known));
             }
-            match verify(&*self.disk, &path) {
-                Ok((stamp, _)) => {
+            match verify_checksums(&*self.disk, &path) {
+                Ok(stamp) => {
                     let file = self.describe(&path, &stamp)?;
                     *self.known.lock() = Some(file.clone());
                     return Ok(Some(file));

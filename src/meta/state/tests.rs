@@ -14,6 +14,7 @@ use tempfile::TempDir;
 mod crash;
 mod dumps;
 mod golden;
+mod pages;
 mod places;
 
 use self::places::{TestFolder, on_both};
@@ -63,7 +64,7 @@ impl Model {
         let mut new = BTreeMap::new();
         for _ in 0..count {
             let n = rng.below(space);
-            // Half of the keys are text of varying length. The rest belong to two tables stored in pages.
+            // Half of the keys are text of varying length. The rest belong to tables whose keys count up.
             let key = match n % 4 {
                 0 | 1 => Bytes::from(format!("{:x<width$}{n}", n % 7, width = n % 5 + 1)),
                 2 => [&[2][..], &(n as u64 / 4).to_be_bytes()].concat().into(),
@@ -73,6 +74,10 @@ impl Model {
                 .then(|| Bytes::from(vec![b'a' + rng.next().to_le_bytes()[0] % 26; rng.below(200)]));
             new.insert(key, value);
         }
+        self.change(new);
+    }
+
+    fn change(&mut self, new: BTreeMap<Bytes, Option<Bytes>>) {
         let mut tally = *self.tallies.last().unwrap();
         let mut changes = ChangeSet::new();
         for (key, new) in new {
@@ -446,6 +451,7 @@ fn any_flipped_missing_or_added_byte_of_a_snapshot_is_noticed() {
     let refuse = |bytes: &[u8], what: &str| {
         fs::write(&broken, bytes).unwrap();
         assert!(snapshot::verify(&RealDisk, &broken).is_err(), "{what}");
+        assert!(snapshot::verify_checksums(&RealDisk, &broken).is_err(), "{what}");
     };
     for at in 0..bytes.len() {
         let mut flipped = bytes.clone();
@@ -516,19 +522,6 @@ fn a_flipped_byte_in_the_database_is_noticed_and_the_view_rebuilt() {
 }
 
 #[test]
-fn a_record_that_sled_lost_is_noticed_at_open() {
-    let dir = TempDir::new().unwrap();
-    let model = closed_state(dir.path(), 23, 40);
-    let engine = engine::SledEngine::open(&recover::view_dir(dir.path(), 0), 1 << 20, 1 << 10).unwrap();
-    engine.lose_raw(model.records.keys().nth(5).unwrap());
-    engine.close().unwrap();
-    let state = open(dir.path());
-    assert!(state.status().rebuilt.unwrap().contains("not those of its stamp"));
-    model.replay(&state);
-    model.assert_equals(&state);
-}
-
-#[test]
 fn an_installed_snapshot_replaces_what_was_still_in_memory() {
     on_both(|new_place| {
         let (leader_place, place) = (new_place(), new_place());
@@ -549,27 +542,6 @@ fn an_installed_snapshot_replaces_what_was_still_in_memory() {
         model.assert_equals(&state);
         assert_eq!((state.status().overlay_bytes, state.status().overlay_records), (0, 0));
     });
-}
-
-#[test]
-fn damage_under_a_running_state_is_an_error_and_cured_by_the_next_start() {
-    let dir = TempDir::new().unwrap();
-    let model = closed_state(dir.path(), 22, 40);
-    let state = open(dir.path());
-    let engine = state.core().memory.read().engine.clone().unwrap();
-    let key = model.records.keys().next().unwrap();
-    engine.sled().overwrite_raw(key, b"these four bytes are no checksum");
-    drop(engine);
-    let error = state.read(|view| view.get(key)).unwrap_err();
-    assert!(error.reason.contains("checksum"), "{error}");
-    let refused = state.apply_changes(position(model.index() + 1), Vec::new()).unwrap_err();
-    assert!(refused.reason.contains("restart"), "{refused}");
-    assert!(state.status().failure.is_some());
-    drop(state);
-    let state = open(dir.path());
-    assert!(state.status().rebuilt.unwrap().contains("checksum"));
-    model.replay(&state);
-    model.assert_equals(&state);
 }
 
 #[test]
@@ -596,15 +568,8 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state() {
         fs::copy(&snapshot.path, dir.join("snapshots").join(snapshot.path.file_name().unwrap())).unwrap();
     };
     let half_view = |dir: &Path, number: u64| {
-        let whole = snapshot::SnapshotReader::open(&RealDisk, &snapshot.path)
-            .ok()
-            .unwrap()
-            .block()
-            .ok()
-            .unwrap()
-            .unwrap();
-        let engine = engine::SledEngine::open(&recover::view_dir(dir, number), 1 << 20, 1 << 10).unwrap();
-        engine.write(whole[..whole.len() / 2].iter().map(|(k, v)| (&k[..], Some(v))), None).unwrap();
+        let (engine, _) = recover::open_engine(&config(dir), number).unwrap();
+        batch::Batch::begin(&engine, &|| false).change(&[(b"half", Some(b"of it"))]).unwrap();
     };
 
     // A crash before the received file is renamed: the old state comes back, and the partial file is gone.
@@ -694,6 +659,6 @@ fn entries_without_commands_move_the_position_and_garbage_stops_the_node() {
         assert!(state.apply(&[entry(3, Some(Bytes::from_static(b"\xff\xff")))]).is_err());
         assert!(state.apply(&[entry(2, None)]).is_err(), "not twice");
         assert_eq!(state.position(), position(2), "nothing happened");
-        assert_eq!(Snapshots::id(&state.core().disk.lock().stamp).len(), 53);
+        assert_eq!(Snapshots::id(&state.core().disk.lock()).len(), 53);
     });
 }

@@ -3,61 +3,39 @@
 //! If the disk has threads, the writer is a thread. Otherwise the writer is a task, and a caller that would
 //! have to wait for the writer writes the batch itself. The applier pushes sets, and waits while too many
 //! bytes are queued.
-//! Holds: one sled batch is a run of whole sets with the stamp of the last one, so sled never holds half a
+//! Holds: one batch is a series of whole sets with the stamp of the last one, so sled never holds half a
 //! set; sets reach sled in the order in which they were applied.
 //!
-//! Batches stay small, because sled answers no reads while it applies a batch (its lock is for the whole
-//! process). A read that misses the cache must not wait longer than a few milliseconds.
-//! docs/decisions/0005-view.md explains why one change set is never split over several batches.
+//! Batches are large, because a batch costs about as much for one change in a part as for fifty.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
+use std::cell::Cell;
+use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, RwLockWriteGuard};
 use tokio::sync::Notify;
 
+use super::super::StoreError;
+use super::batch::Batch;
 use super::core::Core;
-use super::record::{Merged, Stamp};
-use crate::namespace::{ChangeSet, Key};
+use super::page::Record;
+use super::record::Stamp;
+use crate::namespace::{Change, ChangeSet, Key};
 use crate::runtime::{self, Instant};
 
-/// Maximum number of records in one batch, unless a single set has more. Such a batch occupies sled's lock
-/// and one processor for about 5 ms.
-///
-/// Smaller batches would write more in total. Many records, such as remembered replies, are deleted again
-/// within a few thousand creates, and a record that is made and deleted within one batch is never written.
-/// Batches of a few hundred records write twice as much as batches of a thousand.
-const BATCH_RECORDS: usize = 1024;
-/// Maximum number of records in one batch when the writer must hurry, because throughput then matters more
-/// than latency.
-const BATCH_RECORDS_HURRY: usize = 2048;
-/// Maximum number of keys that a batch touches, including those that come and go within it. Limits memory,
-/// and the time of merging.
-const BATCH_KEYS: usize = 8192;
-/// Maximum number of change sets merged into one batch. Limits the time of merging when all of them change
-/// the same records.
-const BATCH_SETS: usize = 1024;
-/// A set waits this long before it goes to sled. A record that changes again meanwhile (attributes of a busy
-/// directory, counters) is written only once. A record that is made and deleted meanwhile (a remembered
-/// reply) is never written. So of the five records that a create changes, only two need a write.
+/// A batch takes all sets once the oldest has waited this long. A record that changes again meanwhile
+/// (attributes of a busy directory) is written only once, and one that is made and deleted meanwhile (a
+/// remembered reply) never.
 const HOLD: Duration = Duration::from_millis(2000);
-/// After a batch, the writer pauses for the duration of that batch multiplied by this factor. Once the queue
-/// is more than half full, the pause shrinks, down to zero for a full queue. So under a steady load, callers
-/// and writer settle at a rate that both can keep, and the writer does not occupy a whole processor.
-///
-/// sled needs about 10 µs for a record. Without the pause, three servers on a small machine spend half of its
-/// processor time on a view that no caller waits for. With the pause, a burst of half a million records costs
-/// its callers a thirtieth of a core, and reaches sled in the following minutes.
-const REST: f64 = 29.0;
-/// The longest pause after a batch. The pause grows with the time that the batch took (see [`REST`]). Without
-/// this limit, one batch on a slow disk would stop the writer for a long time.
-const REST_MAX: Duration = Duration::from_millis(200);
-/// When the writer wakes, it takes all sets that are at least this old. So it wakes once a second, and
-/// not for each set.
-const TAKE: Duration = Duration::from_millis(1000);
+/// After a batch, the writer pauses for the duration of that batch multiplied by this factor, or until the
+/// queue is half full. So batches grow when changes are spread over many parts.
+const REST: u32 = 29;
+/// The longest pause after a batch. A start replays what was applied meanwhile.
+const REST_MAX: Duration = Duration::from_secs(10);
+/// Keys that leave the overlay while readers wait.
+const RETIRE_CHUNK: usize = 512;
 /// Pause between two checks of a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
 /// Bytes that one queued change takes besides key and values: the change itself, its slot in the
@@ -84,6 +62,8 @@ struct Waiting {
     written: u64,
     /// Number of the newest set that a caller waits for. Sets up to this number are not held back.
     wanted: u64,
+    /// The end of the pause after the last batch.
+    rested: Option<Instant>,
     /// The writer must end: at once, or, if `drain` is set, after it has written the queued sets.
     stop: bool,
     drain: bool,
@@ -114,17 +94,6 @@ enum Due {
     Nothing,
     /// End.
     End,
-}
-
-/// Sets taken for one batch.
-struct Taken {
-    /// Number of the last set.
-    number: u64,
-    /// The stamp of the state after the last set.
-    stamp: Stamp,
-    /// Bytes that the sets took in the queue.
-    bytes: u64,
-    merged: BTreeMap<Key, Merged>,
 }
 
 /// The writer has ended, so what the caller waits for will not happen.
@@ -191,7 +160,6 @@ impl Queue {
                 return Err(Ended);
             }
             waited = true;
-            waiting.wanted = waiting.wanted.max(waiting.sets.front().map_or(0, |set| set.number));
             self.work.notify_one();
             self.progress.wait(&mut waiting);
         }
@@ -221,6 +189,8 @@ impl Queue {
         waiting.records = 0;
         waiting.bytes = 0;
         waiting.written = waiting.pushed;
+        // The new view has pages to read ahead.
+        self.work.notify_one();
         self.progress.notify_all();
     }
 
@@ -245,40 +215,24 @@ impl Queue {
             return if waiting.drain && !waiting.sets.is_empty() { Due::Now } else { Due::End };
         }
         let Some(front) = waiting.sets.front() else { return Due::Nothing };
-        let ripe = front.pushed_at + HOLD;
+        let ripe = (front.pushed_at + HOLD).max(waiting.rested.unwrap_or(front.pushed_at));
         if self.hurries(waiting) || self.is_pressed(waiting) || runtime::now() >= ripe {
             return Due::Now;
         }
         Due::At(ripe)
     }
 
-    /// Waits until a batch is due. False if the writer must end.
-    fn gather(&self) -> bool {
+    /// Waits until something may be due.
+    fn sleep(&self) {
         let mut waiting = self.waiting.lock();
-        loop {
-            match self.due(&waiting) {
-                Due::Now => return true,
-                Due::End => return false,
-                Due::Nothing => self.work.wait(&mut waiting),
-                Due::At(ripe) => {
-                    // Whether or not the wait timed out, the loop checks again.
-                    let _timed_out = self.work.wait_for(&mut waiting, ripe - runtime::now());
-                }
+        match self.due(&waiting) {
+            Due::Now | Due::End => {}
+            Due::Nothing => self.work.wait(&mut waiting),
+            Due::At(ripe) => {
+                // Whether or not the wait timed out, the caller checks again.
+                let _timed_out =
+                    self.work.wait_for(&mut waiting, ripe.saturating_duration_since(runtime::now()));
             }
-        }
-    }
-
-    /// Pauses after a batch, to leave the processor to other threads. `began` is when that batch began. The
-    /// pause ends early if a caller waits for the writer.
-    fn rest(&self, began: Instant) {
-        let mut waiting = self.waiting.lock();
-        let room = self.bytes_max.saturating_sub(waiting.bytes);
-        let part = (room as f64 / (self.bytes_max / 2).max(1) as f64).min(1.0);
-        let now = runtime::now();
-        let end = now + (now - began).mul_f64(REST * part).min(REST_MAX);
-        while !self.hurries(&waiting) && runtime::now() < end {
-            // Whether or not the wait timed out, the loop checks again.
-            let _timed_out = self.work.wait_for(&mut waiting, end - runtime::now());
         }
     }
 
@@ -292,57 +246,13 @@ impl Queue {
         waiting.bytes >= self.bytes_max / 2
     }
 
-    /// Takes whole sets for one batch, and merges them.
-    fn take(&self) -> Option<Taken> {
+    fn written(&self, sets: &VecDeque<Set>) {
         let mut waiting = self.waiting.lock();
-        let (ripe, records_max) = if self.hurries(&waiting) || self.is_pressed(&waiting) {
-            (None, BATCH_RECORDS_HURRY)
-        } else {
-            (Some(runtime::now()), BATCH_RECORDS)
-        };
-        let mut taken: Option<Taken> = None;
-        // `count`: sets taken. `live`: keys that this batch must write to sled so far.
-        let (mut count, mut live) = (0, 0_usize);
-        while let Some(set) = waiting.sets.front() {
-            let keys = taken.as_ref().map_or(0, |t| t.merged.len());
-            let full = live + set.changes.len() > records_max || keys > BATCH_KEYS || count >= BATCH_SETS;
-            let young = ripe.is_some_and(|now| now.saturating_duration_since(set.pushed_at) < TAKE);
-            if count > 0 && (full || young) {
-                break;
-            }
-            let Some(set) = waiting.sets.pop_front() else { break };
-            count += 1;
+        for set in sets {
+            waiting.bytes -= set.bytes;
             waiting.records -= set.changes.len();
-            let taken = taken.get_or_insert_with(|| Taken {
-                number: 0,
-                stamp: set.stamp.clone(),
-                bytes: 0,
-                merged: BTreeMap::new(),
-            });
-            (taken.number, taken.stamp) = (set.number, set.stamp);
-            taken.bytes += set.bytes;
-            for change in set.changes {
-                match taken.merged.entry(change.key) {
-                    Entry::Occupied(earlier) => {
-                        let earlier = earlier.into_mut();
-                        live -= usize::from(earlier.counts());
-                        earlier.new = change.new;
-                        live += usize::from(earlier.counts());
-                    }
-                    Entry::Vacant(free) => {
-                        live += 1;
-                        free.insert(Merged { old: change.old, new: change.new });
-                    }
-                }
-            }
+            waiting.written = set.number;
         }
-        taken
-    }
-
-    fn written(&self, number: u64, bytes: u64) {
-        let mut waiting = self.waiting.lock();
-        waiting.bytes = waiting.bytes.saturating_sub(bytes);
-        waiting.written = waiting.written.max(number);
         self.progress.notify_all();
     }
 
@@ -373,36 +283,29 @@ pub(super) fn run(core: &Arc<Core>) {
         }
     }
     let _end = End(core);
-    while core.queue.gather() {
-        if !wait_for_disk(core) {
-            return;
+    loop {
+        let (due, began) = (core.queue.due(&core.queue.waiting.lock()), runtime::now());
+        match due {
+            Due::Now if step(core) => {
+                let rest = (began.elapsed() * REST).min(REST_MAX);
+                core.queue.waiting.lock().rested = Some(runtime::now() + rest);
+            }
+            Due::Now | Due::End => return,
+            Due::Nothing | Due::At(_) => match read_ahead(core) {
+                Ok(true) => {}
+                Ok(false) => core.queue.sleep(),
+                Err(e) => return core.damaged(&e.to_string()),
+            },
         }
-        let began = runtime::now();
-        if !step(core) {
-            return;
-        }
-        core.queue.rest(began);
     }
 }
 
-/// Waits until the disk has room for a batch. Returns false if the writer must end first. The unwritten
-/// changes are then still in the log.
-fn wait_for_disk(core: &Core) -> bool {
-    let has_room = || {
-        // Release the `memory` lock before asking the disk for room.
-        let engine = core.memory.read().engine.clone();
-        engine.is_none_or(|engine| engine.has_room())
-    };
-    if has_room() {
-        return true;
-    }
-    logs::warn!(dir = %core.config.dir.display(), "the disk is full: database writes wait for room");
-    while core.queue.pause() {
-        if has_room() {
-            return true;
-        }
-    }
-    false
+/// Reads one more part of a view that was just opened. False if none is left.
+fn read_ahead(core: &Core) -> Result<bool, StoreError> {
+    // With this lock, no snapshot replaces the view and removes its files meanwhile.
+    let _disk = core.disk.lock();
+    let engine = core.memory.read().engine.clone();
+    engine.map_or(Ok(false), |engine| engine.read_ahead())
 }
 
 /// The writer as a task: runs until it is stopped, until the view fails, or until the state is dropped. The
@@ -432,7 +335,10 @@ pub(super) async fn run_as_task(core: Weak<Core>, woken: Arc<Notify>) {
 /// Writes one batch. Returns false if the write failed: then no further batch may be written.
 fn step(core: &Core) -> bool {
     if let Err(e) = write_batch(core) {
-        core.damaged(&e.to_string());
+        // If the server stops while its disk is full, the view stays whole at its last root.
+        if !e.is_full {
+            core.damaged(&e.to_string());
+        }
         core.queue.end();
         return false;
     }
@@ -488,24 +394,42 @@ fn work(core: &Core) -> Result<(), Ended> {
     if ended || !core.is_usable() || !step(core) { Err(Ended) } else { Ok(()) }
 }
 
-fn write_batch(core: &Core) -> Result<(), super::super::StoreError> {
+fn write_batch(core: &Core) -> Result<(), StoreError> {
     // Lock before taking the sets, so that whoever holds the disk lock finds every set either in the queue or
     // in sled.
     let mut disk = core.disk.lock();
-    let Some(Taken { number, stamp, bytes, mut merged }) = core.queue.take() else { return Ok(()) };
-    let touched: Vec<Key> = merged.keys().cloned().collect();
-    // Records that came and went within the batch were never in sled.
-    merged.retain(|_, m| m.counts());
-    while !disk.keep_pre_images(&merged, core.config.overlay_bytes_max / 2) {
-        core.cut_progress.wait(&mut disk);
+    let sets = std::mem::take(&mut core.queue.waiting.lock().sets);
+    let engine = core.memory.read().engine.clone();
+    let (Some(last), Some(engine)) = (sets.back(), engine) else { return Ok(()) };
+    // The sort is stable, so the changes of one key stay in their order.
+    let mut changes: Vec<(Key, &Change)> =
+        sets.iter().flat_map(|set| &set.changes).map(|change| (change.key.clone(), change)).collect();
+    changes.sort_by(|a, b| a.0.cmp(&b.0));
+    let by_key = || changes.chunk_by(|a, b| a.0 == b.0);
+    let records: Vec<Record<'_>> = by_key()
+        .map(|same| (&same[0], &same[same.len() - 1].1.new))
+        .filter(|((_, first), new)| first.old != **new)
+        .map(|((key, _), new)| (&key[..], new.as_deref()))
+        .collect();
+    let has_warned = Cell::new(false);
+    let wait = || {
+        if !has_warned.replace(true) {
+            logs::warn!(dir = %core.config.dir.display(), "the disk is full: database writes wait for room");
+        }
+        core.queue.pause()
+    };
+    let mut batch = Batch::begin(&engine, &wait);
+    batch.change(&records)?;
+    batch.end(&last.stamp)?;
+    disk.clone_from(&last.stamp);
+    let mut keys = by_key().map(|same| &same[0].0).peekable();
+    while keys.peek().is_some() {
+        let mut memory = core.memory.write();
+        memory.retire(last.number, keys.by_ref().take(RETIRE_CHUNK));
+        RwLockWriteGuard::unlock_fair(memory);
     }
-    let Some(engine) = core.memory.read().engine.clone() else { return Ok(()) };
-    engine.write(merged.iter().map(|(key, m)| (&key[..], m.new.as_ref())), Some(&stamp))?;
-    disk.stamp = stamp;
-    engine.remember(&merged);
-    core.memory.write().retire(number, touched.iter());
     // Keep the disk lock for this call too. Installing a snapshot clears the queue under that lock, and must
     // not happen between the write above and this call.
-    core.queue.written(number, bytes);
+    core.queue.written(&sets);
     Ok(())
 }

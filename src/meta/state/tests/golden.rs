@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
-use super::super::journal::golden_batch;
-use super::super::manifest::Manifest;
+use super::super::manifest::{LEGACY_VERSION, Manifest};
 use super::super::packing::Packing;
 use super::super::record::{Stamp, Tally, seal, unseal};
 use super::super::snapshot::{SnapshotReader, SnapshotWriter};
-use super::super::{page, snapshot};
+use super::super::{legacy, snapshot};
 use super::position;
 use crate::golden::check;
 use crate::runtime::disk::{Disk, MemoryDisk};
@@ -44,10 +43,17 @@ fn golden_view() {
     assert_eq!(codec::decode::<Stamp>(&bytes).unwrap(), stamp());
     let sealed = seal(b"key", b"value");
     assert_eq!(unseal(b"key", &sealed), Some(&b"value"[..]));
-    let shared = page::changed(&[], [(0, Some(&b"first"[..])), (7, Some(b"eighth"))]).unwrap();
-    assert_eq!(page::records(&shared).count(), 2);
+    let (shared, mut found) = (b"\0\x05\0\0\0first\x07\x06\0\0\0eighth".to_vec(), Vec::new());
+    let mut note = |key: &[u8], value: &[u8]| {
+        found.push((key[8], value.len()));
+        Ok(())
+    };
+    legacy::records(&[2, 0, 0, 0, 0, 0, 0, 0, 16], &shared, &mut note).unwrap();
+    assert_eq!(found, [(16, 5), (23, 6)]);
+    check("layers", super::pages::golden_entries(&stamp()));
     let disk = MemoryDisk::new();
     let mut manifest = Manifest::new(3, "boot");
+    manifest.version = LEGACY_VERSION;
     manifest.clean = true;
     manifest.bad = Some("why".into());
     manifest.write(&disk, Path::new("/")).unwrap();
@@ -59,7 +65,6 @@ fn golden_view() {
             ("stamp".into(), bytes),
             ("record of key `key`".into(), sealed),
             ("page".into(), shared),
-            ("batch of the journal".into(), golden_batch(&stamp())),
             ("manifest".into(), manifest),
         ],
     );

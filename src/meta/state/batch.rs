@@ -1,0 +1,210 @@
+//! Takes a view from one stamp to the next: writes new layers, then the root, then removes replaced layers.
+//!
+//! `writer` brings changes, and `recover` fills new views. Holds: after a crash of the process, the view has
+//! the state of its last root. Readers see the parts change one by one; that is safe, because the overlay
+//! answers for all keys of a batch until the batch has ended.
+
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+
+use parking_lot::MutexGuard;
+
+use super::super::StoreError;
+use super::engine::{Engine, Ledger, Part, Root, part_of};
+use super::layer::{Caching, Layer, LayerId};
+use super::merge::merge;
+use super::page::{PAGE_LEN, Page, PageWriter, Record, record_len};
+use super::record::Stamp;
+use crate::namespace::Key;
+
+/// The most pages of a base: 256 KiB, as a block of a snapshot. Tests get many parts from few records.
+const BASE_PAGES_MAX: usize = if cfg!(test) { 8 } else { 64 };
+/// A shorter base is joined with the next part.
+const BASE_PAGES_MIN: usize = BASE_PAGES_MAX / 4;
+/// A part gets a new base when its later layers reach the base's bytes or records, divided by this number.
+/// That bounds both the outdated records and the rewriting.
+const BASE_SHARE: usize = 3;
+
+/// A batch that is being written.
+pub(super) struct Batch<'a> {
+    engine: &'a Engine,
+    ledger: MutexGuard<'a, Ledger>,
+    /// Called while the disk is full. It waits a moment, or returns false to give the batch up.
+    wait: &'a dyn Fn() -> bool,
+    appended: PageWriter,
+}
+
+impl<'a> Batch<'a> {
+    pub(super) fn begin(engine: &'a Engine, wait: &'a dyn Fn() -> bool) -> Self {
+        let mut ledger = engine.ledger.lock();
+        ledger.stamp = None;
+        Self { engine, ledger, wait, appended: PageWriter::default() }
+    }
+
+    /// Writes changes, whose keys ascend.
+    pub(super) fn change(&mut self, mut changes: &[Record<'_>]) -> Result<(), StoreError> {
+        while let Some((key, _)) = changes.first() {
+            let at = part_of(&self.engine.parts.read(), &Key::from(*key));
+            let (mut layers, own) = self.take(at, &mut changes);
+            let kept = kept_count(&layers, own);
+            let mut out = PageWriter::default();
+            self.join(&layers[kept..], own, kept > 0, &mut out)?;
+            let mut replaced = layers.split_off(kept);
+            if let Some(base) = layers.first().map(|base| base.id) {
+                layers.push(self.write(Some(base), &out.finish(), Caching::Keep)?);
+                self.replace(at..at + 1, vec![Part::of(layers)], replaced);
+                continue;
+            }
+            let part_count = self.engine.parts.read().len();
+            let mut end = part_count.min(at + 1);
+            while out.full.len() < BASE_PAGES_MIN && end < part_count {
+                let (layers, own) = self.take(end, &mut changes);
+                self.join(&layers, own, false, &mut out)?;
+                replaced.extend(layers);
+                end += 1;
+            }
+            let parts = self.write_bases(&out.finish(), Caching::Keep)?;
+            self.replace(at..end, parts, replaced);
+        }
+        Ok(())
+    }
+
+    /// Adds a record whose key is above all others, to fill a new view.
+    pub(super) fn append(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        self.appended.add((key, Some(value)));
+        if self.appended.full.len() < BASE_PAGES_MAX {
+            return Ok(());
+        }
+        let pages = std::mem::take(&mut self.appended.full);
+        self.append_pages(&pages)
+    }
+
+    fn append_pages(&mut self, pages: &[Page]) -> Result<(), StoreError> {
+        // The view that this one replaces still has its cache.
+        let parts = self.write_bases(pages, Caching::Pass)?;
+        self.engine.parts.write().extend(parts);
+        Ok(())
+    }
+
+    /// Makes what was written the state, with `stamp`.
+    pub(super) fn end(mut self, stamp: &Stamp) -> Result<(), StoreError> {
+        let (engine, pages) = (self.engine, std::mem::take(&mut self.appended).finish());
+        self.append_pages(&pages)?;
+        self.reserve()?;
+        let replaced = self.ledger.replaced.iter().map(|layer| layer.id).collect();
+        let root = Root { stamp: stamp.clone(), next: self.ledger.next, replaced, sum: self.ledger.sum };
+        root.write(&*engine.layers.store).map_err(|e| engine.failed("writing", e))?;
+        self.ledger.stamp = Some(root.stamp);
+        // In the order of the store, which then loads each of its own nodes once.
+        self.ledger.replaced.sort_by_key(|layer| layer.id);
+        for layer in std::mem::take(&mut self.ledger.replaced) {
+            if Arc::strong_count(&layer) == 1 && engine.layers.store.has_room() {
+                engine.layers.remove(&layer).map_err(|e| engine.failed("writing", e))?;
+            } else {
+                self.ledger.replaced.push(layer);
+            }
+        }
+        Ok(())
+    }
+
+    /// The layers of part `at`, and the first of `changes` as far as they belong to it.
+    fn take<'c, 'r>(&self, at: usize, changes: &mut &'c [Record<'r>]) -> (Vec<Arc<Layer>>, &'c [Record<'r>]) {
+        let parts = self.engine.parts.read();
+        let next = parts.get(at + 1);
+        let count = changes.partition_point(|(key, _)| next.is_none_or(|next| **key < next.first[..]));
+        let (own, rest) = changes.split_at(count);
+        *changes = rest;
+        (parts.get(at).map(|part| part.layers.to_vec()).unwrap_or_default(), own)
+    }
+
+    /// Writes the records of `layers` with `changes` to `out`. Deleted keys matter only above an older layer.
+    fn join(
+        &self,
+        layers: &[Arc<Layer>],
+        changes: &[Record<'_>],
+        has_older: bool,
+        out: &mut PageWriter,
+    ) -> Result<(), StoreError> {
+        let mut changes = changes.iter().copied().peekable();
+        let mut add = |record: Record<'_>| {
+            if has_older || record.1.is_some() {
+                out.add(record);
+            }
+        };
+        let merged = merge(&self.engine.layers, layers, &Key::default(), Caching::Pass, &mut |old| {
+            let mut is_replaced = false;
+            while let Some(new) = changes.next_if(|new| new.0 <= old.0) {
+                is_replaced = new.0 == old.0;
+                add(new);
+            }
+            if !is_replaced {
+                add(old);
+            }
+            ControlFlow::Continue(())
+        });
+        changes.for_each(add);
+        merged.map(|_| ()).map_err(|e| self.engine.failed("reading", e))
+    }
+
+    /// Writes pages as new parts of about equal length.
+    fn write_bases(&mut self, pages: &[Page], caching: Caching) -> Result<Vec<Part>, StoreError> {
+        let count = pages.len().div_ceil(BASE_PAGES_MAX);
+        let bases = (0..count).map(|i| &pages[pages.len() * i / count..pages.len() * (i + 1) / count]);
+        bases.map(|pages| Ok(Part::of(vec![self.write(None, pages, caching)?]))).collect()
+    }
+
+    fn write(
+        &mut self,
+        base: Option<LayerId>,
+        pages: &[Page],
+        caching: Caching,
+    ) -> Result<Arc<Layer>, StoreError> {
+        self.reserve()?;
+        let id = self.ledger.next;
+        self.ledger.next += 1;
+        let layer = self.engine.layers.write(id, base.unwrap_or(id), pages, caching);
+        let layer = layer.map_err(|e| self.engine.failed("writing", e))?;
+        self.ledger.sum = self.ledger.sum.wrapping_add(layer.checksum);
+        Ok(Arc::new(layer))
+    }
+
+    fn replace(&mut self, old: Range<usize>, new: Vec<Part>, replaced: Vec<Arc<Layer>>) {
+        self.engine.parts.write().splice(old, new);
+        for layer in replaced {
+            self.engine.layers.forget(&layer);
+            self.ledger.sum = self.ledger.sum.wrapping_sub(layer.checksum);
+            self.ledger.replaced.push(layer);
+        }
+    }
+
+    fn reserve(&self) -> Result<(), StoreError> {
+        while !self.engine.layers.store.has_room() {
+            if !(self.wait)() {
+                return Err(StoreError {
+                    is_full: true,
+                    ..self.engine.failed("writing", "the disk is full")
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// How many of a part's layers stay as they are; the others become one layer with `changes`. A layer stays if
+/// it is more than twice as long as all that follows, so a part has few layers, and a record is seldom
+/// rewritten.
+fn kept_count(layers: &[Arc<Layer>], changes: &[Record<'_>]) -> usize {
+    let Some((base, later)) = layers.split_first() else { return 0 };
+    let mut len: usize = changes.iter().copied().map(record_len).sum();
+    let later_len = len + later.iter().map(|layer| layer.len).sum::<usize>();
+    let later_count = changes.len() + later.iter().map(|layer| layer.record_count).sum::<usize>();
+    if later_len * BASE_SHARE >= base.len || later_count * BASE_SHARE >= base.record_count {
+        return 0;
+    }
+    let mut kept = layers.len();
+    while kept > 1 && layers[kept - 1].len <= (2 * len).max(PAGE_LEN / 2) {
+        kept -= 1;
+        len += layers[kept].len;
+    }
+    kept
+}

@@ -1,0 +1,152 @@
+//! The store in sled.
+//!
+//! Holds: sled panics on some damaged files, so all calls are guarded, and a panic becomes an error. No call
+//! uses sled's batches, during which nobody could read.
+//!
+//! Not here: durability. sled does not promise to survive a power cut (docs/decisions/0005-view.md); the view
+//! is then rebuilt.
+
+use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
+
+use super::store::{Store, Visit};
+
+/// The file with sled's segments, by the name that sled gives it.
+const FILE: &str = "db";
+/// Bytes reserved after the end of [`FILE`]: four of sled's segments, which is about what the largest layer
+/// takes.
+const AHEAD: u64 = 2 << 20;
+/// The interval at which sled writes its buffers by itself. A killed process loses at most the changes of one
+/// interval, and the log still has them.
+const SLED_WRITE_EVERY_MS: u64 = 200;
+/// The maximum number of attempts to open a database that sled still has locked. If this process has just
+/// closed the database, a background thread of sled releases the lock only a little later.
+const OPEN_TRIES: u32 = 50;
+/// Pause between two attempts to open the database.
+const OPEN_RETRY: std::time::Duration = std::time::Duration::from_millis(100);
+
+pub(super) struct Database {
+    db: sled::Db,
+    dir: PathBuf,
+    /// The file that sled writes to.
+    file: fs::File,
+}
+
+impl Database {
+    /// Opens or makes the database in `dir`.
+    pub(super) fn open(dir: &Path, sled_cache_bytes: u64) -> Result<Self, String> {
+        fs::create_dir_all(dir).and_then(|()| remove_half_made_tables(dir)).map_err(|e| e.to_string())?;
+        let config = sled::Config::new()
+            .path(dir)
+            .cache_capacity(sled_cache_bytes)
+            .flush_every_ms(Some(SLED_WRITE_EVERY_MS));
+        let mut tries = 0;
+        let db = loop {
+            tries += 1;
+            match guarded(|| config.open()) {
+                Ok(db) => break db,
+                Err(reason) if tries < OPEN_TRIES && reason.contains("acquire lock") => {
+                    std::thread::sleep(OPEN_RETRY);
+                }
+                Err(reason) => return Err(reason),
+            }
+        };
+        let file = fs::File::options().write(true).open(dir.join(FILE)).map_err(|e| e.to_string())?;
+        Ok(Self { db, dir: dir.to_owned(), file })
+    }
+}
+
+impl Store for Database {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+        Ok(guarded(|| self.db.get(key))?.map(Bytes::from_owner))
+    }
+
+    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), String> {
+        let (mut entries, mut last) = (self.db.scan_prefix(prefix), None);
+        while let Some((key, value)) = guarded(|| entries.next().transpose())? {
+            if last.replace(key.clone()).is_some_and(|last| last >= key) {
+                return Err("its keys are out of order".into());
+            }
+            visit(&key, &value)?;
+        }
+        Ok(())
+    }
+
+    fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+        guarded(|| value.map_or_else(|| self.db.remove(key), |value| self.db.insert(key, value))).map(drop)
+    }
+
+    /// The room must be reserved in advance, because sled writes at times of its own choosing, and a single
+    /// failed write makes the database unusable.
+    fn has_room(&self) -> bool {
+        // Only a full disk matters here. The next write reports any other problem of the file.
+        let Ok(about) = self.file.metadata() else { return true };
+        match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, about.len(), AHEAD) {
+            Err(Errno::NOSPC | Errno::DQUOT) => false,
+            // If the filesystem cannot reserve room, check its free space instead.
+            Err(Errno::OPNOTSUPP) => rustix::fs::fstatvfs(&self.file)
+                .map_or(true, |vfs| vfs.f_bavail.saturating_mul(vfs.f_frsize) >= AHEAD),
+            _ => true,
+        }
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        guarded(|| self.db.size_on_disk()).unwrap_or(0)
+    }
+
+    /// Writes sled's buffers, and fsyncs its files, which sled itself does not do.
+    fn close(self: Box<Self>) -> Result<(), String> {
+        let Self { db, dir, file: _ } = *self;
+        guarded(move || db.flush())?;
+        sync_tree(&dir).map_err(|e| e.to_string())
+    }
+}
+
+/// Runs a call into sled, and turns an error or a panic into an error text. A panic leaves nothing locked,
+/// because sled's lock guards are dropped.
+fn guarded<T>(call: impl FnOnce() -> sled::Result<T>) -> Result<T, String> {
+    match catch_unwind(AssertUnwindSafe(call)) {
+        Ok(Ok(value)) => Ok(value),
+        Ok(Err(e)) => Err(e.to_string()),
+        Err(panic) => {
+            let text = panic
+                .downcast_ref::<String>()
+                .map(String::as_str)
+                .or_else(|| panic.downcast_ref::<&str>().copied())
+                .unwrap_or("no message");
+            Err(format!("sled panicked: {text}"))
+        }
+    }
+}
+
+/// If the process crashes while sled opens, sled may leave half-made page tables. This function removes them,
+/// because the next open would mistake them for corruption.
+fn remove_half_made_tables(dir: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let name = name.to_string_lossy();
+        if name.starts_with("snap.") && name.ends_with(".generating") {
+            fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
+}
+
+/// fsyncs a directory and everything in it.
+fn sync_tree(dir: &Path) -> std::io::Result<()> {
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            sync_tree(&entry.path())?;
+        } else {
+            fs::File::open(entry.path())?.sync_all()?;
+        }
+    }
+    fs::File::open(dir)?.sync_all()
+}

@@ -1,0 +1,72 @@
+//! Reads several layers as one sequence of records.
+//!
+//! Holds: keys ascend; if several layers have a key, the newest one counts. Deleted keys are passed on.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::layer::{Caching, Layer, Layers};
+use super::page::{Page, Record};
+use crate::namespace::Key;
+
+/// A place in a layer.
+struct Cursor<'a> {
+    layer: &'a Layer,
+    page_index: usize,
+    page: Page,
+    index: usize,
+}
+
+impl Cursor<'_> {
+    fn key(&self) -> Option<&[u8]> {
+        self.page.record(self.index).map(|(key, _)| key)
+    }
+}
+
+/// Calls `each` for the records of `stack`, which come oldest first, from the key `from` on.
+pub(super) fn merge(
+    layers: &Layers,
+    stack: &[Arc<Layer>],
+    from: &Key,
+    caching: Caching,
+    each: &mut dyn FnMut(Record<'_>) -> ControlFlow<()>,
+) -> Result<ControlFlow<()>, String> {
+    let mut cursors = Vec::with_capacity(stack.len());
+    for layer in stack.iter().rev() {
+        let page_index = layer.page_of(from);
+        let page = layers.page(layer, page_index, caching)?;
+        cursors.push(Cursor { layer, page_index, index: page.seek(from), page });
+    }
+    loop {
+        for cursor in &mut cursors {
+            if cursor.index == cursor.page.count() && cursor.page_index + 1 < cursor.layer.pages.len() {
+                (cursor.page_index, cursor.index) = (cursor.page_index + 1, 0);
+                cursor.page = layers.page(cursor.layer, cursor.page_index, caching)?;
+            }
+        }
+        // The two lowest keys. Of equal keys, that of the newer layer comes first.
+        let (mut lowest, mut second) = (None, None);
+        for found in cursors.iter().enumerate().filter_map(|(at, cursor)| Some((cursor.key()?, at))) {
+            if lowest.is_none_or(|lowest| found < lowest) {
+                second = lowest.replace(found);
+            } else if second.is_none_or(|second| found < second) {
+                second = Some(found);
+            }
+        }
+        let Some((key, at)) = lowest else { return Ok(ControlFlow::Continue(())) };
+        if let Some((_, outdated)) = second.filter(|(other, _)| *other == key) {
+            cursors[outdated].index += 1;
+            continue;
+        }
+        let mut index = cursors[at].index;
+        while let Some(record) = cursors[at].page.record(index)
+            && second.is_none_or(|(other, _)| record.0 < other)
+        {
+            if each(record).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            index += 1;
+        }
+        cursors[at].index = index;
+    }
+}

@@ -1,0 +1,334 @@
+//! The view in its store: random changes, what they cost, lost and outdated entries, and views of earlier
+//! releases.
+
+use super::super::batch::Batch;
+use super::super::engine::{Engine, Part, ROOT};
+use super::super::layer::PAGES;
+use super::super::record::{Stamp, seal};
+use super::super::store::{Store, Visit};
+use super::*;
+
+/// A store in memory that remembers all writes.
+#[derive(Clone, Default)]
+struct Recording(Arc<Mutex<Recorded>>);
+
+#[derive(Default)]
+struct Recorded {
+    entries: Records,
+    writes: Vec<(Bytes, Option<Bytes>)>,
+    /// The disk is full after so many writes.
+    room: Option<usize>,
+}
+
+impl Store for Recording {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, String> {
+        Ok(self.0.lock().entries.get(key).cloned())
+    }
+
+    fn each(&self, prefix: &[u8], visit: Visit<'_>) -> Result<(), String> {
+        self.0.lock().entries.iter().filter(|(k, _)| k.starts_with(prefix)).try_for_each(|(k, v)| visit(k, v))
+    }
+
+    fn put(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), String> {
+        let (mut all, key, value) =
+            (self.0.lock(), Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice));
+        all.entries.remove(&key);
+        all.entries.extend(value.clone().map(|value| (key.clone(), value)));
+        all.writes.push((key, value));
+        Ok(())
+    }
+
+    fn has_room(&self) -> bool {
+        let all = self.0.lock();
+        all.room.is_none_or(|room| all.writes.len() < room)
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        0
+    }
+
+    fn close(self: Box<Self>) -> Result<(), String> {
+        Ok(())
+    }
+}
+
+impl Recording {
+    fn open(&self) -> Result<Engine, StoreError> {
+        Engine::open(Box::new(self.clone()), Path::new("view"), 64 << 10).map(|(engine, _)| engine)
+    }
+
+    fn copy(&self) -> Self {
+        Self(Arc::new(Mutex::new(Recorded { entries: self.0.lock().entries.clone(), ..Recorded::default() })))
+    }
+
+    fn assert_has_only(&self, engine: &Engine) {
+        let parts = engine.parts.read();
+        let of_layers: usize =
+            parts.iter().flat_map(|part| part.layers.iter()).map(|layer| 1 + layer.pages.len()).sum();
+        assert_eq!(self.0.lock().entries.len(), 1 + of_layers, "nothing is left over");
+    }
+}
+
+fn stamp_of(model: &Model, index: usize) -> Stamp {
+    Stamp { position: position(index as u64), tally: model.tallies[index] }
+}
+
+/// Writes the change sets that `engine` lacks, each as a batch.
+fn catch_up(engine: &Engine, model: &Model) -> Result<(), StoreError> {
+    let done = usize::try_from(engine.cut()?.0.position.index.0).unwrap();
+    (1..).zip(&model.log).skip(done).try_for_each(|(index, changes)| {
+        let mut batch = Batch::begin(engine, &|| false);
+        batch.change(&changes.iter().map(|c| (&c.key[..], c.new.as_deref())).collect::<Vec<_>>())?;
+        batch.end(&stamp_of(model, index))
+    })
+}
+
+fn scanned(engine: &Engine, from: &[u8], to: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ViewError> {
+    let mut found = Vec::new();
+    engine.scan(from, to, &mut |key, value| {
+        found.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+        ControlFlow::Continue(())
+    })?;
+    Ok(found)
+}
+
+fn tally_of(engine: &Engine, parts: &[Part]) -> Tally {
+    let mut tally = Tally::default();
+    for part in parts {
+        let mut add = |key: &[u8], value: &[u8]| {
+            tally.add(key, value);
+            ControlFlow::Continue(())
+        };
+        engine.read_part(part, &mut add).unwrap();
+    }
+    tally
+}
+
+/// A store with several parts, of several layers.
+fn filled() -> (Recording, Model) {
+    let (store, mut model, mut rng) = (Recording::default(), Model::new(), Rng(1));
+    for count in [1500, 200, 300, 200, 30, 5] {
+        model.grow(&mut rng, count, 2000);
+    }
+    catch_up(&store.open().unwrap(), &model).unwrap();
+    (store, model)
+}
+
+#[test]
+fn a_view_follows_random_changes_while_a_cut_stays_as_it_was() {
+    let mut deepest = 0;
+    for seed in 0..2 {
+        let (store, mut model, mut rng) = (Recording::default(), Model::new(), Rng(seed));
+        let mut engine = store.open().unwrap();
+        let mut cut = engine.cut().unwrap();
+        for step in 0..150 {
+            let some = model.records.keys().skip(rng.below(model.records.len() + 1)).cloned();
+            match rng.below(14) {
+                0 => model.change(some.take(1500).map(|key| (key, None)).collect()),
+                1 => {
+                    let long = |key: Bytes| Bytes::from([&key[..key.len().min(30)], &[7; 4000]].concat());
+                    model.change(some.take(2).map(|key| (long(key), Some(vec![1; 70_000].into()))).collect());
+                }
+                size => model.grow(&mut rng, 1 << (size - 2), 6000),
+            }
+            catch_up(&engine, &model).unwrap();
+            engine.verify().unwrap_or_else(|e| panic!("seed {seed}, step {step}: {e}"));
+            let earlier = &model.log[rng.below(model.log.len())];
+            for Change { key, .. } in earlier {
+                assert_eq!(engine.get(key).unwrap().as_ref(), model.records.get(&key[..]), "{seed}, {step}");
+            }
+            if !earlier.is_empty() {
+                let [from, to] = [(); 2].map(|()| &earlier[rng.below(earlier.len())].key[..]);
+                let expected = model.records.iter().filter(|(key, _)| (from..to).contains(&&key[..]));
+                assert!(scanned(&engine, from, to).unwrap().iter().map(|(k, v)| (k, v)).eq(expected));
+            }
+            assert!(engine.layers.cache_bytes() <= 64 << 10);
+            deepest = engine.parts.read().iter().fold(deepest, |most, part| part.layers.len().max(most));
+            if step % 20 == 0 {
+                assert_eq!(tally_of(&engine, &cut.1), cut.0.tally);
+                engine = store.open().unwrap();
+                cut = engine.cut().unwrap();
+            }
+        }
+        drop(cut);
+        model.change(model.records.keys().map(|key| (key.clone(), None)).collect());
+        catch_up(&engine, &model).unwrap();
+        assert_eq!(store.0.lock().entries.len(), 1, "an empty state is only a root");
+    }
+    assert!((3..=6).contains(&deepest), "{deepest} layers in a part");
+}
+
+#[test]
+fn a_crash_or_a_full_disk_after_any_write_leaves_a_whole_state_and_no_garbage() {
+    let ((whole, mut model), so_far) = (filled(), Recording::default());
+    model.change(BTreeMap::new());
+    for (count, (key, value)) in whole.0.lock().writes.iter().enumerate() {
+        so_far.put(key, value.as_deref()).unwrap();
+        let full = Recording::default();
+        full.0.lock().room = Some(count);
+        let engine = full.open().unwrap();
+        assert!(catch_up(&engine, &model).unwrap_err().is_full && engine.cut().is_err());
+        for store in [so_far.copy(), full.copy()] {
+            let engine = store.open().unwrap();
+            engine.verify().unwrap();
+            catch_up(&engine, &model).unwrap();
+            store.open().unwrap().verify().unwrap();
+            store.assert_has_only(&engine);
+        }
+    }
+}
+
+#[test]
+fn a_lost_outdated_or_altered_entry_is_never_served() {
+    let (whole, model) = filled();
+    let (entries, writes) = {
+        let all = whole.0.lock();
+        (all.entries.clone(), all.writes.clone())
+    };
+    for (key, value) in &entries {
+        // An earlier entry of the same kind, which is whole in itself.
+        let earlier = writes.iter().filter(|(k, _)| k[0] == key[0]).filter_map(|(_, v)| v.as_deref());
+        let outdated = earlier.filter(|earlier| **earlier != value[..]).nth(1).unwrap();
+        let mut altered = value.to_vec();
+        altered[value.len() / 2] ^= 1;
+        for wrong in [None, Some(outdated), Some(&altered[..])] {
+            let store = whole.copy();
+            store.put(key, wrong).unwrap();
+            let opened = store.open();
+            assert_eq!(opened.is_ok(), key[0] == PAGES, "{key:?}: the start reads all but the pages");
+            let Ok(engine) = opened else { continue };
+            for Change { key, .. } in model.log.iter().flatten() {
+                assert!(!engine.get(key).is_ok_and(|found| found.as_ref() != model.records.get(&key[..])));
+            }
+            assert!(scanned(&engine, b"", b"\xff").is_err() && engine.verify().is_err());
+            assert!((0..entries.len()).any(|_| engine.read_ahead().is_err()));
+        }
+    }
+}
+
+#[test]
+fn scattered_changes_do_not_rewrite_their_neighbours() {
+    let (store, mut model, mut rng) = (Recording::default(), Model::new(), Rng(2));
+    let engine = store.open().unwrap();
+    let [all, changed] = [20_000, 400].map(|count| {
+        model.grow(&mut rng, count, 1 << 20);
+        catch_up(&engine, &model).unwrap();
+        store.0.lock().writes.drain(..).filter_map(|(_, value)| value).map(|value| value.len()).sum::<usize>()
+    });
+    assert!(changed < all / 10, "a fiftieth more records wrote {changed} bytes, after {all}");
+}
+
+/// Removes the pages whose keys are highest.
+fn lose_pages(store: &dyn Store, count: usize) {
+    let mut keys = Vec::new();
+    let mut note = |key: &[u8], _: &[u8]| {
+        keys.push(key.to_vec());
+        Ok(())
+    };
+    store.each(&[PAGES], &mut note).unwrap();
+    keys.iter().rev().take(count).for_each(|key| store.put(key, None).unwrap());
+}
+
+#[test]
+fn a_lost_page_is_found_by_the_start_of_a_small_state_and_soon_after_that_of_a_large_one() {
+    for (count, is_large) in [(500, false), (10_000, true)] {
+        let (dir, mut model) = (TempDir::new().unwrap(), Model::new());
+        model.grow(&mut Rng(3), count, 1 << 20);
+        let state = open(dir.path());
+        model.replay(&state);
+        state.shutdown();
+        drop(state);
+        let store = recover::open_store(&config(dir.path()), 0).unwrap();
+        lose_pages(&*store, 1);
+        store.close().unwrap();
+        if is_large {
+            let state = open(dir.path());
+            assert_eq!(state.status().rebuilt, None);
+            while state.status().failure.is_none() {
+                std::thread::sleep(std::time::Duration::from_millis(5));
+            }
+            assert!(state.read(|view| collect(view, b"", b"\xff")).is_err());
+            let refused = state.apply_changes(position(2), Vec::new()).unwrap_err();
+            assert!(refused.reason.contains("restart"), "{refused}");
+        }
+        let state = open(dir.path());
+        assert!(state.status().rebuilt.unwrap().contains("it is missing"));
+        model.replay(&state);
+        model.assert_equals(&state);
+    }
+}
+
+#[test]
+fn a_snapshot_copies_unchanged_parts_from_the_last_one_unless_that_is_damaged() {
+    places::without_threads(|| {
+        let place = TestFolder::on(Arc::new(crate::runtime::disk::MemoryDisk::new()));
+        let state = State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap();
+        let (mut model, mut rng) = (Model::new(), Rng(4));
+        let mut build = |count, packing| {
+            model.grow(&mut rng, count, 5000);
+            model.replay(&state);
+            let built = state.core().build_snapshot(packing).unwrap();
+            assert!(state.is_whole(&built.path).unwrap() && built.hash == state.hash().1);
+            built
+        };
+        build(5000, Packing::Plain);
+        let last = build(3, Packing::Lz4);
+        place.disk.open_to_write(&last.path).unwrap().write_at(b"damage", last.len / 2).unwrap();
+        place.disk.unlink(&build(0, Packing::Lz4).path).unwrap();
+        build(3, Packing::Lz4);
+        build(3, Packing::Lz4);
+        // Without pages, only the last snapshot has the records.
+        lose_pages(&*state.core().memory.read().engine.as_ref().unwrap().layers.store, usize::MAX);
+        build(0, Packing::Lz4);
+        assert!(state.read(|view| collect(view, b"", b"\xff")).is_err() && state.status().failure.is_some());
+    });
+}
+
+/// Neither a snapshot nor a log is needed for that.
+#[test]
+fn a_view_of_an_earlier_release_is_converted_if_it_adds_up() {
+    let mut model = Model::new();
+    model.grow(&mut Rng(5), 2000, 3000);
+    let mut entries = BTreeMap::from([(Vec::new(), codec::encode(&stamp_of(&model, 1)).unwrap())]);
+    for (key, value) in &model.records {
+        let (mut key, mut head) = (key.to_vec(), Vec::new());
+        if let [2 | 9, .., last] = &mut key[..] {
+            head = [&[*last & 15][..], &u32::try_from(value.len()).unwrap().to_le_bytes()].concat();
+            *last &= !15;
+        }
+        entries.entry(key).or_default().extend([&head[..], value].concat());
+    }
+    for lost in [0, 1] {
+        let (dir, copy) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+        let store = recover::open_store(&config(dir.path()), 0).unwrap();
+        entries.iter().rev().skip(lost).for_each(|(k, v)| store.put(k, Some(&seal(k, v))).unwrap());
+        store.close().unwrap();
+        let old = Manifest { version: manifest::LEGACY_VERSION, clean: true, ..Manifest::new(0, "earlier") };
+        old.write(&RealDisk, dir.path()).unwrap();
+        let mut notes = Vec::new();
+        let copied = State::open_copy(config(copy.path()), dir.path(), &mut notes).unwrap();
+        let opened = State::open_with(config(dir.path()), Needed::Everything).ok();
+        assert_eq!((notes.len(), opened.is_some()), (lost, lost == 0), "{notes:?}");
+        assert_eq!(recover::view_dir(dir.path(), 0).exists(), lost > 0);
+        assert_eq!(recover::views(&RealDisk, dir.path()).unwrap().len(), 1);
+        if let Some(state) = opened {
+            model.assert_equals(&copied);
+            model.assert_equals(&state);
+            drop(state);
+            model.assert_equals(&open(dir.path()));
+        }
+    }
+}
+
+/// The entries of a view with one record.
+pub(super) fn golden_entries(stamp: &Stamp) -> Vec<(String, Vec<u8>)> {
+    let store = Recording::default();
+    let engine = store.open().unwrap();
+    let mut batch = Batch::begin(&engine, &|| false);
+    batch.append(b"a", b"one").unwrap();
+    batch.end(stamp).unwrap();
+    let entries = store.0.lock().entries.clone();
+    assert!(entries.contains_key(ROOT));
+    let named = ["root", "head of a layer", "page of a layer"].into_iter().zip(entries);
+    named.map(|(name, (key, value))| (format!("key and {name}"), [key, value].concat())).collect()
+}
