@@ -14,6 +14,7 @@ mod founding;
 mod keys;
 mod load;
 mod machine;
+mod memory;
 mod meta;
 mod mistakes;
 mod parts;

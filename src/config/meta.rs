@@ -182,7 +182,8 @@ pub struct MetaLimits {
     /// The maximum size of the changes in memory that the database does not hold yet. At this limit, new
     /// changes slow down.
     pub overlay_bytes: u64,
-    /// Size of the cache in front of the database.
+    /// Size of the cache in front of the database. 0: an eighth of the memory of the machine, or of the
+    /// limit of the server's control group.
     pub cache_bytes: u64,
     /// Size of the database's own cache.
     pub sled_cache_bytes: u64,
@@ -206,7 +207,7 @@ impl Default for MetaLimits {
             requests_per_second: 0,
             sessions: 65_536,
             overlay_bytes: 512 << 20,
-            cache_bytes: 128 << 20,
+            cache_bytes: 0,
             sled_cache_bytes: 64 << 20,
             snapshot_entries: 100_000,
             keep_entries: 20_000,
@@ -449,6 +450,16 @@ impl MetaTimers {
 }
 
 impl MetaLimits {
+    /// The size of the cache on this machine. A machine that hides its memory counts as one of 1 GiB.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn cache_bytes_here(&self) -> u64 {
+        match self.cache_bytes {
+            0 => super::memory::available("/".as_ref()).unwrap_or(1 << 30) / 8,
+            bytes => bytes,
+        }
+    }
+
     fn check(&self, found: &mut Mistakes) {
         found.note(check_range("limits.connection_count", self.connection_count, 8, 1_000_000));
         found.note(check_range("limits.in_flight", self.in_flight, 8, 1_000_000));
@@ -456,7 +467,9 @@ impl MetaLimits {
         found.note(check_rate(self.requests_per_second));
         found.note(check_range("limits.sessions", self.sessions, 8, 1_000_000));
         found.note(check_range("limits.overlay_bytes", self.overlay_bytes, 1 << 20, 1 << 40));
-        found.note(check_range("limits.cache_bytes", self.cache_bytes, 1 << 20, 1 << 40));
+        if self.cache_bytes != 0 {
+            found.note(check_range("limits.cache_bytes", self.cache_bytes, 1 << 20, 1 << 40));
+        }
         found.note(check_range("limits.sled_cache_bytes", self.sled_cache_bytes, 1 << 20, 1 << 40));
         found.note(check_range("limits.snapshot_entries", self.snapshot_entries, 100, 1_000_000_000));
         found.note(check_range("limits.keep_entries", self.keep_entries, 0, 1_000_000_000));

@@ -278,7 +278,7 @@ fn of_peers(told: &[(NodeId, Result<String, RpcError>)]) -> impl Iterator<Item =
 fn state_config(config: &MetaConfig, disk: Arc<dyn Disk>) -> StateConfig {
     StateConfig {
         disk,
-        cache_bytes: config.limits.cache_bytes,
+        cache_bytes: config.limits.cache_bytes_here(),
         overlay_bytes_max: config.limits.overlay_bytes,
         sled_cache_bytes: config.limits.sled_cache_bytes,
         levels: config.program.levels,
