@@ -182,7 +182,7 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
     let known = known(&service.own, &config.configured, &service.membership.introduced(), &members);
     let mut nameless = Vec::new();
     let ops = service.state.read(|view| {
-        let map = namespace::map(view)?;
+        let map = leader.map(view)?;
         let (mut ops, unknown) = of_members(&map.meta, &members, &known);
         nameless = unknown;
         // During a restore, the leader decides nothing.

@@ -120,6 +120,14 @@ pub fn map(view: &dyn View) -> Result<ClusterMap, ViewError> {
     })
 }
 
+/// The data servers of the map, in the order of their ids.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn data_nodes(view: &dyn View) -> Result<Vec<crate::types::DataNode>, ViewError> {
+    nodes::data_nodes(view)
+}
+
 /// Identity and counters; none before the cluster is founded.
 ///
 /// # Errors

@@ -59,6 +59,8 @@ pub use bounds::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_upda
 pub use check::check;
 pub use command::{BackupStep, Command, Op, Reply};
 pub use grants::{GrantFinder, grant_on, needed_by};
+#[doc(hidden)]
+pub use inspect::data_nodes;
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
     level_in, map, orders, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,

@@ -55,8 +55,8 @@ pub fn form_groups_in(
             *count += 1;
             served_count += usize::from(*count == wanted);
         }
-        // Stop as soon as every server has enough groups: the leader calls this function at every tick, and a
-        // large cluster has far more groups than the check needs to see.
+        // Stop as soon as every server has enough groups: a large cluster has far more groups than the check
+        // needs to see.
         if served_count == up.len() {
             return Vec::new();
         }

@@ -6,6 +6,7 @@
 //! own start, so that no session ends early. Not here: timers and proposals. Every method takes `now`, so
 //! that tests choose the time.
 
+mod map;
 mod nodes;
 mod orphans;
 mod reclaim;
@@ -13,17 +14,18 @@ mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
 use crate::namespace::{self, BackupStep, Op, View, ViewError};
-use crate::placement;
 use crate::runtime::Instant;
 use crate::types::{BlockId, ClusterMap, InodeId, Level, NodeId, NodeReport, SessionId};
 use crate::wire::message::{Kept, Trouble};
 
+use map::MapTable;
 use nodes::NodeTable;
 use orphans::OrphanTable;
 use reclaim::ReclaimTable;
@@ -73,6 +75,7 @@ pub struct Leader {
 }
 
 struct Tables {
+    map: MapTable,
     sessions: SessionTable,
     orphans: OrphanTable,
     nodes: NodeTable,
@@ -89,6 +92,7 @@ impl Leader {
     #[must_use]
     pub fn begin(now: Instant, times: NodeTimes) -> Self {
         let tables = Tables {
+            map: MapTable::default(),
             sessions: SessionTable::begin(now),
             orphans: OrphanTable::default(),
             nodes: NodeTable::begin(now),
@@ -168,6 +172,14 @@ impl Leader {
         self.tables.lock().nodes.reports()
     }
 
+    /// The cluster map of `view`, for [`Leader::decide`].
+    ///
+    /// # Errors
+    /// The namespace cannot be read.
+    pub fn map(&self, view: &dyn View) -> Result<Arc<ClusterMap>, ViewError> {
+        self.tables.lock().map.read(view)
+    }
+
     /// The commands to propose now: expired sessions, states and figures of data servers, new groups, orphans
     /// to free, and reclaimed blocks. During the grace after a restore, older orphans keep their blocks:
     /// those that lost their last name before session `kept_below` began.
@@ -197,7 +209,7 @@ impl Leader {
         }
 
         ops.extend(tables.nodes.decide(map, self.times, now));
-        let groups = placement::form_groups(map);
+        let groups = tables.map.lacking();
         if !groups.is_empty() {
             ops.push(Op::PutGroups(groups));
         }

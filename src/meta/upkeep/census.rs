@@ -11,7 +11,7 @@ use super::super::reader::StateReader;
 use crate::namespace::{self, rewrite};
 use crate::placement::Size;
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, ClusterMap, GroupId, StorageClass};
+use crate::types::{BlockRef, ClusterMap, GroupId, LogIndex, StorageClass};
 use crate::wire::RpcError;
 
 /// Blocks that are counted in one read of the state.
@@ -27,12 +27,14 @@ pub(super) struct Census {
     pub(super) of_files: BTreeMap<GroupId, Size>,
     /// The other blocks.
     retained: BTreeMap<GroupId, Size>,
-    pub(super) good_until: Instant,
+    good_until: Instant,
+    /// The log index at which the count began.
+    pub(super) index: LogIndex,
 }
 
 impl Census {
     pub(super) async fn take(reader: &StateReader) -> Result<Self, RpcError> {
-        let began = runtime::now();
+        let (began, index) = (runtime::now(), reader.read_at(|index, _, _| Ok(index))?);
         let (mut sizes, mut of_files, mut retained, mut after) = Default::default();
         loop {
             after = reader.read(|view, _| {
@@ -46,10 +48,16 @@ impl Census {
             })?;
             if after.is_none() {
                 let good_until = runtime::now() + (began.elapsed() * REST).max(TTL_MIN);
-                return Ok(Self { sizes, of_files, retained, good_until });
+                return Ok(Self { sizes, of_files, retained, good_until, index });
             }
             runtime::yield_now().await;
         }
+    }
+
+    /// True if the census was taken lately, or nothing has changed since.
+    pub(super) fn is_good(&self, reader: &StateReader) -> bool {
+        runtime::now() < self.good_until
+            || reader.read_at(|index, _, _| Ok(index == self.index)).unwrap_or(false)
     }
 
     /// True if a file has a block of `class`.

@@ -2,7 +2,7 @@
 //!
 //! `leading` runs [`Upkeep::run`] while this server leads; `service` passes on reports and orders. `table`
 //! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status,
-//! `census` counts the blocks.
+//! `census` counts the blocks, `settled` says when a round would only repeat the last one.
 //! Holds: everything that must outlive this leader is in the map and in the orders; no decision here deletes
 //! a replica (decision 0027).
 //! Not here: the choice of moves (`placement`), and copying (`data`).
@@ -11,6 +11,7 @@ mod census;
 mod orders;
 mod policies;
 mod progress;
+mod settled;
 mod table;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use self::census::Census;
+use self::settled::{Inputs, Settled};
 pub(super) use self::table::Patience;
 use self::table::Table;
 use super::proposer::Proposer;
@@ -75,10 +77,10 @@ impl Upkeep {
 
     /// Runs rounds until the future is dropped.
     pub(super) async fn run(&self) {
-        let failures = Failures::new();
+        let (failures, mut settled) = (Failures::new(), None);
         loop {
             runtime::sleep(ROUND_PAUSE).await;
-            match self.round().await {
+            match self.round(&mut settled).await {
                 Ok(took) => runtime::sleep(took * ROUND_REST).await,
                 // The cluster is being restored.
                 Err(RpcError::NotReady { .. }) => {}
@@ -164,35 +166,33 @@ impl Upkeep {
     }
 
     /// Ends the moves that are complete, and begins the next ones. Returns the time that it took to decide.
-    async fn round(&self) -> Result<Duration, RpcError> {
+    async fn round(&self, settled: &mut Option<Settled>) -> Result<Duration, RpcError> {
         if self.reader.level()? < Level::UPKEEP {
             *self.moves.lock() = progress::before_upgrade();
             return Ok(Duration::ZERO);
         }
         let (map, facts) = self.facts()?;
-        // A group with too few running members is a problem only if it has blocks. A census is needed to find
-        // out whether it has any.
-        let is_short = |group: &GroupId| {
-            group
-                .class()
-                .width()
-                .is_some_and(|width| map.members(*group).filter(|m| m.state.answers()).count() < width.into())
-        };
-        let has_work = facts.is_uneven()
-            || map.groups.keys().any(is_short)
-            || self.table.lock().has_moves()
-            || !facts.jobs(&map).is_empty();
+        let inputs = self.inputs(&map, &facts)?;
+        let is_same =
+            settled.as_ref().is_some_and(|last| last.holds(&inputs, self.census().map(|c| c.index)));
+        if is_same && !self.wants_census.load(Relaxed) {
+            return Ok(Duration::ZERO);
+        }
+        *settled = None;
+        let has_work = self.has_work(&map, &facts);
         // The status needs a census too: for retained blocks, and to know whether files use an exposed code.
         let is_exposed = |class| placement::exposure(&map, class).is_some();
-        let counts = has_work || self.retains()? || map.classes().into_iter().any(is_exposed);
+        let counts = has_work || inputs.retains || map.classes().into_iter().any(is_exposed);
+        let is_wanted = self.wants_census.swap(false, Relaxed);
         let census = match self.census() {
-            None if self.wants_census.swap(false, Relaxed) || counts => Some(self.count().await?),
+            None if is_wanted || counts => Some(self.count().await?),
             census => census,
         };
         let _deciding = self.deciding.lock().await;
         let began = runtime::now();
         let (map, mut facts) = self.facts()?;
-        let knows_all = self.table.lock().knows_all(&map, began);
+        let used = self.inputs(&map, &facts)?;
+        let knows_all = used.knows_all;
         let may_plan = has_work && knows_all;
         let counted = map.classes().into_iter().filter(|class| counts && *class != StorageClass::DEFAULT);
         facts.sizes = census.as_ref().map(|census| census.sizes.clone()).unwrap_or_default();
@@ -208,13 +208,17 @@ impl Upkeep {
         // The groups of the default class are not formed here but in the module `leader`, because data
         // servers of older releases may join them.
         let classes = map.classes().into_iter().filter(|class| knows_all && *class != StorageClass::DEFAULT);
-        let formed = classes.flat_map(|class| orders::new_groups(&map, &facts, class)).collect();
+        let formed: Vec<_> = classes.flat_map(|class| orders::new_groups(&map, &facts, class)).collect();
         let took = began.elapsed();
         if let Some(node) = drained {
             if self.commit(UpkeepStep::Remove { epoch: map.epoch, node }).await? {
                 logs::info!(%node, "a drained data server is removed");
             }
             return Ok(took);
+        }
+        let step_count = ended.len() + plan.moves.len() + plan.splits.len() + formed.len();
+        if used == inputs && step_count == 0 {
+            *settled = Some(Settled { inputs, has_work, census: census.filter(|_| counts).map(|c| c.index) });
         }
         // Only an empty group may lose members. The last count of blocks may be minutes old, so count again.
         let shrinks = |new: &Group| new.members.len() < map.members(new.group).count();
@@ -232,6 +236,24 @@ impl Upkeep {
         Ok(took)
     }
 
+    fn has_work(&self, map: &ClusterMap, facts: &Facts) -> bool {
+        // A group with too few running members is a problem only if it has blocks. A census is needed to find
+        // out whether it has any.
+        let is_short = |group: &GroupId| {
+            let running = || map.members(*group).filter(|member| member.state.answers()).count();
+            group.class().width().is_some_and(|width| running() < width.into())
+        };
+        facts.is_uneven()
+            || map.groups.keys().any(is_short)
+            || self.table.lock().has_moves()
+            || !facts.jobs(map).is_empty()
+    }
+
+    fn inputs(&self, map: &ClusterMap, facts: &Facts) -> Result<Inputs, RpcError> {
+        let retains = self.retains()?;
+        Ok(Inputs::of(map, facts, &self.table.lock(), retains, runtime::now()))
+    }
+
     fn state(&self) -> Result<(Arc<ClusterMap>, Orders), RpcError> {
         self.reader.read(|view, epoch| Ok((self.reader.map_of(view, epoch)?, namespace::orders(view)?)))
     }
@@ -243,9 +265,10 @@ impl Upkeep {
         Ok((map, facts))
     }
 
-    /// The last census, if it was taken lately.
+    /// The last census, if it is still good.
     fn census(&self) -> Option<Arc<Census>> {
-        self.census.lock().clone().filter(|census| runtime::now() < census.good_until)
+        let census = self.census.lock().clone();
+        census.filter(|census| census.is_good(&self.reader))
     }
 
     /// Takes a new census.

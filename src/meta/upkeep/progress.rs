@@ -26,7 +26,7 @@ pub(super) fn before_upgrade() -> Vec<WorkStatus> {
 /// The status lines of the jobs that move groups.
 pub(super) fn of_moves(map: &ClusterMap, facts: &Facts, plan: &Plan, table: &Table) -> Vec<WorkStatus> {
     // A group that moves without a leaver is getting one more replica.
-    let moving = map.groups.values().filter(|group| table.is_moving(group.group));
+    let moving = table.moving(map).into_iter();
     let jobs = moving.map(|group| (group, Job::Repair)).chain(facts.jobs(map));
     let jobs: BTreeMap<GroupId, (&Group, Job)> =
         jobs.map(|(group, job)| (group.group, (group, job))).collect();

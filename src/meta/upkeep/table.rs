@@ -66,6 +66,9 @@ pub(super) struct Table {
     /// which this leader saw the server without a group.
     groupless: BTreeMap<NodeId, Epoch>,
     compare_at: BTreeMap<NodeId, Epoch>,
+    /// The epoch of the last map, and the servers that are in a group of that map.
+    epoch: Option<Epoch>,
+    grouped: BTreeSet<NodeId>,
 }
 
 impl Table {
@@ -79,6 +82,8 @@ impl Table {
             moves: BTreeMap::new(),
             groupless: BTreeMap::new(),
             compare_at: BTreeMap::new(),
+            epoch: None,
+            grouped: BTreeSet::new(),
         }
     }
 
@@ -122,8 +127,14 @@ impl Table {
         !self.moves.is_empty()
     }
 
-    pub(super) fn is_moving(&self, group: GroupId) -> bool {
-        self.moves.contains_key(&group)
+    pub(super) fn moving<'m>(&self, map: &'m ClusterMap) -> Vec<&'m Group> {
+        self.moves.keys().filter_map(|group| map.groups.get(group)).collect()
+    }
+
+    /// What each move and each drain waits for.
+    pub(super) fn waits(&self, map: &ClusterMap, facts: &Facts) -> Vec<Option<Wait>> {
+        let moves = self.moving(map).into_iter().map(|group| self.wait_of(map, group));
+        moves.chain(self.groupless.keys().map(|node| self.wait_of_drain(map, facts, *node))).collect()
     }
 
     /// Notes that these groups are about to get a new member. The table cannot always learn this from the
@@ -152,7 +163,14 @@ impl Table {
                 self.reports.remove(&server.node);
             }
         }
-        let members = map.grouped();
+        // Only a new map needs a pass over all groups.
+        if self.epoch.replace(map.epoch) != Some(map.epoch) {
+            self.grouped = map.grouped();
+            for group in map.groups.values().filter(|group| map.stayers(group).len() < group.members.len()) {
+                self.moves.entry(group.group).or_default();
+            }
+        }
+        let members = self.grouped.clone();
         self.groupless.retain(|node, _| orders.drains.contains_key(node) && !members.contains(node));
         for node in orders.drains.keys().filter(|node| !members.contains(node)) {
             self.groupless.entry(*node).or_insert(map.epoch);
@@ -162,7 +180,8 @@ impl Table {
         let space = |r: &Report| Space { total: r.capacity.total, free: r.capacity.free, stored: r.stored };
         let cramped = self.cramped.iter().filter(|(_, since)| now >= **since + self.patience.repair_after);
         let cramped = cramped.filter_map(|(node, _)| Some((*node, self.compared(*node, Epoch(0))?)));
-        let copying = map.groups.values().filter(|group| self.wait_of(map, group) == Some(Wait::Working));
+        let copying =
+            self.moving(map).into_iter().filter(|group| self.wait_of(map, group) == Some(Wait::Working));
         Facts {
             orders,
             takers: up
@@ -183,12 +202,9 @@ impl Table {
             |node: &NodeId| map.data.get(node).is_some_and(|server| server.state == NodeState::Down);
         let of_all = self.groupless.iter().filter(|(node, _)| is_down(node)).map(|(_, since)| *since).max();
         self.compare_at = map.data.keys().map(|node| (*node, of_all.unwrap_or_default())).collect();
-        for group in map.groups.values() {
+        for group in self.moving(map) {
             let stayers = map.stayers(group);
             let has_leavers = stayers.len() < group.members.len();
-            if !has_leavers && !self.is_moving(group.group) {
-                continue;
-            }
             let known = self.moves.entry(group.group).or_default();
             if !has_leavers && known.members.len() > stayers.len() {
                 // The leavers are gone.
@@ -266,7 +282,7 @@ impl Table {
 
     /// The groups whose moves are complete, without their leavers.
     pub(super) fn ended(&self, map: &ClusterMap) -> Vec<Group> {
-        let moving = self.moves.keys().filter_map(|group| map.groups.get(group));
+        let moving = self.moving(map).into_iter();
         let ended =
             moving.filter(|g| map.stayers(g).len() < g.members.len() && self.wait_of(map, g).is_none());
         ended.map(|group| Group { group: group.group, members: map.stayers(group).to_vec() }).collect()
@@ -287,7 +303,7 @@ impl Table {
         }
         // A block that was published after its group had moved may be on this server alone. So wait until the
         // other servers have compared their blocks and lack none.
-        let others = map.grouped().into_iter().filter_map(|other| map.data.get(&other));
+        let others = self.grouped.iter().filter_map(|other| map.data.get(other));
         others.filter_map(|other| self.wait_for(other, since, |c| c.incomplete.is_empty())).max()
     }
 

@@ -1,0 +1,37 @@
+//! The cluster map from one tick to the next.
+//!
+//! Holds: a tick in which the map is unchanged looks at the data servers, and at no group. Unlike the map of
+//! `reader`, this one has the newest capacities, which change without a new epoch.
+
+use std::sync::Arc;
+
+use crate::namespace::{self, View, ViewError};
+use crate::placement;
+use crate::types::{ClusterMap, Group};
+
+#[derive(Default)]
+pub(super) struct MapTable {
+    /// The map, and the groups that it lacks.
+    known: Option<(Arc<ClusterMap>, Vec<Group>)>,
+}
+
+impl MapTable {
+    pub(super) fn read(&mut self, view: &dyn View) -> Result<Arc<ClusterMap>, ViewError> {
+        // A restore changes the map without a new epoch.
+        let epoch = namespace::superblock(view)?.filter(|s| s.restoring.is_none()).map(|s| s.epoch);
+        if let Some((map, _)) = &self.known
+            && epoch == Some(map.epoch)
+            && map.data.values().eq(&namespace::data_nodes(view)?)
+        {
+            return Ok(map.clone());
+        }
+        let map = Arc::new(namespace::map(view)?);
+        self.known = epoch.map(|_| (map.clone(), placement::form_groups(&map)));
+        Ok(map)
+    }
+
+    /// The groups to add to the map that was read last.
+    pub(super) fn lacking(&self) -> Vec<Group> {
+        self.known.as_ref().map(|(_, groups)| groups.clone()).unwrap_or_default()
+    }
+}
