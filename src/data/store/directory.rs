@@ -557,14 +557,24 @@ impl Directory {
         matches!(self.crew.run(BLOCK_PATIENCE, read), Ok(Ok(true)))
     }
 
-    /// Lists all blocks of the directory, removes leftovers, and makes the listed names durable: an earlier
+    /// Lists all blocks in order of ids, removes leftovers, and makes the listed names durable: an earlier
     /// process may have renamed a file without syncing its folder, and a power cut could undo that rename.
     pub(super) fn scan(&self) -> io::Result<Vec<StoredBlock>> {
         self.files.leftovers.lock().clear();
         let mut blocks = Vec::new();
-        for index in 0..FANOUT_COUNT {
-            blocks.extend(self.with_files(OPEN_PATIENCE, move |files| files.scan_folder(index))?);
+        // All threads of the directory read at once: with a cold cache, each mostly waits for the disk.
+        let begin = |index| {
+            let files = self.files.clone();
+            self.crew.begin(OPEN_PATIENCE, move || files.scan_folder(index))
+        };
+        let tickets: Vec<_> = (0..FANOUT_COUNT).map(begin).collect();
+        // Wait for all, also after an error: a scan that went on would remove the files of later puts.
+        let folders: Vec<_> = tickets.into_iter().map(|ticket| self.crew.wait(ticket)).collect();
+        for folder in folders {
+            blocks.extend(folder.map_err(|Silent| self.fall_silent())??);
         }
+        // The index takes ascending ids much faster than scattered ones.
+        blocks.sort_by_key(|block| block.id);
         let aside = self.with_files(OPEN_PATIENCE, Files::list_aside)?;
         *self.aside.lock() = Aside::of(aside);
         Ok(blocks)

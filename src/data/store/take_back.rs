@@ -113,9 +113,8 @@ impl BlockStore {
         Ok(count)
     }
 
-    /// Updates the index: the directory has `blocks` and no others.
-    fn take_in(&self, directory_index: usize, mut blocks: Vec<StoredBlock>) {
-        blocks.sort_unstable_by_key(|block| block.id);
+    /// Updates the index: the directory has `blocks`, which are sorted, and no others.
+    fn take_in(&self, directory_index: usize, blocks: Vec<StoredBlock>) {
         let is_there = |id: BlockId| blocks.binary_search_by_key(&id, |block| block.id).is_ok();
         let bit: DirectorySet = 1 << directory_index;
         let mut after = None;
