@@ -1,167 +1,172 @@
-//! Measures the time and memory that the `State` of a metadata server needs:
-//! `cargo bench --bench view [records [MiB of cache]]`.
+//! The state of one metadata server at several sizes, without network and raft log:
+//! `cargo bench --bench view [INODES...]`. The default sizes are 10,000 and 1, 10 and 20 million.
 //!
-//! Prints:
-//! - how fast changes are applied;
-//! - how fast lookups are, for cached (hot), random (cold) and absent keys;
-//! - how long it takes to open the state, to build a snapshot, and to install one;
-//! - how much memory is used.
-//!
-//! The figures in docs/decisions/0005-view.md and in comments of `src/meta/state` come from here.
+//! One state grows through all sizes, in directories of 1,000 empty files. Processor time is that of the
+//! whole process, so it includes the writer and sled, and depends little on other load.
 
-use std::ops::ControlFlow;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use pohmelfs::meta::state::{State, StateConfig};
-use pohmelfs::meta::{Machine, Position};
-use pohmelfs::namespace::{Change, ChangeSet, Key};
-use pohmelfs::types::LogIndex;
+use pohmelfs::meta::{Entry, Machine, Position};
+use pohmelfs::namespace::{Command, Op, query};
+use pohmelfs::types::{
+    ClusterId, Cred, FileKind, InodeId, Layout, Level, LogIndex, MakeNode, Name, OpenSession, Query,
+    ROOT_INODE, RequestId, SessionId, Timestamp, Update, UpdateReply, codec,
+};
 
-type Failure = Box<dyn std::error::Error>;
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Number of changes in one change set. Raft applies about this many at once when a few dozen creates run
-/// concurrently.
-const SET: usize = 64;
+type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
-fn resident_mib() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find(|line| line.starts_with("VmRSS")).unwrap_or_default();
-    line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).unwrap_or(0) / 1024
+const DIR_LEN: usize = 1000;
+/// Commands in one log entry, as under a load of many callers.
+const ENTRY_LEN: usize = 64;
+/// Calls for each rate.
+const CALLS: usize = 300_000;
+
+/// The number at `index` in a file of `/proc/self`, after the text `after`.
+fn own(file: &str, after: &str, index: usize) -> Outcome<f64> {
+    let text = std::fs::read_to_string(format!("/proc/self/{file}"))?;
+    let word = text.rsplit_once(after).and_then(|(_, rest)| rest.split_whitespace().nth(index));
+    Ok(word.ok_or("/proc has another format")?.parse()?)
 }
 
-/// Returns the key of record `n`. Like the keys of inodes and dentries, it is short and shares a prefix with
-/// its neighbours: each 1,000 records have the same prefix.
-fn key(n: u64) -> Bytes {
-    Bytes::from(
-        [b"d", &(n / 1000).to_be_bytes()[..], &n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()].concat(),
-    )
-}
-
-fn value(n: u64) -> Bytes {
-    Bytes::from(vec![n.to_le_bytes()[0]; 120])
-}
-
-fn rate<R>(what: &str, count: u64, run: impl FnOnce() -> Result<R, Failure>) -> Result<R, Failure> {
-    let start = Instant::now();
-    let result = run()?;
-    let took = start.elapsed().as_secs_f64();
-    let (each, per_second) = (took * 1e9 / count as f64, count as f64 / took);
+fn measure<T>(what: &str, count: usize, work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+    let processor = || -> Outcome<f64> { Ok((own("stat", ")", 11)? + own("stat", ")", 12)?) / 100.0) };
+    let (began, before) = (Instant::now(), processor()?);
+    let result = work()?;
+    let (took, used) = (began.elapsed().as_secs_f64(), processor()? - before);
+    let (each, resident) = (used * 1e6 / count as f64, own("status", "VmRSS:", 0)? / 1024.0);
     println!(
-        "{what:<46} {took:8.3} s {each:10.0} ns each {per_second:12.0} /s   RSS {:5} MiB",
-        resident_mib()
+        "{what:<34} {took:7.2} s, processor {used:7.2} s, {each:6.2} us each, resident {resident:5.0} MiB"
     );
     Ok(result)
 }
 
-fn main() -> Result<(), Failure> {
-    let mut numbers = std::env::args().filter_map(|arg| arg.parse().ok());
-    let (count, cache) = (numbers.next().unwrap_or(1_000_000u64), numbers.next().unwrap_or(64u64));
-    let dir = tempfile::tempdir()?;
-    let config = StateConfig { cache_bytes: cache << 20, ..StateConfig::new(dir.path()) };
-    let state = State::open(config.clone())?;
-    let mut index = 0;
-    let mut apply = |state: &State, changes: ChangeSet| {
-        index += 1;
-        state.apply_changes(Position { index: LogIndex(index), raft: Bytes::new() }, changes)
-    };
-    println!("{count} records, cache {} MiB, RSS {} MiB", config.cache_bytes >> 20, resident_mib());
-
-    rate("apply new records into memory", count, || {
-        for first in (0..count).step_by(SET) {
-            let range = first..(first + SET as u64).min(count);
-            let mut changes: ChangeSet = range
-                .map(|n| Change { key: Key::from(&key(n)[..]), old: None, new: Some(value(n)) })
-                .collect();
-            changes.sort_by(|a, b| a.key.cmp(&b.key));
-            apply(&state, changes)?;
-        }
-        Ok(())
-    })?;
-    println!("  overlay {} MiB, waits {}", state.status().overlay_bytes >> 20, state.status().overlay_waits);
-    rate("until all of it is in sled, and a snapshot", count, || Ok(state.build_snapshot()?))?;
-    rate("a snapshot", count, || {
-        apply(&state, vec![Change { key: "x".into(), old: None, new: Some("y".into()) }])?;
-        let snapshot = state.build_snapshot()?;
-        println!("  snapshot {} MiB, sled {} MiB", snapshot.len >> 20, state.status().sled_disk_bytes >> 20);
-        Ok(())
-    })?;
-    rate("verify the snapshot", count, || Ok(state.current_snapshot()?))?;
-
-    let lookups = 1_000_000;
-    let get = |state: &State, n: u64| state.read(|view| view.get(&key(n)));
-    let hot = 10_000.min(count);
-    for n in 0..hot {
-        get(&state, n)?;
+/// Waits until the view has all changes.
+fn settle(state: &State) -> Outcome {
+    while state.status().overlay_bytes > 0 {
+        state.status().failure.map_or(Ok(()), Err)?;
+        std::thread::sleep(Duration::from_millis(100));
     }
-    rate("get, hot (cache)", lookups, || {
-        (0..lookups).try_for_each(|n| get(&state, n % hot).map(drop).map_err(Failure::from))
-    })?;
-    for n in 0..hot {
-        get(&state, count + n)?;
+    Ok(())
+}
+
+/// A number below `count` that looks random.
+fn scatter(number: usize, count: usize) -> usize {
+    usize::try_from(xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes()) % count as u64).unwrap_or(0)
+}
+
+#[derive(Default)]
+struct Load {
+    requests: u32,
+    dirs: Vec<InodeId>,
+}
+
+impl Load {
+    fn op(&mut self, update: Update) -> Op {
+        self.requests += 1;
+        let request = RequestId(self.requests.into());
+        Op::Client { session: SessionId(1), request, lowest_unanswered: request, cred: Cred::root(), update }
     }
-    rate("get, hot and absent", lookups, || {
-        (0..lookups).try_for_each(|n| get(&state, count + n % hot).map(drop).map_err(Failure::from))
-    })?;
-    let spread = |n: u64| n.wrapping_mul(0x9e37_79b9_7f4a_7c15) % count;
-    rate("get, cold (all records at random)", lookups, || {
-        (0..lookups).try_for_each(|n| get(&state, spread(n)).map(drop).map_err(Failure::from))
-    })?;
-    rate("get, cold and absent", lookups, || {
-        (0..lookups).try_for_each(|n| get(&state, 2 * count + spread(n)).map(drop).map_err(Failure::from))
-    })?;
-    rate("list pages of 1000", 1000 * 100, || {
-        for page in 0..100 {
-            let mut seen = 0;
-            let from = [b"d", &(spread(page) / 1000).to_be_bytes()[..]].concat();
-            state.read(|view| {
-                view.scan(&from, b"e", &mut |_, _| {
-                    seen += 1;
-                    if seen < 1000 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-                })
-            })?;
-        }
-        Ok(())
-    })?;
-    let updates = count / 4;
-    rate("apply updates, with cold reads meanwhile", updates, || {
-        std::thread::scope(|scope| {
-            let reader = scope.spawn(|| -> Result<(u128, u64), String> {
-                let (mut worst, mut slow) = (0, 0);
-                for n in 0..200_000 {
-                    let start = Instant::now();
-                    get(&state, spread(n)).map_err(|e| e.to_string())?;
-                    let took = start.elapsed().as_micros();
-                    worst = worst.max(took);
-                    slow += u64::from(took > 5000);
-                }
-                Ok((worst, slow))
-            });
-            for first in (0..updates).step_by(SET) {
-                let mut changes: ChangeSet = (first..first + SET as u64)
-                    .map(|n| n * 3 % count)
-                    .map(|n| Change { key: Key::from(&key(n)[..]), old: Some(value(n)), new: Some(value(n)) })
-                    .collect();
-                changes.sort_by(|a, b| a.key.cmp(&b.key));
-                apply(&state, changes)?;
+
+    fn make(&mut self, parent: InodeId, number: usize, kind: FileKind) -> Outcome<Op> {
+        let (name, content) = (Name::new(format!("file-{number:08}.dat"))?, Bytes::new());
+        let node = MakeNode { parent, name, kind, mode: 0o755, umask: 0, rdev: 0, content, exclusive: true };
+        Ok(self.op(Update::Make(node)))
+    }
+
+    fn apply(&mut self, state: &State, ops: Vec<Op>) -> Outcome {
+        let at = Timestamp(1_700_000_000_000_000_000 + i64::from(self.requests) * 50_021);
+        let commands: Vec<Command> = ops.into_iter().map(|op| Command { at, op }).collect();
+        let position = Position { index: LogIndex(state.position().index.0 + 1), raft: Bytes::new() };
+        let replies = state.apply(&[Entry { position, commands: Some(codec::encode(&commands)?.into()) }])?;
+        for reply in replies.into_iter().flatten() {
+            if let UpdateReply::Made { attr, .. } = reply?
+                && attr.kind == FileKind::Dir
+            {
+                self.dirs.push(attr.inode);
             }
-            let (worst, slow) = reader.join().map_err(|_| "the reader panicked")??;
-            println!("  200000 cold reads meanwhile: the longest {worst} us, {slow} above 5 ms");
-            Ok(())
-        })
-    })?;
-    rate("get, in the overlay or not", lookups, || {
-        (0..lookups).try_for_each(|n| get(&state, n % hot).map(drop).map_err(Failure::from))
-    })?;
-    rate("shut down", 1, || {
-        state.shutdown();
-        drop(state);
+        }
         Ok(())
-    })?;
-    let state = rate("open and verify", count, || Ok(State::open(config.clone())?))?;
-    println!("  rebuilt: {:?}", state.status().rebuilt);
-    let incoming = state.incoming_path("bench")?;
-    std::fs::copy(state.current_snapshot()?.ok_or("no snapshot")?.path, &incoming)?;
-    rate("install a snapshot", count, || Ok(state.install_snapshot(&incoming)?))?;
+    }
+
+    /// Makes the files with these numbers, each in a random one of `dirs`.
+    fn create(&mut self, state: &State, dirs: &[InodeId], numbers: std::ops::Range<usize>) -> Outcome {
+        for some in Vec::from_iter(numbers).chunks(ENTRY_LEN) {
+            let ops = some.iter().map(|n| self.make(dirs[scatter(*n, dirs.len())], *n, FileKind::File));
+            let ops = ops.collect::<Outcome<_>>()?;
+            self.apply(state, ops)?;
+        }
+        Ok(())
+    }
+
+    fn fill(&mut self, state: &State, inodes: usize) -> Outcome {
+        while (self.requests as usize) < inodes || self.dirs.is_empty() {
+            let number = self.dirs.len();
+            let mkdir = self.make(ROOT_INODE, number, FileKind::Dir)?;
+            self.apply(state, vec![mkdir])?;
+            self.create(state, &[self.dirs[number]], 0..DIR_LEN)?;
+        }
+        settle(state)
+    }
+
+    fn lookups(&self, state: &State, count: usize) -> Outcome {
+        for file in (0..count).map(|number| scatter(number, self.dirs.len() * DIR_LEN)) {
+            let name = Name::new(format!("file-{:08}.dat", file % DIR_LEN))?;
+            let lookup = Query::Lookup { parent: self.dirs[file / DIR_LEN], name };
+            state.read(|view| query(view, &Cred::root(), &lookup))??;
+        }
+        Ok(())
+    }
+}
+
+fn main() -> Outcome {
+    let mut sizes: Vec<usize> = std::env::args().filter_map(|arg| arg.parse().ok()).collect();
+    if sizes.is_empty() {
+        sizes = vec![10_000, 1_000_000, 10_000_000, 20_000_000];
+    }
+    let dir = tempfile::tempdir()?;
+    let config =
+        StateConfig { cache_bytes: 4 << 30, sled_cache_bytes: 64 << 20, ..StateConfig::new(dir.path()) };
+    let (mut state, mut load) = (State::open(config.clone())?, Load::default());
+    let found = Op::Found { cluster: ClusterId(1), hash_seed: 7, layout: Layout::default() };
+    let open = load.op(Update::OpenSession(OpenSession { ttl_ms: 10_000, label: "bench".into() }));
+    load.apply(&state, vec![found, Op::RaiseLevel(Level::PACKED), open])?;
+    for inodes in sizes {
+        println!("\n{inodes} inodes");
+        measure("fill", inodes.saturating_sub(load.requests as usize), || load.fill(&state, inodes))?;
+        measure("lookups", CALLS, || load.lookups(&state, CALLS))?;
+        let len = measure("a snapshot", inodes, || Ok(state.build_snapshot()?.len))? >> 20;
+        let status = state.status();
+        println!(
+            "MiB: cache {}, sled {}, snapshot {len}",
+            status.cache_bytes >> 20,
+            status.sled_disk_bytes >> 20
+        );
+        for (what, step) in
+            [("creates in ten directories", load.dirs.len().div_ceil(10)), ("creates in all", 1)]
+        {
+            let (dirs, first) =
+                (Vec::from_iter(load.dirs.iter().copied().step_by(step)), load.requests as usize);
+            measure(what, CALLS, || {
+                load.create(&state, &dirs, first..first + CALLS).and_then(|()| settle(&state))
+            })?;
+            measure("  the next snapshot", inodes, || Ok(state.build_snapshot()?))?;
+        }
+        drop(state);
+        let snapshot;
+        (state, snapshot) = measure("start, without an orderly end", inodes, || {
+            let state = State::open(config.clone())?;
+            state.status().rebuilt.map_or(Ok(()), Err)?;
+            let snapshot = state.current_snapshot()?.ok_or("no snapshot")?;
+            load.lookups(&state, 1).map(|()| (state, snapshot))
+        })?;
+        let incoming = state.incoming_path("bench")?;
+        std::fs::copy(snapshot.path, &incoming)?;
+        measure("install a snapshot", inodes, || Ok(state.install_snapshot(&incoming)?))?;
+    }
     Ok(())
 }

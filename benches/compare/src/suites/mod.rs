@@ -37,7 +37,7 @@ pub const ALL: &[Suite] = &[
         "size",
         "results",
         size::measure,
-        &["lookups", "start", "wipe", "creates", "snapshot", "steady"],
+        &["lookups", "start", "wipe", "creates", "snapshot", "steady", "blocks"],
     ),
     Suite::new("quotas", "quotas", quotas::measure, &[]).with_root(),
     Suite::new("snapshots", "snapshots", snapshots::measure, &[]).with_root(),

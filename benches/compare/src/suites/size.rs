@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use pohmelfs_client::Client;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::calls::Calls;
 use crate::machine::{MIB, number_after, output, seconds, shell, wait};
@@ -42,7 +43,8 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
     let start = |name| plan.builds().iter().map(|build| Filled::start(plan, build, name)).collect::<Vec<_>>();
     let servers = if plan.single { "One metadata server" } else { "Three metadata servers" };
     let mut large = start("large");
-    for inodes in if plan.only == ["steady"] { Vec::new() } else { plan.inodes(&[10_000_000]) } {
+    let fills = ["lookups", "start", "wipe", "creates", "snapshot"].iter().any(|part| plan.has(part));
+    for inodes in if fills { plan.inodes(&[10_000_000]) } else { Vec::new() } {
         let method = format!(
             "{servers}, {CALLERS} callers, {time:?} for each rate. Only lookups and creates are repeated."
         );
@@ -74,7 +76,34 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
         Filled::start(plan, build, "POHMELFS").steady(small, time, &mut table);
     }
     tables.push(table);
+    tables.extend(plan.has("blocks").then(|| blocks(plan)));
     tables
+}
+
+/// The start of a data server. It reads only the names of its blocks, so empty files stand in for them.
+fn blocks(plan: &Plan) -> Table {
+    let count: u64 = plan.size(1_000_000, 1_000);
+    let mut table =
+        Table::new(format!("A data server with {count} blocks, whose names the kernel has cached."));
+    for build in plan.builds() {
+        let mut ours = Ours::start(plan, &build, 1, 1);
+        // Blocks of a living session count as uploads, so nothing deletes them.
+        let client = wait(ours.cluster.client());
+        wait(client.mkdir("/dir", 0o755)).unwrap();
+        let session = client.session_id().unwrap().0;
+        ours.cluster.nodes[1].kill();
+        for index in 0..count {
+            let folder = xxh3_64([session, index / 1024].map(u64::to_le_bytes).as_flattened()) % 256;
+            let name = format!("blocks/{folder:02x}/{session:016x}-{index:016x}-001000-00000000");
+            std::fs::write(ours.cluster.nodes[1].dir.join(name), []).unwrap();
+        }
+        output(shell(r#"sync -f "$1""#).arg(&ours.cluster.nodes[1].dir));
+        let column = build.column("POHMELFS");
+        table.add("ready after kill -9, s", &column, seconds(|| ours.start_missing()));
+        table.add("resident, MiB", &column, resident_mib(&ours.cluster.nodes[1]));
+        wait(client.close());
+    }
+    table
 }
 
 struct Filled {
