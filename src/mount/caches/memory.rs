@@ -33,7 +33,10 @@ pub(super) async fn follow(client: Client, stop: StopSignal) {
     loop {
         let (used, ..) = client.cache_use();
         let rooms = rooms(&|path| std::fs::read_to_string(path).ok());
-        if let Some(limit) = rooms.into_iter().map(|room| room.limit(used)).min() {
+        // Small changes are left out: each change rounds down how many evicted keys the cache remembers.
+        if let Some(limit) = rooms.into_iter().map(|room| room.limit(used)).min()
+            && limit.abs_diff(client.cache_max()) > limit / 16
+        {
             client.set_cache_max(limit);
         }
         if runtime::timeout(PERIOD, stop.stopped()).await.is_ok() {
