@@ -30,7 +30,7 @@ async fn contents_are_fetched_once_and_no_cache_shows_wrong_bytes() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 1).await;
+    let mut cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;
     let mut maker = Mount::start(&cluster, "maker", WRITE_BACK).await;
     for n in 0..SMALL_COUNT {
@@ -77,7 +77,7 @@ async fn contents_are_fetched_once_and_no_cache_shows_wrong_bytes() {
     assert!(stats(&cluster, &third).cache_bytes <= 8 << 20);
 
     pages_are_exact_at_each_open(&cluster, &plain, &third);
-    a_stat_does_not_wait_for_an_upload(&cluster, &plain).await;
+    a_stat_does_not_wait_for_an_upload(&mut cluster, &plain).await;
 
     // A stopped mount stands for a disk that hangs.
     let hung =
@@ -103,13 +103,13 @@ fn pages_are_exact_at_each_open(cluster: &Cluster, cached: &Mount, other: &Mount
     }
 }
 
-async fn a_stat_does_not_wait_for_an_upload(cluster: &Cluster, mount: &Mount) {
+async fn a_stat_does_not_wait_for_an_upload(cluster: &mut Cluster, mount: &Mount) {
     let writer = cluster.client().await;
     let file = writer.open("/video", OpenOptions::writing()).await.unwrap();
-    cluster.data()[0].pause();
+    cluster.nodes[1].pause();
     file.write_coherently(writer.cred(), 0, vec![7; 100_000].into()).await.unwrap();
     let seen = fs::metadata(mount.path("video"));
-    cluster.data()[0].resume();
+    cluster.nodes[1].resume();
     until("the upload", async || file.flush().await.map_err(|e| e.to_string())).await;
     let (seen, stored) = (seen.unwrap(), fs::metadata(mount.path("video")).unwrap());
     assert_eq!((seen.len(), seen.modified().unwrap()), (100_000, stored.modified().unwrap()));
