@@ -42,5 +42,4 @@ async fn users_get_their_files_back_with_the_commands() {
     script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/backup/streams.sh")).arg(node::program_path());
     script.arg(bound.unwrap().1).envs(keyed.place(&key(KeyRole::Admin)).variables).current_dir(root);
     assert!(mounts::blocking(move || script.status().unwrap()).await.success());
-    assert_eq!(keyed.cluster.check().await, Vec::<String>::new());
 }

@@ -156,6 +156,17 @@ user_p send /src/own@mine | user_p receive --unpack mine
 same m/inside own
 same mine own
 
+echo 'a receive that meets a quota is taken back, and resumes without a byte'
+mkdir m/small
+listing m/small >empty
+p quota set /small --bytes 6M
+fails EDQUOT p receive /small full
+same m/small empty
+p quota set /small --bytes 1T
+p send /src@one --resume "$(p receive --token /small)" | tee rest | p receive /small
+[ "$(stat -c %s rest)" -lt 200 ]
+same m/small one
+
 echo 'a removed snapshot is stale'
 exec 3<m/src/.snapshot/three/big
 p snapshot rm /src@three
@@ -163,3 +174,4 @@ fails 'Stale' dd status=none <&3
 exec 3<&-
 fails 'No such file' ls m/src/.snapshot/three
 for dir in m past bound; do p umount $dir; done
+p check
