@@ -24,7 +24,16 @@ CSI = [os.environ["P"], "csi"]
 COMMANDS = {
     "Controller": [*CSI, "controller", "--socket=sockets/Controller"],
     # As in a pod, the driver has a mount namespace of its own.
-    "Node": ["unshare", "-m", "--propagation=unchanged", *CSI, "node", "--socket=sockets/Node", "--name=n1", "--mount=host/m"],
+    "Node": [
+        "unshare",
+        "-m",
+        "--propagation=unchanged",
+        *CSI,
+        "node",
+        "--socket=sockets/Node",
+        "--name=n1",
+        "--mount=host/m",
+    ],
     "mount": ["unshare", "-m", "--propagation=unchanged", *CSI, "mount", "host/m"],
 }
 running: dict[str, subprocess.Popen[bytes]] = {}
@@ -70,7 +79,9 @@ def begin(name: str, message: Message | bytes) -> subprocess.Popen[bytes]:
         message = len(encode(message)).to_bytes(5, "big") + encode(message)
     Path("request").write_bytes(message)
     service = "Identity" if "Plugin" in name or name == "Probe" else part_of(name)
-    words = "curl -s -m 120 --noproxy * --http2-prior-knowledge -H content-type:application/grpc -D /dev/stderr"
+    words = (
+        "curl -s -m 120 --noproxy * --http2-prior-knowledge -H content-type:application/grpc -D /dev/stderr"
+    )
     words += f" --data-binary @request --unix-socket sockets/{part_of(name)} http://localhost/csi.v1.{service}/{name}"
     return subprocess.Popen(words.split(), stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
@@ -99,7 +110,11 @@ def restart(part: str) -> None:
         running[part].kill()
         running[part].wait()
     running[part] = subprocess.Popen(COMMANDS[part])
-    until(lambda: os.path.ismount("host/m") if part == "mount" else attempt(f"{part}GetCapabilities", {})[0] == 0)
+    until(
+        lambda: (
+            os.path.ismount("host/m") if part == "mount" else attempt(f"{part}GetCapabilities", {})[0] == 0
+        )
+    )
 
 
 def insist(name: str, message: Message, has_begun: Callable[[], object] = lambda: True) -> bytes:
@@ -171,7 +186,11 @@ def snapshots_and_clones_are_whole() -> None:
         os.makedirs(f"host/one/{number}/below")
     assert fields(insist("CreateSnapshot", {1: "a", 2: "s"}), 1, 2) == [b"a@csi-s"]
     Path("host/one/later").touch()
-    insist("CreateVolume", volume("b") | {6: {2: {1: "a"}}}, lambda: list(Path("host/m/volumes/.making/b").glob("*")))
+    insist(
+        "CreateVolume",
+        volume("b") | {6: {2: {1: "a"}}},
+        lambda: list(Path("host/m/volumes/.making/b").glob("*")),
+    )
     assert subprocess.call(["diff", "-r", "host/one", "host/m/volumes/b"]) == 0
     call("CreateVolume", volume("b"), EXISTS)
     call("CreateVolume", volume("tiny", 4096) | {6: {2: {1: "a"}}}, OUT_OF_RANGE)
@@ -204,7 +223,13 @@ def a_call_outlives_its_caller() -> None:
 
 
 def bad_input_harms_nothing() -> None:
-    changes: list[Message] = [{1: ""}, {2: {1: -1}}, {2: {1: 9, 2: 8}}, {3: {1: {}}}, {4: {1: "mode", 2: "\n9ü"}}]
+    changes: list[Message] = [
+        {1: ""},
+        {2: {1: -1}},
+        {2: {1: 9, 2: 8}},
+        {3: {1: {}}},
+        {4: {1: "mode", 2: "\n9ü"}},
+    ]
     for change in changes:
         call("CreateVolume", volume("bad") | change, INVALID)
     for frame in [b"\0", b"\0\xff\xff\xff\xff", b"\0\0\0\0\1\xff"]:

@@ -87,7 +87,9 @@ def replace_under_load() -> None:
                 pohmelfs("mount", "--replace", "m")
                 after = stats()
                 assert after["pid"] != before["pid"] and after["session"] == before["session"]
-                assert all(after["settings"][key] == before["settings"][key] for key in ["transport", "writeback"])
+                assert all(
+                    after["settings"][key] == before["settings"][key] for key in ["transport", "writeback"]
+                )
                 assert not is_free("n/flock", fcntl.flock) and not is_free("n/record", fcntl.lockf)
                 before = after
         finally:
@@ -107,7 +109,8 @@ def load(options: str) -> None:
     listing = os.scandir("m/list")
     first = next(listing).name
     flock, record, orphan, mapped, unsynced = (
-        os.open(f"m/{name}", os.O_RDWR | os.O_CREAT) for name in ["flock", "record", "orphan", "map", "unsynced"]
+        os.open(f"m/{name}", os.O_RDWR | os.O_CREAT)
+        for name in ["flock", "record", "orphan", "map", "unsynced"]
     )
     fcntl.flock(flock, fcntl.LOCK_EX)
     fcntl.lockf(record, fcntl.LOCK_EX)
@@ -169,7 +172,11 @@ def failures() -> None:
         fcntl.flock(file, fcntl.LOCK_EX)
         waiter = start("flock", "m/file", "true")
         late = f"os.write(0, {frame([1]) + frame(None)!r})\nwhile b'next_request' not in os.read(0, 1 << 20): pass"
-        for code, reason in [("", "has ended"), (f"os.write(0, {frame([0])!r})", "too far apart"), (late, "has ended")]:
+        for code, reason in [
+            ("", "has ended"),
+            (f"os.write(0, {frame([0])!r})", "too far apart"),
+            (late, "has ended"),
+        ]:
             said = replace_by(code)
             assert reason in said and "goes on" in said, said
             file.write(b".")
