@@ -211,7 +211,7 @@ async fn another_server_is_asked_while_the_own_one_is_dead(browser: &mut Browser
     cluster.leader().await;
     browser.shows("#health", "degraded").await;
     browser.click("Files").await;
-    browser.has_column("#listing", "name", &["data/", "many/"]).await;
+    browser.has_column("#listing", "name", &["data/", "home/", "many/"]).await;
 
     cluster.nodes[0].start();
     browser.gives("document.querySelector('#moved').innerText", json!("")).await;
