@@ -96,7 +96,7 @@ mod tests {
     async fn only_a_mount_that_writes_back_repeats_a_recent_answer() {
         let fake = Fake::start(1, 0).await;
         let (fs, other) = (mounted(&fake).await, fake.client().await);
-        let used = async || match fs.statfs().await {
+        let used = async || match fs.statfs(crate::types::ROOT_INODE).await {
             Ok(Answer::Statfs(space)) => space.files - space.files_free,
             other => panic!("no statfs: {other:?}"),
         };
