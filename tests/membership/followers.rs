@@ -25,8 +25,9 @@ async fn a_follower_gives_leases_and_rewrites_and_the_other_one_takes_over() {
         })
         .await;
         let bytes = append(&writer, 2_000).await;
-        until("one block", async || match layout(&writer, "/log").await {
-            (1, ..) => Ok(()),
+        // If the rewriter comes between two appends, a short tail may stay inline.
+        until("a compacted file", async || match layout(&writer, "/log").await {
+            (_, _, inline) if inline < 0.5 => Ok(()),
             other => Err(format!("{other:?}")),
         })
         .await;
