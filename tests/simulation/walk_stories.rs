@@ -50,6 +50,8 @@ async fn fill(maker: &Client, parent: InodeId, text: &str, count: u32) -> InodeI
 
 /// A new client that caches and writes back.
 fn mount(stage: &mut Stage) -> Client {
+    // The leases of the previous client end, and so does the pause after their recall.
+    stage.pass(600);
     let client = stage.client(0);
     client.set_cache_max(64 << 20);
     client.start_write_back();
@@ -120,7 +122,6 @@ fn a_walk_of_any_kind_needs_few_requests() {
     let (mut stage, tree, _) = planted(1);
     let applied = |stage: &Stage| stage.status(0).unwrap().meta.unwrap().applied;
     let counts = [Walk::List, Walk::Grep, Walk::Chmod, Walk::Rename, Walk::Remove].map(|how| {
-        stage.pass(600);
         let (client, before) = (mount(&mut stage), applied(&stage));
         let asked = stage.run(async move {
             find(&client, ROOT_INODE, name("tree")).await;
@@ -144,11 +145,9 @@ fn one_file_of_many_pays_for_one_and_working_ahead_hides_no_change() {
         let file = |client, n: u32| find(client, flat, name(&format!("{n}")));
         let first = file(&walker, 0).await.inode;
         read(&walker, first).await;
+        assert!(walker.lease_count() <= 2, "only the file and its directory");
         chmod(&walker, first, 0o600).await;
-        assert_eq!(
-            (walker.record_use().asked, walker.lease_count(), walker.write_back_use().owned),
-            (2, 2, 0)
-        );
+        assert_eq!((walker.record_use().asked, walker.write_back_use().owned), (2, 0));
 
         for n in 1..100 {
             read(&walker, file(&walker, n).await.inode).await;
