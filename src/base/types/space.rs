@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{FileKind, FsError, InodeId, Name, Timestamp, Use};
+use super::{FileKind, FsError, InodeId, Name, Timestamp};
 
 /// The answer to an update that fits into a quota only if mounts do not spend their loans. The client sends
 /// it again. `FsError` cannot grow, so this takes the place of an error that has no other use.
@@ -193,16 +193,6 @@ pub enum SpaceUpdate {
 impl SpaceUpdate {
     /// Maximum length of a list in an update, a step or an answer. A server handles it in milliseconds.
     pub const LIST_MAX: usize = 1024;
-
-    /// The inodes by which a confined key is judged.
-    pub(super) fn uses(&self) -> Vec<(InodeId, Use<'static>)> {
-        match self {
-            Self::Borrow { payer, .. } => Vec::from_iter(payer.dir.map(|dir| (dir, Use::Walk(&[])))),
-            Self::Restore { below, parent, .. } => vec![(*below, Use::Checked), (*parent, Use::Checked)],
-            // These name no inode, or need an admin's key.
-            Self::SetLimit { .. } | Self::Repay(_) | Self::SetTrash { .. } | Self::Empty(_) => Vec::new(),
-        }
-    }
 }
 
 /// A command of the leader. New variants go to the end.
@@ -240,20 +230,6 @@ pub enum SpaceQuery {
     },
     /// For how long a directory keeps what is removed.
     Keep(InodeId),
-}
-
-impl SpaceQuery {
-    /// The inodes by which a confined key is judged. `None` if such a key may not ask.
-    #[must_use]
-    pub fn uses(&self) -> Option<Vec<(InodeId, Use<'static>)>> {
-        match *self {
-            Self::Payer(inode) | Self::Room(inode) => Some(vec![(inode, Use::Walk(&[]))]),
-            Self::Quota(Account::Dir(dir)) | Self::Trash { below: dir, .. } | Self::Keep(dir) => {
-                Some(vec![(dir, Use::Checked)])
-            }
-            Self::Quota(Account::User(_) | Account::Group(_)) | Self::Quotas { .. } => None,
-        }
-    }
 }
 
 /// The answer to the [`SpaceQuery`] of the same name.

@@ -5,6 +5,7 @@
 //! listed.
 //! Not here: the uses of updates (`description`).
 
+use super::space::{Account, SpaceQuery, SpaceUpdate};
 use super::{Cred, InodeId, KeyInfo, KeyUsers, Name, Query};
 
 /// What a request does with an inode.
@@ -45,6 +46,32 @@ impl Query {
             Self::StatFs | Self::Map { .. } | Self::Ahead { .. } | Self::AccessKeys => return None,
         };
         self.subject().map(|inode| (inode, used))
+    }
+}
+
+impl SpaceUpdate {
+    /// The inodes by which a confined key is judged.
+    pub(super) fn uses(&self) -> Vec<(InodeId, Use<'static>)> {
+        match self {
+            Self::Borrow { payer, .. } => Vec::from_iter(payer.dir.map(|dir| (dir, Use::Walk(&[])))),
+            Self::Restore { below, parent, .. } => vec![(*below, Use::Checked), (*parent, Use::Checked)],
+            // These name no inode, or need an admin's key.
+            Self::SetLimit { .. } | Self::Repay(_) | Self::SetTrash { .. } | Self::Empty(_) => Vec::new(),
+        }
+    }
+}
+
+impl SpaceQuery {
+    /// The inodes by which a confined key is judged. `None` if such a key may not ask.
+    #[must_use]
+    pub fn uses(&self) -> Option<Vec<(InodeId, Use<'static>)>> {
+        match *self {
+            Self::Payer(inode) | Self::Room(inode) => Some(vec![(inode, Use::Walk(&[]))]),
+            Self::Quota(Account::Dir(dir)) | Self::Trash { below: dir, .. } | Self::Keep(dir) => {
+                Some(vec![(dir, Use::Checked)])
+            }
+            Self::Quota(Account::User(_) | Account::Group(_)) | Self::Quotas { .. } => None,
+        }
     }
 }
 

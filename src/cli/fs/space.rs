@@ -140,7 +140,7 @@ pub(super) async fn du(client: &Client, args: &DuArgs) -> Result<ExitCode, Failu
     failures.end()
 }
 
-/// The sums that the cluster keeps. `None` if it keeps none, or refuses a directory, which a walk then reports.
+/// The sums that the cluster keeps. `None` if it keeps none, or refuses a directory, which a walk reports.
 async fn kept_sums(
     client: &Client,
     top: &Path,

@@ -48,7 +48,7 @@ impl Core {
         Some(result.inspect(|reply| self.follow_payer(update, reply)))
     }
 
-    /// Prepares the payment for an update that is about to be logged. True if the quotas have too little room.
+    /// Prepares the payment for an update that is about to be logged. True if a quota lacks the room.
     pub(super) async fn lacks_loan(
         &self,
         session: &Arc<Session>,

@@ -179,6 +179,10 @@ pub(super) enum Fate {
 }
 
 impl Fate {
+    fn of_space(key: &[u8], value: &[u8]) -> Result<Self, ViewError> {
+        Ok(if super::space::survives_restore(key, value)? { Self::Kept } else { Self::Dropped })
+    }
+
     /// Validates a record and decides how to restore it. An accepted record is sure to decode when it is read
     /// later.
     pub(super) fn of(key: &[u8], value: &Bytes) -> Result<Self, ViewError> {
@@ -248,9 +252,7 @@ impl Fate {
             _ if key == keys::ORDERS => Orders::decode(value).map(|_| Self::Kept),
             _ if key == keys::LABEL => Label::decode(value).map(|_| Self::Kept),
             _ if key == keys::LINEAGE => Ok(Self::Lineage(Lineage::decode(value)?)),
-            Some(tag) if super::space::TAGS.contains(&tag) => {
-                Ok(if super::space::survives_restore(key, value)? { Self::Kept } else { Self::Dropped })
-            }
+            Some(tag) if super::space::TAGS.contains(&tag) => Self::of_space(key, value),
             _ => Err(wrong_key()),
         }
     }

@@ -1,4 +1,4 @@
-//! The reports on quotas, the trash and snapshots. Paths are percent-encoded, and times are seconds since 1970.
+//! Reports on quotas, the trash and snapshots. Paths are percent-encoded; times are seconds since 1970.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -25,7 +25,7 @@ pub struct Holdings {
     pub snapshot_count: u64,
     /// For how many seconds the most overdue scheduled snapshot has been due.
     pub schedule_late: u64,
-    /// The inode of each directory with a backup, and the time of its newest snapshot that was sent or received.
+    /// The inode of each directory with a backup, and the time of its newest sent or received snapshot.
     pub backups: Vec<(u64, i64)>,
 }
 
