@@ -16,8 +16,8 @@ use crate::types::{Cred, FsError, InodeId, Name, Query, QueryReply, Update, Upda
 use crate::wire::message::{MetaReply, MetaRequest};
 
 impl Client {
-    /// Takes a snapshot of a directory. It has every change that had returned on any mount, except on those in
-    /// [`Snapshot::silent`]. Of a [`File`](super::File) of the library it has what was flushed.
+    /// Takes a snapshot of a directory. It has every change that had returned on any mount, except on those
+    /// in [`Snapshot::silent`]. Of a [`File`](super::File) of the library it has what was flushed.
     ///
     /// # Errors
     /// [`FsError::Exists`] if the name is taken, [`FsError::NotOwner`] unless the caller is root or owns the
@@ -117,8 +117,8 @@ impl Client {
     /// Removes a snapshot. The cluster frees its space in the background.
     ///
     /// # Errors
-    /// [`FsError::Busy`] if it is held. [`FsError::NotOwner`] if a schedule took it, or if another user did and
-    /// the caller is not root.
+    /// [`FsError::Busy`] if it is held. [`FsError::NotOwner`] if a schedule took it, or if another user did
+    /// and the caller is not root.
     pub async fn remove_snapshot(&self, snapshot: &Snapshot) -> Result<(), ClientError> {
         self.update_snapshots(SnapshotUpdate::Remove { dir: snapshot.dir, number: snapshot.number })
             .await

@@ -205,6 +205,7 @@ impl Handler for MetaHandler {
         };
         if matches!(&request, MetaRequest::Update(update) if claims(update))
             || matches!(request, MetaRequest::Abandon(_) | MetaRequest::Space { .. })
+            || matches!(request, MetaRequest::Past { .. })
             || matches!(request, MetaRequest::Records(_) | MetaRequest::Policy(_) | MetaRequest::Claims(_))
         {
             return Err(RpcError::Refused {

@@ -4,8 +4,8 @@
 //! of the directory in its field `parent`.
 //!
 //! That field is [`NO_DIR`] in files that were made before format level 3. At that level it also becomes
-//! `NO_DIR` when a file has several names and one of them moves or is removed. The rewriter lets the directory
-//! with the safest policy adopt such files, and all that have several names.
+//! `NO_DIR` when a file has several names and one of them moves or is removed. The rewriter lets the
+//! directory with the safest policy adopt such files, and all that have several names.
 //!
 //! Holds: unless a file is an orphan, the directory that it follows contains one of its names.
 

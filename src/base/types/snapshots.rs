@@ -32,7 +32,8 @@ pub struct Snapshot {
     pub is_held: bool,
     /// It was sent or received.
     pub is_backup: bool,
-    /// The mounts that did not confirm that their writes were stored. The snapshot may lack their last writes.
+    /// The mounts that did not confirm that their writes were stored. The snapshot may lack their last
+    /// writes.
     pub silent: Vec<String>,
     /// The bytes of the extents that were changed or removed between this snapshot and the next one.
     pub kept_bytes: u64,

@@ -1,7 +1,7 @@
 //! One client writes and never flushes, and another one takes and removes snapshots, while faults strike.
 //!
-//! The rules: a snapshot has every change that had returned, unless it names the writer or the writer's session
-//! has ended. And a snapshot never changes.
+//! The rules: a snapshot has every change that had returned, unless it names the writer or the writer's
+//! session has ended. And a snapshot never changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -154,8 +154,8 @@ fn whole(asker: Asker<'_>, number: u32) -> Step<Sight<'_>> {
     Ok(Some(asker.open(number)?).filter(|sight| sight.top == sight.snapshot.dir).ok_or(FsError::Denied)?)
 }
 
-/// Reads the common lists and then the directory's own, each from the newest to the oldest. A sweep moves entries
-/// in the same direction, so none escapes between two pages.
+/// Reads the common lists and then the directory's own, each from the newest to the oldest. A sweep moves
+/// entries in the same direction, so none escapes between two pages.
 fn touched(asker: Asker<'_>, older: u32, newer: u32, after: Option<&Bytes>) -> Step<Touches> {
     let sights = [whole(asker, older)?, whole(asker, newer)?];
     if older > newer || sights[0].snapshot.dir != sights[1].snapshot.dir {

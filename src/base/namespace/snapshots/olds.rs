@@ -77,8 +77,8 @@ fn leave(
     block.map_or(Ok(()), |block| extents::count_references(records, block, 0, 1))
 }
 
-/// Drops the newest old records of an absent key if they say "absent" too. Otherwise each temporary name would
-/// leave a record.
+/// Drops the newest old records of an absent key if they say "absent" too. Otherwise each temporary name
+/// would leave a record.
 pub(super) fn tidy(records: &Overlay<'_>, key: &[u8]) -> Result<(), ViewError> {
     if key.first() == Some(&keys::INODE) || records.get(key)?.is_some() {
         return Ok(());

@@ -2,8 +2,8 @@
 //!
 //! The way leads from the inode up to the directory of the snapshot. Each step is tested against the dentry,
 //! because inodes outside the snapshot show any mix of times.
-//! Holds: a confined key sees only what lay below its directory, with the permissions of that time. It needs no
-//! token for a file, and gets none.
+//! Holds: a confined key sees only what lay below its directory, with the permissions of that time. It needs
+//! no token for a file, and gets none.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,6 +1,7 @@
 //! Finds the snapshots that may contain an inode: it climbs from each name to the root, and gathers the ties.
 //!
-//! A directory is tied to its own snapshots. An inode that leaves a tree is tied to the snapshots of that tree.
+//! A directory is tied to its own snapshots. An inode that leaves a tree is tied to the snapshots of that
+//! tree.
 //! Holds: the walk misses no snapshot. Beyond its bounds it answers "all", which costs space, never data.
 
 use std::collections::BTreeSet;
@@ -17,8 +18,8 @@ const WIDTH_MAX: usize = if cfg!(test) { 3 } else { 8 };
 /// Most directories that a walk visits.
 const STEPS_MAX: usize = if cfg!(test) { 5 } else { 256 };
 
-/// The newest list of each directory whose snapshots may contain the inode. The walk takes the namespace as it
-/// was `before`.
+/// The newest list of each directory whose snapshots may contain the inode. The walk takes the namespace as
+/// it was `before`.
 pub(super) fn lists(txn: &mut Txn<'_>, before: &Before, id: InodeId) -> Result<Vec<(List, Head)>, ViewError> {
     let found = climb(txn, before, id)?.map(|ties| ties.resolve(&txn.records)).transpose()?;
     match found.filter(|found| found.len() <= WIDTH_MAX) {
