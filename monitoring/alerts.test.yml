@@ -187,9 +187,9 @@ tests:
       - {series: 'pohmelfs_snapshot_schedule_late_seconds{job="pohmelfs"}', values: 0+0x20 60+60x20}
       - {series: 'pohmelfs_backup_timestamp_seconds{job="pohmelfs", inode="2"}', values: -128000+0x40}
     promql_expr_test:
-      - expr: count(ALERTS{alertname=~"Pohmelfs(Quota|Trash|Schedule|Backup).*"})
+      - expr: count(ALERTS{alertname=~"PohmelfsQuotaNearlyFull|PohmelfsTrashGaveWay|PohmelfsScheduleLate|PohmelfsBackupLate"})
         eval_time: 20m
         exp_samples: []
-      - expr: count(ALERTS{alertname=~"Pohmelfs(Quota|Trash|Schedule|Backup).*", alertstate="firing"})
+      - expr: count(ALERTS{alertname=~"PohmelfsQuotaNearlyFull|PohmelfsTrashGaveWay|PohmelfsScheduleLate|PohmelfsBackupLate", alertstate="firing"})
         eval_time: 40m
         exp_samples: [{labels: '{}', value: 4}]
