@@ -94,7 +94,7 @@ fi
 
 step "an upgrade restarts the servers, and replaces the program of the mount under an open file"
 before=$(on host2 'systemctl show --value -p MainPID pohmelfs')
-on host2 "exec 7</mnt/file; dpkg -i next/*.deb >upgraded; grep '/mnt is served by' upgraded
+on host2 "exec 7</mnt/file; dpkg -i next/*.deb >/tmp/upgraded; grep '/mnt is served by' /tmp/upgraded
     systemctl is-active pohmelfs; test ! -e /proc/$before; cmp file - <&7"
 await is_healthy
 
