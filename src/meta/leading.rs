@@ -58,7 +58,7 @@ pub(super) async fn run(service: Arc<Service>, config: LeaderConfig, stop: StopS
     while !stop.is_stopping() {
         let leads = service.consensus.leader().filter(|l| l.node == service.node);
         if let Some(leads) = leads {
-            lead(&service, &config, leads.term, &failures, &stop).await;
+            Box::pin(lead(&service, &config, leads.term, &failures, &stop)).await;
         }
         // Cancelling `changed` loses no change: each round of the loop asks again who leads.
         tokio::select! {
