@@ -203,7 +203,6 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/cli/check/mod.rs", "check_page"),
     ("src/base/namespace/ops/rename.rs", "rename"),
     // One scenario of a test or benchmark, told from start to end.
-    ("benches/view.rs", "main"),
     ("src/client/tests.rs", "an_update_takes_effect_exactly_once"),
     ("src/meta/state/tests.rs", "a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state"),
     ("tests/backup/disaster.rs", "new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"),
