@@ -2,7 +2,8 @@
 //!
 //! The owner has a runtime of one thread, and stands still whenever the test does not drive that runtime.
 
-use pohmelfs::types::{InodeId, Name, ROOT_INODE, Rename, RenameMode, Update};
+use pohmelfs::types::space::{Account, Limit};
+use pohmelfs::types::{FsError, InodeId, Name, ROOT_INODE, Rename, RenameMode, Update};
 use pohmelfs::{Client, OpenOptions};
 use pohmelfs_kit::raw::{self, Raw};
 use pohmelfs_kit::{Cluster, until};
@@ -179,4 +180,24 @@ fn a_file_with_a_block_of_its_own_never_waits_in_the_log() {
     assert_eq!((scene.owner.owns(inode), scene.owner.unstored().changes), (false, 0));
     // The owner stands still for good, so this read waits for the end of its session.
     assert!(scene.read("/d/large") == LARGE);
+}
+
+#[test]
+fn a_conflict_copy_waits_for_room_in_a_full_quota() {
+    let scene = &Scene::new();
+    let Scene { other, dir, .. } = scene;
+    scene.outage(scene.write(*dir, "a", PACKED), async {
+        other.write("/d/a", "theirs").await.unwrap();
+        let (admin, all) = (other.clone(), Account::Dir(ROOT_INODE));
+        admin.set_quota(all, Limit::new(None, Some(1)), true).await.unwrap();
+        assert_eq!(admin.mkdir("/more", 0o755).await.unwrap_err().fs(), Some(FsError::Quota));
+        tokio::spawn(async move {
+            // The owner shows no sign of the refusal, so it gets time to meet it.
+            tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+            admin.set_quota(all, Limit::default(), true).await.unwrap();
+        });
+    });
+    assert_eq!(scene.read("/d/a"), b"theirs");
+    let has_lost_and_found = scene.of_others.block_on(other.stat("/lost+found")).is_ok();
+    assert!(scene.copy_of(if has_lost_and_found { "/lost+found/0" } else { "/d" }, "a") == PACKED);
 }

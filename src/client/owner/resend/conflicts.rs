@@ -17,8 +17,8 @@ use super::Resender;
 use super::change::Place;
 use crate::namespace::Touched;
 use crate::types::{
-    Attr, Cookie, Cred, FileKind, InodeId, MakeNode, NAME_LEN_MAX, Name, Query, QueryReply, ROOT_INODE,
-    RenameMode, SetAttr, SetAttrs, Update, UpdateReply,
+    Attr, Cookie, Cred, FileKind, FsError, InodeId, MakeNode, NAME_LEN_MAX, Name, Query, QueryReply,
+    ROOT_INODE, RenameMode, SetAttr, SetAttrs, Update, UpdateReply,
 };
 
 const LOST_AND_FOUND: &str = "lost+found";
@@ -119,7 +119,7 @@ impl Resender<'_> {
                     self.detours.spoiled.extend(replaced.map(|(inode, _)| inode));
                     found = Some(path);
                 } else if let Some(file) = change.update.subject()
-                    && let Some(copy) = self.make(&writer, other, FileKind::File, 0o600).await?
+                    && let Some(copy) = self.make_copy(&writer, other).await?
                 {
                     self.detours.copies.insert(file, copy.inode);
                     self.detours.spoiled.insert(file);
@@ -153,6 +153,14 @@ impl Resender<'_> {
                 .await?;
         }
         Ok(own)
+    }
+
+    /// A full quota at the first place leads on to `/lost+found`. There the change waits for room.
+    async fn make_copy(&self, writer: &Cred, place: Place) -> Result<Option<Attr>, ClientError> {
+        match self.make(writer, place, FileKind::File, 0o600).await {
+            Err(ClientError::Fs(FsError::Quota)) if self.changes[0].detours == 0 => Ok(None),
+            other => other,
+        }
     }
 
     async fn make(

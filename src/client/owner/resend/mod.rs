@@ -73,7 +73,7 @@ struct Resender<'c> {
 fn passes(error: &ClientError) -> bool {
     match error {
         ClientError::Rpc { last, .. } => last.retry() != RetryClass::Never && !last.is_about_key(),
-        ClientError::Fs(FsError::NoSpace | crate::types::space::ROOM_IS_LENT) => true,
+        ClientError::Fs(FsError::NoSpace | FsError::Quota | crate::types::space::ROOM_IS_LENT) => true,
         ClientError::Fs(error) => error.retry() != RetryClass::Never,
         ClientError::SessionExpired { .. } | ClientError::NotDurable { .. } => true,
         _ => false,
