@@ -9,6 +9,8 @@ equal() { [ "$1" = "$2" ] || { echo "line ${BASH_LINENO[0]}: '$1' is not '$2'" >
 says() { local out; { out=$("${@:2}" 2>&1) && [[ $out == *"$1"* ]]; } || equal "${*:2}: $out" "$1"; }
 fails() { local out; { ! out=$("${@:2}" 2>&1) && [[ $out == *"$1"* ]]; } || equal "${*:2}: $out" "$1"; }
 soon() { for _ in {1..300}; do "$@" 2>/dev/null && return; sleep 0.2; done; "$@"; }
+# A mount hears of a new limit with the cluster's next answer.
+spread() { local m; for m in a b c d; do mkdir $m/news && rmdir $m/news && sync $m; done; }
 trash_has() { equal "$(p trash ls "$1" --json | wc -l)" "$2"; }
 # The user may not reach the directory of the program.
 as() { setpriv --reuid "$1" --regid "$1" --clear-groups "${@:2}" 9<"$PROGRAM"; }
@@ -18,6 +20,7 @@ listing() { (cd "$1" && find . -printf '%p %i %m %U %s %l\n' | sort && find . -t
 bytes() {
     mkdir -p a/q/{a,b,c,d}
     p quota set /q --bytes 32M
+    spread
     for m in a b c d; do
         for n in 1 2 3 4; do
             dd if=/dev/zero of=$m/q/$m/$n bs=128k count=400 2>dd.$m$n || true &
@@ -46,6 +49,7 @@ bytes() {
 inodes() {
     mkdir a/few
     p quota set /few --inodes 0.2k
+    spread
     mkdir a/few/dir
     fails 'quota exceeded' touch a/few/dir/{1..205}
     equal "$(find b/few -mindepth 1 | wc -l)" 200
@@ -55,6 +59,7 @@ owners() {
     chmod 755 .
     p quota set --user 1001 --bytes 3M
     p quota set --group 1002 --inodes 2
+    spread
     mkdir -m 777 a/all
     fails 'error writing' as 1001 dd if=/dev/zero of=a/all/big bs=128k count=40
     says '"bytes":3145728' p_as 1001 quota get --user 1001 --json
