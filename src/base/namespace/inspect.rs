@@ -206,7 +206,23 @@ fn page<T: Record, R>(
 /// # Errors
 /// When the view cannot be read.
 pub fn sessions(view: &dyn View) -> Result<Vec<SessionInfo>, ViewError> {
-    page(view, &keys::all_sessions(), usize::MAX, |key, s: Session| {
+    sessions_after(view, None, usize::MAX)
+}
+
+/// A page of the open sessions, in order of their ids.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn sessions_after(
+    view: &dyn View,
+    after: Option<SessionId>,
+    limit: usize,
+) -> Result<Vec<SessionInfo>, ViewError> {
+    let mut range = keys::all_sessions();
+    if let Some(after) = after {
+        range = range.behind(&keys::session(after));
+    }
+    page(view, &range, limit, |key, s: Session| {
         let session = SessionId(keys::first(key)?);
         Some(SessionInfo { session, ttl_ms: s.ttl_ms, label: s.label, opened: s.opened })
     })

@@ -59,12 +59,12 @@ pub use bounds::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_upda
 pub use check::check;
 pub use command::{BackupStep, Command, Op, Reply};
 pub use grants::{GrantFinder, grant_on, needed_by};
-#[doc(hidden)]
-pub use inspect::data_nodes;
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
     level_in, map, orders, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,
 };
+#[doc(hidden)]
+pub use inspect::{data_nodes, sessions_after};
 pub use key::Key;
 pub use keys::counting_key_len;
 pub use locks::{lock_place, still_waits_at, waiting_at};

@@ -31,8 +31,8 @@ use orphans::OrphanTable;
 use reclaim::ReclaimTable;
 use sessions::SessionTable;
 
-/// Maximum number of orphans, and of blocks of the reclaim queue, that one tick looks at. This keeps a tick
-/// within a few milliseconds; the next tick continues where this one ended.
+/// Maximum number of sessions, of orphans, and of blocks of the reclaim queue, that one tick looks at. This
+/// keeps a tick within a few milliseconds; the next tick continues where this one ended.
 const PAGE: usize = 1024;
 
 /// Returns the keys of `table` whose records no longer exist. `page` lists all existing keys above `after`
@@ -93,7 +93,7 @@ impl Leader {
     pub fn begin(now: Instant, times: NodeTimes) -> Self {
         let tables = Tables {
             map: MapTable::default(),
-            sessions: SessionTable::begin(now),
+            sessions: SessionTable::default(),
             orphans: OrphanTable::default(),
             nodes: NodeTable::begin(now),
             reclaim: ReclaimTable::default(),
@@ -194,13 +194,12 @@ impl Leader {
         now: Instant,
     ) -> Result<Vec<Op>, ViewError> {
         let mut ops = Vec::new();
-        let mut tables = self.tables.lock();
+        let tables = &mut *self.tables.lock();
         tables.kept.retain(|node, _| map.data.contains_key(node));
         tables.troubles.retain(|node, _| map.data.contains_key(node));
 
-        let sessions = namespace::sessions(view)?;
-        self.session_count.store(sessions.len(), Ordering::Relaxed);
-        let expired = tables.sessions.expired(&sessions, now);
+        let expired = tables.sessions.expired(view, PAGE, now)?;
+        self.session_count.store(tables.sessions.alive().len(), Ordering::Relaxed);
         for session in &expired {
             tables.orphans.session_ended(*session);
         }
@@ -216,8 +215,7 @@ impl Leader {
 
         let after = tables.orphans.cursor();
         let page = namespace::orphans(view, after, PAGE)?;
-        let alive: Vec<SessionId> = sessions.iter().map(|s| s.session).collect();
-        let free = tables.orphans.observe(&page, PAGE, &alive, kept_below);
+        let free = tables.orphans.observe(&page, PAGE, tables.sessions.alive(), kept_below);
         if !free.is_empty() {
             ops.push(Op::FreeOrphans(free));
         }

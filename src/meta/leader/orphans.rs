@@ -57,13 +57,12 @@ impl OrphanTable {
         &mut self,
         page: &[OrphanInfo],
         page_max: usize,
-        alive: &[SessionId],
+        alive: &BTreeSet<SessionId>,
         kept_below: SessionId,
     ) -> Vec<InodeId> {
         let (after, end) = (self.cursor, page.last().filter(|_| page.len() >= page_max).map(|o| o.inode));
         self.cursor = end;
         self.forget_linked(page, after, end);
-        let alive: BTreeSet<SessionId> = alive.iter().copied().collect();
         let ended: Vec<SessionId> = self.asked.keys().filter(|s| !alive.contains(s)).copied().collect();
         for session in ended {
             self.session_ended(session);
@@ -167,7 +166,7 @@ mod tests {
     #[test]
     fn an_orphan_is_freed_once_no_session_holds_it() {
         let mut table = OrphanTable::default();
-        let alive = [SessionId(1), SessionId(2), SessionId(9)];
+        let alive = BTreeSet::from([SessionId(1), SessionId(2), SessionId(9)]);
         let page = [orphan(70, 5)];
         assert!(table.observe(&page, 8, &alive, NOBODY).is_empty());
         assert_eq!(table.questions(SessionId(1), &[]), [InodeId(70)]);
@@ -188,7 +187,7 @@ mod tests {
     /// longer count, because any session may have opened the inode while it had a name.
     #[test]
     fn an_orphan_that_was_linked_is_asked_about_anew() {
-        let alive = [SessionId(1), SessionId(2)];
+        let alive = BTreeSet::from([SessionId(1), SessionId(2)]);
         let unnamed = [OrphanInfo { holder: Some(SessionId(1)), ..orphan(70, 5) }];
         let no = [(InodeId(70), false)];
         for seen_while_linked in [true, false] {
@@ -214,9 +213,9 @@ mod tests {
     fn a_session_that_ended_holds_nothing() {
         let mut table = OrphanTable::default();
         let page = [orphan(70, 5)];
-        assert!(table.observe(&page, 8, &[SessionId(1), SessionId(2)], NOBODY).is_empty());
+        assert!(table.observe(&page, 8, &[SessionId(1), SessionId(2)].into(), NOBODY).is_empty());
         table.session_ended(SessionId(1));
-        assert_eq!(table.observe(&page, 8, &[], NOBODY), [InodeId(70)], "closed without an expiry");
+        assert_eq!(table.observe(&page, 8, &[].into(), NOBODY), [InodeId(70)], "closed without an expiry");
     }
 
     /// After a restore, older orphans keep their blocks: a newer dump, restored later, may have a name for
@@ -227,9 +226,13 @@ mod tests {
         let floor = SessionId(1 << 40);
         let begun = OrphanInfo { freeing: true, ..orphan(72, 5) };
         let page = [orphan(70, 5), orphan(71, floor.0), begun];
-        let free = table.observe(&page, 8, &[], floor);
+        let free = table.observe(&page, 8, &[].into(), floor);
         assert_eq!(free, [InodeId(71)], "newer ones go");
         assert_eq!(restored(&page, floor), [InodeId(70), InodeId(72)]);
-        assert_eq!(table.observe(&[orphan(70, 5)], 8, &[], NOBODY), [InodeId(70)], "the grace is over");
+        assert_eq!(
+            table.observe(&[orphan(70, 5)], 8, &[].into(), NOBODY),
+            [InodeId(70)],
+            "the grace is over"
+        );
     }
 }

@@ -1,10 +1,14 @@
 //! When each session was last heard of. A keep-alive is not a command; only the expiry
 //! of a session is committed.
+//!
+//! A tick reads the new sessions, those that may have expired, and one page of the others, to notice which
+//! were closed. Holds: after a tick, every open session is known; a closed one may be, until its page is read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::namespace::SessionInfo;
+use super::gone_since;
+use crate::namespace::{self, View, ViewError};
 use crate::runtime::Instant;
 use crate::types::SessionId;
 
@@ -12,16 +16,21 @@ use crate::types::SessionId;
 /// replies.
 const EXPIRED_MAX: usize = 16;
 
+#[derive(Default)]
 pub(super) struct SessionTable {
-    began: Instant,
+    alive: BTreeSet<SessionId>,
+    /// The ttl of each session, by a moment before which it does not expire.
+    due: BTreeMap<(Instant, SessionId), Duration>,
+    /// The next page begins after this session.
+    cursor: Option<SessionId>,
     seen: BTreeMap<SessionId, Instant>,
     /// Sessions whose end is decided, and not applied yet.
     ending: BTreeSet<SessionId>,
 }
 
 impl SessionTable {
-    pub(super) fn begin(now: Instant) -> Self {
-        Self { began: now, seen: BTreeMap::new(), ending: BTreeSet::new() }
+    pub(super) const fn alive(&self) -> &BTreeSet<SessionId> {
+        &self.alive
     }
 
     /// Notes a keep-alive. Returns false if the leader has already decided to end the session. The client
@@ -34,54 +43,109 @@ impl SessionTable {
         is_in_time
     }
 
-    /// The sessions that were silent for longer than their ttl. `sessions` lists all existing sessions. The
-    /// silence of a new session counts from now; sessions that are not listed are forgotten.
-    pub(super) fn expired(&mut self, sessions: &[SessionInfo], now: Instant) -> Vec<SessionId> {
-        let alive: BTreeSet<SessionId> = sessions.iter().map(|s| s.session).collect();
-        self.seen.retain(|session, _| alive.contains(session));
-        let mut expired = Vec::new();
-        for session in sessions {
-            let seen = *self.seen.entry(session.session).or_insert(now);
-            let ttl = Duration::from_millis(u64::from(session.ttl_ms));
-            let silent = now.saturating_duration_since(seen.max(self.began));
-            if silent > ttl && expired.len() < EXPIRED_MAX {
-                expired.push(session.session);
+    /// The sessions that were silent for longer than their ttl. The silence of a new session counts from now.
+    pub(super) fn expired(
+        &mut self,
+        view: &dyn View,
+        page_max: usize,
+        now: Instant,
+    ) -> Result<Vec<SessionId>, ViewError> {
+        self.follow(view, page_max, now)?;
+        while self.ending.len() < EXPIRED_MAX
+            && let Some(first) = self.due.first_entry().filter(|first| first.key().0 < now)
+        {
+            let ((_, session), ttl) = first.remove_entry();
+            let Some(end) = self.seen.get(&session).map(|seen| *seen + ttl) else { continue };
+            if end >= now {
+                self.due.insert((end, session), ttl);
+            } else if namespace::session_alive(view, session)? {
+                self.ending.insert(session);
             }
         }
-        self.ending.retain(|session| alive.contains(session));
-        self.ending.extend(&expired);
-        expired
+        Ok(self.ending.iter().copied().collect())
+    }
+
+    /// Forgets ended sessions, and learns new ones.
+    fn follow(&mut self, view: &dyn View, page_max: usize, now: Instant) -> Result<(), ViewError> {
+        let page = namespace::sessions_after(view, self.cursor, page_max)?;
+        let end = page.last().filter(|_| page.len() >= page_max).map(|info| info.session);
+        let mut gone = gone_since(&self.seen, (self.cursor, end), page.iter().map(|info| info.session));
+        self.cursor = end;
+        for session in &self.ending {
+            gone.extend((!namespace::session_alive(view, *session)?).then_some(*session));
+        }
+        for session in &gone {
+            self.alive.remove(session);
+            self.seen.remove(session);
+            self.ending.remove(session);
+        }
+        // A new session has a higher id than all before it.
+        for info in namespace::sessions_after(view, self.alive.last().copied(), usize::MAX)? {
+            let ttl = Duration::from_millis(info.ttl_ms.into());
+            let seen = *self.seen.entry(info.session).or_insert(now);
+            self.alive.insert(info.session);
+            self.due.insert((seen + ttl, info.session), ttl);
+        }
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Timestamp;
+    use crate::namespace::{Command, MemoryView, Op, Txn};
+    use crate::types::{ClusterId, Cred, Layout, OpenSession, RequestId, Timestamp, Update};
 
-    fn info(id: u64, ttl_ms: u32) -> SessionInfo {
-        SessionInfo { session: SessionId(id), ttl_ms, label: String::new(), opened: Timestamp(0) }
+    fn apply(view: &mut MemoryView, op: Op) {
+        let mut txn = Txn::new(&*view);
+        namespace::apply(&mut txn, &Command { at: Timestamp(1), op }).unwrap().unwrap();
+        let changes = txn.finish();
+        view.store(&changes);
+    }
+
+    fn open(view: &mut MemoryView, ttl_ms: u32) {
+        let update = Update::OpenSession(OpenSession { ttl_ms, label: String::new() });
+        let (session, request, cred) = (SessionId(0), RequestId(0), Cred::root());
+        apply(view, Op::Client { session, request, lowest_unanswered: request, cred, update });
+    }
+
+    fn with_sessions(ttls: &[u32]) -> MemoryView {
+        let mut view = MemoryView::default();
+        apply(&mut view, Op::Found { cluster: ClusterId(1), hash_seed: 2, layout: Layout::default() });
+        ttls.iter().for_each(|ttl_ms| open(&mut view, *ttl_ms));
+        view
     }
 
     #[test]
-    fn a_session_expires_after_its_ttl_of_silence_and_not_before() {
+    fn a_session_expires_after_its_ttl_of_silence_under_this_leader_and_not_before() {
         let start = crate::runtime::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let mut table = SessionTable::begin(start);
-        let all = [info(1, 1000), info(2, 5000)];
-        assert!(table.expired(&all, at(0)).is_empty());
+        let (mut table, view) = (SessionTable::default(), with_sessions(&[1000, 5000]));
+        assert!(table.expired(&view, 1, at(0)).unwrap().is_empty());
         table.seen(SessionId(1), at(900));
-        assert!(table.expired(&all, at(1900)).is_empty());
-        assert_eq!(table.expired(&all, at(1901)), [SessionId(1)]);
+        assert!(table.expired(&view, 1, at(1900)).unwrap().is_empty());
+        assert_eq!(table.expired(&view, 1, at(1901)).unwrap(), [SessionId(1)]);
         assert!(!table.seen(SessionId(1), at(5000)), "the end of the session is on its way into the log");
-        assert_eq!(table.expired(&all, at(5001)), [SessionId(1), SessionId(2)]);
+        assert_eq!(table.expired(&view, 1, at(5001)).unwrap(), [SessionId(1), SessionId(2)]);
+        assert!(SessionTable::default().expired(&view, 1, at(5001)).unwrap().is_empty());
     }
 
     #[test]
-    fn a_new_leader_grants_every_session_a_full_ttl() {
-        let start = crate::runtime::now();
-        let mut table = SessionTable::begin(start + Duration::from_secs(100));
-        let all = [info(1, 1000)];
-        assert!(table.expired(&all, start + Duration::from_millis(100_900)).is_empty());
+    fn only_the_news_of_a_close_waits_for_its_page() {
+        let (now, mut table) = (crate::runtime::now(), SessionTable::default());
+        let mut view = with_sessions(&[1000; 40]);
+        assert!(table.expired(&view, 2, now).unwrap().is_empty());
+        open(&mut view, 1000);
+        apply(&mut view, Op::ExpireSessions(vec![SessionId(6)]));
+        for count in [41, 40] {
+            assert!(table.expired(&view, 2, now).unwrap().is_empty());
+            assert_eq!(table.alive().len(), count);
+        }
+        for count in [16, 16, 8, 0] {
+            let expired = table.expired(&view, 2, now + Duration::from_secs(2)).unwrap();
+            assert_eq!(expired.len(), count);
+            apply(&mut view, Op::ExpireSessions(expired));
+        }
+        assert!(table.alive().is_empty() && table.seen.is_empty() && table.due.is_empty());
     }
 }
