@@ -28,21 +28,24 @@ pub(super) fn of_sectors(pages: &[u32]) -> impl Iterator<Item = u32> {
 /// Computes the checksum of a block of `len` bytes from the sector checksums in `sectors`.
 pub(super) fn of_whole(sectors: &[u32], len: usize) -> Checksum {
     let (full, last) = sectors.split_at(len / SECTOR_LEN as usize);
-    let append = |sum, &sector| crc32c::crc32c_combine(sum, sector, len % SECTOR_LEN as usize);
+    let append = |sum, &sector| shift(sum, len % SECTOR_LEN as usize) ^ sector;
     Checksum(last.iter().fold(BY_SECTOR.join(full), append))
 }
 
-/// A table for joining checksums quickly. The checksum of a part A followed by a part B is `shift(crc(A)) ^
-/// crc(B)`, where `shift` is a linear function that depends only on the length of B.
-///
-/// The table holds `shift` for one such length, precomputed for each value of each of the four bytes of
-/// `crc(A)`. A shift is then the XOR of four lookups. Without the table, a shift by the length of a sector
-/// would take as long as computing the checksum of a sector.
+/// The checksum of a part A followed by a part B is `shift(crc(A), len(B)) ^ crc(B)`. B is at most a sector.
+/// `crc32c_combine` does the same, but takes as long as the checksums of twenty sectors.
+fn shift(checksum: u32, len: usize) -> u32 {
+    static ZEROS: [u8; SECTOR_LEN as usize] = [0; _];
+    !crc32c::crc32c_append(!checksum, &ZEROS[..len])
+}
+
+/// [`shift`] for one length, precomputed for each value of each of the four bytes of a checksum. The function
+/// is linear, so its result is the XOR of four lookups.
 struct Shift([[u32; 256]; 4]);
 
 impl Shift {
     fn new(len: u32) -> Self {
-        let bits: [u32; 32] = std::array::from_fn(|bit| crc32c::crc32c_combine(1 << bit, 0, len as usize));
+        let bits: [u32; 32] = std::array::from_fn(|bit| shift(1 << bit, len as usize));
         let entry = |at: usize, byte: usize| {
             (0..8).filter(|bit| byte >> bit & 1 == 1).fold(0, |sum, bit| sum ^ bits[at * 8 + bit])
         };
