@@ -44,12 +44,20 @@ pub(super) fn read(file: &dyn DiskFile, block: &StoredBlock, start: u32, end: u3
     if end - start > READ_LEN_MAX || sectors.end * ROW_LEN > page_table_len(block.len as usize) {
         return None;
     }
-    let read = |at: usize, len: usize| file.read_at(at as u64, len).ok().filter(|bytes| bytes.len() == len);
-    let head = Head::decode(&read(0, HEAD_LEN)?, block).ok()?;
-    let rows = read(HEAD_LEN + block.len as usize + sectors.start * ROW_LEN, sectors.len() * ROW_LEN)?;
-    let sums = verified(&rows, &head.sectors[sectors])?;
     let from = start - start % PAGE_LEN;
-    let pages = read(HEAD_LEN + from as usize, (end.next_multiple_of(PAGE_LEN) - from) as usize)?;
+    let places = [
+        (0, HEAD_LEN),
+        (HEAD_LEN + block.len as usize + sectors.start * ROW_LEN, sectors.len() * ROW_LEN),
+        (HEAD_LEN + from as usize, (end.next_multiple_of(PAGE_LEN) - from) as usize),
+    ];
+    // The disk works on all three at the same time.
+    for (at, len) in places {
+        file.prefetch(at as u64, len);
+    }
+    let [head, rows, pages] =
+        places.map(|(at, len)| file.read_at(at as u64, len).ok().filter(|bytes| bytes.len() == len));
+    let (head, pages) = (Head::decode(&head?, block).ok()?, pages?);
+    let sums = verified(&rows?, &head.sectors[sectors])?;
     let wanted = &sums[(from % SECTOR_LEN / PAGE_LEN) as usize..];
     let are_good =
         pages.chunks(PAGE_LEN as usize).zip(wanted).all(|(page, sum)| crc32c::crc32c(page) == *sum);

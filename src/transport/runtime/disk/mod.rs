@@ -103,6 +103,10 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// # Errors
     /// Any I/O error.
     fn read_into(&self, room: &mut [u8], offset: u64, way: Way) -> io::Result<usize>;
+
+    /// Asks the disk to fetch `len` bytes that will be read soon. Does not wait for them.
+    #[doc(hidden)]
+    fn prefetch(&self, _offset: u64, _len: usize) {}
 }
 
 /// How bytes are read from a disk.

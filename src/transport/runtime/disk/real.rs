@@ -10,7 +10,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
-use rustix::fs::Advice;
+use rustix::fs::{Advice, fadvise};
 
 use super::through::Through;
 use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way, direct};
@@ -78,12 +78,8 @@ impl DiskFile for RealFile {
             return Ok(read);
         }
         if room.len() >= READ_AHEAD_MIN {
-            // Ask the kernel to fetch the whole range now. By itself, it reads ahead only about 1/30 of a
-            // block at a time. `fadvise` is only advice, so a failure does no harm.
-            let len = NonZeroU64::new(room.len() as u64);
-            if let Err(error) = rustix::fs::fadvise(&self.file, offset, len, Advice::WillNeed) {
-                logs::debug!(%error, "cannot ask the kernel to read ahead");
-            }
+            // By itself, the kernel reads ahead only about 1/30 of a block at a time.
+            self.prefetch(offset, room.len());
         }
         let mut done = 0;
         while done < room.len() {
@@ -95,6 +91,13 @@ impl DiskFile for RealFile {
             }
         }
         Ok(done)
+    }
+
+    fn prefetch(&self, offset: u64, len: usize) {
+        // `fadvise` is only advice, so a failure does no harm.
+        if let Err(error) = fadvise(&self.file, offset, NonZeroU64::new(len as u64), Advice::WillNeed) {
+            logs::debug!(%error, "cannot ask the kernel to read ahead");
+        }
     }
 }
 
