@@ -102,7 +102,7 @@ impl Ahead {
         if self.in_order < 2 {
             return end;
         }
-        if self.planned >= self.next + self.window / 2 && self.window > 0 {
+        if self.planned >= self.next + self.window && self.window > 0 {
             return end;
         }
         self.window = (self.window * 4).clamp(WINDOW_MIN, WINDOW_MAX);
