@@ -25,6 +25,9 @@ pub struct Plan {
     /// Measure only these parts of a suite
     #[arg(long, value_delimiter = ',', value_name = "PARTS")]
     pub only: Vec<String>,
+    /// Leave out the columns of the suite mount that begin with these words
+    #[arg(long, value_delimiter = ',', value_name = "COLUMNS")]
+    pub without: Vec<String>,
     /// The build to measure
     #[arg(long, env = "POHMELFS_BIN", value_parser = existing)]
     program: PathBuf,

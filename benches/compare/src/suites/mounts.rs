@@ -34,8 +34,8 @@ pub fn mount(plan: &Plan) -> Vec<Table> {
     let stats = output(clusters[0].command("stats").arg(&sides[first].root));
     let transport =
         stats.split_once("transport ").unwrap().1.split(|c: char| !c.is_alphabetic()).next().unwrap();
+    sides.retain(|side| !plan.without.iter().any(|words| side.column.starts_with(words)));
     let mut table = Table::new(format!("{method}\nOur mounts use the transport `{transport}`."))
-        .ratio("write-through", "passthrough")
         .ratio("write-back", "passthrough")
         .ratio("write-back", "MooseFS")
         .ratio("pagecache", "MooseFS");
