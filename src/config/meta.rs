@@ -194,7 +194,8 @@ pub struct MetaLimits {
     pub keep_entries: u64,
     /// The maximum size of the log on disk; on a small disk, the limit is an eighth of that disk. If the log
     /// is larger, the server removes the entries that a snapshot covers. If that is not enough, it builds a
-    /// snapshot at once. An entry has at most 512 KiB. Under load, most have 5 to 50 KiB.
+    /// snapshot at once. An entry has at most 512 KiB. Under load, most have 5 to 50 KiB. Above 256 MiB, a
+    /// log is also cut when it is two and a half times as large as the snapshot.
     pub log_bytes: u64,
 }
 

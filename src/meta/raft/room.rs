@@ -32,6 +32,8 @@ const SNAPSHOT_PACE: u64 = 1 << 20;
 /// `SEGMENT_LEN_MIN` bytes.
 const SEGMENTS: u64 = 64;
 const SEGMENT_LEN_MIN: u32 = 256 << 10;
+/// However small the state is, its log may have four usual segments.
+const LEN_USEFUL_MIN: u64 = 256 << 20;
 
 /// The length of log segments on a disk of `total` bytes.
 pub(super) fn segment_len(configured: u32, total: u64) -> u32 {
@@ -72,6 +74,12 @@ fn len_max(config: &RaftConfig, room: Option<Room>, is_low: bool) -> u64 {
         Some(room) => config.log_len_max.min(room.total / 8).max(least),
         None => config.log_len_max,
     }
+}
+
+/// A log above this length, which is two and a half snapshots, costs more than it saves: each start verifies
+/// it, and a follower replays it more slowly than it installs a snapshot.
+fn len_useful(room: Option<Room>) -> u64 {
+    room.map_or(u64::MAX, |room| room.needed.max(LEN_USEFUL_MIN))
 }
 
 impl Consensus {
@@ -155,7 +163,7 @@ impl Consensus {
         shared.network.transfers.hurry(len / 2 > len_max);
         let pause = Duration::from_secs(room.map_or(0, |room| room.needed / SNAPSHOT_PACE)).min(SNAPSHOT_LOW);
         let is_due = is_low && applied > snapshot && runtime::now().saturating_duration_since(*asked) > pause;
-        let done = match cut(len, len_max, snapshot, purged) {
+        let done = match cut(len, len_max.min(len_useful(room)), snapshot, purged) {
             Cut::Nothing if !is_due => return,
             // This purges the entries that `log_keep` holds for followers that are away for a moment. Such a
             // follower will get the snapshot instead.
@@ -185,6 +193,12 @@ mod tests {
         assert_eq!(cut(101, 100, 9, 0), Cut::Purge(9));
         assert_eq!(cut(101, 100, 9, 9), Cut::Snapshot);
         assert_eq!(cut(101, 100, 0, 0), Cut::Snapshot, "there is none yet");
+    }
+
+    #[test]
+    fn the_log_grows_with_the_state() {
+        let room = |needed| Some(Room { total: 1 << 40, free: 1 << 39, needed, reserve: needed, disk: 0 });
+        assert_eq!([room(1), room(1 << 30), None].map(len_useful), [LEN_USEFUL_MIN, 1 << 30, u64::MAX]);
     }
 
     /// Segments are small compared with the disk. The segment that is being written is never cut off, so a
