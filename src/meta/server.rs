@@ -196,6 +196,7 @@ impl MetaServer {
     }
 
     /// Gives the cluster these settings when this server leads, unless the cluster has ever had its own.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_founding(self, founding: crate::config::Founding) -> Self {
         if let Some(keep) = founding.trash {
@@ -211,13 +212,15 @@ impl MetaServer {
     /// should end then.
     pub async fn failed(&self) -> StoreError {
         let mut failure = self.service.consensus.watch_failure();
-        loop {
-            if let Some(error) = failure.borrow_and_update().clone() {
-                return error;
+        // Dropping a branch loses nothing: both failures are for good.
+        tokio::select! {
+            biased;
+            found = failure.wait_for(Option::is_some) => {
+                let ended = || StoreError::new("consensus", "it ended without an error: see the log above");
+                found.ok().and_then(|found| found.clone()).unwrap_or_else(ended)
             }
-            if failure.changed().await.is_err() {
-                return StoreError::new("consensus", "it ended without an error: see the log above");
-            }
+            // Consensus notices this only with the next entry, and a quiet cluster has none.
+            damage = self.service.state.until_damaged() => damage,
         }
     }
 

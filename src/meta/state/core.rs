@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
 
 use super::super::{Position, Room, SnapshotFile, StoreError};
 use super::copy::{self, Contents, Failure};
@@ -62,6 +63,10 @@ pub(super) struct Core {
     pub manifest: Mutex<Manifest>,
     /// Why nothing more can be applied.
     pub failure: Mutex<Option<String>>,
+    /// Notified when damage was found, after the manifest says so.
+    damage: Notify,
+    /// The number of dumps and checks that wait for `snapshot_work`.
+    copies_waiting: AtomicU64,
     /// How many times apply had to wait for the writer.
     pub waits: AtomicU64,
     /// Why the view was rebuilt when it was opened.
@@ -74,8 +79,7 @@ impl Core {
     /// Makes the shared part from what recovery found.
     pub(super) fn new(config: StateConfig, opened: Opened, snapshots: Snapshots, lock: DirLock) -> Self {
         let Opened { engine, stamp, manifest, rebuilt } = opened;
-        let memory =
-            Memory { engine: Some(Arc::new(engine)), overlay: Default::default(), stamp: stamp.clone() };
+        let memory = Memory::new(engine, stamp.clone());
         let queue = Queue::new(config.overlay_bytes_max, config.disk.has_threads());
         Self {
             config,
@@ -90,6 +94,8 @@ impl Core {
             queue,
             manifest: Mutex::new(manifest),
             failure: Mutex::default(),
+            damage: Notify::new(),
+            copies_waiting: AtomicU64::new(0),
             waits: AtomicU64::new(0),
             rebuilt,
             _lock: lock,
@@ -118,6 +124,19 @@ impl Core {
                 error = %e,
                 "cannot mark the database as damaged; the next start will find the damage again"
             );
+        }
+        self.damage.notify_waiters();
+    }
+
+    /// Returns when damage was found.
+    pub(super) async fn until_damaged(&self) -> StoreError {
+        loop {
+            let found = self.damage.notified();
+            let is_bad = self.manifest.lock().bad.is_some();
+            match self.usable() {
+                Err(error) if is_bad => return error,
+                _ => found.await,
+            }
         }
     }
 
@@ -185,12 +204,14 @@ impl Core {
         }
         self.published.lock().note(stamp.position.index, position.index, &changes);
         stamp.position = position;
-        self.memory.write().merge(self.queue.next_number(), stamp.clone(), &changes);
+        let mut memory = self.memory.write();
+        memory.add(&changes, stamp);
+        self.queue.push(&memory.overlay);
+        drop(memory);
         self.locks.changed(&changes);
         if let Some(changed) = &mut *self.changed.lock() {
             changed.note(&changes);
         }
-        self.queue.push(stamp, changes);
         *memo = learnt;
         Ok(result)
     }
@@ -214,7 +235,7 @@ impl Core {
     }
 
     /// Returns a function that rests after each [`SNAPSHOT_SLICE`] in which entries were applied. On a nearly
-    /// full disk it does not, because the log grows meanwhile.
+    /// full disk it does not, because the log grows meanwhile, nor while a dump or a check waits.
     fn pace(&self) -> impl FnMut() {
         let may_rest =
             self.config.disk.has_threads() && self.room().is_ok_and(|room| !room.is_low(room.reserve));
@@ -223,7 +244,7 @@ impl Core {
             let (began, set) = *slice.get_or_insert_with(|| (runtime::now(), self.queue.next_number()));
             if may_rest && began.elapsed() >= SNAPSHOT_SLICE {
                 let newest = self.queue.next_number();
-                if newest != set {
+                if newest != set && self.copies_waiting.load(Ordering::Relaxed) == 0 {
                     std::thread::sleep(SNAPSHOT_REST);
                 }
                 slice = Some((runtime::now(), newest));
@@ -250,7 +271,9 @@ impl Core {
     /// that are applied during this call. Building or installing a snapshot must wait while the copy is made,
     /// but not while it is read.
     pub(super) fn freeze(&self) -> Result<Frozen, StoreError> {
+        self.copies_waiting.fetch_add(1, Ordering::Relaxed);
         let last = self.snapshot_work.lock();
+        self.copies_waiting.fetch_sub(1, Ordering::Relaxed);
         let room = self.room()?;
         if room.is_short() {
             let reason = format!(
@@ -349,12 +372,7 @@ impl Core {
         *self.manifest.lock() = manifest.clone();
         self.queue.clear();
         disk.clone_from(&stamp);
-        let old = {
-            let mut memory = self.memory.write();
-            memory.overlay.clear();
-            memory.stamp = stamp;
-            memory.engine.replace(Arc::new(engine))
-        };
+        let old = std::mem::replace(&mut *self.memory.write(), Memory::new(engine, stamp));
         drop(disk);
         drop(old);
         self.locks.all_changed();

@@ -1,23 +1,18 @@
-//! The changes that are applied but not yet in sled, and the two views that read through them.
+//! What readers lock, and the two views that read through it.
 //!
 //! ```text
 //! apply ──> overlay ──(writer, in batches)──> sled + cache
 //! read  ──> overlay, else cache, else sled
 //! ```
-//!
-//! Holds: a key is in the overlay from the moment its change is applied until sled and the cache have that
-//! change or a later one. So a key that is *not* in the overlay is not being written, and its value in sled
-//! is current.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use super::core::Core;
 use super::engine::Engine;
+use super::overlay::Overlay;
 use super::record::Stamp;
 use crate::namespace::{Change, Key, View, ViewError};
 
@@ -30,37 +25,38 @@ pub(super) struct Memory {
     /// None after shutdown.
     pub engine: Option<Arc<Engine>>,
     /// For each key, the newest value, if sled does not have that value yet.
-    pub overlay: BTreeMap<Key, Slot>,
+    pub overlay: Overlay,
     /// The stamp of the state that readers see.
     pub stamp: Stamp,
-}
-
-/// A value, and the number of the change set that brought it.
-pub(super) struct Slot {
-    /// None if the key was deleted.
-    pub value: Option<Bytes>,
-    /// Number of the change set.
-    pub set: u64,
+    /// The records whose key is one byte, once they were read or changed. Nearly every request asks for some
+    /// of them: the superblock, the format level, and whether there are quotas or snapshots.
+    singles: Box<[OnceLock<Option<Bytes>>; 256]>,
 }
 
 impl Memory {
-    /// Puts the changes of set number `set` into the overlay.
-    pub(super) fn merge(&mut self, set: u64, stamp: Stamp, changes: &[Change]) {
-        for Change { key, new, .. } in changes {
-            self.overlay.insert(key.clone(), Slot { value: new.clone(), set });
+    pub(super) fn new(engine: Engine, stamp: Stamp) -> Self {
+        let singles = Box::new([const { OnceLock::new() }; 256]);
+        Self { engine: Some(Arc::new(engine)), overlay: Overlay::default(), stamp, singles }
+    }
+
+    /// Makes `changes` visible, which lead to `stamp`.
+    pub(super) fn add(&mut self, changes: &[Change], stamp: Stamp) {
+        for change in changes {
+            if let [tag] = change.key[..] {
+                self.singles[usize::from(tag)] = OnceLock::from(change.new.clone());
+            }
         }
+        self.overlay.add(changes);
         self.stamp = stamp;
     }
 
-    /// Forgets `keys`, which sled now has as of set number `set`. Keys that changed again since then stay.
-    pub(super) fn retire<'a>(&mut self, set: u64, keys: impl Iterator<Item = &'a Key>) {
-        for key in keys {
-            if let Entry::Occupied(slot) = self.overlay.entry(key.clone())
-                && slot.get().set <= set
-            {
-                slot.remove();
-            }
+    fn single(&self, tag: u8, core: &Core) -> Result<Option<Bytes>, ViewError> {
+        let (engine, known) = (self.engine()?, &self.singles[usize::from(tag)]);
+        if let Some(value) = known.get() {
+            return Ok(value.clone());
         }
+        let value = engine.get(&Key::from([tag])).inspect_err(|e| core.damaged(&e.reason))?;
+        Ok(known.get_or_init(|| value).clone())
     }
 
     fn engine(&self) -> Result<&Arc<Engine>, ViewError> {
@@ -79,9 +75,12 @@ pub(super) struct ReadView<'a> {
 
 impl View for ReadView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        if let [tag] = *key {
+            return self.memory.single(tag, self.core);
+        }
         let key = &Key::from(key);
-        if let Some(slot) = self.memory.overlay.get(key) {
-            return Ok(slot.value.clone());
+        if let Some(value) = self.memory.overlay.get(key) {
+            return Ok(value.clone());
         }
         self.memory.engine()?.get(key).inspect_err(|e| self.core.damaged(&e.reason))
     }
@@ -95,8 +94,7 @@ impl View for ReadView<'_> {
         if from >= to {
             return Ok(());
         }
-        let overlay =
-            self.memory.overlay.range(Key::from(from)..Key::from(to)).map(|(k, slot)| (k, &slot.value));
+        let overlay = self.memory.overlay.range(Key::from(from)..Key::from(to));
         merge_scan(overlay, self.memory.engine()?, (from, to), each)
             .map(|_| ())
             .inspect_err(|e| self.core.damaged(&e.reason))
@@ -115,9 +113,12 @@ pub(super) struct ApplyView<'a> {
 
 impl View for ApplyView<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        if let [tag] = *key {
+            return self.core.memory.read().single(tag, self.core);
+        }
         let key = &Key::from(key);
-        if let Some(slot) = self.core.memory.read().overlay.get(key) {
-            return Ok(slot.value.clone());
+        if let Some(value) = self.core.memory.read().overlay.get(key) {
+            return Ok(value.clone());
         }
         self.engine.get(key).inspect_err(|e| self.core.damaged(&e.reason))
     }
@@ -134,8 +135,8 @@ impl View for ApplyView<'_> {
             // seen twice, and never missed.
             let mut chunk: Vec<(Key, Option<Bytes>)> = {
                 let memory = self.core.memory.read();
-                let range = memory.overlay.range::<Key, _>(&from..&to);
-                range.take(SCAN_CHUNK).map(|(key, slot)| (key.clone(), slot.value.clone())).collect()
+                let range = memory.overlay.range(from.clone()..to.clone());
+                range.take(SCAN_CHUNK).map(|(key, value)| (key.clone(), value.clone())).collect()
             };
             // The last key of a full chunk begins the next chunk.
             let next = if chunk.len() == SCAN_CHUNK { chunk.pop() } else { None };

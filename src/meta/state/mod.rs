@@ -6,8 +6,8 @@
 //! sled always holds the state at one log index; every value read from a file is checked before it is used.
 //! Not here: what the records mean (`namespace`), when to take a snapshot or purge the log (`raft`).
 //!
-//! Reading order: `record`, `memory` (how reads find a record), `engine`, `layer`, `page`, `writer`, `batch`,
-//! `snapshot` and `copy`, `recover`, `core`.
+//! Reading order: `record`, `memory` (how reads find a record), `overlay`, `engine`, `layer`, `page`, `writer`,
+//! `batch`, `snapshot` and `copy`, `recover`, `core`.
 
 mod aside;
 mod batch;
@@ -26,6 +26,7 @@ mod lock_watch;
 mod manifest;
 mod memory;
 mod merge;
+mod overlay;
 mod packing;
 mod page;
 mod record;
@@ -274,6 +275,11 @@ impl State {
         self.core().freeze()
     }
 
+    /// Returns when the view was found damaged. Only a new start repairs it.
+    pub(super) async fn until_damaged(&self) -> StoreError {
+        self.core().until_damaged().await
+    }
+
     /// The requests that wait for locks, and where they wait.
     pub fn locks(&self) -> &LockWatch {
         &self.core().locks
@@ -309,16 +315,17 @@ impl State {
     /// How the state is doing. Does not wait for a disk that hangs.
     pub fn status(&self) -> StateStatus {
         let core = self.core();
-        let (stamp, cache_bytes, sled_disk_bytes) = {
+        let (stamp, overlay_bytes, overlay_records, cache_bytes, sled_disk_bytes) = {
             let memory = core.memory.read();
             let engine = memory.engine.as_ref();
             (
                 memory.stamp.clone(),
+                memory.overlay.bytes(),
+                memory.overlay.record_count(),
                 engine.map_or(0, |e| e.layers.cache_bytes()),
                 engine.map_or(0, |e| e.layers.store.disk_bytes()),
             )
         };
-        let (overlay_bytes, overlay_records) = core.queue.size();
         let names = core.snapshots.files().unwrap_or_default();
         let name = |path: &PathBuf| path.file_stem().map(|name| name.to_string_lossy().into_owned());
         StateStatus {

@@ -24,7 +24,7 @@ use super::batch::Batch;
 use super::database::Database;
 use super::engine::Engine;
 use super::journal::Journal;
-use super::manifest::Manifest;
+use super::manifest::{LEGACY_VERSION, Manifest};
 use super::record::Stamp;
 use super::snapshot::{Fault, SnapshotReader, verify};
 use super::snapshots::Snapshots;
@@ -138,11 +138,17 @@ pub(super) fn open(
     let reason = match why {
         Some(reason) => reason,
         None => {
-            // Clear `clean` in the manifest first: from here on, the view changes without being fsynced.
-            manifest.write(disk, dir)?;
+            let is_legacy = found.is_some_and(|found| found.version == LEGACY_VERSION);
+            if is_legacy {
+                // The manifest stays until the copy is whole, so an interrupted conversion costs nothing.
+                remove_views(disk, dir, Some(number))?;
+            } else {
+                // Clear `clean` first: from here on, the view changes without being fsynced.
+                manifest.write(disk, dir)?;
+            }
             match keep(config, &mut manifest.view, snapshots) {
                 Ok((engine, stamp)) => {
-                    if manifest.view != number {
+                    if is_legacy || manifest.view != number {
                         manifest.write(disk, dir)?;
                     }
                     remove_views(disk, dir, Some(manifest.view))?;

@@ -66,6 +66,7 @@ impl Model {
             let n = rng.below(space);
             // Half of the keys are text of varying length. The rest belong to tables whose keys count up.
             let key = match n % 4 {
+                0 if n < 16 => vec![b"wxyz"[n / 4]].into(),
                 0 | 1 => Bytes::from(format!("{:x<width$}{n}", n % 7, width = n % 5 + 1)),
                 2 => [&[2][..], &(n as u64 / 4).to_be_bytes()].concat().into(),
                 _ => [&[9][..], &7_u64.to_be_bytes(), &(n as u64 / 4).to_be_bytes()].concat().into(),

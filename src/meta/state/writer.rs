@@ -1,28 +1,24 @@
 //! The writer that moves applied change sets from memory into sled, and the bounded queue before it.
 //!
 //! If the disk has threads, the writer is a thread. Otherwise the writer is a task, and a caller that would
-//! have to wait for the writer writes the batch itself. The applier pushes sets, and waits while too many
-//! bytes are queued.
+//! have to wait for the writer writes the batch itself. The sets themselves are in the overlay; the queue
+//! counts them, and makes the applier wait while they have too many bytes.
 //! Holds: one batch is a series of whole sets with the stamp of the last one, so sled never holds half a
 //! set; sets reach sled in the order in which they were applied.
 //!
 //! Batches are large, because a batch costs about as much for one change in a part as for fifty.
 
 use std::cell::Cell;
-use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use parking_lot::{Condvar, Mutex, RwLockWriteGuard};
+use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
 
 use super::super::StoreError;
 use super::batch::Batch;
 use super::core::Core;
-use super::page::Record;
-use super::record::Stamp;
-use crate::namespace::{Change, ChangeSet, Key};
+use super::overlay::Overlay;
 use crate::runtime::{self, Instant};
 
 /// A batch takes all sets once the oldest has waited this long. A record that changes again meanwhile
@@ -34,27 +30,14 @@ const HOLD: Duration = Duration::from_millis(2000);
 const REST: u32 = 29;
 /// The longest pause after a batch. A start replays what was applied meanwhile.
 const REST_MAX: Duration = Duration::from_secs(10);
-/// Keys that leave the overlay while readers wait.
-const RETIRE_CHUNK: usize = 512;
 /// Pause between two checks of a full disk.
 const FULL_PAUSE: Duration = Duration::from_millis(100);
-/// Bytes that one queued change takes besides key and values: the change itself, its slot in the
-/// overlay, heap headers.
-const CHANGE_OVERHEAD: u64 = 320;
-
-/// One applied change set.
-struct Set {
-    number: u64,
-    stamp: Stamp,
-    changes: ChangeSet,
-    bytes: u64,
-    pushed_at: Instant,
-}
 
 #[derive(Default)]
 struct Waiting {
-    sets: VecDeque<Set>,
-    records: usize,
+    /// When the oldest set was pushed that no batch has taken.
+    since: Option<Instant>,
+    /// Those of the overlay.
     bytes: u64,
     /// Number of the newest set pushed.
     pushed: u64,
@@ -130,23 +113,16 @@ impl Queue {
         self.waiting.lock().pushed + 1
     }
 
-    /// Queues a set, which must be in the overlay already.
-    pub(super) fn push(&self, stamp: Stamp, changes: ChangeSet) {
+    /// Counts a set that was just added to `overlay`, which is still locked.
+    pub(super) fn push(&self, overlay: &Overlay) {
         let mut waiting = self.waiting.lock();
-        let bytes = changes.iter().map(|c| {
-            let values = c.old.as_ref().map_or(0, Bytes::len) + c.new.as_ref().map_or(0, Bytes::len);
-            CHANGE_OVERHEAD + (c.key.len() + values) as u64
-        });
-        let bytes = CHANGE_OVERHEAD + bytes.sum::<u64>();
         let was_pressed = self.is_pressed(&waiting);
         waiting.pushed += 1;
-        waiting.records += changes.len();
-        waiting.bytes += bytes;
-        let number = waiting.pushed;
-        waiting.sets.push_back(Set { number, stamp, changes, bytes, pushed_at: runtime::now() });
+        waiting.bytes = overlay.bytes();
         // Wake the writer for the first set, because with an empty queue it sleeps without a timeout. Also
         // wake it when it must stop holding sets back.
-        if waiting.sets.len() == 1 || (!was_pressed && self.is_pressed(&waiting)) {
+        if waiting.since.is_none() || (!was_pressed && self.is_pressed(&waiting)) {
+            waiting.since.get_or_insert_with(runtime::now);
             self.wake();
         }
     }
@@ -185,8 +161,7 @@ impl Queue {
     /// the disk lock.
     pub(super) fn clear(&self) {
         let mut waiting = self.waiting.lock();
-        waiting.sets.clear();
-        waiting.records = 0;
+        waiting.since = None;
         waiting.bytes = 0;
         waiting.written = waiting.pushed;
         // The new view has pages to read ahead.
@@ -202,20 +177,17 @@ impl Queue {
         self.wake();
     }
 
-    /// The queued bytes and the records in them, for the status page.
-    pub(super) fn size(&self) -> (u64, u64) {
-        let waiting = self.waiting.lock();
-        (waiting.bytes, waiting.records as u64)
-    }
-
     /// What the writer must do next. Change sets are written once they are old enough. They are written at
     /// once if a caller waits for them, or if many bytes are queued.
     fn due(&self, waiting: &Waiting) -> Due {
-        if waiting.stop {
-            return if waiting.drain && !waiting.sets.is_empty() { Due::Now } else { Due::End };
+        if waiting.ended {
+            return Due::End;
         }
-        let Some(front) = waiting.sets.front() else { return Due::Nothing };
-        let ripe = (front.pushed_at + HOLD).max(waiting.rested.unwrap_or(front.pushed_at));
+        if waiting.stop {
+            return if waiting.drain && waiting.since.is_some() { Due::Now } else { Due::End };
+        }
+        let Some(since) = waiting.since else { return Due::Nothing };
+        let ripe = (since + HOLD).max(waiting.rested.unwrap_or(since));
         if self.hurries(waiting) || self.is_pressed(waiting) || runtime::now() >= ripe {
             return Due::Now;
         }
@@ -246,13 +218,16 @@ impl Queue {
         waiting.bytes >= self.bytes_max / 2
     }
 
-    fn written(&self, sets: &VecDeque<Set>) {
+    /// Notes that a batch takes all sets, and returns the number of the last. `None` if there is no set.
+    fn take(&self) -> Option<u64> {
         let mut waiting = self.waiting.lock();
-        for set in sets {
-            waiting.bytes -= set.bytes;
-            waiting.records -= set.changes.len();
-            waiting.written = set.number;
-        }
+        waiting.since.take().map(|_| waiting.pushed)
+    }
+
+    fn written(&self, number: u64, overlay: &Overlay) {
+        let mut waiting = self.waiting.lock();
+        waiting.written = number;
+        waiting.bytes = overlay.bytes();
         self.progress.notify_all();
     }
 
@@ -352,7 +327,7 @@ pub(super) fn wait_for_room(core: &Core) -> Result<bool, Ended> {
         return core.queue.wait_for_room();
     }
     let mut waited = false;
-    while core.queue.size().0 >= core.queue.bytes_max {
+    while core.queue.waiting.lock().bytes >= core.queue.bytes_max {
         waited = true;
         work(core)?;
     }
@@ -398,19 +373,10 @@ fn write_batch(core: &Core) -> Result<(), StoreError> {
     // Lock before taking the sets, so that whoever holds the disk lock finds every set either in the queue or
     // in sled.
     let mut disk = core.disk.lock();
-    let sets = std::mem::take(&mut core.queue.waiting.lock().sets);
-    let engine = core.memory.read().engine.clone();
-    let (Some(last), Some(engine)) = (sets.back(), engine) else { return Ok(()) };
-    // The sort is stable, so the changes of one key stay in their order.
-    let mut changes: Vec<(Key, &Change)> =
-        sets.iter().flat_map(|set| &set.changes).map(|change| (change.key.clone(), change)).collect();
-    changes.sort_by(|a, b| a.0.cmp(&b.0));
-    let by_key = || changes.chunk_by(|a, b| a.0 == b.0);
-    let records: Vec<Record<'_>> = by_key()
-        .map(|same| (&same[0], &same[same.len() - 1].1.new))
-        .filter(|((_, first), new)| first.old != **new)
-        .map(|((key, _), new)| (&key[..], new.as_deref()))
-        .collect();
+    let mut memory = core.memory.write();
+    let (Some(number), Some(engine)) = (core.queue.take(), memory.engine.clone()) else { return Ok(()) };
+    let (changes, stamp) = (memory.overlay.begin_batch(), memory.stamp.clone());
+    drop(memory);
     let has_warned = Cell::new(false);
     let wait = || {
         if !has_warned.replace(true) {
@@ -419,17 +385,13 @@ fn write_batch(core: &Core) -> Result<(), StoreError> {
         core.queue.pause()
     };
     let mut batch = Batch::begin(&engine, &wait);
-    batch.change(&records)?;
-    batch.end(&last.stamp)?;
-    disk.clone_from(&last.stamp);
-    let mut keys = by_key().map(|same| &same[0].0).peekable();
-    while keys.peek().is_some() {
-        let mut memory = core.memory.write();
-        memory.retire(last.number, keys.by_ref().take(RETIRE_CHUNK));
-        RwLockWriteGuard::unlock_fair(memory);
-    }
-    // Keep the disk lock for this call too. Installing a snapshot clears the queue under that lock, and must
-    // not happen between the write above and this call.
-    core.queue.written(&sets);
+    batch.change(&changes.records())?;
+    batch.end(&stamp)?;
+    *disk = stamp;
+    let mut memory = core.memory.write();
+    memory.overlay.end_batch();
+    core.queue.written(number, &memory.overlay);
+    // Readers do not wait while the changes are freed.
+    drop(memory);
     Ok(())
 }

@@ -4,9 +4,11 @@
 use super::super::batch::Batch;
 use super::super::engine::{Engine, Part, ROOT};
 use super::super::layer::PAGES;
+use super::super::page::PageWriter;
 use super::super::record::{Stamp, seal};
 use super::super::store::{Store, Visit};
 use super::*;
+use crate::runtime::disk::{CrashKeeps, MemoryDisk};
 
 /// A store in memory that remembers all writes.
 #[derive(Clone, Default)]
@@ -220,13 +222,17 @@ fn scattered_changes_do_not_rewrite_their_neighbours() {
 
 /// Removes the pages whose keys are highest.
 fn lose_pages(store: &dyn Store, count: usize) {
+    page_keys(store).iter().rev().take(count).for_each(|key| store.put(key, None).unwrap());
+}
+
+fn page_keys(store: &dyn Store) -> Vec<Vec<u8>> {
     let mut keys = Vec::new();
     let mut note = |key: &[u8], _: &[u8]| {
         keys.push(key.to_vec());
         Ok(())
     };
     store.each(&[PAGES], &mut note).unwrap();
-    keys.iter().rev().take(count).for_each(|key| store.put(key, None).unwrap());
+    keys
 }
 
 #[test]
@@ -244,9 +250,8 @@ fn a_lost_page_is_found_by_the_start_of_a_small_state_and_soon_after_that_of_a_l
         if is_large {
             let state = open(dir.path());
             assert_eq!(state.status().rebuilt, None);
-            while state.status().failure.is_none() {
-                std::thread::sleep(std::time::Duration::from_millis(5));
-            }
+            let damage = runtime::Local::new().unwrap().run(state.until_damaged());
+            assert!(damage.reason.contains("it is missing"), "{damage}");
             assert!(state.read(|view| collect(view, b"", b"\xff")).is_err());
             let refused = state.apply_changes(position(2), Vec::new()).unwrap_err();
             assert!(refused.reason.contains("restart"), "{refused}");
@@ -261,7 +266,7 @@ fn a_lost_page_is_found_by_the_start_of_a_small_state_and_soon_after_that_of_a_l
 #[test]
 fn a_snapshot_copies_unchanged_parts_from_the_last_one_unless_that_is_damaged() {
     places::without_threads(|| {
-        let place = TestFolder::on(Arc::new(crate::runtime::disk::MemoryDisk::new()));
+        let place = TestFolder::on(Arc::new(MemoryDisk::new()));
         let state = State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap();
         let (mut model, mut rng) = (Model::new(), Rng(4));
         let mut build = |count, packing| {
@@ -284,12 +289,39 @@ fn a_snapshot_copies_unchanged_parts_from_the_last_one_unless_that_is_damaged() 
     });
 }
 
-/// Neither a snapshot nor a log is needed for that.
+/// No writer runs here, so nothing reads ahead: the reader is the first to meet the page.
 #[test]
-fn a_view_of_an_earlier_release_is_converted_if_it_adds_up() {
-    let mut model = Model::new();
-    model.grow(&mut Rng(5), 2000, 3000);
-    let mut entries = BTreeMap::from([(Vec::new(), codec::encode(&stamp_of(&model, 1)).unwrap())]);
+fn damage_in_a_page_that_was_not_verified_yet_is_never_served() {
+    places::without_threads(|| {
+        let (place, mut model) = (TestFolder::on(Arc::new(MemoryDisk::new())), Model::new());
+        model.grow(&mut Rng(3), 6000, 1 << 20);
+        let state = place.open();
+        model.replay(&state);
+        state.shutdown();
+        drop(state);
+        // The last page becomes an outdated one, which is whole in itself.
+        let (store, mut page) = (recover::open_store(&place.config(), 0).unwrap(), PageWriter::default());
+        let key = model.records.keys().next_back().unwrap();
+        page.add((key, Some(b"outdated")));
+        store.put(page_keys(&*store).last().unwrap(), Some(&page.finish()[0].pack())).unwrap();
+        store.close().unwrap();
+
+        let state = place.open();
+        assert_eq!((state.status().rebuilt, state.status().failure), (None, None));
+        assert!(state.read(|view| view.get(key)).is_err());
+        assert!(state.read(|view| collect(view, key, b"\xff")).is_err());
+        assert!(state.build_snapshot().is_err() && state.freeze().is_err());
+        drop(state);
+        let state = place.open();
+        assert!(state.status().rebuilt.unwrap().contains("wrong checksum"));
+        model.replay(&state);
+        model.assert_equals(&state);
+    });
+}
+
+/// Stores `model` as an earlier release did at an orderly end, but for the last `lost` entries.
+fn write_legacy(config: &StateConfig, model: &Model, lost: usize) {
+    let mut entries = BTreeMap::from([(Vec::new(), codec::encode(&stamp_of(model, 1)).unwrap())]);
     for (key, value) in &model.records {
         let (mut key, mut head) = (key.to_vec(), Vec::new());
         if let [2 | 9, .., last] = &mut key[..] {
@@ -298,13 +330,49 @@ fn a_view_of_an_earlier_release_is_converted_if_it_adds_up() {
         }
         entries.entry(key).or_default().extend([&head[..], value].concat());
     }
+    let store = recover::open_store(config, 0).unwrap();
+    entries.iter().rev().skip(lost).for_each(|(k, v)| store.put(k, Some(&seal(k, v))).unwrap());
+    store.close().unwrap();
+    let old = Manifest { version: manifest::LEGACY_VERSION, clean: true, ..Manifest::new(0, "earlier") };
+    old.write(&*config.disk, &config.dir).unwrap();
+}
+
+/// A supervisor may kill a long start again and again.
+#[test]
+fn an_interrupted_conversion_keeps_the_old_view_usable_and_leaves_one_copy_at_most() {
+    places::without_threads(|| {
+        let mut model = Model::new();
+        model.grow(&mut Rng(5), 100, 3000);
+        for (stop, is_power_cut) in (0..).flat_map(|stop| [(stop, false), (stop, true)]) {
+            let disk = Arc::new(MemoryDisk::new());
+            let place = TestFolder::on(disk.clone());
+            write_legacy(&place.config(), &model, 0);
+            let is_converted = || Manifest::read(&*disk, &place.dir).unwrap().view > 0;
+            for round in (0..3).take_while(|_| !is_converted()) {
+                disk.stop_after(stop);
+                if State::open_with(place.config(), Needed::Everything).is_ok() && round == 0 {
+                    assert!(stop > 10, "{stop} calls");
+                    return;
+                }
+                disk.crash(if is_power_cut { CrashKeeps::Some(stop) } else { CrashKeeps::All });
+                assert!(recover::views(&*disk, &place.dir).unwrap().len() <= 2, "after {stop} calls");
+            }
+            // From the new manifest on, a power cut costs the view, as it does while the server runs.
+            if !(is_power_cut && is_converted()) {
+                model.assert_equals(&place.open());
+            }
+        }
+    });
+}
+
+/// Neither a snapshot nor a log is needed for that.
+#[test]
+fn a_view_of_an_earlier_release_is_converted_if_it_adds_up() {
+    let mut model = Model::new();
+    model.grow(&mut Rng(5), 2000, 3000);
     for lost in [0, 1] {
         let (dir, copy) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-        let store = recover::open_store(&config(dir.path()), 0).unwrap();
-        entries.iter().rev().skip(lost).for_each(|(k, v)| store.put(k, Some(&seal(k, v))).unwrap());
-        store.close().unwrap();
-        let old = Manifest { version: manifest::LEGACY_VERSION, clean: true, ..Manifest::new(0, "earlier") };
-        old.write(&RealDisk, dir.path()).unwrap();
+        write_legacy(&config(dir.path()), &model, lost);
         let mut notes = Vec::new();
         let copied = State::open_copy(config(copy.path()), dir.path(), &mut notes).unwrap();
         let opened = State::open_with(config(dir.path()), Needed::Everything).ok();

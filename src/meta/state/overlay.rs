@@ -1,0 +1,146 @@
+//! The changes that are applied but not yet in the view: the newest value of each key.
+//!
+//! ```text
+//! apply ──> recent ──(a batch begins)──> writing ──(the batch has ended)──> dropped
+//! ```
+//!
+//! Holds: a key is here from the moment its change is applied until the view has that change or a later one.
+//! So a key that is *not* here is not being written, and its value in the view is current. A record that is
+//! made and deleted between two batches, as most remembered replies are, leaves nothing behind.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::page::Record;
+use crate::namespace::{Change, Key};
+
+/// Bytes that a change takes besides key and value: its slot in a half-full node, and heap headers.
+const CHANGE_OVERHEAD: usize = 256;
+
+#[derive(Default)]
+pub(super) struct Overlay {
+    recent: Changes,
+    writing: Arc<Changes>,
+}
+
+/// The changes of one batch.
+#[derive(Default)]
+pub(super) struct Changes {
+    slots: BTreeMap<Key, Slot>,
+    bytes: u64,
+}
+
+struct Slot {
+    /// `None` if the key was deleted.
+    value: Option<Bytes>,
+    /// True if the key had no record before this batch.
+    is_new: bool,
+}
+
+fn weight(key: &Key, value: Option<&Bytes>) -> u64 {
+    (CHANGE_OVERHEAD + key.heap_len() + value.map_or(0, Bytes::len)) as u64
+}
+
+impl Changes {
+    fn add(&mut self, Change { key, old, new }: &Change) {
+        let added = weight(key, new.as_ref());
+        match self.slots.entry(key.clone()) {
+            Entry::Vacant(free) => {
+                free.insert(Slot { value: new.clone(), is_new: old.is_none() });
+            }
+            Entry::Occupied(mut slot) => {
+                self.bytes -= weight(slot.key(), slot.get().value.as_ref());
+                if new.is_none() && slot.get().is_new {
+                    slot.remove();
+                    return;
+                }
+                slot.get_mut().value.clone_from(new);
+            }
+        }
+        self.bytes += added;
+    }
+
+    /// In key order.
+    pub(super) fn records(&self) -> Vec<Record<'_>> {
+        self.slots.iter().map(|(key, slot)| (&key[..], slot.value.as_deref())).collect()
+    }
+}
+
+impl Overlay {
+    pub(super) fn add(&mut self, changes: &[Change]) {
+        changes.iter().for_each(|change| self.recent.add(change));
+    }
+
+    /// `None` if the view must answer, and `Some(None)` if the key was deleted.
+    pub(super) fn get(&self, key: &Key) -> Option<&Option<Bytes>> {
+        self.recent.slots.get(key).or_else(|| self.writing.slots.get(key)).map(|slot| &slot.value)
+    }
+
+    /// The changes of `keys`, in key order.
+    pub(super) fn range(&self, keys: Range<Key>) -> impl Iterator<Item = (&Key, &Option<Bytes>)> {
+        let mut recent = self.recent.slots.range(keys.clone()).peekable();
+        let mut writing = self.writing.slots.range(keys).peekable();
+        std::iter::from_fn(move || {
+            let newer = recent.peek().map(|(key, _)| *key);
+            let older = writing.next_if(|(key, _)| newer.is_none_or(|newer| *key <= newer));
+            let (key, slot) = older.filter(|(key, _)| Some(*key) != newer).or_else(|| recent.next())?;
+            Some((key, &slot.value))
+        })
+    }
+
+    /// Hands the recent changes to a batch. They stay readable until [`Overlay::end_batch`].
+    pub(super) fn begin_batch(&mut self) -> Arc<Changes> {
+        assert!(self.writing.slots.is_empty(), "no batch follows one that has failed");
+        self.writing = Arc::new(std::mem::take(&mut self.recent));
+        self.writing.clone()
+    }
+
+    pub(super) fn end_batch(&mut self) {
+        self.writing = Arc::default();
+    }
+
+    /// With overhead.
+    pub(super) fn bytes(&self) -> u64 {
+        self.recent.bytes + self.writing.bytes
+    }
+
+    pub(super) fn record_count(&self) -> u64 {
+        (self.recent.slots.len() + self.writing.slots.len()) as u64
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_stays_only_if_a_batch_may_have_its_record() {
+        let change = |key: &str, old: Option<&'static str>, new: Option<&'static str>| Change {
+            key: key.into(),
+            old: old.map(Bytes::from),
+            new: new.map(Bytes::from),
+        };
+        let shown = |overlay: &Overlay| {
+            let all = overlay.range("a".into().."z".into());
+            let all = all.inspect(|(key, value)| assert_eq!(overlay.get(key), Some(*value)));
+            Vec::from_iter(all.flat_map(|(key, value)| [key[0], value.as_ref().map_or(b'-', |v| v[0])]))
+        };
+        let mut overlay = Overlay::default();
+        overlay.add(&[change("a", None, Some("1")), change("a", Some("1"), None)]);
+        assert_eq!((overlay.bytes(), overlay.record_count()), (0, 0));
+        overlay.add(&["b", "c", "f"].map(|key| change(key, None, Some("1"))));
+        overlay.add(&[change("d", Some("0"), None)]);
+        assert_eq!(overlay.begin_batch().records().len(), 4);
+        overlay.add(&["a", "d", "e"].map(|key| change(key, None, Some("2"))));
+        overlay.add(&[change("c", Some("1"), Some("2"))]);
+        assert_eq!(shown(&overlay), b"a2b1c2d2e2f1");
+        overlay.add(&["c", "d"].map(|key| change(key, Some("2"), None)));
+        assert_eq!(shown(&overlay), b"a2b1c-d-e2f1");
+        overlay.end_batch();
+        assert_eq!(shown(&overlay), b"a2c-e2");
+    }
+}
