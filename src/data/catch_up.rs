@@ -24,7 +24,7 @@ use futures::StreamExt;
 use super::core::{Core, rpc_error};
 use super::meta_servers::unexpected;
 use super::search::{self, get};
-use super::service::replica_state;
+use super::service::{is_meant, replica_state};
 use super::shards;
 use super::store::{BlockStore, StoreError};
 use super::worker::Woken;
@@ -181,8 +181,16 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
 }
 
 /// Returns those of `blocks` for which this server lacks a good replica. For a coded block, it checks the
-/// shard that this server should keep.
+/// shard that this server should keep. Also notes which of the stored ones are disputed.
 pub(super) async fn lacking_of(core: &Core, map: Arc<ClusterMap>, blocks: Vec<BlockRef>) -> Vec<BlockRef> {
+    for share in blocks.iter().filter_map(|block| map.share(*block, core.node)) {
+        let Ok(stored) = core.store.stat(share.id) else { continue };
+        if is_meant(&stored, &share) {
+            core.disputed.lock().remove(&share.id);
+        } else {
+            core.disputed.lock().insert(share.id);
+        }
+    }
     let compare = move |store: &BlockStore| {
         let is_good = |share: BlockRef| replica_state(store, &share, false) == ReplicaState::Good;
         blocks.into_iter().filter(|block| !map.share(*block, store.node()).is_some_and(is_good)).collect()

@@ -105,8 +105,8 @@ pub(super) struct Core {
     pub skipped: Mutex<BTreeMap<BlockId, BlockRef>>,
     /// Blocks that this process has received, and that are not known to be published.
     pub unpublished: Mutex<BTreeSet<BlockId>>,
-    /// Stored blocks under whose ids a writer has sent other bytes. If such an id is freed, the namespace may
-    /// mean those other bytes.
+    /// Stored blocks under whose ids a writer has sent other bytes, or may have. If such an id is freed, the
+    /// namespace may mean those other bytes.
     pub disputed: Mutex<BTreeSet<BlockId>>,
     /// Makes the next pass of `reclaim` a sweep.
     pub sweep_due: AtomicBool,
@@ -343,6 +343,12 @@ impl Core {
                 self.hand_over.call();
             }
         }
+    }
+
+    /// Disputes the `count` blocks of the newest sessions, until `catch_up` finds them in the namespace.
+    pub(super) fn dispute_newest(&self, count: usize) {
+        let ids = self.store.last_ids(count);
+        self.disputed.lock().extend(ids);
     }
 
     /// Notes that a writer has stored a block here.

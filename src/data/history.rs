@@ -28,6 +28,8 @@ use crate::wire::status::TroubleStatus;
 const PERIOD: Duration = Duration::from_secs(1);
 /// Only one witness in this many goes into all directories, because later directories may be slow or hang.
 const IN_ALL_EVERY: u64 = 32;
+/// Metadata can lose the last [`PERIOD`] without an alarm. A server stores fewer blocks than this meanwhile.
+pub(super) const UNWITNESSED_MAX: usize = 16_384;
 
 const HINT: &str = "stop the metadata servers, and start them with their newest directories. If they have those, or \
                     if the newer files are to be given up, run `pohmelfs cluster accept-older-state`";
@@ -121,6 +123,7 @@ pub(super) async fn accept(core: &Core) -> Result<bool, RpcError> {
         Ok(()) | Err(StoreError::NoDirectory) => *witness = accepted,
         Err(error) => return Err(RpcError::StoreFailed { reason: error.to_string() }),
     }
+    core.dispute_newest(usize::MAX);
     logs::warn!(index = %accepted.mark.index, "an operator has accepted the older state of the metadata");
     set_alarm(core, None);
     Ok(true)

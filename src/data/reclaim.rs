@@ -15,7 +15,7 @@
 //! the block. An answer is ignored if it comes from a cluster that this server has left meanwhile, or
 //! from a state that went back (`history`). Only the queue proves that a block was freed. A block that the
 //! namespace merely does not know is set aside, and can come back for a day. So is a block whose id an
-//! older state may have handed out again: the id was freed in another group, or was sent with other bytes.
+//! older state may have handed out again: the id was freed in another group, or is `Core::disputed`.
 //!
 //! Two kinds of blocks stay although nothing refers to them (`Pending`). An unpublished block stays while the
 //! session of its writer lives. After a restore, older blocks that the namespace does not know stay for a
@@ -155,7 +155,7 @@ pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
     }
 }
 
-/// As [`delete`], but also deletes the shards of the coded blocks in `queued`.
+/// As [`delete_freed`], but also deletes the shards of the coded blocks in `queued`.
 async fn delete_queued(
     core: &Core,
     cluster: Option<ClusterId>,
@@ -166,8 +166,9 @@ async fn delete_queued(
         (0..count).map(|number| entry.block.shard(number))
     });
     let shards: Vec<BlockId> = shards.filter(|shard| core.store.stat(*shard).is_ok()).collect();
-    let (shards_gone, shard_count) = delete(core, cluster, shards.clone()).await?;
-    let (mut gone, count) = delete(core, cluster, queued.iter().map(|entry| entry.block).collect()).await?;
+    let (shards_gone, shard_count) = delete_freed(core, cluster, shards.clone()).await?;
+    let (mut gone, count) =
+        delete_freed(core, cluster, queued.iter().map(|entry| entry.block).collect()).await?;
     for shard in shards.iter().filter(|shard| !shards_gone.contains(shard)) {
         gone.retain(|block| *block != shard.whole());
     }
@@ -289,14 +290,23 @@ async fn fates(core: &Core, blocks: &[BlockId]) -> Result<Vec<BlockFate>, RpcErr
     }
 }
 
-/// Deletes blocks that `cluster` has freed, or that are whole on other servers. Disputed ones are set aside.
+/// Deletes blocks that `cluster` has freed, or that are whole on other servers.
 pub(super) async fn delete(
     core: &Core,
     cluster: Option<ClusterId>,
     blocks: Vec<BlockId>,
 ) -> Result<Gone, RpcError> {
+    remove(core, cluster, blocks, BlockStore::delete).await
+}
+
+/// Deletes the blocks whose ids `cluster` has freed. Disputed ones are set aside.
+async fn delete_freed(
+    core: &Core,
+    cluster: Option<ClusterId>,
+    blocks: Vec<BlockId>,
+) -> Result<Gone, RpcError> {
     let (disputed, certain) = blocks.into_iter().partition(|id| core.disputed.lock().contains(id));
-    let (deleted, count) = remove(core, cluster, certain, BlockStore::delete).await?;
+    let (deleted, count) = delete(core, cluster, certain).await?;
     let (aside, aside_count) = set_aside(core, cluster, disputed).await?;
     Ok(([deleted, aside].concat(), count + aside_count))
 }

@@ -85,6 +85,11 @@ impl Index {
         self.blocks.range((from, Bound::Unbounded)).take(limit).map(|(&id, e)| e.block(id)).collect()
     }
 
+    /// The `limit` highest ids.
+    pub(super) fn last_ids(&self, limit: usize) -> Vec<BlockId> {
+        self.blocks.keys().rev().take(limit).copied().collect()
+    }
+
     /// Up to `limit` blocks without a good copy.
     pub(super) fn corrupt(&self, limit: usize) -> Vec<BlockId> {
         self.corrupt.iter().take(limit).copied().collect()

@@ -498,6 +498,11 @@ impl BlockStore {
         self.index.lock().list(after, limit)
     }
 
+    /// The `limit` highest ids: those of the newest sessions.
+    pub(crate) fn last_ids(&self, limit: usize) -> Vec<BlockId> {
+        self.index.lock().last_ids(limit)
+    }
+
     /// Length and checksum of a block, from the index.
     ///
     /// # Errors

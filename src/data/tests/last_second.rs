@@ -112,3 +112,21 @@ async fn the_id_is_freed_in_another_group() {
     hand_over::pass(story.server.core()).await.unwrap();
     story.newer_state_returns().await;
 }
+
+#[tokio::test]
+async fn the_id_is_used_and_freed_while_the_server_is_away() {
+    let mut story = Story::begin().await;
+    let (older, bytes) = block(0, 100);
+    story.fake.refer(older);
+    Caller::new(&story.server).put(older, &bytes).await.unwrap();
+    let config = story.server.config();
+    story.server.stop().await;
+    story.fake.namespace.lock().pending.clear();
+    story.fake.namespace.lock().queue.insert(reused().0.id);
+    story.server = DataServer::start(config).await.unwrap();
+    story.server.caught_up().await;
+    let core = story.server.core();
+    reclaim::queue(core).await.unwrap();
+    assert!(!core.disputed.lock().contains(&older.id), "the namespace has confirmed this block");
+    story.newer_state_returns().await;
+}
