@@ -47,8 +47,6 @@ use crate::types::{Cred, Epoch, InodeId, LogIndex, Query, Records, Update};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, MetaReply, RecordsReply, Terms};
 
-/// Maximum number of attempts to read records that keep changing between two reads.
-const READS_MAX: usize = 4;
 /// Time between two searches for clients that have fallen silent.
 const FORGET_PERIOD: Duration = Duration::from_secs(5);
 
@@ -225,20 +223,13 @@ impl Recalls {
         let life = self.heard(holder, self.term(), began);
         let read = || self.read(cred, queries);
         let (mut at, mut now, mut records) = read()?;
-        let mut refused = Vec::new();
-        for tries in 1..=READS_MAX {
-            let inodes: BTreeSet<InodeId> = namespace::subjects(&records).collect();
-            refused = self.table.lock().grant(holder.client, inodes.iter().copied(), runtime::now());
-            // The leases must be noted before the records are read, or an update could miss them. Here they
-            // were noted afterwards. That is just as safe if no log entry was applied in between.
-            if self.reader.read_at(|now, _, _| Ok(now))? == at {
-                break;
-            }
-            if tries == READS_MAX {
-                refused = inodes.into_iter().collect();
-                break;
-            }
+        let inodes: BTreeSet<InodeId> = namespace::subjects(&records).collect();
+        let mut refused = self.table.lock().grant(holder.client, inodes.iter().copied(), runtime::now());
+        // The leases must be noted before the records are read, or an update could miss them. Here they were
+        // noted afterwards. That is just as safe if no log entry was applied in between.
+        if self.reader.read_at(|now, _, _| Ok(now))? != at {
             (at, now, records) = read()?;
+            refused.extend(BTreeSet::from_iter(namespace::subjects(&records)).difference(&inodes));
         }
         if now == epoch {
             namespace::leave_out_groups(&mut records);

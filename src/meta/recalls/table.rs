@@ -32,6 +32,9 @@ const RECALLS_MAX: usize = 4096;
 const COOLING: Duration = Duration::from_millis(250);
 /// A client that was silent for longer than this is forgotten.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// The same time while the table is more than half full. A client that walks a large tree takes a new id
+/// whenever its cache is full, and the leases of its old ids would leave no room for anybody.
+const CROWDED_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The leases of one client.
 #[derive(Debug)]
@@ -351,8 +354,9 @@ impl Table {
         self.cooling.retain(|_, until| *until > now);
         self.name_changers.retain(|_, until| *until > now);
         self.unconfirmed.retain(|_, waits| waits.iter().any(|wait| wait.until > now));
+        let silence_max = if self.lease_count > LEASES_MAX / 2 { CROWDED_SILENCE_MAX } else { SILENCE_MAX };
         let is_gone = |holder: &Holder| {
-            let is_silent = now.saturating_duration_since(holder.heard) > SILENCE_MAX;
+            let is_silent = now.saturating_duration_since(holder.heard) > silence_max;
             holder.until <= now && (is_silent || holder.recalls.len() > RECALLS_MAX)
         };
         let mut inodes = HashSet::new();
@@ -553,6 +557,16 @@ mod tests {
         let mut other = table.mark(&unlink("b"), None).unwrap();
         assert!(table.unmark(&mut marks) && table.unmark(&mut other));
         assert!(table.mark(&unlink("a"), None).is_some());
+    }
+
+    #[test]
+    fn a_crowded_table_soon_forgets_clients_whose_leases_have_ended() {
+        let now = crate::runtime::now();
+        let mut table = shared(now);
+        table.lease_count += LEASES_MAX / 2;
+        table.prolong(B, Some(now + SILENCE_MAX));
+        table.forget_silent(now + 2 * CROWDED_SILENCE_MAX);
+        assert_eq!(table.leases[&FILE], [B]);
     }
 
     #[test]
