@@ -1,4 +1,4 @@
-//! All records of the inodes that a client owns. The client runs updates and queries on them as a server
+//! The records of the inodes that a client owns. The client runs updates and queries on them as a server
 //! would.
 //!
 //! Holds: an update that succeeds here has the same result when its batch is applied, because it has read
@@ -19,12 +19,17 @@ use super::records::Grant;
 use super::txn::Stop;
 use super::{Key, Txn, View, ViewError, access, dentry, grants, keys, ops};
 use crate::types::{
-    Cred, Expected, FsError, FsResult, InodeId, Query, QueryReply, Records, RequestId, SessionId, Timestamp,
-    Update, UpdateResult, Version,
+    Cred, Expected, FsError, FsResult, InodeId, Query, QueryReply, RecordRange, Records, RequestId,
+    SessionId, Timestamp, Update, UpdateResult, Version,
 };
 
 /// Maximum number of bytes of records that are read for one request of an owner.
 const FETCH_LEN_MAX: usize = 4 << 20;
+/// If a file has more bytes of records than this, its owner gets only the extents of its tail. A log is taken
+/// again after each look of a reader, and an append needs only the last extent.
+const WHOLE_LEN_MAX: usize = 1 << 20;
+/// The length of that tail in bytes: enough for `tail` on the owner's machine.
+const TAIL_LEN: u64 = 64 << 10;
 /// Memory overhead of a record, in addition to its bytes.
 const RECORD_OVERHEAD: usize = 96;
 /// The tables of the cluster that updates and queries of owned inodes read.
@@ -32,6 +37,7 @@ const CLUSTER_TABLES: [u8; 5] =
     [keys::SUPERBLOCK[0], keys::GROUP, keys::HEALTHY[0], keys::LEVEL[0], keys::ROUTE];
 
 /// All records of the inodes in `inodes` that `session` owns, for as many inodes as fit into one answer.
+/// A file of which only the tail is sent is in `ranges`. Older owners ignore those, and give the file back.
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -48,25 +54,54 @@ pub fn owned_records(
             ControlFlow::Continue(())
         })?;
     }
-    let mut len = 0;
-    for inode in inodes {
-        if grants::grant_on(view, *inode)?.is_none_or(|grant| grant.session != session) {
+    let (mut ranges, mut len) = (Vec::new(), 0);
+    for &id in inodes {
+        if grants::grant_on(view, id)?.is_none_or(|grant| grant.session != session) {
             continue;
         }
-        let before = single.len();
-        for range in keys::of_inode(*inode) {
-            view.scan(&range.from, &range.to, &mut |key, value| {
-                len += key.len() + value.len();
-                single.push((Bytes::copy_from_slice(key), Some(value.clone())));
-                if len > FETCH_LEN_MAX { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
-            })?;
-        }
-        if len > FETCH_LEN_MAX {
-            single.truncate(before);
+        let tail = inode_of(view, id)?
+            .filter(|inode| !inode.is_dir())
+            .map(|file| file.size.saturating_sub(TAIL_LEN));
+        let len_max = if tail.is_some() { FETCH_LEN_MAX.min(len + WHOLE_LEN_MAX) } else { FETCH_LEN_MAX };
+        if let Some(whole) = read_inode(view, id, None, &mut len, len_max)? {
+            single.extend(
+                whole.into_iter().flat_map(|range| range.records).map(|(key, value)| (key, Some(value))),
+            );
+        } else if let Some(part) = read_inode(view, id, tail, &mut len, FETCH_LEN_MAX)? {
+            ranges.extend(part);
+        } else {
             break;
         }
     }
-    Ok(Records { single, ranges: Vec::new() })
+    Ok(Records { single, ranges })
+}
+
+/// The records of an inode, without the extents that end before `tail`. Adds the bytes that it reads to
+/// `len`, and gives up beyond `len_max`.
+fn read_inode(
+    view: &dyn View,
+    id: InodeId,
+    tail: Option<u64>,
+    len: &mut usize,
+    len_max: usize,
+) -> Result<Option<Vec<RecordRange>>, ViewError> {
+    let mut all = Vec::new();
+    for mut range in keys::of_inode(id) {
+        if let Some(tail) = tail.filter(|_| range.from.starts_with(&[keys::EXTENT])) {
+            range = range.starting(&keys::extent(id, tail));
+        }
+        let mut records = Vec::new();
+        view.scan(&range.from, &range.to, &mut |key, value| {
+            *len += key.len() + value.len();
+            records.push((Bytes::copy_from_slice(key), value.clone()));
+            if *len > len_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        if *len > len_max {
+            return Ok(None);
+        }
+        all.push(RecordRange { from: range.from.into(), to: range.to.into(), records });
+    }
+    Ok(Some(all))
 }
 
 /// What an update of an owner rests on. The owner needs it if the update outlives the grant.
@@ -111,6 +146,8 @@ pub struct Owned {
     first_id: Option<u64>,
     inodes: BTreeSet<InodeId>,
     records: BTreeMap<Key, Bytes>,
+    /// For files of which only the tail is here: the key from which on their extents are known.
+    tails: BTreeMap<InodeId, Bytes>,
     len: usize,
 }
 
@@ -119,7 +156,15 @@ impl Owned {
     #[must_use]
     pub const fn new(session: SessionId, number: u64) -> Self {
         let grant = Grant { number, ids: 0..0 };
-        Self { session, grant, first_id: None, inodes: BTreeSet::new(), records: BTreeMap::new(), len: 0 }
+        Self {
+            session,
+            grant,
+            first_id: None,
+            inodes: BTreeSet::new(),
+            records: BTreeMap::new(),
+            tails: BTreeMap::new(),
+            len: 0,
+        }
     }
 
     /// Runs an update. Returns `None` and changes nothing if the update needs a record that is not owned. An
@@ -202,9 +247,15 @@ impl Owned {
     /// Adds the records that [`owned_records`] has returned. Skips the records of an inode if that inode is
     /// here already, or if `wanted` rejects it.
     pub fn learn(&mut self, mut records: Records, wanted: impl Fn(InodeId) -> bool) {
-        records
-            .single
-            .retain(|(key, _)| keys::subject(key).is_none_or(|inode| !self.has(inode) && wanted(inode)));
+        let is_new = |key: &[u8]| keys::subject(key).is_none_or(|inode| !self.has(inode) && wanted(inode));
+        records.single.retain(|(key, _)| is_new(key));
+        records.ranges.retain(|range| is_new(&range.from));
+        for range in records.ranges {
+            records.single.extend(range.records.into_iter().map(|(key, value)| (key, Some(value))));
+            if range.from.starts_with(&[keys::EXTENT]) {
+                self.tails.extend(keys::subject(&range.from).map(|file| (file, range.from)));
+            }
+        }
         for (key, value) in records.single {
             self.set(Key::from(&key[..]), value);
         }
@@ -213,6 +264,7 @@ impl Owned {
     /// Forgets an inode.
     pub fn release(&mut self, inode: InodeId) {
         self.inodes.remove(&inode);
+        self.tails.remove(&inode);
         for range in keys::of_inode(inode) {
             let gone =
                 self.records.extract_if(Key::from(&range.from[..])..Key::from(&range.to[..]), |_, _| true);
@@ -270,6 +322,9 @@ impl Owned {
 
     fn require_known(&self, key: &[u8]) -> Result<(), ViewError> {
         let is_known = match keys::subject(key) {
+            Some(file) if key.starts_with(&[keys::EXTENT]) => {
+                self.has(file) && self.tails.get(&file).is_none_or(|first| key >= &first[..])
+            }
             Some(inode) => self.has(inode),
             None => key
                 .first()

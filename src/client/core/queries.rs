@@ -167,7 +167,7 @@ impl Core {
     }
 
     /// Like [`Core::answer_by_records`], but asks no server.
-    fn answer_from_here(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+    pub(crate) fn answer_from_here(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
         match self.answer_here(cred, query, false) {
             Local::Answer(reply, _) => Some(reply),
             _ => None,
@@ -235,6 +235,10 @@ impl Core {
         query: &'a Query,
     ) -> Boxed<'a, Option<FsResult<QueryReply>>> {
         Box::pin(async move {
+            if let Query::Extents { inode, .. } = query {
+                // If the file is owned, only its tail is here. Under a lease, all of it can be cached.
+                self.owner.release(std::iter::once(*inode));
+            }
             let brought = self.records.fetch(&self.connection, &asked, cred, query).await?;
             if self.owner.is_adrift() {
                 return None;

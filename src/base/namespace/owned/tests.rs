@@ -173,3 +173,44 @@ fn a_bad_step_ends_the_grant_and_leaves_the_steps_before_it() {
         assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
     }
 }
+
+#[test]
+fn the_owner_of_a_long_log_appends_to_its_tail_and_knows_nothing_before_it() {
+    let (mut bench, mut owned, _) = owner(0);
+    let [inode, next] = ["log", "next"].map(|text| bench.made(bench.file(text)));
+    let write = |len: usize, append| {
+        let source = ExtentSource::Inline(vec![7; len].into());
+        let extents = vec![Extent { offset: 0, len: len as u64, source }];
+        Update::Publish(Publish { inode, extents, grow_to: None, append, mtime: None })
+    };
+    let count = FETCH_LEN_MAX / 4000 + 1;
+    for _ in 0..count {
+        bench.update(write(4000, true)).unwrap();
+    }
+    let take = OwnerUpdate::Take { grant: GRANT, inodes: vec![inode, next], id_count: 0 };
+    assert!(is_done(&bench.update(Update::Owner(take))));
+    let records = owned_records(&bench.view, bench.session, &[inode, next], false).unwrap();
+    assert!(records.single.iter().all(|(key, _)| keys::subject(key) == Some(next)), "what older owners read");
+    owned.learn(records, |_| true);
+    assert!(owned.has(next) && (owned.memory() as u64) < 2 * TAIL_LEN);
+
+    let (root, end) = (Cred::root(), count as u64 * 4000);
+    let cut = |size| {
+        let set = SetAttr { size: Some(size), ..SetAttr::default() };
+        Update::SetAttrs(SetAttrs { inode, set, by_handle: false })
+    };
+    let from = |offset| Query::Extents { inode, offset, len: u64::MAX, limit: 100 };
+    for update in [write(50, true), write(50, true), cut(end - 5000), write(50, true)] {
+        owned.change(Timestamp(5), &root, &update).unwrap().unwrap();
+        assert!(is_done(&send(&mut bench, None, vec![step(&update)])));
+        let tail = from(end - TAIL_LEN);
+        assert_eq!(
+            owned.answer(&root, &tail).unwrap(),
+            super::super::query(&bench.view, &root, &tail).unwrap()
+        );
+    }
+    assert_eq!(owned.answer(&root, &from(0)), None);
+    for update in [write(50, false), cut(0)] {
+        assert_eq!(owned.change(Timestamp(5), &root, &update), None);
+    }
+}
