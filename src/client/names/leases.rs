@@ -30,6 +30,15 @@ impl Lease {
 pub type Leased<T> = (T, Option<Lease>);
 
 impl Client {
+    /// True if the client's leases on records hold now, and cover `inode` if one is given.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_lease(&self, inode: Option<InodeId>) -> bool {
+        let records = &self.core.records;
+        records.are_leased_for(Duration::ZERO)
+            && inode.is_none_or(|inode| records.glance(|part| part.placed(None, inode).is_some()))
+    }
+
     /// A page of a directory, like [`Client::readdir_page`], with a [`Seen`] for each entry, and a flag that
     /// is true for the last page. The lease is always `None`.
     ///

@@ -20,6 +20,10 @@ pub trait Kernel: Debug + Send + Sync {
     /// stands for all inodes.
     fn give_up(&self, inode: Option<InodeId>);
 
+    /// As [`Kernel::give_up`], for a lease. The leader keeps the lease on an inode that this client takes, so
+    /// this comes before each change of a once leased inode by another client, as long as the leases hold.
+    fn end_lease(&self, inode: Option<InodeId>);
+
     /// True if a program may still use this orphan without having opened it. The cluster then asks again.
     fn holds(&self, orphan: InodeId) -> bool;
 }
@@ -42,20 +46,21 @@ impl KeptRecords {
 }
 
 impl State {
-    /// See [`Kernel::give_up`].
+    /// See [`Kernel::end_lease`].
     pub(super) fn give_up(&self, inode: Option<InodeId>) {
         if let Some(kernel) = &self.kernel {
-            kernel.give_up(inode);
+            kernel.end_lease(inode);
         }
     }
 
     /// Tells the kernel about the owned inodes that `update` gives back.
     pub(super) fn give_up_released(&self, update: &Update) {
         let Update::Owner(OwnerUpdate::Batch { steps, .. }) = update else { return };
+        let Some(kernel) = &self.kernel else { return };
         for step in steps {
             match step {
-                Logged::Release(inode) => self.give_up(Some(*inode)),
-                Logged::End | Logged::Abandon => self.give_up(None),
+                Logged::Release(inode) => kernel.give_up(Some(*inode)),
+                Logged::End | Logged::Abandon => kernel.give_up(None),
                 Logged::Change { .. } | Logged::EndClaim(..) => {}
             }
         }

@@ -199,6 +199,10 @@ impl MountFs {
         // Sort, because inodes with neighbouring numbers share pages of the servers' databases.
         inodes.sort_unstable();
         for inodes in inodes.chunks(Update::ACCESSED_MAX) {
+            // Without leases, the report would recall this mount's own names with the long life.
+            if let Some(until) = self.shared.kernel.lasting_until() {
+                self.renew_leases(until).await;
+            }
             let _sending = accesses.sending.lock().await;
             client.report_reads(accesses.take(inodes)).await?;
         }

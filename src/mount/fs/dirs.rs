@@ -289,7 +289,10 @@ impl MountFs {
         match told
             .and_then(|(attr, ttl)| self.shared.kernel.list(arrival, name, self.cached_entry(&attr, ttl)))
         {
-            Some(entry) => page.push_plus(&entry, place, name),
+            Some(mut entry) => {
+                self.prolong(arrival, &mut entry);
+                page.push_plus(&entry, place, name)
+            }
             None => page.push(self.number(line.inode), place, line.kind, name),
         }
     }

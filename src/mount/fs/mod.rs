@@ -421,8 +421,17 @@ impl Filesystem for MountFs {
         }
         let call = self.shared.kernel.begin(&request);
         call.pass_outdated().await;
-        let mut answer = self.answer(request, call.arrival, interrupt).await;
+        let (arrival, node) = (call.arrival, request.inode);
+        let mut answer = self.answer(request, arrival, interrupt).await;
+        if self.shared.page_cache.is_on()
+            && let Ok(answer) = &mut answer
+        {
+            self.pass_lasting(node, answer).await;
+        }
         call.end(&mut answer);
+        if let Ok(Answer::Entry(entry)) = &mut answer {
+            self.prolong(arrival, entry);
+        }
         self.forget_dirs(thread, dirs);
         answer
     }

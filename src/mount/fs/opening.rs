@@ -153,6 +153,10 @@ impl MountFs {
             && flags & flag::TRUNCATE == 0
             && self.refresh_pages(&opening.file, &pages).await.is_ok();
         let reads_pages = self.reads_pages(&attr, flags);
+        if self.shared.page_cache.is_on() && !reads_pages {
+            // The attributes may have the long life, and this opener is owed exact ones.
+            self.shared.notifier.barrier(self.number(inode));
+        }
         let mut opened = opening.finish(cred, flags, reads_pages);
         opened.flags.keep_cache = (reads_pages && self.keeps_pages(&attr, flags, opened.handle)) || is_fresh;
         self.shared.losers.opened(caller.pid);
@@ -272,6 +276,9 @@ impl MountFs {
     pub(super) async fn release(&self, handle: u64, flock_owner: Option<u64>) -> Result<Answer, Errno> {
         let Some(open) = self.shared.files.remove(handle) else { return Ok(Answer::Done) };
         let inode = open.file.inode();
+        if open.pages.any() {
+            self.shared.page_cache.closed(handle, &open);
+        }
         // Forget the lock owners first, because the kernel may reuse their numbers from now on.
         let numbers = std::mem::take(&mut *open.lockers.lock());
         let mut unlocks: Vec<Unlock> =

@@ -1,19 +1,22 @@
 //! `-o pagecache`: programs that only read a file at rest use the kernel's pages, which outlive the open.
+//! The kernel also keeps names and attributes of such files for longer (`kernel/lasting`).
 //!
-//! Holds: an open keeps the pages only if the file has not changed since the kernel last dropped them. While
-//! the file is open, its attributes have the short, leased life of all attributes. A read asks for them when
-//! that life is over, and the kernel drops the pages if it sees another size or time. (Decision 0046.)
+//! Holds: an open keeps the pages only if the file has not changed since the kernel last dropped them. A read
+//! asks for the attributes when their life is over, and the kernel drops the pages if it sees another size or
+//! time. (Decision 0046.)
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::MountFs;
+use super::super::fuse::{Answer, Entry};
+use super::kernel::Arrival;
 use super::open_files::OpenFile;
 use super::opening::flag;
-use crate::runtime;
-use crate::types::{Attr, InodeId, Timestamp, Version};
+use super::{MountFs, TTL};
+use crate::runtime::{self, Instant};
+use crate::types::{Attr, FileKind, InodeId, ROOT_INODE, Timestamp, Version};
 
 /// A file is at rest this many nanoseconds after its last write. A cached read beside an append or a
 /// truncation may return zeros, so files that change are read directly.
@@ -36,8 +39,16 @@ struct Dropped {
     unproven: Option<u64>,
 }
 
+fn is_at_rest(changed: Timestamp) -> bool {
+    runtime::wall_clock().0.abs_diff(changed.0) >= AT_REST
+}
+
 impl PageCache {
-    /// Notes a `close(2)`.
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// Notes a `close(2)`, or the end of a program that ran from the file.
     pub(super) fn closed(&self, handle: u64, open: &OpenFile) {
         let mut files = self.files.lock();
         if open.writable {
@@ -56,14 +67,54 @@ impl MountFs {
 
     /// True if the option is on, and no opener of the file has written to it.
     pub(super) fn is_only_read(&self, inode: InodeId) -> bool {
-        self.shared.page_cache.is_on.load(Ordering::Relaxed) && self.shared.inodes.written(inode).is_none()
+        self.shared.page_cache.is_on() && self.shared.inodes.written(inode).is_none()
+    }
+
+    /// Gives the long life to the only name of a leased file at rest.
+    pub(super) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
+        let inode = self.inode(entry.inode);
+        if self.shared.page_cache.is_on()
+            && (entry.attr.kind, entry.attr.nlink) == (FileKind::File, 1)
+            && is_at_rest(entry.attr.ctime)
+            && self.shared.inodes.get(inode).is_none()
+            && self.shared.client.has_lease(Some(inode))
+        {
+            self.shared.kernel.prolong(arrival, entry);
+        }
+    }
+
+    /// Call this before an answer is noted. If it has the attributes of a directory, returns when the kernel
+    /// has no wrong name with the long life there.
+    pub(super) async fn pass_lasting(&self, node: u64, answer: &mut Answer) {
+        let (kernel, client) = (&self.shared.kernel, &self.shared.client);
+        let Some(last) = kernel.lasting_until() else { return };
+        match answer {
+            Answer::Attr { attr, ttl } if attr.kind == FileKind::Dir => {
+                // The answer about an owned directory has renewed no lease.
+                let hears = self.renew_leases(last).await;
+                if let Some(until) = if hears { kernel.outdated_until(node) } else { Some(last) } {
+                    *ttl = TTL;
+                    runtime::sleep_until(until).await;
+                }
+            }
+            Answer::Entry(entry) if !client.has_lease(None) => entry.attr_ttl = TTL,
+            _ => {}
+        }
+    }
+
+    /// Renews the leases if they have run out, which also delivers missed recalls. True if they hold now.
+    pub(super) async fn renew_leases(&self, deadline: Instant) -> bool {
+        let client = &self.shared.client;
+        // The root is never owned.
+        let ask = || Box::pin(runtime::timeout_at(deadline, client.getattr(ROOT_INODE)));
+        client.has_lease(None) || (ask().await.is_ok() && client.has_lease(None))
     }
 
     /// True if an open reads through the kernel's pages.
     pub(super) fn reads_pages(&self, attr: &Attr, flags: u32) -> bool {
         flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) == 0
             && self.is_only_read(attr.inode)
-            && runtime::wall_clock().0.abs_diff(attr.mtime.0) >= AT_REST
+            && is_at_rest(attr.mtime)
     }
 
     /// Notes such an open. True if the pages of earlier opens are still right.

@@ -77,7 +77,7 @@ impl Answers {
     /// Notes that the answer to a request gives `node` a time to live. False if the answer must give none.
     pub(super) fn give(&mut self, arrival: Arrival, node: u64, ttl: Duration) -> bool {
         // The client may have given up this very inode after it chose the time to live.
-        if arrival.given_up_count != self.given_up_count || self.outdated().any(|a| a.arrival.node == node) {
+        if !self.is_undisturbed(arrival) || self.outdated().any(|a| a.arrival.node == node) {
             return false;
         }
         if arrival.thread != 0 {
@@ -92,6 +92,11 @@ impl Answers {
             answer.ttls = (answer.ttls.0.min(ttl), answer.ttls.1.max(ttl));
         }
         true
+    }
+
+    /// True if the client has given up no inode since a request arrived.
+    pub(super) const fn is_undisturbed(&self, arrival: Arrival) -> bool {
+        arrival.given_up_count == self.given_up_count
     }
 
     /// Outdates the answers about some nodes. Returns the nodes whose attributes the kernel must drop.

@@ -9,6 +9,7 @@
 //! Not here: pages of files (`mapped`).
 
 mod answers;
+mod lasting;
 mod nodes;
 mod traffic;
 
@@ -23,11 +24,12 @@ use tokio::sync::Notify;
 
 use super::super::fuse::{Answer, Entry, Errno, Notifier, Op, Request};
 use crate::client::Kernel;
-use crate::runtime;
+use crate::runtime::{self, Instant};
 use crate::types::{FileKind, InodeId};
 
 pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
+use self::lasting::{LIFE, Lasting};
 use self::nodes::{Dentry, Nodes};
 pub(super) use self::nodes::{HandedNodes, number_of};
 use self::traffic::{Running, Traffic};
@@ -51,6 +53,7 @@ pub(super) struct KernelCache {
 struct State {
     nodes: Nodes,
     answers: Answers,
+    lasting: Lasting,
     /// Nodes of orphans whose names are to be dropped.
     orphans: BTreeSet<u64>,
 }
@@ -107,7 +110,30 @@ impl KernelCache {
 
     /// True if the kernel may still use an answer without asking.
     pub(super) fn has_answers(&self) -> bool {
-        !self.state.lock().answers.is_empty()
+        let state = self.state.lock();
+        !state.answers.is_empty() || state.lasting.until(runtime::now()).is_some()
+    }
+
+    /// Gives an entry the long life, after [`Call::end`] or [`KernelCache::list`] has noted it. Only a client
+    /// that has had no recall for a while gives more than a tick, so waits for such names are rare.
+    pub(super) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
+        let mut state = self.state.lock();
+        if entry.attr_ttl > TICK
+            && state.answers.is_undisturbed(arrival)
+            && state.lasting.give(arrival.node, entry.inode, runtime::now())
+        {
+            (entry.entry_ttl, entry.attr_ttl) = (LIFE, LIFE);
+        }
+    }
+
+    /// Until when the kernel may have names with the long life.
+    pub(super) fn lasting_until(&self) -> Option<Instant> {
+        self.state.lock().lasting.until(runtime::now())
+    }
+
+    /// Until when such a name in `dir` may be wrong, if the client has heard all recalls.
+    pub(super) fn outdated_until(&self, dir: u64) -> Option<Instant> {
+        self.state.lock().lasting.outdated_until(dir, runtime::now())
     }
 
     pub(super) fn handed(&self) -> HandedNodes {
@@ -157,7 +183,20 @@ impl KernelCache {
 
     fn give(&self, state: &mut State, arrival: Arrival, node: u64, ttl: Duration) -> bool {
         self.has_answers.notify_one();
-        state.answers.give(arrival, node, ttl)
+        state.lasting.outdated_until(node, arrival.at).is_none() && state.answers.give(arrival, node, ttl)
+    }
+
+    fn rename(&self, thread: u32, names: [Dentry; 2], exchanges: bool) {
+        let (mut state, now, mut outdated) = (self.state.lock(), runtime::now(), Vec::new());
+        let [source, target] = &names;
+        for (from, to) in [(source, target)].into_iter().chain(exchanges.then_some((target, source))) {
+            if state.nodes.named(from).is_some_and(|node| state.lasting.moved(node, [from.0, to.0], now)) {
+                outdated.push(to.0);
+            }
+        }
+        state.nodes.rename(thread, names, exchanges, now);
+        drop(state);
+        outdated.into_iter().for_each(|dir| self.notifier.barrier(dir));
     }
 
     /// Notes that the kernel has dropped references to a node.
@@ -237,6 +276,13 @@ impl Kernel for KernelCache {
         self.outdate(inode.map(|inode| self.number(inode)));
     }
 
+    fn end_lease(&self, inode: Option<InodeId>) {
+        // After this call, no request that is under way gives a long life.
+        self.give_up(inode);
+        let dirs = self.state.lock().lasting.end_lease(inode.map(|inode| self.number(inode)), runtime::now());
+        BTreeSet::from_iter(dirs).into_iter().for_each(|dir| self.notifier.barrier(dir));
+    }
+
     fn holds(&self, orphan: InodeId) -> bool {
         let mut state = self.state.lock();
         let nodes = state.nodes.removed(self.number(orphan), runtime::now());
@@ -295,7 +341,7 @@ impl Call<'_> {
                 cache.state.lock().nodes.name(name, None, runtime::now());
             }
             (Ok(_), Naming::Renames { names, exchanges }) => {
-                cache.state.lock().nodes.rename(arrival.thread, names, exchanges, runtime::now());
+                cache.rename(arrival.thread, names, exchanges);
             }
             _ => {}
         }

@@ -242,6 +242,11 @@ impl Nodes {
         before
     }
 
+    /// The node that has a name.
+    pub(super) fn named(&self, name: &Dentry) -> Option<u64> {
+        self.names.get(name).map(|(id, _)| *id)
+    }
+
     /// Notes that a lookup did not find a name.
     pub(super) fn miss(&mut self, name: Dentry, at: Instant) {
         self.name(name.clone(), None, at);
