@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use pohmelfs::OpenOptions;
 use pohmelfs_kit::mounts::{Mount, possible};
@@ -78,6 +78,7 @@ async fn contents_are_fetched_once_and_no_cache_shows_wrong_bytes() {
 
     pages_are_exact_at_each_open(&cluster, &plain, &third);
     a_stat_does_not_wait_for_an_upload(&mut cluster, &plain).await;
+    names_live_long_and_hide_no_change(&cluster, &third).await;
 
     // A stopped mount stands for a disk that hangs.
     let hung =
@@ -103,9 +104,28 @@ fn pages_are_exact_at_each_open(cluster: &Cluster, cached: &Mount, other: &Mount
     }
 }
 
+async fn names_live_long_and_hide_no_change(cluster: &Cluster, other: &Mount) {
+    let cached = Mount::start(cluster, "names", &["-o", "pagecache"]).await;
+    let lookups = || stats(cluster, &cached).ops.iter().find(|op| op.name == "lookup").unwrap().count;
+    let look = |count| assert!((0..count).rev().all(|n| small(&cached, n).is_file()));
+    until("names that outlive a lease", async || {
+        look(SMALL_COUNT);
+        let before = lookups();
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        look(50);
+        let count = lookups() - before;
+        if count < 10 { Ok(()) } else { Err(format!("{count} lookups")) }
+    })
+    .await;
+    fs::rename(small(other, 0), small(other, 1)).unwrap();
+    assert!(!small(&cached, 0).exists());
+    assert!(fs::read(small(&cached, 1)).unwrap() == contents(2));
+}
+
 async fn a_stat_does_not_wait_for_an_upload(cluster: &mut Cluster, mount: &Mount) {
     let writer = cluster.client().await;
     let file = writer.open("/video", OpenOptions::writing()).await.unwrap();
+    let _player = File::open(mount.path("video")).unwrap();
     cluster.nodes[1].pause();
     file.write_coherently(writer.cred(), 0, vec![7; 100_000].into()).await.unwrap();
     let seen = fs::metadata(mount.path("video"));

@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 
 use super::metadata::session::Session;
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, InodeId};
+use crate::types::{Claim, InodeId, SessionId};
 use crate::wire::claims::Written;
 
 /// After the cluster has refused a claim because its format level is too low, the client claims no file for
@@ -30,6 +30,8 @@ const GATHER: Duration = Duration::from_millis(50);
 
 /// Time between two searches for idle claims.
 const IDLE_PERIOD: Duration = Duration::from_secs(1);
+/// A writer that needed long to give a claim back counts as slow for this time.
+const SLOW_FOR: Duration = Duration::from_secs(2);
 
 /// An open file that may hold a claim.
 pub(super) trait Claimant: Send + Sync {
@@ -62,6 +64,8 @@ pub(super) struct Claims {
     used: Notify,
     /// Notified when `Table::dropped` is no longer empty.
     dropped: Notify,
+    /// Other clients that have lately needed long to give a claim back, and when.
+    slow: Mutex<BTreeMap<SessionId, Instant>>,
 }
 
 #[derive(Debug, Default)]
@@ -69,6 +73,8 @@ struct Table {
     last_number: u64,
     /// The claims by number, each with its file. A file that is still being made has no claimant yet.
     held: BTreeMap<u64, Option<Weak<dyn Claimant>>>,
+    /// Files that had to give a claim back although they could not publish.
+    unstored: BTreeMap<InodeId, Weak<dyn Claimant>>,
     /// Dropped claims that are not reported to the cluster yet.
     dropped: Vec<Claim>,
     paused_until: Option<Instant>,
@@ -135,9 +141,29 @@ impl Claims {
         claimants.iter().filter_map(Weak::upgrade).find_map(|claimant| claimant.written(inode))
     }
 
-    /// Publishes the writes of all claimed files. False if one fails.
+    pub(super) fn note_slow(&self, writer: SessionId) {
+        let mut slow = self.slow.lock();
+        slow.retain(|_, at| at.elapsed() < SLOW_FOR);
+        slow.insert(writer, runtime::now());
+    }
+
+    pub(super) fn is_slow(&self, writer: SessionId) -> bool {
+        self.slow.lock().get(&writer).is_some_and(|at| at.elapsed() < SLOW_FOR)
+    }
+
+    /// Makes [`Claims::store_all`] cover a file that has writes without a claim.
+    pub(super) fn note_unstored(&self, inode: InodeId, claimant: Weak<dyn Claimant>) {
+        let mut table = self.table.lock();
+        table.unstored.retain(|_, file| file.strong_count() > 0);
+        table.unstored.insert(inode, claimant);
+    }
+
+    /// Publishes all writes that were made under a claim. False if one fails.
     pub(super) async fn store_all(&self) -> bool {
-        let claimants: Vec<_> = self.table.lock().held.values().flatten().cloned().collect();
+        let claimants: Vec<_> = {
+            let table = self.table.lock();
+            table.held.values().flatten().chain(table.unstored.values()).cloned().collect()
+        };
         let storing: Vec<_> = claimants.iter().filter_map(Weak::upgrade).map(Claimant::store).collect();
         !futures::future::join_all(storing).await.contains(&false)
     }

@@ -9,30 +9,55 @@ use std::time::Duration;
 use super::super::claims::exchange;
 use super::super::connection::unexpected;
 use super::super::{Client, ClientError};
+use super::File;
 use super::overlay::Overlay;
 use crate::runtime;
-use crate::types::{Attr, Claim, Query};
+use crate::types::{Attr, Claim, Query, QueryReply};
 use crate::wire::claims::Peek;
 
-/// The wait before the first peek. Most recalls end sooner, and then the file can be leased again.
+/// The wait before the first peek. A writer that keeps up has published by then, so the answer is durable.
+const PATIENCE: Duration = Duration::from_millis(250);
+/// The same wait for a writer that has just proved slow: `ls -l` may meet many of its files.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The wait doubles up to this time, because older writers and servers never answer.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
+impl File {
+    /// As [`File::attr`], but does not wait for the slow upload of another client.
+    ///
+    /// # Errors
+    /// Those of [`File::attr`].
+    #[doc(hidden)]
+    pub async fn attr_or_peek(&self) -> Result<Attr, ClientError> {
+        if !self.overlay().is_empty() {
+            return self.attr().await;
+        }
+        let query = Query::GetAttr { inode: self.inode() };
+        match self.core().answer_from_here(self.cred(), &query) {
+            Some(Ok(QueryReply::Found(found))) => Ok(found.attr),
+            _ => Box::pin(self.0.client.stat_or_peek(&query)).await,
+        }
+    }
+}
+
 impl Client {
     /// The attributes of the one inode that `query` finds.
     pub(crate) async fn stat_or_peek(&self, query: &Query) -> Result<Attr, ClientError> {
+        let only = |reply: QueryReply| reply.attrs().pop().cloned().ok_or_else(|| unexpected(&reply));
         let deadline = self.core.deadline();
         let answer = self.core.query_past_owners(&self.cred, query, None, false, deadline).await?;
-        let recalling = async {
-            let (reply, _) = self.core.query_past_claims(&self.cred, query.clone(), answer, deadline).await?;
-            reply.attrs().pop().cloned().ok_or_else(|| unexpected(&reply))
-        };
+        let writer = answer.claims.first().map(|claim| claim.session);
+        let recalling =
+            async { only(self.core.query_past_claims(&self.cred, query.clone(), answer, deadline).await?.0) };
         let peeking = async {
-            let mut pause = PAUSE_MIN;
+            let is_slow = writer.is_some_and(|writer| self.core.claims.is_slow(writer));
+            let mut pause = if is_slow { PAUSE_MIN } else { PATIENCE };
             loop {
                 runtime::sleep(pause).await;
                 if let Some(attr) = Box::pin(self.peek(query)).await {
+                    if let Some(writer) = writer.filter(|_| pause >= PATIENCE) {
+                        self.core.claims.note_slow(writer);
+                    }
                     return attr;
                 }
                 pause = (pause * 2).min(PAUSE_MAX);

@@ -81,7 +81,7 @@ impl MountFs {
     pub(super) async fn getattr(&self, inode: InodeId) -> Result<Answer, Errno> {
         if let Some(file) = self.shared.inodes.get(inode).filter(|_| !self.is_only_read(inode)) {
             // Includes this mount's unpublished writes.
-            return Ok(self.attr_answer(&file.attr().await.map_err(|e| errno(&e))?));
+            return Ok(self.attr_answer(&file.attr_or_peek().await.map_err(|e| errno(&e))?));
         }
         let (attr, ttl) = self.shared.client.shown_at(inode).await.map_err(|e| errno(&e))?;
         // A program may have opened the file meanwhile, so `ttl_of` checks again whether the file is open.
@@ -229,6 +229,11 @@ impl MountFs {
     }
 
     pub(super) async fn listxattr(&self, caller: Caller, inode: InodeId) -> Result<Answer, Errno> {
+        // Few files have attributes, and the rights of a lister cost a look into `/proc`.
+        if caller.uid == 0 && self.shared.client.listxattr_at(inode).await.map_err(|e| errno(&e))?.is_empty()
+        {
+            return Ok(Answer::Xattr(Bytes::new()));
+        }
         let client = self.shared.client.with_cred(caller::lister(&caller));
         let unpublished = self.unpublished(inode);
         let mut names = client.listxattr_at(inode).await.map_err(|e| errno(&e))?;
