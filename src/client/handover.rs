@@ -76,6 +76,7 @@ pub struct Inherited {
     _holds_all: Making,
 }
 
+#[doc(hidden)]
 impl Client {
     /// Gives owned inodes back, and waits until all updates are answered.
     pub async fn freeze(&self) -> Result<Frozen, ClientError> {

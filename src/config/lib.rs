@@ -27,6 +27,7 @@ mod values;
 mod write;
 
 pub use data::{DataConfig, DataLimits, DataTimers, DirectoryMode};
+#[doc(hidden)]
 pub use founding::Founding;
 pub use keys::{Key, Kind};
 #[doc(hidden)]

@@ -72,6 +72,7 @@ pub struct HandedTold {
 
 impl Told {
     /// What [`File::inherit_told`] needs.
+    #[doc(hidden)]
     pub fn handed(&self) -> HandedTold {
         HandedTold { count: self.count.load(Ordering::Relaxed), before: self.before }
     }

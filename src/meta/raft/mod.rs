@@ -426,6 +426,7 @@ impl Consensus {
     }
 
     /// The problems of consensus on this node that need an operator.
+    #[doc(hidden)]
     #[must_use]
     pub fn troubles(&self) -> Vec<Trouble> {
         let shared = &self.shared;

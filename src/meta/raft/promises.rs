@@ -112,6 +112,7 @@ impl Consensus {
     }
 
     /// Facts about consensus on this node that an operator should know.
+    #[doc(hidden)]
     #[must_use]
     pub fn notes(&self) -> Vec<String> {
         let (own, shortest) =
