@@ -12,12 +12,13 @@ use super::{Client, ClientError};
 use crate::runtime;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotUpdate, Touch, Which};
-use crate::types::{Cred, FsError, InodeId, Name, Query, QueryReply, Update, UpdateReply};
+use crate::types::{Cred, FsError, InodeId, Name, Query, QueryReply, Timestamp, Update, UpdateReply};
 use crate::wire::message::{MetaReply, MetaRequest};
 
 impl Client {
     /// Takes a snapshot of a directory. It has every change that had returned on any mount, except on those
-    /// in [`Snapshot::silent`]. Of a [`File`](super::File) of the library it has what was flushed.
+    /// in [`Snapshot::silent`]. Of a shared mapping, and of a [`File`](super::File) of the library, it has
+    /// what was flushed.
     ///
     /// # Errors
     /// [`FsError::Exists`] if the name is taken, [`FsError::NotOwner`] unless the caller is root or owns the
@@ -27,15 +28,27 @@ impl Client {
         self.create_snapshot_of(inode, name, None).await.at(dir)
     }
 
-    /// As [`Client::create_snapshot`]. A snapshot that was `received` has the id of its source.
+    /// As [`Client::create_snapshot`]. A snapshot that was `received` has the id and time of its source.
     #[doc(hidden)]
     pub async fn create_snapshot_of(
         &self,
         dir: InodeId,
         name: &str,
-        received: Option<u128>,
+        received: Option<(u128, Timestamp)>,
     ) -> Result<Snapshot, ClientError> {
         refuse(Snapshot::flaw_of_name(name))?;
+        let silent = self.flush_mounts().await?;
+        let (id, received) = received.unzip();
+        let id = id.unwrap_or_else(runtime::random_u128);
+        let new = NewSnapshot { dir, name: name.to_owned(), id, received, silent };
+        match self.update_snapshots(SnapshotUpdate::Create(new)).await? {
+            UpdateReply::Snapshot(snapshot) => Ok(*snapshot),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// Makes all mounts learn the quotas and store their changes. Names those that have not confirmed it.
+    pub(super) async fn flush_mounts(&self) -> Result<Vec<String>, ClientError> {
         let mut flush = Flush { round: runtime::random_u64(), ..Flush::default() };
         while !flush.is_over() {
             flush = match self.ask_uncached(MetaRequest::Flush(flush)).await? {
@@ -43,12 +56,7 @@ impl Client {
                 other => return Err(unexpected(&other)),
             };
         }
-        let (id, is_backup) = (received.unwrap_or_else(runtime::random_u128), received.is_some());
-        let new = NewSnapshot { dir, name: name.to_owned(), id, is_backup, silent: flush.silent() };
-        match self.update_snapshots(SnapshotUpdate::Create(new)).await? {
-            UpdateReply::Snapshot(snapshot) => Ok(*snapshot),
-            other => Err(unexpected(&other)),
-        }
+        Ok(flush.silent())
     }
 
     /// The snapshots of a directory, the oldest first. They include those of removed or renamed directories
@@ -156,8 +164,11 @@ impl Client {
         error
     }
 
-    /// Sets [`Snapshot::is_backup`].
-    #[doc(hidden)]
+    /// Notes that a stream of this snapshot has arrived: see [`Snapshot::is_backup`]. A schedule spares the
+    /// newest such snapshot, and the metrics report its time.
+    ///
+    /// # Errors
+    /// [`FsError::NotOwner`] unless the caller is root, took the snapshot, or owns its directory.
     pub async fn mark_snapshot_sent(&self, snapshot: &Snapshot) -> Result<(), ClientError> {
         self.update_snapshots(SnapshotUpdate::MarkSent { dir: snapshot.dir, number: snapshot.number })
             .await
@@ -243,7 +254,7 @@ impl Client {
         Ok(all)
     }
 
-    async fn ask_past(&self, query: PastQuery) -> Result<PastAnswer, ClientError> {
+    pub(crate) async fn ask_past(&self, query: PastQuery) -> Result<PastAnswer, ClientError> {
         match self.ask_uncached(MetaRequest::Past { cred: Cred::clone(&self.cred), query }).await? {
             MetaReply::Past { result, epoch } => {
                 self.core.connection.saw_epoch(epoch);

@@ -124,7 +124,13 @@ impl Claims {
         self.linearizer.linearize(until).await?;
         let (mut writers, round) = (self.reader.read(|view, _| namespace::writers(view))?, flush.round);
         if flush.wait_count == 0 {
+            let sessions = self.reader.read(|view, _| namespace::sessions(view))?.into_iter();
+            flush.failed = sessions
+                .filter(|one| is_older_mount(&one.label))
+                .map(|one| (one.session, one.label))
+                .collect();
             flush.waiting = writers.clone();
+            flush.waiting.retain(|session, _| !flush.failed.contains_key(session));
         }
         let all = Vec::from_iter(flush.waiting.keys().map(|session| Claim::of_flush(*session, round)));
         let (_wanting, mut next_recall) = (Wanting(self, &all), runtime::now());
@@ -264,4 +270,11 @@ impl Claims {
         }
         Ok(())
     }
+}
+
+/// The mounts of the first release keep writes without a claim, so only their labels give them away.
+fn is_older_mount(label: &str) -> bool {
+    let after_key = label.strip_prefix("key ").and_then(|rest| rest.split_once(": "));
+    let stated = after_key.map_or(label, |(_, stated)| stated);
+    stated.starts_with("mount ") && !stated.starts_with(Flush::MOUNT)
 }

@@ -74,7 +74,7 @@ async fn take_due(service: &Service) -> Result<(), RpcError> {
             dir,
             name,
             id: runtime::random_u128(),
-            is_backup: false,
+            received: None,
             silent: flush.silent(),
         });
         let len = i64::from(period.secs.max(1));

@@ -28,6 +28,7 @@ use super::table;
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::net::UnixSocket;
 use crate::runtime::{self, Instant, Tasks};
+use crate::types::snapshots::Flush;
 use crate::types::{Cred, FileKind, InodeId, ROOT_INODE};
 
 /// Written bytes are published at the latest when they are this old.
@@ -117,7 +118,7 @@ impl Service {
     pub async fn start_with(dir: &Path, options: MountOptions, extras: Extras) -> Result<Self, StartError> {
         let memory = options.memory_max;
         let client_options = ClientOptions {
-            label: format!("mount {} on {}", dir.display(), options.host),
+            label: format!("{}{} on {}", Flush::MOUNT, dir.display(), options.host),
             cred: Cred::root(),
             call_timeout: options.timeout,
             connect_timeout: options.connect_timeout,
@@ -309,6 +310,7 @@ impl Service {
 
     /// Stores what was written so far. False if this process still has writes that the cluster does not take;
     /// the log names them.
+    #[doc(hidden)]
     pub async fn store(&self) -> bool {
         let Behind::Own(server) = &self.behind else { return true };
         !matches!(server.ending.store().await, Err(NotStored::Unsent { .. }))

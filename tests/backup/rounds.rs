@@ -177,7 +177,7 @@ async fn a_copy_stays_equal_through_random_changes_and_killed_leaders() {
         let mut input = &bytes[..];
         let receiving = far.receive_snapshot(&mut input, "/copy", IfChanged::Refuse, &progress);
         let (received, ()) = tokio::join!(receiving, kill_leader(&mut target, &mut rng));
-        assert_eq!(received.unwrap().id, snapshot.id);
+        assert_eq!(received.map(|copy| (copy.id, copy.taken)).unwrap(), (snapshot.id, snapshot.taken));
         assert_equal(&far, "/copy", &wanted, &name).await;
         unpacker = unpacker.unpack(&mut &bytes[..]).await.unwrap();
         history.push((snapshot, wanted));

@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use pohmelfs::ClientOptions;
 use pohmelfs_kit::Cluster;
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::node::program_path;
@@ -25,6 +26,12 @@ async fn a_snapshot_has_all_that_had_returned_or_names_the_mount() {
     assert!(blocking(move || script.status().unwrap()).await.success());
 
     let client = cluster.client().await;
+    // The cluster knows no more than this of a mount of the first release.
+    let label = "mount /old on host";
+    let older = cluster.client_with(ClientOptions { label: label.into(), ..ClientOptions::default() }).await;
+    let named = client.create_snapshot("/", "beside an older mount").await.unwrap().silent;
+    assert!(matches!(&named[..], [only] if only.ends_with(label)), "{named:?}");
+    older.close().await;
     a.terminate().await;
     b.pause();
     assert_eq!(client.create_snapshot("/", "in doubt").await.unwrap().silent.len(), 1);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::*;
 use crate::types::{Cred, Epoch, InodeId, Name, Query, QueryReply, SessionId, Timestamp, Update};
@@ -11,7 +12,7 @@ const DIR: InodeId = InodeId(300);
 const PERIOD: Period = Period { secs: 3600, keep: 24 };
 
 pub(crate) fn snapshot() -> Snapshot {
-    let NewSnapshot { dir, name, id, is_backup, silent } = new();
+    let NewSnapshot { dir, name, id, silent, .. } = new();
     Snapshot {
         number: 2,
         id,
@@ -22,10 +23,11 @@ pub(crate) fn snapshot() -> Snapshot {
         uid: 6,
         period_secs: Some(7),
         is_held: false,
-        is_backup,
+        is_backup: true,
         silent,
         kept_bytes: 8,
         kept_records: 9,
+        ran_ms: 10,
     }
 }
 
@@ -34,7 +36,13 @@ pub(crate) fn schedule() -> Schedule {
 }
 
 fn new() -> NewSnapshot {
-    NewSnapshot { dir: DIR, name: "a".into(), id: 1 << 100, is_backup: true, silent: vec!["m".into()] }
+    NewSnapshot {
+        dir: DIR,
+        name: "a".into(),
+        id: 1 << 100,
+        received: Some(Timestamp(5)),
+        silent: vec!["m".into()],
+    }
 }
 
 fn flush() -> Flush {
@@ -70,6 +78,7 @@ pub(super) fn requests() -> Vec<MetaRequest> {
             PastQuery::Touched { older: 1, newer: 2, after: Some(Bytes::from_static(b"c")) },
             PastQuery::Paths { number: 2, inodes: vec![DIR] },
             PastQuery::Schedules { after: DIR },
+            PastQuery::Notes { number: 2, inode: DIR },
         ]);
     queries
         .map(|query| MetaRequest::Past { cred: Cred::root(), query })
@@ -86,6 +95,7 @@ pub(super) fn replies() -> Vec<MetaReply> {
         PastAnswer::Touched((vec![Touch::Inode(DIR), Touch::Name(DIR, name.clone())], None)),
         PastAnswer::Paths(vec![vec![vec![name]]]),
         PastAnswer::Schedules(vec![schedule()], Some(DIR)),
+        PastAnswer::Notes(vec![(Note::Tags, Bytes::from_static(b"t"))]),
     ];
     answers
         .into_iter()

@@ -5,7 +5,7 @@
 //! *running time* with their monotonic clocks (`meta/backup/retention`), and a period ends only when it is
 //! over by both measures (decision 0040).
 //! Holds: the running time is never more than the time that has really passed. The record exists from format
-//! level 4 on, once the cluster was dumped or restored.
+//! level 4 on, once the cluster was dumped or restored, or got a schedule of snapshots.
 //! Not here: which blocks a dump needs (`retained`).
 
 use serde::{Deserialize, Serialize};

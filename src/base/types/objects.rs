@@ -40,6 +40,11 @@ pub enum Note {
     Upload = 6,
 }
 
+impl Note {
+    /// A copy of an inode gets these.
+    pub const ALL: [Self; 6] = [Self::Head, Self::Parts, Self::Tags, Self::Cors, Self::Implied, Self::Upload];
+}
+
 /// Notes with their bytes. An empty note is no note.
 pub type Notes = Vec<(Note, Bytes)>;
 

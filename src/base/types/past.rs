@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::objects::Notes;
 use super::snapshots::{Schedule, Snapshot, Touches, Which};
 use super::{InodeId, Name, Query, QueryReply};
 
@@ -18,6 +19,8 @@ pub enum PastQuery {
     Paths { number: u32, inodes: Vec<InodeId> },
     /// A page of schedules.
     Schedules { after: InodeId },
+    /// The notes of an inode; none if the caller may not read it.
+    Notes { number: u32, inode: InodeId },
 }
 
 impl PastQuery {
@@ -36,4 +39,5 @@ pub enum PastAnswer {
     Paths(Vec<Vec<Vec<Name>>>),
     /// With the `after` of the next page.
     Schedules(Vec<Schedule>, Option<InodeId>),
+    Notes(Notes),
 }

@@ -22,7 +22,7 @@ pub struct Snapshot {
     pub path: String,
     /// Unique among the snapshots of the directory.
     pub name: String,
-    /// When it was taken.
+    /// When it was taken. A received snapshot has the time of its source.
     pub taken: Timestamp,
     /// The user who took it.
     pub uid: u32,
@@ -39,6 +39,8 @@ pub struct Snapshot {
     pub kept_bytes: u64,
     /// The number of metadata records that were changed in that time.
     pub kept_records: u64,
+    /// The running time of the cluster when it was taken (`namespace/backups`).
+    pub(crate) ran_ms: u64,
 }
 
 impl Snapshot {
@@ -89,6 +91,7 @@ impl Period {
     }
 
     /// The word with which the names of its snapshots begin.
+    #[doc(hidden)]
     #[must_use]
     pub fn word(self) -> String {
         match Self::WORDS.iter().find(|(_, secs)| *secs == self.secs) {
@@ -134,7 +137,8 @@ pub struct NewSnapshot {
     pub dir: InodeId,
     pub name: String,
     pub id: u128,
-    pub is_backup: bool,
+    /// If it was received: when its source was taken.
+    pub received: Option<Timestamp>,
     pub silent: Vec<String>,
 }
 
@@ -228,6 +232,8 @@ pub struct Flush {
 }
 
 impl Flush {
+    /// The label of a mount begins so if the mount can confirm a flush. Older mounts lack the second word.
+    pub const MOUNT: &str = "mount at ";
     /// Most entries of [`Snapshot::silent`].
     pub const SILENT_MAX: usize = 16;
     /// Most bytes of such an entry.

@@ -72,7 +72,8 @@ pub(super) fn summary(json: Option<Value>, words: &str, progress: &Progress) -> 
     let totals = progress.totals();
     if totals.left_out > 0 {
         text::complain(&format!(
-            "{} owners or extended attributes were left out: they need root, and a filesystem that stores them",
+            "{} owners, extended attributes or headers of S3 were left out: they need root, a key for all \
+             files, and a filesystem that stores them",
             totals.left_out
         ));
     }

@@ -32,7 +32,7 @@ pub(in super::super) struct ReceiveArgs {
     /// If the target has changed since the base, roll it back first. A new snapshot keeps those changes
     #[arg(long, group = "mode")]
     force: bool,
-    /// Only check these streams; needs no cluster
+    /// Only check these streams, and that none is missing between them; needs no cluster
     #[arg(long, group = "mode", value_name = "FILE", num_args = 0.., conflicts_with = "target")]
     verify: Option<Vec<PathBuf>>,
     /// DIR is a local directory; needs no cluster. The first stream must be a full one
@@ -87,16 +87,29 @@ async fn receive(
 }
 
 async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
+    let mut headers = Vec::new();
     for file in files {
         let (mut input, progress) = (open(file).await?, Progress::default());
         let header =
             showing(&progress, backup::verify(&mut input, &progress)).await.map_err(|e| about(file, e))?;
+        headers.push(header.clone());
         let (name, taken, base) =
             (header.snapshot.name, header.snapshot.at, header.base.map(|base| base.name));
         let json =
             json.then(|| json!({ "snapshot": name, "taken": text::local(taken).to_rfc3339(), "base": base }));
         let kind = base.map_or("full".into(), |base| format!("since {base}"));
         done(json, &format!("{name} of {}, {kind}, is whole", text::time(taken)), &progress)?;
+    }
+    // The first stream may continue what a target has already.
+    for (file, header) in files.iter().zip(&headers).skip(1) {
+        if let Some(base) = &header.base
+            && headers.iter().all(|other| other.snapshot.id != base.id)
+        {
+            return Err(about(
+                file,
+                format!("the stream needs the base {}, which none of these streams has", base.name),
+            ));
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -65,25 +65,31 @@ impl Changes {
         let mut parents_first = Vec::from_iter(places);
         parents_first.sort_unstable_by(|a, b| a.1.cmp(&b.1));
         for inodes in parents_first.chunks(QUERIES_IN_FLIGHT) {
-            let found =
-                try_join_all(inodes.iter().map(|(id, _)| try_join(old.seen(*id), new.seen(*id)))).await?;
-            for ((_, (old_path, path)), (old, new)) in inodes.iter().zip(found) {
-                changes.keep(old_path, Kept { path: path.clone(), old, new });
+            let found = try_join_all(inodes.iter().map(|(id, _)| compare(old, new, *id))).await?;
+            for ((_, (old_path, path)), (old, new, has_changed)) in inodes.iter().zip(found) {
+                changes.keep(old_path, Kept { path: path.clone(), old, new }, has_changed);
             }
         }
         Ok(changes)
     }
 
     /// Notes an inode of both trees, after those above it in the old tree.
-    fn keep(&mut self, old_path: &[Name], kept: Kept) {
+    fn keep(&mut self, old_path: &[Name], kept: Kept, has_changed: bool) {
         let nearest = (1..=old_path.len()).rev().find_map(|len| self.lost.get(&old_path[..len]));
         if nearest.is_some_and(|lost| !self.kept.contains_key(&lost.attr.inode)) {
             // The name is lost, by itself or with a directory that only the old tree has.
             self.lost.insert(old_path.to_vec(), kept.old.clone());
-        } else if kept.old.attr.version == kept.new.attr.version && !old_path.is_empty() {
+        } else if !has_changed && !old_path.is_empty() {
             // The file was only rewritten.
             return;
         }
         self.kept.insert(kept.old.attr.inode, kept);
     }
+}
+
+/// An inode in both trees, and whether it has changed. New tags of S3 do not raise the version.
+async fn compare(old: &Frozen, new: &Frozen, id: InodeId) -> Result<(Seen, Seen, bool), ClientError> {
+    let (was, is) = try_join(old.seen(id), new.seen(id)).await?;
+    let has_changed = was.attr.version != is.attr.version || old.notes(&was).await? != new.notes(&is).await?;
+    Ok((was, is, has_changed))
 }

@@ -106,6 +106,7 @@ async fn is_modified(old: &Frozen, new: &Frozen, pair: &Kept) -> Result<bool, Cl
     let rights = |set: Attributes| (set.mode, set.uid, set.gid, set.xattrs);
     if facts(was) != facts(is)
         || rights(old.attributes(&pair.old).await?) != rights(new.attributes(&pair.new).await?)
+        || old.notes(&pair.old).await? != new.notes(&pair.new).await?
     {
         return Ok(true);
     }

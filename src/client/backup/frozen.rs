@@ -7,6 +7,9 @@ use std::ops::Deref;
 use super::step::{Attributes, Names};
 use super::stream::Origin;
 use super::view::SnapshotView;
+use crate::connection::unexpected;
+use crate::types::objects::Notes;
+use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, Touch};
 use crate::types::{Access, Attr, FileKind, FsError, InodeId, Name, Query, Seen};
 use crate::{Client, ClientError};
@@ -90,6 +93,16 @@ impl Frozen {
             return if attr.mode & bits == bits { Ok(()) } else { Err(FsError::Denied.into()) };
         }
         self.ask(Query::Access { inode: attr.inode, access }).await.map(drop)
+    }
+
+    /// What S3 gateways keep with the inode.
+    pub(super) async fn notes(&self, seen: &Seen) -> Result<Notes, ClientError> {
+        if seen.bare {
+            return Ok(Notes::new());
+        }
+        let query = PastQuery::Notes { number: self.number, inode: seen.attr.inode };
+        let answer = Box::pin(self.client.ask_past(query)).await?;
+        if let PastAnswer::Notes(notes) = answer { Ok(notes) } else { Err(unexpected(&answer)) }
     }
 
     pub(super) async fn attributes(&self, seen: &Seen) -> Result<Attributes, ClientError> {

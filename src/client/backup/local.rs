@@ -66,6 +66,7 @@ impl LocalTree {
             let named = |e: io::Error| io::Error::new(e.kind(), format!("{:?}: {e}", relative(&step.path)));
             match &step.action {
                 Action::Set(set) if step.path.is_empty() => self.last = Some(set.clone()),
+                Action::Note(..) if step.path.is_empty() => self.progress.leave_out(),
                 _ => self.step(&step, data).map_err(named)?,
             }
             self.progress.count(&step);
@@ -116,6 +117,10 @@ impl LocalTree {
             Action::Punch(range) | Action::Reserve(range) => punch(&open_file(&dir, name)?, range),
             Action::Resize(size) => open_file(&dir, name)?.set_len(*size),
             Action::Set(set) => self.set(&dir, name, set),
+            Action::Note(..) => {
+                self.progress.leave_out();
+                Ok(())
+            }
         }
     }
 
@@ -130,6 +135,7 @@ impl LocalTree {
         let kind = unlock(dir, name)?;
         let (uid, gid) = (Some(Uid::from_raw(set.uid)), Some(Gid::from_raw(set.gid)));
         let is_owned = self.if_possible(fs::chownat(dir, name, uid, gid, NO_FOLLOW))?;
+        let mut mode = if is_owned { set.mode } else { set.mode & !SET_IDS };
         // Before Linux 6.13, no call for extended attributes takes a directory and a name.
         let path = [format!("/proc/self/fd/{}/", dir.as_raw_fd()).as_bytes(), name].concat();
         let mut list = vec![0u8; 64 << 10];
@@ -143,13 +149,17 @@ impl LocalTree {
             self.if_possible(fs::lremovexattr(&path[..], old))?;
         }
         for (key, value) in &set.xattrs {
-            self.if_possible(fs::lsetxattr(&path[..], &key[..], value, fs::XattrFlags::empty()))?;
+            let is_set =
+                self.if_possible(fs::lsetxattr(&path[..], &key[..], value, fs::XattrFlags::empty()))?;
+            // These bits are the mask of the list. Without it, they would open the file to its group.
+            if !is_set && key == "system.posix_acl_access" {
+                mode &= !0o070;
+            }
         }
         let time = |at: Timestamp| fs::Timespec { tv_sec: at.secs(), tv_nsec: at.nanos().into() };
         let times = fs::Timestamps { last_access: time(set.atime), last_modification: time(set.mtime) };
         fs::utimensat(dir, name, &times, NO_FOLLOW)?;
         if kind != FileType::Symlink {
-            let mode = if is_owned { set.mode } else { set.mode & !SET_IDS };
             fs::chmodat(dir, name, Mode::from_raw_mode(mode), AtFlags::empty())?;
         }
         Ok(())
@@ -259,5 +269,23 @@ fn remove(dir: &OwnedFd, name: &[u8]) -> io::Result<()> {
         } else {
             return Ok(());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_whose_access_list_is_left_out_is_closed_to_its_group() {
+        let dir = std::env::temp_dir().join(format!("pohmelfs-unpack-{}", crate::runtime::random_u64()));
+        let mut tree = LocalTree::new(&dir, Progress::default()).unwrap();
+        // No filesystem takes this list.
+        let (at, xattrs) = (Timestamp(1), vec![("system.posix_acl_access".into(), "?".into())]);
+        let set = Action::Set(Attributes { mode: 0o660, uid: 0, gid: 0, atime: at, mtime: at, xattrs });
+        let make = Action::Make { kind: FileKind::File, rdev: 0, content: Bytes::new() };
+        let step = |action| (Step { path: vec![Name::new("f").unwrap()], action }, Bytes::new());
+        tree.run(vec![step(make), step(set)]).unwrap();
+        assert_eq!(fs::stat(dir.join("f")).unwrap().st_mode & 0o777, 0o600);
     }
 }

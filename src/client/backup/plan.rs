@@ -14,6 +14,7 @@ use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
 use super::ranges;
 use super::step::{Action, Names, Step, relative};
 use crate::error::At;
+use crate::types::objects::Notes;
 use crate::types::{Attr, Extent, ExtentSource, FileKind, InodeId, Seen};
 use crate::{ClientError, runtime};
 
@@ -39,7 +40,7 @@ pub(super) struct Plan {
 /// An inode whose steps are not all planned.
 struct Rest {
     path: Names,
-    old: Option<Attr>,
+    old: Option<Seen>,
     new: Seen,
     /// Where the next window begins.
     from: u64,
@@ -86,9 +87,9 @@ impl Plan {
         let (path, old, new) = match job {
             Job::Step(step) => return Ok((vec![(step, None)], None)),
             Job::New(path, new) => (path, None, new),
-            Job::Kept(kept) => (kept.path, Some(kept.old.attr), kept.new),
+            Job::Kept(kept) => (kept.path, Some(kept.old), kept.new),
         };
-        let (shown, size) = (relative(&path), old.as_ref().map_or(0, |old| old.size));
+        let (shown, size) = (relative(&path), old.as_ref().map_or(0, |old| old.attr.size));
         self.new.may_read(&new.attr).await.at(&shown)?;
         self.go_on(Rest { path, old, new, from: 0, size }).await.at(shown)
     }
@@ -96,7 +97,8 @@ impl Plan {
     /// The steps for the next window of an inode.
     async fn go_on(&self, mut rest: Rest) -> Result<Part, ClientError> {
         let Attr { inode, kind, rdev, size, .. } = rest.new.attr;
-        let (mut actions, next) = self.window(rest.old.as_ref(), &rest.new.attr, rest.from).await?;
+        let old = rest.old.as_ref().map(|old| &old.attr);
+        let (mut actions, next) = self.window(old, &rest.new.attr, rest.from).await?;
         for (_, extents) in &actions {
             rest.size = rest.size.max(extents.last().map_or(0, Extent::end));
         }
@@ -111,10 +113,25 @@ impl Plan {
             if kind == FileKind::File && rest.size != size {
                 actions.push((Action::Resize(size), Vec::new()));
             }
+            actions.extend(
+                self.notes(&rest)
+                    .await?
+                    .into_iter()
+                    .map(|(note, bytes)| (Action::Note(note, bytes), Vec::new())),
+            );
             actions.push((Action::Set(self.new.attributes(&rest.new).await?), Vec::new()));
         }
         let step = |(action, extents)| (Step { path: rest.path.clone(), action }, Some((inode, extents)));
         Ok((actions.into_iter().map(step).collect(), next.map(|from| Rest { from, ..rest })))
+    }
+
+    /// An empty note for each one that the inode has lost, and then all that it has.
+    async fn notes(&self, rest: &Rest) -> Result<Notes, ClientError> {
+        let new = self.new.notes(&rest.new).await?;
+        let Some((tree, old)) = self.old.as_ref().zip(rest.old.as_ref()) else { return Ok(new) };
+        let mut lost = tree.notes(old).await?;
+        lost.retain(|(note, _)| new.iter().all(|(other, _)| other != note));
+        Ok(lost.into_iter().map(|(note, _)| (note, Bytes::new())).chain(new).collect())
     }
 
     /// The changes of a file in the window at `from`, and the next window that has extents.

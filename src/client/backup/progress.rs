@@ -17,7 +17,7 @@ pub struct Totals {
     pub inodes: u64,
     /// Bytes of files that were sent, received or shared.
     pub bytes: u64,
-    /// Owners and extended attributes that the caller may not set, or that the target cannot store.
+    /// Owners, attributes and notes of S3 that the caller may not set, or that the target cannot store.
     pub left_out: u64,
 }
 

@@ -156,7 +156,7 @@ impl Receiver<'_> {
                 (base.dir, false)
             }
         };
-        let applied = self.apply_or_undo(dir, staging).boxed().await;
+        let applied = self.apply_or_undo(dir, is_new, staging).boxed().await;
         if applied.is_err()
             && is_new
             && let Err(error) = self.client.rmdir(self.target).await
@@ -166,7 +166,12 @@ impl Receiver<'_> {
         applied
     }
 
-    async fn apply_or_undo(&self, dir: InodeId, staging: &mut Staging<'_>) -> Result<Snapshot, ClientError> {
+    async fn apply_or_undo(
+        &self,
+        dir: InodeId,
+        is_new: bool,
+        staging: &mut Staging<'_>,
+    ) -> Result<Snapshot, ClientError> {
         let client = self.client;
         let mark = client.create_snapshot_of(dir, UNFINISHED, None).await.at(self.target)?;
         let error = match self.apply(dir, staging).boxed().await {
@@ -174,11 +179,19 @@ impl Receiver<'_> {
             Err(error) => error,
         };
         let undo = async {
-            client.remove_snapshot(&client.roll_back(&mark, &Progress::default()).await?).await?;
-            client.remove_snapshot(&mark).await
+            let kept = client.roll_back(&mark, &Progress::default()).await?;
+            // Somebody may have written meanwhile, but a new directory is closed to other users.
+            if is_new {
+                client.remove_snapshot(&kept).await?;
+            }
+            client.remove_snapshot(&mark).await.map(|()| kept.name)
         };
         Err(match undo.await {
-            Ok(()) => error,
+            Ok(_) if is_new => error,
+            Ok(kept) => partial(
+                error,
+                format!("the target is as before, and the snapshot {kept} keeps what was undone"),
+            ),
             Err(why) => {
                 partial(error, format!("the target is partly changed until the next receive ({why})"))
             }
@@ -193,7 +206,7 @@ impl Receiver<'_> {
             staging.remove().boxed().await?;
             client.setattr_at(dir, SetAttr { mtime, ..SetAttr::default() }, false).await?;
         }
-        client.create_snapshot_of(dir, &origin.name, Some(origin.id)).await
+        client.create_snapshot_of(dir, &origin.name, Some((origin.id, origin.at))).await
     }
 
     async fn fit(&self) -> Result<Fit, ClientError> {
@@ -208,7 +221,10 @@ impl Receiver<'_> {
                 true if client.diff_snapshots(same, None).await?.is_empty() => {
                     return Ok(Fit::Done(same.clone()));
                 }
-                true => "already, and has changed since: use `pohmelfs snapshot rollback`",
+                true => {
+                    "already, and has changed since: go on with a later stream, or go back with \
+                     `pohmelfs snapshot rollback`"
+                }
                 false => "that is not the one of the stream: remove it, or send a snapshot of another name",
             };
             return Err(self.refusal(format!("the target has a snapshot {} {text}", new.name)));

@@ -5,6 +5,7 @@ use futures::FutureExt;
 
 use super::step::{Action, Attributes, Names, Step, waves};
 use super::stream::{Header, Origin, Reader, encode};
+use crate::types::objects::Note;
 use crate::types::{FileKind, Name, Timestamp};
 
 fn header() -> Header {
@@ -53,6 +54,7 @@ fn every_action() -> Vec<Step> {
         step("d/g", Action::LinkFrom(names("d/f"))),
         step("h", Action::MoveFrom(names("d/g"))),
         step("d", Action::Remove),
+        step("h", Action::Note(Note::Tags, "t".into())),
         step("h", Action::Set(Attributes { mode: 0o640, uid: 4, gid: 5, atime, mtime, xattrs })),
     ]
 }

@@ -110,9 +110,8 @@ impl Sending {
             }
             let Some((step, reading)) = ahead.pop_front() else { break };
             if !step.is_valid() {
-                return Err(
-                    bad(format!("a stream cannot carry a tree of more than {DEPTH_MAX} levels")).into()
-                );
+                let error = bad(format!("a stream cannot carry a tree of more than {DEPTH_MAX} levels"));
+                return Err(ClientError::from(error).at(relative(&step.path[..step.path.len().min(8)])));
             }
             let pieces = match reading {
                 Some(reading) => {

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::types::objects::{NOTES_LEN_MAX, Note};
 use crate::types::{FileKind, INLINE_LEN_MAX, MODE_BITS, Name, Timestamp};
 
 /// Maximum number of names in a path: twice as many as the longest path of Linux has.
@@ -55,6 +56,8 @@ pub(super) enum Action {
     Resize(u64),
     /// The last step for each inode that has changed.
     Set(Attributes),
+    /// Replaces a note of S3; no bytes remove it. It follows the writes, which would remove an ETag.
+    Note(Note, Bytes),
 }
 
 /// All attributes that a copy keeps.
@@ -80,7 +83,7 @@ impl Step {
     pub(super) fn is_valid(&self) -> bool {
         let is_offset = |offset: u64| i64::try_from(offset).is_ok();
         let is_range = |range: &Range<u64>| !range.is_empty() && is_offset(range.end);
-        let depth_min = usize::from(!matches!(self.action, Action::Set(_)));
+        let depth_min = usize::from(!matches!(self.action, Action::Set(_) | Action::Note(..)));
         self.paths().all(|path| (depth_min..=DEPTH_MAX).contains(&path.len()))
             && match &self.action {
                 Action::Make { content, .. } => content.len() <= INLINE_LEN_MAX,
@@ -90,6 +93,7 @@ impl Step {
                         && ranges.is_sorted_by(|a, b| a.end <= b.start)
                 }
                 Action::Punch(range) | Action::Reserve(range) => is_range(range),
+                Action::Note(_, bytes) => bytes.len() <= NOTES_LEN_MAX,
                 Action::Resize(size) => is_offset(*size),
                 Action::Set(set) => set.mode <= MODE_BITS && set.uid.max(set.gid) < u32::MAX,
                 Action::MoveFrom(_) | Action::LinkFrom(_) | Action::Remove => true,

@@ -15,6 +15,7 @@ use super::step::{Action, Attributes, Names, SET_IDS, Step, private_mode, relati
 use super::stream::bad;
 use crate::connection::unexpected;
 use crate::error::At;
+use crate::types::objects::ObjectUpdate;
 use crate::types::{
     Access, CloneRange, Extent, FallocateMode, FileKind, FsError, InodeId, MakeNode, Name, Publish,
     RangeChange, Rename, RenameMode, Seen, SetAttr, SetTime, Update, UpdateReply, XattrMode,
@@ -107,6 +108,14 @@ impl<'a> Target<'a> {
             Action::Resize(size) => {
                 let set = SetAttr { size: Some(*size), ..SetAttr::default() };
                 client.setattr_at(self.file(path).await?, set, true).await?;
+            }
+            // Only a key for all files may change objects.
+            Action::Note(..) if client.key().is_some_and(|key| key.info().is_confined()) => {
+                self.progress.leave_out()
+            }
+            Action::Note(note, bytes) => {
+                let inode = self.unlocked(path).await?.attr.inode;
+                client.change_object(ObjectUpdate::Note(inode, *note, bytes.clone())).await?;
             }
             Action::Set(set) => {
                 self.set(&self.unlocked(path).await?, set).await?;

@@ -203,6 +203,7 @@ impl File {
             // away.
             Err(error) => {
                 logs::warn!(inode = self.inode().0, %error, "cannot store written bytes: other clients do not see them");
+                self.core().claims.note_unstored(self.inode(), Arc::<Inner>::downgrade(&self.0));
             }
         }
         if state.claim.take().is_some_and(|claim| (1..=WASTED_WRITES_MAX).contains(&claim.write_count)) {
@@ -243,6 +244,26 @@ mod tests {
     use super::*;
     use crate::OpenOptions;
     use crate::testing::{Fake, Fault};
+
+    /// The cluster has no data server, so a reader's recall ends the claim without the bytes.
+    #[tokio::test]
+    async fn a_snapshot_gets_no_confirmation_while_recalled_writes_are_not_stored() {
+        let fake = Fake::start(1, 0).await;
+        let client = fake.client_within(Duration::from_secs(2)).await;
+        let file = client.open("/f", OpenOptions::writing()).await.unwrap();
+        file.write_at(0, vec![7; 9_000].into()).await.unwrap();
+        let claims = &client.core.claims;
+        // The fake server grants no claims.
+        file.0
+            .state
+            .lock()
+            .await
+            .claim
+            .insert(claims.begin().unwrap())
+            .belongs_to(Arc::<Inner>::downgrade(&file.0));
+        assert!(claims.give_back(claims.last_number()).await);
+        assert!(!claims.store_all().await);
+    }
 
     /// The fake server delays the first write until the second one is done.
     #[tokio::test]

@@ -9,13 +9,14 @@ use super::super::lookup::usable_dir;
 use super::super::records::{Record, Slot, read};
 use super::super::txn::{Before, Step, Stop};
 use super::super::view::page;
-use super::super::{Touched, Txn, View, ViewError, access, bounds};
+use super::super::{Touched, Txn, View, ViewError, access, bounds, notes};
 use super::past::Past;
 use super::records::{
     self, COMMON, ENTRY, HEAD, Head, List, SCHEDULE, State, saved_for, snapshot_key, wrong,
 };
 use super::sight::{Asker, Sight};
 use super::{olds, walk};
+use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Schedule, Snapshot, SnapshotStep, Touch, Touches, Which};
 use crate::types::{Access, Cred, FsError, FsResult, InodeId, KeyInfo, Payload, Query, QueryReply, Update};
@@ -48,6 +49,7 @@ pub fn answer(
         }
         PastQuery::Paths { number, inodes } => paths(asker, *number, inodes),
         PastQuery::Schedules { after } => schedules_of(asker, *after),
+        PastQuery::Notes { number, inode } => notes_of(asker, *number, *inode),
     };
     match answer {
         Ok(answer) => Ok(Ok(answer)),
@@ -148,6 +150,18 @@ fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAn
         }
     }
     Ok(PastAnswer::At(reply))
+}
+
+fn notes_of(asker: Asker<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
+    let (sight, mut found) = (asker.open(number)?, Vec::new());
+    let (inode, _) = sight.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
+    if access::may(&inode, asker.cred, Access::READ) {
+        for note in Note::ALL {
+            let bytes = notes::get(&sight.past, id, &inode, note)?;
+            found.extend((!bytes.is_empty()).then_some((note, bytes)));
+        }
+    }
+    Ok(PastAnswer::Notes(found))
 }
 
 fn whole(asker: Asker<'_>, number: u32) -> Step<Sight<'_>> {

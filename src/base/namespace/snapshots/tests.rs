@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::super::ops::fixture::{Bench, T0, name};
 use super::super::records::{Inode, Record};
-use super::super::{Op, Reply, check, dump_record, keys};
+use super::super::{BackupStep, Op, Reply, check, dump_record, keys};
 use super::records::*;
 use super::{all, answer, in_the_way, schedules};
 use crate::golden;
@@ -94,6 +94,7 @@ fn a_bound_key_sees_only_what_lay_below_its_directory() {
     assert!(ask(&key, read(1, own)).is_ok());
     for (number, inode) in [(1, foreign), (2, foreign), (1, ROOT_INODE), (2, b)] {
         assert_eq!(ask(&key, read(number, inode)), Err(FsError::Stale));
+        assert_eq!(ask(&key, PastQuery::Notes { number, inode }), Err(FsError::Stale));
     }
     assert_eq!(
         ask(&KeyInfo { users: KeyUsers::SquashRoot, ..key.clone() }, read(1, own)),
@@ -135,6 +136,22 @@ fn a_schedule_keeps_its_count_and_what_is_held_or_was_sent_last() {
     assert_eq!(take(&mut bench, dir, "7"), Err(FsError::Exists));
     for bad in ["", "..", "a/b", "a\nb", "a@b", &"x".repeat(201)] {
         assert_eq!(take(&mut bench, dir, bad), Err(FsError::Invalid));
+    }
+}
+
+/// Leaders whose clocks differ by days each find a snapshot due.
+#[test]
+fn a_jumping_clock_removes_no_snapshot_before_its_time() {
+    const DAY_MS: u64 = 86_400_000;
+    let (mut bench, [(dir, _), _]) = two_trees();
+    run(&mut bench, SnapshotUpdate::Schedule(dir, vec![Period { secs: 86_400, keep: 3 }])).unwrap();
+    // The days that really pass before each snapshot, and the oldest snapshot afterwards.
+    for (days, oldest) in [(0, 1), (1, 1), (1, 1), (1, 2), (0, 3), (0, 3), (0, 3), (0, 3), (1, 4), (1, 8)] {
+        bench.command(Op::Backup(BackupStep::Ran { ms: days * DAY_MS })).unwrap();
+        let due = schedules(&bench.view).unwrap()[0].periods[0].1;
+        let (new, next) = (Box::new(new(dir, &due.to_string())), due.plus_millis(DAY_MS));
+        bench.command(Op::Snapshots(SnapshotStep::Take { new, period_secs: 86_400, due, next })).unwrap();
+        assert_eq!(all(&bench.view).unwrap().pop().unwrap().number, oldest);
     }
 }
 

@@ -1,7 +1,8 @@
 //! Takes, holds and removes snapshots, for clients and for schedules.
 //!
-//! Holds: retention counts snapshots, so a wrong clock does not remove them all at once.
+//! Holds: a schedule removes snapshots by their count and by the running time, never by a wall clock.
 
+use super::super::backups::Backups;
 use super::super::command::Caller;
 use super::super::records::read;
 use super::super::txn::{Overlay, Step};
@@ -10,6 +11,9 @@ use super::records::{HEAD, Head, List, REMOVED, SCHEDULE, STATE, State, of_dir, 
 use super::{olds, walk};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};
 use crate::types::{FsError, InodeId, Timestamp, UpdateReply};
+
+/// Leaders commit the running time once a minute, so it is behind by less than this.
+const RAN_LAG_MS: u64 = 120_000;
 
 pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SnapshotUpdate) -> Step<UpdateReply> {
     match *update {
@@ -75,11 +79,11 @@ fn find(txn: &Txn<'_>, number: u32, dir: Option<InodeId>) -> Step<Snapshot> {
 fn create(
     txn: &mut Txn<'_>,
     new: NewSnapshot,
-    taken: Timestamp,
+    at: Timestamp,
     uid: u32,
     period_secs: Option<u32>,
 ) -> Step<Snapshot> {
-    let (NewSnapshot { dir, name, id, is_backup, silent }, state) = (new, State::of(&txn.records)?);
+    let (NewSnapshot { dir, name, id, received, silent }, state) = (new, State::of(&txn.records)?);
     let is_too_long =
         silent.len() > Flush::SILENT_MAX || silent.iter().any(|label| label.len() > Flush::LABEL_LEN_MAX);
     if is_too_long || Snapshot::flaw_of_name(&name).is_some() {
@@ -98,10 +102,11 @@ fn create(
         dir,
         path,
         name,
-        taken,
+        taken: received.unwrap_or(at).min(at),
         uid,
         period_secs,
-        is_backup,
+        is_backup: received.is_some(),
+        ran_ms: ran_ms(&txn.records)?,
         silent,
         ..Snapshot::default()
     };
@@ -112,6 +117,10 @@ fn create(
     }
     walk::tie(&txn.records, dir, &[List { dir, number }])?;
     Ok(snapshot)
+}
+
+fn ran_ms(records: &Overlay<'_>) -> Result<u64, ViewError> {
+    Ok(Backups::read(records)?.map_or(0, |backups| backups.ran_ms))
 }
 
 fn path_of(txn: &mut Txn<'_>, mut id: InodeId) -> Result<String, ViewError> {
@@ -150,6 +159,9 @@ fn schedule(txn: &mut Txn<'_>, at: Timestamp, dir: InodeId, periods: &[Period]) 
     if periods.is_empty() {
         return Ok(txn.records.delete(&key)?);
     }
+    if Backups::read(&txn.records)?.is_none() {
+        txn.records.put(keys::BACKUPS, &Backups::begin(at))?;
+    }
     let old = read::<Schedule>(&txn.records, &key)?.map(|old| old.periods).unwrap_or_default();
     let due = |new: &Period| old.iter().find(|(old, _)| old.secs == new.secs).map_or(at, |(_, due)| *due);
     let schedule = Schedule {
@@ -182,14 +194,28 @@ fn take(
         if others.iter().any(|other| other.name == new.name) {
             new.name = format!("{}-{:08x}", new.name, new.id >> 96);
         }
-        schedule.path = create(txn, new, at, 0, Some(secs))?.path;
         // The next incremental backup needs the newest snapshot that was sent.
         let base = others.iter().find(|other| other.is_backup).map(|base| base.number);
         let own = others.iter().filter(|other| other.period_secs == Some(secs));
-        let mut surplus = own
+        let now_ms = ran_ms(&txn.records)?;
+        let (expired, young): (Vec<_>, Vec<_>) = own
             .skip(usize::from(rule.0.keep).saturating_sub(1))
-            .filter(|old| !old.is_held && Some(old.number) != base);
-        surplus.try_for_each(|old| remove(&txn.records, old))?;
+            .filter(|old| !old.is_held && Some(old.number) != base)
+            .partition(|old| has_served(old, rule.0, now_ms));
+        // A clock that never stops jumping must not use up the snapshots of the cluster.
+        if young.len() < Snapshot::OF_DIR_MAX {
+            schedule.path = create(txn, new, at, 0, Some(secs))?.path;
+        }
+        expired.into_iter().try_for_each(|old| remove(&txn.records, old))?;
     }
     Ok(txn.records.put(&key, &schedule)?)
+}
+
+/// True if the cluster has run for as long as the period's snapshots should reach back. Their count does not
+/// say that: each jump of a clock, and each change to or from a leader with a wrong one, adds a snapshot.
+fn has_served(snapshot: &Snapshot, period: Period, now_ms: u64) -> bool {
+    // A restore sets the running time to 0.
+    let age_ms = now_ms.checked_sub(snapshot.ran_ms).unwrap_or(now_ms);
+    age_ms.saturating_add(RAN_LAG_MS)
+        >= u64::from(period.keep.saturating_sub(1)) * u64::from(period.secs) * 1000
 }
