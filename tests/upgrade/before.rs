@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pohmelfs_kit::{Cluster, Load, Shape, until};
+use pohmelfs_kit::{Cluster, Load, Shape, content_of, until};
 
 use super::{is_led_by, label, upgrade};
 
@@ -98,5 +98,43 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     load.finish(&cluster).await.assert_clean("load while a program of before was replaced");
     blocks.finish(&cluster).await.assert_clean("blocks while a program of before was replaced");
     cluster.same_state().await;
+    assert_eq!(cluster.check().await, Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older program: POHMELFS_BEFORE=PATH"]
+async fn a_dump_of_an_earlier_release_is_restored_and_gets_snapshots() {
+    let before = PathBuf::from(std::env::var_os("POHMELFS_BEFORE").expect("POHMELFS_BEFORE=PATH"));
+    let mut cluster = Cluster::prepare(Shape { meta: 1, data: 1, ..Shape::default() }).await;
+    cluster.nodes[0].program = Some(before.clone());
+    cluster.start_all();
+    cluster.ready().await;
+    cluster.at_newest_level().await;
+    let (client, old, file) =
+        (cluster.client().await, content_of("old", 90_000), cluster.root().join("dump"));
+    client.mkdir("/d", 0o755).await.unwrap();
+    client.write("/f", old.clone()).await.unwrap();
+    client.link("/f", "/d/link").await.unwrap();
+    client.close().await;
+    let mut dump = std::process::Command::new(before);
+    dump.env("POHMELFS_CLUSTER", &cluster.meta()[0].address).arg("dump").arg(&file);
+    assert!(dump.status().unwrap().success());
+
+    cluster.nodes[0].kill();
+    cluster.nodes[0].wipe();
+    cluster.nodes[0].program = None;
+    cluster.nodes[0].start();
+    cluster.at_newest_level().await;
+    let restored = cluster.command(&["restore", file.to_str().unwrap()]);
+    assert!(restored.status.success(), "{restored:?}");
+    cluster.ready().await;
+    let client = cluster.client().await;
+    until("the end of the crawl", async || {
+        client.create_snapshot("/d", "s").await.map_err(|e| e.to_string())
+    })
+    .await;
+    client.write("/f", "new").await.unwrap();
+    assert!(cluster.command(&["fs", "clone", "/d@s", "/then"]).status.success());
+    assert!(client.read("/then/link").await.unwrap() == old);
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }

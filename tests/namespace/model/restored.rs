@@ -1,7 +1,8 @@
 //! A random namespace that is dumped and restored is the same, except for what belonged to sessions and
 //! servers.
 
-use pohmelfs_base::namespace::{SuperblockInfo, check, lineage, map, superblock};
+use pohmelfs_base::namespace::{SuperblockInfo, check, lineage, map, snapshots, superblock};
+use pohmelfs_base::types::snapshots::{NewSnapshot, SnapshotUpdate};
 
 use super::*;
 use crate::world::{T0, name, open_session};
@@ -235,4 +236,34 @@ fn a_cluster_refuses_a_dump_of_a_higher_format_level() {
         assert_eq!(apply_to(&mut view, T0 + 4, Op::Restore(step)), Ok(UpdateReply::Done));
     }
     assert_eq!(check(&view).unwrap(), Vec::<String>::new());
+}
+
+/// The inodes of a dump of level 3 lack their names, and `check` compares these once the crawl is over.
+#[test]
+fn a_dump_of_an_older_level_gets_snapshots_and_a_later_dump_keeps_them() {
+    let restore = |dump: &MemoryView, floor| {
+        let mut view = empty_cluster();
+        let steps = steps_of(dump, 17, floor).into_iter().map(Op::Restore);
+        for op in [Op::RaiseLevel(Level::SAFEGUARDS)].into_iter().chain(steps) {
+            apply_to(&mut view, T0 + 3, op).unwrap();
+        }
+        view
+    };
+    let mut world = run(seed() ^ 0xd33d, 400, 63);
+    world.command(Op::RaiseLevel(Level(3))).unwrap();
+    let view = restore(&world.view, FLOOR);
+    lives(&mut world, view);
+    let new = NewSnapshot { dir: ROOT_INODE, name: "s".into(), ..NewSnapshot::default() };
+    let create = Update::Snapshot(Box::new(SnapshotUpdate::Create(new)));
+    assert_eq!(world.update(&Cred::root(), create.clone()), Err(FsError::Busy));
+    while let Some(step) = snapshots::chore(&world.view).unwrap() {
+        world.command(Op::Snapshots(step)).unwrap();
+    }
+    world.update(&Cred::root(), create).unwrap();
+    let unlink = Unlink { parent: ROOT_INODE, name: name("after the restore"), dir: false };
+    world.update(&Cred::root(), Update::Unlink(unlink)).unwrap();
+    let (again, taken) = (restore(&world.view, FLOOR + (1 << 24)), snapshots::all(&world.view).unwrap());
+    assert!(taken[0].kept_records > 0);
+    assert_eq!((snapshots::all(&again).unwrap(), snapshots::chore(&again).unwrap()), (taken, None));
+    assert_eq!(check(&again).unwrap(), Vec::<String>::new());
 }
