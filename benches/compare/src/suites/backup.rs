@@ -18,8 +18,9 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
          Between two snapshots, {changes} small files are replaced by 4 KiB, and as many pages are overwritten.",
         len / MIB
     ));
-    for build in (0..plan.runs(1)).flat_map(|_| plan.builds()) {
-        let (ours, dir) = (Ours::start(plan, &build, 3, 3), tempfile::tempdir().unwrap());
+    for _ in 0..plan.runs(1) {
+        // An older build has no snapshots.
+        let (ours, dir) = (Ours::start(plan, &plan.builds()[0], 3, 3), tempfile::tempdir().unwrap());
         let client = wait(ours.cluster.client());
         wait(write(&client, (0..files).collect(), 100));
         wait(client.write("/tree/large", content_of("large", len))).unwrap();
@@ -32,7 +33,7 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
         wait(large.close()).unwrap();
         ours.order("snapshot create /tree two");
         let time = |words: &str| seconds(|| ours.order(&words.replace("DIR", dir.path().to_str().unwrap())));
-        let mut add = |what, figure| table.add(what, &build.column("POHMELFS"), figure);
+        let mut add = |what, figure| table.add(what, "POHMELFS", figure);
         add("`fs clone`, files/s", files as f64 / time("fs clone /tree@one /clone"));
         for (what, words) in [
             ("`snapshot diff`, s", "snapshot diff /tree@one two"),

@@ -294,10 +294,10 @@ fn noise(len: usize) -> Vec<u8> {
     bytes
 }
 
-const UNTAR: &str = r#"tar -xf "$TMPDIR/tree.tar""#;
+pub const UNTAR: &str = r#"tar -xf "$TMPDIR/tree.tar""#;
 
 /// Makes the archive for [`UNTAR`]: text files as long as source files. Returns their number.
-fn archive(plan: &Plan) -> usize {
+pub fn archive(plan: &Plan) -> usize {
     let (source, count, mut lengths) = (new_dir(), plan.size(5_000, 50), StdRng::seed_from_u64(1));
     for path in (0..count).map(|index| source.join(source_name(index))) {
         let text: Vec<u8> = noise(lengths.random_range(200..12_200)).iter().map(|b| b'a' + b % 26).collect();

@@ -4,11 +4,13 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use pohmelfs_base::types::{Name, ROOT_INODE, RenameMode};
 use pohmelfs_client::Client;
 use pohmelfs_kit::{Shape, content_of, until};
 
+use super::files::{UNTAR, archive};
 use crate::calls::rate_while;
-use crate::machine::{MIB, seconds, wait};
+use crate::machine::{MIB, output, seconds, shell, wait};
 use crate::names::Names;
 use crate::ours::{Ours, PATIENCE, disk_mib};
 use crate::plan::Plan;
@@ -18,23 +20,25 @@ use crate::table::{Table, median};
 const COLUMNS: [&str; 3] = ["no snapshot", "beside a snapshot", "under snapshot and quota"];
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let count = plan.size(10_000, 100);
-    let mut costs =
-        Table::new(format!("Files a second: {count} new files of 8 KiB, eight directories deep."))
-            .ratio(COLUMNS[2], COLUMNS[0]);
+    let (count, packed) = (plan.size(10_000, 100), archive(plan));
+    let mut costs = Table::new(format!(
+        "Files a second, eight directories deep: {count} of 8 KiB, and a tar of {packed}."
+    ))
+    .ratio(COLUMNS[1], COLUMNS[0])
+    .ratio(COLUMNS[2], COLUMNS[0]);
     let mut figures = Table::new("Three metadata and three data servers; six for the code.".into());
     let mut add = |row: &str, figure| figures.add(row, "figure", figure);
     for _ in 0..plan.runs(1) {
         // An older build has no snapshots.
         let ours = Ours::start(plan, &plan.builds()[0], 3, 3);
-        make(&ours, count, 0, &mut costs, &mut || ());
-        make(&ours, count, 1, &mut costs, &mut || ours.order("snapshot create /0 s"));
+        make(&ours, (count, packed), 0, &mut costs, &mut || ());
+        make(&ours, (count, packed), 1, &mut costs, &mut || ours.order("snapshot create /0 s"));
         let client = ours.uncached_client();
         add(
             "old records of a tree without snapshots",
             wait(client.snapshot("/0", "s")).unwrap().kept_records as f64,
         );
-        make(&ours, count, 2, &mut costs, &mut || {
+        make(&ours, (count, packed), 2, &mut costs, &mut || {
             ["snapshot create /2 s", "quota set /2 --bytes 1T"]
                 .into_iter()
                 .for_each(|words| ours.order(words))
@@ -47,7 +51,13 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
     vec![costs, figures]
 }
 
-fn make(ours: &Ours, count: u32, column: usize, table: &mut Table, prepare: &mut dyn FnMut()) {
+fn make(
+    ours: &Ours,
+    (count, packed): (u32, usize),
+    column: usize,
+    table: &mut Table,
+    prepare: &mut dyn FnMut(),
+) {
     let path = |mode| format!("{column}/{mode}/3/4/5/6/7/8");
     MODES.iter().for_each(|(_, mode)| ours.order(&format!("fs mkdir -p /{}", path(*mode))));
     prepare();
@@ -58,13 +68,17 @@ fn make(ours: &Ours, count: u32, column: usize, table: &mut Table, prepare: &mut
             (0..count).for_each(|number| fs::write(dir.join(number.to_string()), [7; 8192]).unwrap());
             File::open(&dir).unwrap().sync_all().unwrap();
         });
-        table.add(name, COLUMNS[column], f64::from(count) / took);
+        table.add(&format!("making, {name}"), COLUMNS[column], f64::from(count) / took);
+        let took = seconds(|| output(shell(&format!("{UNTAR} && sync .")).current_dir(&dir)));
+        table.add(&format!("unpacking, {name}"), COLUMNS[column], packed as f64 / took);
     }
 }
 
 /// The median time of a snapshot of the root, in milliseconds.
-fn take(client: &Client) -> f64 {
+fn take(plan: &Plan, client: &Client) -> f64 {
     let times = [(); 5].map(|()| {
+        // Writers gather bytes meanwhile.
+        std::thread::sleep(plan.time(2_000) / 4);
         let took = seconds(|| assert!(wait(client.create_snapshot("/", "timed")).unwrap().silent.is_empty()));
         wait(client.remove_snapshot(&wait(client.snapshot("/", "timed")).unwrap())).unwrap();
         1e3 * took
@@ -77,7 +91,7 @@ fn large(plan: &Plan, add: &mut dyn FnMut(&str, f64)) {
     let client = ours.uncached_client();
     for inodes in plan.inodes(&[10_000_000]) {
         names.fill(&ours, inodes);
-        add(&format!("a snapshot of {inodes} inodes, idle, ms"), take(&client));
+        add(&format!("a snapshot of {inodes} inodes, idle, ms"), take(plan, &client));
         let sides = [(); 4].map(|()| Side::ours(&ours, "writer", "writeback", None));
         let files = [0, 1, 2, 3].map(|at| File::create(sides[at].root.join(at.to_string())).unwrap());
         let goes_on = AtomicBool::new(true);
@@ -87,10 +101,13 @@ fn large(plan: &Plan, add: &mut dyn FnMut(&str, f64)) {
         };
         std::thread::scope(|scope| {
             scope.spawn(|| rate_while(4, PATIENCE / 30, &write));
-            add(&format!("a snapshot of {inodes} inodes, four writing mounts, ms"), take(&client));
+            add(&format!("a snapshot of {inodes} inodes, four writing mounts, ms"), take(plan, &client));
             goes_on.store(false, Relaxed);
         });
     }
+    let changes = plan.size(1_000, 100);
+    let row = format!("a diff of {changes} changes among these inodes, beside a busy neighbour, s");
+    add(&row, diff(plan, &client, &names, changes));
     let rate = || names.creates(&client, plan.time(5_000), 16).rate_when(|_| true);
     let (before, kept) = (rate(), wait(client.create_snapshot("/", "kept")).unwrap());
     // Each new name in an older directory leaves one old record.
@@ -103,9 +120,38 @@ fn large(plan: &Plan, add: &mut dyn FnMut(&str, f64)) {
     wait(client.close());
 }
 
+/// Moves all files into one tree. Its neighbour has a snapshot too, and so leaves old records all the time.
+fn diff(plan: &Plan, client: &Client, names: &Names, changes: usize) -> f64 {
+    let entries = wait(client.readdir_at(ROOT_INODE, false).all()).unwrap();
+    wait(client.mkdir("/tree", 0o755)).unwrap();
+    for name in entries.into_iter().map(|entry| entry.name) {
+        wait(client.rename(format!("/{name}"), format!("/tree/{name}"), RenameMode::NoReplace)).unwrap();
+    }
+    let neighbour = Names { dirs: vec![wait(client.mkdir("/busy", 0o755)).unwrap().inode] };
+    let [_, one] = ["/busy", "/tree"].map(|dir| wait(client.create_snapshot(dir, "one")).unwrap());
+    for change in 0..changes {
+        let (dir, name) = (names.dirs[change * names.dirs.len() / changes], Name::new(change.to_string()));
+        wait(client.create_at(dir, name.unwrap(), 0o644, true)).unwrap();
+    }
+    neighbour.creates(client, plan.time(5_000), 1);
+    let two = wait(client.create_snapshot("/tree", "two")).unwrap();
+    let took = std::thread::scope(|scope| {
+        let compare = || assert_eq!(wait(client.diff_snapshots(&one, Some(&two))).unwrap().len(), changes);
+        let timed = scope.spawn(move || seconds(compare));
+        while !timed.is_finished() {
+            neighbour.creates(client, plan.time(1_000), 1);
+        }
+        timed.join().unwrap()
+    });
+    for snapshot in [one, two] {
+        wait(client.remove_snapshot(&snapshot)).unwrap();
+    }
+    took
+}
+
 fn coded(plan: &Plan) -> f64 {
     let shape = Shape { data: 6, meta_timers: "rewrite_ms = 300".into(), ..Shape::default() };
-    let (ours, blocks) = (Ours::of(plan, &plan.builds()[0], shape), plan.size(64, 2));
+    let (ours, blocks) = (Ours::of(plan, &plan.builds()[0], shape), plan.size(64, 8));
     let client = ours.uncached_client();
     wait(client.write("/f", content_of("f", blocks * 4 * MIB))).unwrap();
     wait(client.close());
