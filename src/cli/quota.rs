@@ -141,7 +141,12 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Vec<Quota>, Fail
     let account = whose.account(client).await?;
     let old = client.quota(account).await?.limit;
     let limit = Limit::new(bytes.map_or(old.bytes, |max| max.0), inodes.map_or(old.inodes, |max| max.0));
-    match progress::waiting("counting the files", Box::pin(client.set_quota(account, limit, force))).await {
+    match progress::waiting(
+        "counting the files and telling the mounts",
+        Box::pin(client.set_quota(account, limit, force)),
+    )
+    .await
+    {
         Err(error) if error.fs() == Some(FsError::Quota) => {
             let usage = client.quota(account).await?.usage.unwrap_or_default();
             let (bytes, inodes) = (text::size(usage.used, false), usage.inodes());
@@ -150,7 +155,13 @@ async fn dispatch(client: &Client, command: &Command) -> Result<Vec<Quota>, Fail
             )))
         }
         Err(error) => Err(error.into()),
-        Ok(()) => Ok(vec![client.quota(account).await?]),
+        Ok(silent) => {
+            for mount in silent {
+                let mount = text::shown(mount.as_bytes());
+                text::note(&format!("pohmelfs: {mount} has not confirmed the limit: it is away or older\n"));
+            }
+            Ok(vec![client.quota(account).await?])
+        }
     }
 }
 
@@ -187,9 +198,9 @@ fn print_table(quotas: &[Quota]) -> Result<(), Failure> {
             quota.limit.inodes.map(|max| max.to_string()),
             quota.fill().map(|fill| format!("{}%", (fill * 100.0).floor())),
             Some(match quota.account {
-                Account::Dir(_) => text::shown(&quota.path),
                 Account::User(uid) => format!("user {}", owners.user(uid)),
                 Account::Group(gid) => format!("group {}", owners.group(gid)),
+                _ => text::shown(&quota.path),
             }),
         ];
         table += &line(cells.each_ref().map(|cell| cell.as_deref().unwrap_or("-")));

@@ -1,5 +1,6 @@
 //! `pohmelfs trash`: keeps removed files for a while, lists them, and brings them back.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -157,7 +158,8 @@ async fn dispatch(client: &Client, args: &TrashArgs) -> Result<ExitCode, Failure
             let (until, mut items) = (older_than.map(ago), client.trash(path).await?);
             items.retain(|item| until.is_none_or(|until| item.removed < until));
             progress::waiting("emptying", Box::pin(client.empty_trash(&items))).await?;
-            let bytes = items.iter().fold(0, |sum, item| item.used.saturating_add(sum));
+            let inodes = BTreeMap::from_iter(items.iter().map(|item| (item.inode, item.used)));
+            let bytes = inodes.values().fold(0, |sum, used| used.saturating_add(sum));
             let words = format!("Freed {} files and directories, {}.", items.len(), text::size(bytes, false));
             say(json!({ "inodes": items.len(), "bytes": bytes }), words, ExitCode::SUCCESS)
         }

@@ -66,6 +66,8 @@ pub(super) type Paid = Result<Option<Arc<Loan>>, Lack>;
 pub(super) enum Expense<'a> {
     Write(InodeId, u64),
     Logged(&'a Cred, &'a Update),
+    /// A user and a group get an inode with so many bytes.
+    Chown((u32, u32), u64),
 }
 
 #[derive(Debug, Default)]
@@ -87,6 +89,8 @@ pub(super) struct Loans {
 struct Book {
     /// The epoch for which the rest holds. `None` if the last answer was that there are no quotas.
     epoch: Option<Epoch>,
+    /// True if any user or group has a quota.
+    limits_owners: bool,
     /// Until then the client goes on without quotas, because the cluster has not answered.
     unasked_until: Option<Instant>,
     /// The payer and the mode of each inode, and when the cluster was asked.
@@ -108,6 +112,10 @@ impl Book {
         let free_if = |stays: bool| if stays { Ok(None) } else { Err(Lack::Room) };
         let (cred, update) = match expense {
             Expense::Write(file, len) => return of_file(file, len),
+            Expense::Chown(owner, bytes) => {
+                let payer = Payer { dir: None, owner: Some(owner) };
+                return Ok(self.limits_owners.then_some((payer, Amount { bytes, inodes: 1 })));
+            }
             Expense::Logged(cred, update) => (cred, update),
         };
         match update {
@@ -123,11 +131,6 @@ impl Book {
             Update::Range(range) if update.grows() => of_file(range.inode, range.len),
             Update::Rename(rename) if rename.from_parent != rename.to_parent => {
                 free_if(self.payer(rename.from_parent)?.0.dir == self.payer(rename.to_parent)?.0.dir)
-            }
-            Update::SetAttrs(attrs) if attrs.set.uid.or(attrs.set.gid).is_some() => {
-                let stays =
-                    |(uid, gid)| (attrs.set.uid.unwrap_or(uid), attrs.set.gid.unwrap_or(gid)) == (uid, gid);
-                free_if(self.payer(attrs.inode)?.0.owner.is_none_or(stays))
             }
             _ => Ok(None),
         }
@@ -176,6 +179,7 @@ impl Loans {
         match payer {
             None => self.free_in.store(epoch.0, Ordering::Relaxed),
             Some((payer, mode)) => {
+                book.limits_owners = payer.owner.is_some();
                 book.payers.insert(inode, (payer, mode, runtime::now()));
                 self.used.notify_one();
             }
@@ -215,9 +219,13 @@ impl Loans {
         Arc::new(Loan { number: book.last_number, session, due: self.due.clone() })
     }
 
-    /// Notes the answer to a request for `need`; `None` is a refusal.
-    pub(super) fn answered(&self, payer: Payer, need: Amount, purse: Option<Purse>) {
+    /// Notes the answer to a request for `need`; `None` is a refusal. An answer from before a change of the
+    /// limits is dropped.
+    pub(super) fn answered(&self, epoch: Epoch, payer: Payer, need: Amount, purse: Option<Purse>) {
         let (mut book, now) = (self.book.lock(), runtime::now());
+        if book.epoch != Some(epoch) {
+            return;
+        }
         if let Some(purse) = purse {
             book.purses.insert(payer, (purse, now));
         } else {

@@ -26,18 +26,49 @@ impl Client {
     /// Sets the quota of a directory, a user or a group; `Limit::default()` removes it. The first call in a
     /// cluster waits until all files are counted. Needs an admin's key.
     ///
+    /// When the call returns, all mounts keep the limit. The result names those that have not confirmed that.
+    ///
     /// # Errors
     /// [`FsError::Quota`] if the account uses more already, unless `force` is true.
-    pub async fn set_quota(&self, account: Account, limit: Limit, force: bool) -> Result<(), ClientError> {
+    pub async fn set_quota(
+        &self,
+        account: Account,
+        limit: Limit,
+        force: bool,
+    ) -> Result<Vec<String>, ClientError> {
+        let old = self.counted_limit(account).await?;
+        let is_lower = |new: Option<u64>, old: Option<u64>| new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX);
+        if is_lower(limit.bytes, old.bytes) || is_lower(limit.inodes, old.inodes) {
+            // Writes that have returned must count as used, and must not be refused.
+            self.flush_mounts().await?;
+        }
+        self.update_space(SpaceUpdate::SetLimit { account, limit, force }).await?;
+        if limit == Limit::default() { Ok(Vec::new()) } else { self.flush_mounts().await }
+    }
+
+    /// As [`Client::set_quota`], but waits for no mount: for an unused directory, or for a higher limit.
+    #[doc(hidden)]
+    pub async fn set_quota_at_once(
+        &self,
+        account: Account,
+        limit: Limit,
+        force: bool,
+    ) -> Result<(), ClientError> {
+        self.counted_limit(account).await?;
+        self.update_space(SpaceUpdate::SetLimit { account, limit, force }).await.map(drop)
+    }
+
+    /// The present limit, after all files are counted.
+    async fn counted_limit(&self, account: Account) -> Result<Limit, ClientError> {
         let root = self.with_cred(crate::types::Cred::root());
         let old = root.quota(account).await?;
         if old.usage.is_none() {
-            self.update_space(SpaceUpdate::SetLimit { account, limit: old.limit, force }).await?;
+            self.update_space(SpaceUpdate::SetLimit { account, limit: old.limit, force: false }).await?;
             while root.quota(account).await?.usage.is_none() {
                 runtime::sleep(COUNTING_PAUSE).await;
             }
         }
-        self.update_space(SpaceUpdate::SetLimit { account, limit, force }).await.map(drop)
+        Ok(old.limit)
     }
 
     /// The limit and the usage of any account, in constant time. Changes that mounts have not sent yet do not

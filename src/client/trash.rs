@@ -13,7 +13,7 @@ use futures::future::join_all;
 use super::connection::unexpected;
 use super::error::At;
 use super::{Client, ClientError};
-use crate::types::space::{SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed};
+use crate::types::space::{ItemId, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed};
 use crate::types::{FileKind, FsError, InodeId, Name, Timestamp};
 
 /// Removals that follow each other within this time count as one, such as one `rm -rf`.
@@ -28,7 +28,7 @@ pub struct RestoreOptions {
     /// Everything that was removed since then. By default the last removal: all items back to the last pause
     /// of a minute.
     pub since: Option<Timestamp>,
-    /// Only this item, which may be an older one of its path.
+    /// Only this inode, which may be an older one of its path.
     pub inode: Option<InodeId>,
     /// A path to use in place of the old one.
     pub to: Option<PathBuf>,
@@ -84,7 +84,7 @@ impl Client {
     /// If no server answers.
     pub async fn empty_trash(&self, items: &[Trashed]) -> Result<(), ClientError> {
         for items in items.chunks(SpaceUpdate::LIST_MAX) {
-            self.update_space(SpaceUpdate::Empty(items.iter().map(|item| item.inode).collect())).await?;
+            self.update_space(SpaceUpdate::Empty(items.iter().map(|item| item.id).collect())).await?;
         }
         Ok(())
     }
@@ -161,7 +161,8 @@ impl Client {
         to: &Path,
     ) -> Result<bool, ClientError> {
         let name = Name::new(to.file_name().unwrap_or_default().as_bytes())?;
-        match self.update_space(SpaceUpdate::Restore { below, inode: item.inode, parent, name }).await {
+        let restore = SpaceUpdate::Restore { below, item: item.id, inode: item.inode, parent, name };
+        match self.update_space(restore).await {
             Err(error) if error.is_exists() && item.kind == FileKind::Dir => Ok(false),
             other => other.map(|_| true).at(to),
         }
@@ -193,9 +194,11 @@ impl Client {
         {
             (dir, below) = self.living_dir(parent).await?;
         }
-        let (mut all, mut cursor) = (Vec::new(), Some(InodeId(0)));
+        let (mut all, mut cursor) = (Vec::new(), Some(ItemId::default()));
+        let rest = PathBuf::from_iter(path.iter().skip(dir.iter().count())).into_os_string().into_vec();
         while let Some(after) = cursor {
-            let answer = self.ask_space(SpaceQuery::Trash { below, after }).await.at(path)?;
+            let answer =
+                self.ask_space(SpaceQuery::Trash { below, path: rest.clone(), after }).await.at(path)?;
             let SpaceAnswer::Trash { items, next } = answer else { return Err(unexpected(&answer)) };
             for mut item in items {
                 item.path = dir.join(item.path()).into_os_string().into_vec();
@@ -204,7 +207,7 @@ impl Client {
             }
             cursor = next;
         }
-        all.sort_by_key(|item| item.removed);
+        all.sort_by_key(|item| item.id.number);
         let (items, above) = all.into_iter().partition(|item| item.path().starts_with(path));
         Ok((below, items, above))
     }
@@ -218,10 +221,11 @@ fn plan<'i>(
     options: &RestoreOptions,
 ) -> BTreeMap<PathBuf, &'i Trashed> {
     let mut removals = items.chunk_by(|earlier, later| later.removed <= earlier.removed.plus_millis(GAP_MS));
-    let since = options.since.or_else(|| removals.next_back().map(|last| last[0].removed));
+    let last = removals.next_back().unwrap_or_default();
+    let is_chosen = options.since.is_some() || options.inode.is_some();
     let mut plan = BTreeMap::new();
-    for item in items {
-        if options.inode.map_or(Some(item.removed) >= since, |inode| inode == item.inode) {
+    for item in if is_chosen { items } else { last } {
+        if options.inode.map_or(Some(item.removed) >= options.since, |inode| inode == item.inode) {
             plan.insert(target.iter().chain(item.path().iter().skip(path.iter().count())).collect(), item);
         }
     }

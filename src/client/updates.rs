@@ -37,7 +37,7 @@ pub(super) struct Updates {
 }
 
 impl Updates {
-    /// Sends an update in `session`.
+    /// Sends an update in `session`. If a quota may refuse it, expect [`UpdateReply::RoomIsLent`].
     ///
     /// # Errors
     /// When the namespace refuses the update; when the session is gone; when `deadline` has passed.
@@ -135,7 +135,9 @@ impl Updates {
                 Err(FsError::NoSpace) if ticket.is_refused_in_doubt(FsError::NoSpace) => {}
                 result => {
                     ticket.answered();
-                    ticket.learn(&result, then);
+                    let is_refused = matches!(result, Ok(UpdateReply::RoomIsLent));
+                    let refusal = Err(FsError::Quota);
+                    ticket.learn(if is_refused { &refusal } else { &result }, then);
                     self.connection.saw_epoch(epoch);
                     let Some(result) = ticket.meaning(result) else {
                         return Err(ClientError::GivenUp { after: began.elapsed() });

@@ -117,7 +117,7 @@ impl Controller {
         }
         let dir = client.setattr(&path, set, false).await?.inode;
         client.setxattr(&path, MARK, mark.to_owned()).await?;
-        client.set_quota(Account::Dir(dir), Limit::new(bytes, None), false).await.map_err(
+        client.set_quota_at_once(Account::Dir(dir), Limit::new(bytes, None), false).await.map_err(
             |error| match error.fs() {
                 Some(FsError::Quota) => {
                     Code::OutOfRange.because("the source is larger: ask for more storage")
@@ -164,7 +164,7 @@ impl Controller {
         let account = Account::Dir(self.volume(&request.volume_id).await?);
         let limit = self.client.quota(account).await?.limit;
         if limit.bytes.is_some_and(|bytes| bytes < wanted) {
-            self.client.set_quota(account, Limit::new(Some(wanted), limit.inodes), true).await?;
+            self.client.set_quota_at_once(account, Limit::new(Some(wanted), limit.inodes), true).await?;
             logs::info!(volume = request.volume_id, bytes = wanted, "volume expanded");
         }
         Ok(Capacity { bytes: signed(wanted.max(limit.bytes.unwrap_or(0))) })

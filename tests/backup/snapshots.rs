@@ -1,4 +1,5 @@
-//! A snapshot keeps its bytes through erasure coding, an overwrite, and the restore of a dump.
+//! A snapshot keeps its bytes through erasure coding, an overwrite, and the restore of a dump. The trash and
+//! the quotas survive that restore too.
 
 use pohmelfs_kit::{Cluster, Shape, content_of, until};
 use serde_json::Value;
@@ -23,6 +24,11 @@ async fn a_snapshot_shares_coded_blocks_and_survives_a_restore() {
             .unwrap();
     assert!(report["blocks"] == 1 && report["snapshots"]["kept_records"] == 0, "{report}");
     client.write("/d/f", content_of("new", 9_000)).await.unwrap();
+    run(&cluster, &["trash", "set", "/", "--keep", "1d"]).unwrap();
+    run(&cluster, &["quota", "set", "/", "--inodes", "99"]).unwrap();
+    client.write("/removed", content_of("removed", 9_000)).await.unwrap();
+    client.unlink("/removed").await.unwrap();
+    let quotas = client.quotas().await.unwrap();
     client.close().await;
 
     let file = cluster.root().join("dump");
@@ -30,7 +36,11 @@ async fn a_snapshot_shares_coded_blocks_and_survives_a_restore() {
     lose_all_metadata(&mut cluster).await;
     restore(&cluster, &file);
     cluster.ready().await;
+    let client = cluster.client().await;
+    assert_eq!(client.quotas().await.unwrap(), quotas);
+    run(&cluster, &["trash", "restore", "/removed"]).unwrap();
+    assert!(client.read("/removed").await.unwrap() == content_of("removed", 9_000));
     run(&cluster, &["fs", "clone", "/d@s", "/then"]).unwrap();
-    assert!(cluster.client().await.read("/then/f").await.unwrap() == old);
+    assert!(client.read("/then/f").await.unwrap() == old);
     assert_eq!(cluster.check().await, [""; 0]);
 }

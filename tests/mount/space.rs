@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use pohmelfs::types::KeyRole;
+use pohmelfs::types::space::{Account, Limit};
+use pohmelfs::types::{FsError, KeyRole, SetAttr};
 use pohmelfs_kit::cluster::Turn;
 use pohmelfs_kit::keyed::{Keyed, key, key_for};
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
@@ -34,8 +35,27 @@ async fn quotas_stop_the_write_itself_and_the_trash_brings_a_tree_back() {
         mounts.push(Mount::start(&cluster, name, flags).await);
     }
     play(&cluster, Place::default(), &["bytes", "inodes", "owners", "trees", "bad_input", "clear_all"]).await;
+    an_owner_logs_chown_within_the_quota(&cluster).await;
     cluster.has_blocks(0).await;
     assert_eq!(cluster.check().await, [""; 0]);
+}
+
+async fn an_owner_logs_chown_within_the_quota(cluster: &Cluster) {
+    let owner = cluster.client().await;
+    owner.set_quota(Account::User(2000), Limit::new(None, Some(80)), false).await.unwrap();
+    assert!(owner.start_write_back());
+    owner.mkdir("/gifts", 0o755).await.unwrap();
+    let mut logged = 0;
+    for number in 0..=80 {
+        let path = format!("/gifts/{number}");
+        owner.mkdir(&path, 0o755).await.unwrap();
+        let before = owner.write_back_use().changes;
+        let given = owner.setattr(&path, SetAttr { uid: Some(2000), ..SetAttr::default() }, false).await;
+        assert_eq!(given.err().map(|error| error.fs()), (number == 80).then_some(Some(FsError::Quota)));
+        logged += owner.write_back_use().changes - before;
+    }
+    assert!(logged > 0);
+    owner.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -49,13 +69,13 @@ async fn a_bound_key_sees_only_its_own_trash_and_lifts_no_quota() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_trash_gives_way_on_a_full_disk() {
     let turn = Turn::take().await;
-    let Some(disk) = SmallDisk::mount(96) else { return };
-    let places = [Place::default(), Place { parent: Some(disk.path()), ..Place::default() }];
+    let (Some(meta), Some(disk)) = (SmallDisk::mount(96), SmallDisk::mount(96)) else { return };
+    let places = [&meta, &disk].map(|disk| Place { parent: Some(disk.path()), ..Place::default() });
     let shape = Shape { meta: 1, data: 1, ..Shape::default() };
     let mut cluster = Cluster::prepare_at(shape, tempfile::tempdir().unwrap(), turn, &places);
     cluster.start_all();
     cluster.ready().await;
     cluster.at_newest_level().await;
-    let variables = vec![("DISK".into(), disk.path().into())];
-    play(&cluster, Place { variables, ..Place::default() }, &["short_space"]).await;
+    let variables = vec![("DISK".into(), disk.path().into()), ("META".into(), meta.path().into())];
+    play(&cluster, Place { variables, ..Place::default() }, &["short_space", "full_metadata"]).await;
 }

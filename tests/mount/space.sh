@@ -9,18 +9,15 @@ equal() { [ "$1" = "$2" ] || { echo "line ${BASH_LINENO[0]}: '$1' is not '$2'" >
 says() { local out; { out=$("${@:2}" 2>&1) && [[ $out == *"$1"* ]]; } || equal "${*:2}: $out" "$1"; }
 fails() { local out; { ! out=$("${@:2}" 2>&1) && [[ $out == *"$1"* ]]; } || equal "${*:2}: $out" "$1"; }
 soon() { for _ in {1..300}; do "$@" 2>/dev/null && return; sleep 0.2; done; "$@"; }
-# A mount hears of a new limit with the cluster's next answer.
-spread() { local m; for m in a b c d; do mkdir $m/news && rmdir $m/news && sync $m; done; }
 trash_has() { equal "$(p trash ls "$1" --json | wc -l)" "$2"; }
 # The user may not reach the directory of the program.
 as() { setpriv --reuid "$1" --regid "$1" --clear-groups "${@:2}" 9<"$PROGRAM"; }
 p_as() { as "$1" /proc/self/fd/9 "${@:2}"; }
-listing() { (cd "$1" && find . -printf '%p %i %m %U %s %l\n' | sort && find . -type f -exec md5sum {} + | sort); }
+listing() { (cd "$1" && find . -printf '%p %i %n %m %U %s %l\n' | sort && find . -type f -exec md5sum {} + | sort); }
 
 bytes() {
     mkdir -p a/q/{a,b,c,d}
     p quota set /q --bytes 32M
-    spread
     for m in a b c d; do
         for n in 1 2 3 4; do
             dd if=/dev/zero of=$m/q/$m/$n bs=128k count=400 2>dd.$m$n || true &
@@ -49,7 +46,6 @@ bytes() {
 inodes() {
     mkdir a/few
     p quota set /few --inodes 0.2k
-    spread
     mkdir a/few/dir
     fails 'quota exceeded' touch a/few/dir/{1..205}
     equal "$(find b/few -mindepth 1 | wc -l)" 200
@@ -59,7 +55,6 @@ owners() {
     chmod 755 .
     p quota set --user 1001 --bytes 3M
     p quota set --group 1002 --inodes 2
-    spread
     mkdir -m 777 a/all
     fails 'error writing' as 1001 dd if=/dev/zero of=a/all/big bs=128k count=40
     says '"bytes":3145728' p_as 1001 quota get --user 1001 --json
@@ -67,18 +62,26 @@ owners() {
     echo root >a/all/gift
     fails 'quota exceeded' chown 1001 a/all/gift
     fails "a/all/3': Disk quota" as 1002 touch a/all/{1,2,3}
+
+    # The mount owns the directory, and has no reason to ask the cluster.
+    as 1005 touch a/all/old{1..20}
+    sync a/all
+    p quota set --user 1005 --inodes 20
+    fails 'quota exceeded' as 1005 touch a/all/new
 }
 
 trees() {
     install -d -o 1003 a/home
     says 'kept for 7d' p trash set /home --keep '1 week'
     as 1003 bash -c 'mkdir -p a/home/t/{x,y/z} && cd a/home/t && seq 9000 | tee {x,y/z}/{1..20} >top && ln -s x link'
+    as 1003 ln a/home/t/x/1 a/home/t/y/twin
+    as 1003 ln a/home/t/x/2 a/home/outside
     local before
     before=$(listing a/home/t)
     as 1003 rm -rf a/home/t
     fails 'No such' ls b/home/t
     fails 'nothing of yours' p_as 1004 trash restore /home/t
-    says 'Restored 46 ' p_as 1003 trash restore /home/t
+    says 'Restored 47 ' p_as 1003 trash restore /home/t
     for m in a b; do equal "$(listing $m/home/t)" "$before"; done
 
     # A file comes back with the directories above it, and into a tree that was made again.
@@ -95,6 +98,11 @@ trees() {
     seq 9000 | cmp - b/home/old
     mv d/home/t/top d/home/old
     trash_has /home/old 1
+
+    # A file is kept even if its blocks were still on their way.
+    seq 900000 >a/home/long && rm a/home/long
+    p trash restore /home/long
+    seq 900000 | cmp - b/home/long
 
     p trash empty /home
     p trash set /home --keep 1s
@@ -150,6 +158,22 @@ short_space() {
     soon says 'gave way' p trash ls /
     trash_has /older 0
     p trash restore /newer
+}
+
+full_metadata() {
+    p fs mkdir /past /past/dir /before /during
+    p snapshot create /past monday
+    p fs rm -r /before
+    fallocate -l $(($(df --output=avail -k "$META" | tail -1) - 6000))k "$META/filler"
+    soon says 'pass the trash by' p trash ls /
+    p fs rm -r /during
+    trash_has /during 0
+    fails monday p fs rm -r /past/dir
+    p snapshot rm /past@monday
+    p fs rm -r /past/dir
+    trash_has /before 1
+    rm "$META/filler"
+    soon p trash restore /before
 }
 
 for story in "$@"; do

@@ -214,6 +214,7 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::Resent { done: 2, unused: InodeId(300) },
         UpdateReply::Lent(Some(super::space::AMOUNT)),
         UpdateReply::Snapshot(Box::new(super::snapshots::snapshot())),
+        UpdateReply::RoomIsLent,
     ]
 }
 

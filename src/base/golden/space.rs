@@ -10,6 +10,7 @@ pub(crate) const AMOUNT: Amount = Amount { bytes: 70_000, inodes: 4 };
 pub(crate) const LIMIT: Limit = Limit::new(Some(5), None);
 pub(crate) const TOTALS: TrashTotals =
     TrashTotals { inodes: 1, bytes: 2, given_up: 3, gave_way: Some(Timestamp(4)), is_bypassed: true };
+const ITEM: ItemId = ItemId { dir: DIR, number: 8 };
 const PAYER: Payer = Payer { dir: Some(DIR), owner: Some((6, 7)) };
 
 pub(super) fn updates() -> [SpaceUpdate; 6] {
@@ -20,17 +21,18 @@ pub(super) fn updates() -> [SpaceUpdate; 6] {
         SpaceUpdate::SetTrash { dir: DIR, keep_ms: Some(9) },
         SpaceUpdate::Restore {
             below: DIR,
+            item: ITEM,
             inode: InodeId(3),
             parent: InodeId(4),
             name: Name::new("a").unwrap(),
         },
-        SpaceUpdate::Empty(vec![DIR]),
+        SpaceUpdate::Empty(vec![ITEM]),
     ]
 }
 
 pub(super) const fn steps() -> [SpaceStep; 5] {
     use SpaceStep::*;
-    [Count, Expire, GiveWay(AMOUNT), Bypass(true), FirstTrash { keep_ms: 9 }]
+    [Count, Expire { ran_ms: 8 }, GiveWay(AMOUNT), Bypass(true), FirstTrash { keep_ms: 9 }]
 }
 
 pub(super) fn requests() -> Vec<MetaRequest> {
@@ -39,7 +41,7 @@ pub(super) fn requests() -> Vec<MetaRequest> {
         SpaceQuery::Room(DIR),
         SpaceQuery::Quota(Account::Dir(DIR)),
         SpaceQuery::Quotas { after: Some(Account::User(6)) },
-        SpaceQuery::Trash { below: DIR, after: InodeId(3) },
+        SpaceQuery::Trash { below: DIR, path: b"a".into(), after: ITEM },
         SpaceQuery::Keep(DIR),
     ];
     let past = PageTopic::Snapshot { number: 2, path: b"/a".into(), after: Cookie(3) };
@@ -51,14 +53,22 @@ pub(super) fn replies() -> Vec<MetaReply> {
     let usage = Some(Usage { used: 1, size: 2, files: 3, dirs: 4 });
     let quota = Quota { account: Account::Dir(DIR), path: b"/a".into(), limit: LIMIT, usage };
     let (removed, expires) = (Timestamp(5), Timestamp(6));
-    let item =
-        Trashed { inode: DIR, path: b"a".into(), kind: FileKind::Dir, used: 2, by: 3, removed, expires };
+    let item = Trashed {
+        inode: DIR,
+        path: b"a".into(),
+        kind: FileKind::Dir,
+        used: 2,
+        by: 3,
+        removed,
+        expires,
+        id: ITEM,
+    };
     let answers = [
         SpaceAnswer::Payer(Some((PAYER, 0o44))),
         SpaceAnswer::Room(Room { bytes: Some((1, 2)), inodes: None }),
         SpaceAnswer::Quota(quota.clone()),
         SpaceAnswer::Quotas { quotas: vec![quota], next: None },
-        SpaceAnswer::Trash { items: vec![item], next: Some(DIR) },
+        SpaceAnswer::Trash { items: vec![item], next: Some(ITEM) },
         SpaceAnswer::Keep { keep_ms: 9, totals: TOTALS },
     ];
     answers.map(|answer| MetaReply::Space(Ok(answer))).into()

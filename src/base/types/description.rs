@@ -222,7 +222,7 @@ const fn of_space(update: &SpaceUpdate) -> Description<'_> {
         SpaceUpdate::SetLimit { account: super::space::Account::Dir(dir), .. }
         | SpaceUpdate::SetTrash { dir, .. } => (Space::Stays, Need::Admin, reads(*dir, Use::Checked), 0),
         SpaceUpdate::SetLimit { .. } => (Space::Stays, Need::Admin, NOTHING, 0),
-        SpaceUpdate::Empty(inodes) => (Space::Stays, Need::Admin, NOTHING, size_of_val(inodes.as_slice())),
+        SpaceUpdate::Empty(items) => (Space::Stays, Need::Admin, NOTHING, size_of_val(items.as_slice())),
         SpaceUpdate::Borrow { .. } => (Space::Stays, Need::Write, NOTHING, 0),
         SpaceUpdate::Repay(numbers) => (Space::Stays, Need::Write, NOTHING, size_of_val(numbers.as_slice())),
         SpaceUpdate::Restore { inode, parent, name, .. } => {

@@ -6,15 +6,11 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{FileKind, FsError, InodeId, Name, Timestamp};
-
-/// The answer to an update that fits into a quota only if mounts do not spend their loans. The client sends
-/// it again. `FsError` cannot grow, so this takes the place of an error that has no other use.
-#[doc(hidden)]
-pub const ROOM_IS_LENT: FsError = FsError::Fenced;
+use super::{FileKind, InodeId, Name, Timestamp};
 
 /// Something that uses space, and may have a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Account {
     /// Everything below a directory.
     Dir(InodeId),
@@ -99,7 +95,15 @@ impl Quota {
     }
 }
 
-/// A file or directory in the trash.
+/// Identifies an item of the trash: its old directory, and a number that grows with each removal.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ItemId {
+    pub dir: InodeId,
+    pub number: u64,
+}
+
+/// A file or directory in the trash. A file with hard links is there once for each removed name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Trashed {
@@ -115,8 +119,10 @@ pub struct Trashed {
     pub by: u32,
     /// When it was removed.
     pub removed: Timestamp,
-    /// When it will be freed.
+    /// When it will be freed, at the earliest.
     pub expires: Timestamp,
+    #[doc(hidden)]
+    pub id: ItemId,
 }
 
 impl Trashed {
@@ -184,10 +190,10 @@ pub enum SpaceUpdate {
     Repay(Vec<u64>),
     /// 0 keeps nothing. With `None`, the directory follows those above it.
     SetTrash { dir: InodeId, keep_ms: Option<u64> },
-    /// Gives a name to an inode in the trash that was removed below the directory `below`.
-    Restore { below: InodeId, inode: InodeId, parent: InodeId, name: Name },
-    /// Takes inodes out of the trash for good.
-    Empty(Vec<InodeId>),
+    /// Gives a name to the inode of an item that was removed below the directory `below`.
+    Restore { below: InodeId, item: ItemId, inode: InodeId, parent: InodeId, name: Name },
+    /// Takes items out of the trash for good.
+    Empty(Vec<ItemId>),
 }
 
 impl SpaceUpdate {
@@ -201,8 +207,8 @@ impl SpaceUpdate {
 pub enum SpaceStep {
     /// Adds the next inodes to the sums.
     Count,
-    /// Frees what has expired in the trash.
-    Expire,
+    /// Adds to the running time of the trash, and frees what has expired.
+    Expire { ran_ms: u64 },
     /// Frees what would expire next, until the trash holds no more than this.
     GiveWay(Amount),
     /// Whether removals pass the trash by.
@@ -211,9 +217,14 @@ pub enum SpaceStep {
     FirstTrash { keep_ms: u64 },
 }
 
+impl SpaceStep {
+    /// The most running time that one step adds.
+    pub const RAN_MS_MAX: u64 = 60_000;
+}
+
 /// A question about quotas or the trash. New variants go to the end.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpaceQuery {
     /// The payer of a file, or of what is made in a directory.
     Payer(InodeId),
@@ -223,10 +234,12 @@ pub enum SpaceQuery {
     Quotas {
         after: Option<Account>,
     },
-    /// What the caller may restore of the things that were removed below a directory.
+    /// What the caller may restore of the things that were removed at `path` or below it, and of the
+    /// directories that led there. The path begins below the directory `below`.
     Trash {
         below: InodeId,
-        after: InodeId,
+        path: Vec<u8>,
+        after: ItemId,
     },
     /// For how long a directory keeps what is removed.
     Keep(InodeId),
@@ -247,7 +260,7 @@ pub enum SpaceAnswer {
     /// The paths begin below the directory.
     Trash {
         items: Vec<Trashed>,
-        next: Option<InodeId>,
+        next: Option<ItemId>,
     },
     Keep {
         keep_ms: u64,

@@ -173,6 +173,10 @@ pub enum UpdateReply {
     /// The snapshot that was taken.
     #[doc(hidden)]
     Snapshot(Box<super::snapshots::Snapshot>),
+    /// The update has changed nothing: it fits into a quota only after mounts have repaid their loans. The
+    /// client sends it again, as a new request.
+    #[doc(hidden)]
+    RoomIsLent,
 }
 
 /// The result of an update. The cluster remembers it for each session and request id.

@@ -4,7 +4,7 @@
 //! several files share. Each is counted under its first path in the order of names.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write;
+use std::io::{IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -25,6 +25,8 @@ use crate::types::space::{Account, Usage};
 use crate::types::{Attr, FileKind, FsError, InodeId, StorageClass};
 use crate::wire::message::{MetaReply, MetaRequest};
 
+/// A walk of so many inodes takes long enough to tell the user of sums.
+const LONG_WALK: usize = 100_000;
 /// Maximum number of blocks that one request lists. `PAGE_TIMEOUT` is the longest wait for its answer.
 const PAGE: u32 = 4096;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -125,14 +127,17 @@ pub(super) async fn du(client: &Client, args: &DuArgs) -> Result<ExitCode, Failu
     let mut failures = Failures::default();
     for path in &args.paths {
         let Some(attr) = failures.unless_refused(client.lstat(path).await)? else { continue };
-        if attr.kind == FileKind::Dir
-            && !(args.walk || args.stored || args.by_owner)
+        let sums_would_do = attr.kind == FileKind::Dir && !(args.walk || args.stored || args.by_owner);
+        if sums_would_do
             && let Some(sums) = Box::pin(kept_sums(client, path, attr.inode, args.max_depth)).await?
         {
             show(&sums, args)?;
             continue;
         }
         let mut entries = tree::list_tree(client, path, attr, |e| failures.refused(e)).await?;
+        if sums_would_do && entries.len() >= LONG_WALK && std::io::stderr().is_terminal() {
+            text::note("pohmelfs: after `pohmelfs quota set / --bytes none`, du answers at once\n");
+        }
         let mut seen = BTreeSet::new();
         entries.retain(|entry| seen.insert(entry.attr.inode));
         show(&sum_up(client, args, path, &entries, &mut failures).await?, args)?;

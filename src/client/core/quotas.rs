@@ -13,9 +13,10 @@ use super::super::metadata::retry::Patience;
 use super::super::metadata::session::Session;
 use super::Core;
 use crate::runtime::{self, Instant, StopSignal};
-use crate::types::space::{Amount, Payer, ROOM_IS_LENT, SpaceAnswer, SpaceQuery, SpaceUpdate};
+use crate::types::space::{Amount, Payer, SpaceAnswer, SpaceQuery, SpaceUpdate};
 use crate::types::{
-    Cred, ExtentSource, FileKind, FsError, InodeId, Query, ROOT_INODE, Update, UpdateReply, UpdateResult,
+    Attr, Cred, ExtentSource, FileKind, FsError, InodeId, Query, ROOT_INODE, Update, UpdateReply,
+    UpdateResult,
 };
 use crate::wire::message::{MetaReply, MetaRequest};
 
@@ -82,6 +83,7 @@ impl Core {
     }
 
     fn pay_now(&self, session: &Session, expense: Expense<'_>, spends: bool) -> Paid {
+        let expense = if self.has_no_quotas() { expense } else { self.with_new_owner(expense)? };
         loop {
             match self.loans.pay(self.connection.newest_epoch(), session.id(), expense, spends) {
                 Err(Lack::Payer(inode)) => self.derive_payer(inode)?,
@@ -90,13 +92,30 @@ impl Core {
         }
     }
 
+    /// The cost of a `chown` follows from the owned inode.
+    fn with_new_owner<'e>(&self, expense: Expense<'e>) -> Result<Expense<'e>, Lack> {
+        if let Expense::Logged(_, Update::SetAttrs(attrs)) = expense
+            && attrs.set.uid.or(attrs.set.gid).is_some()
+            && let old = self.owned_attr(attrs.inode).ok_or(Lack::Room)?
+            && let owner = (attrs.set.uid.unwrap_or(old.uid), attrs.set.gid.unwrap_or(old.gid))
+            && owner != (old.uid, old.gid)
+        {
+            return Ok(Expense::Chown(owner, old.used));
+        }
+        Ok(expense)
+    }
+
+    fn owned_attr(&self, inode: InodeId) -> Option<Attr> {
+        let query = Query::Here { start: inode, names: Vec::new() };
+        let reply = self.owner.usable()?.answer(&Cred::root(), &query)?.ok()?;
+        reply.attrs().pop().cloned()
+    }
+
     /// An owned inode has the quotas of its directory, so one question serves all files there. A file with
     /// several names is an exception: only the cluster knows in which directory it counts.
     fn derive_payer(&self, inode: InodeId) -> Result<(), Lack> {
         let dir = self.owner.policy_source(inode);
-        let query = Query::Here { start: inode, names: Vec::new() };
-        let reply = self.owner.usable().and_then(|grant| grant.answer(&Cred::root(), &query)?.ok());
-        match reply.as_ref().and_then(|reply| reply.attrs().pop()) {
+        match &self.owned_attr(inode) {
             Some(attr) if attr.kind == FileKind::Dir || attr.nlink == 1 => {
                 self.loans.follow(dir, attr).then_some(()).ok_or(Lack::Payer(dir))
             }
@@ -139,6 +158,15 @@ impl Core {
         })
     }
 
+    /// Makes all later changes follow the limits that the cluster has now.
+    pub(super) async fn learn_limits(&self) -> Result<(), ClientError> {
+        self.connection.refresh_map(self.deadline()).await?;
+        if !self.has_no_quotas() && self.loans.was_free() {
+            self.learn_payer(ROOT_INODE, self.deadline()).await?;
+        }
+        Ok(())
+    }
+
     async fn learn_outlook(&self) -> Result<(), ClientError> {
         if !self.loans.was_free() {
             return self.learn_payer(ROOT_INODE, self.deadline()).await;
@@ -163,7 +191,7 @@ impl Core {
     }
 
     async fn borrow(&self, session: &Arc<Session>, payer: Payer, need: Amount) -> Result<(), ClientError> {
-        let loan = self.loans.begin(payer, session.id());
+        let (epoch, loan) = (self.connection.newest_epoch(), self.loans.begin(payer, session.id()));
         let update = Update::Space(SpaceUpdate::Borrow { number: loan.number, payer, need });
         let purse = match self.updates.send(session, &Cred::root(), update, self.deadline()).await {
             Ok(UpdateReply::Lent(amount)) => {
@@ -173,7 +201,7 @@ impl Core {
             Err(ClientError::Fs(FsError::Quota)) => None,
             Err(error) => return Err(error),
         };
-        self.loans.answered(payer, need, purse);
+        self.loans.answered(epoch, payer, need, purse);
         Ok(())
     }
 
@@ -194,8 +222,8 @@ impl Core {
                 None => self.updates.send_for_sure(session, cred, update.clone()).await,
             };
             match sent {
-                Err(ClientError::Fs(ROOM_IS_LENT)) if runtime::now() < until => runtime::sleep(PAUSE).await,
-                Err(ClientError::Fs(ROOM_IS_LENT)) => return Err(FsError::Quota.into()),
+                Ok(UpdateReply::RoomIsLent) if runtime::now() < until => runtime::sleep(PAUSE).await,
+                Ok(UpdateReply::RoomIsLent) => return Err(FsError::Quota.into()),
                 other => break other?,
             }
         };

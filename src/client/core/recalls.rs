@@ -56,10 +56,12 @@ async fn give_back(core: &Core, claim: Claim) -> Claim {
             logs::debug!(%error, "cannot tell a reader the size of a file: it will ask again");
         }
     } else if claim.is_flush() {
+        // `quota set` waits for this answer too: no later change may go by the old limits.
+        let has_limits = Box::pin(core.learn_limits()).await.is_ok();
         // The files come first, because a file of an owner publishes into the log.
         let has_files = core.claims.store_all().await;
         let has_log = core.owner.flush_log(Some(core.deadline())).await.is_ok();
-        let inode = if has_files && has_log && core.connection.is_own(claim.session) {
+        let inode = if has_limits && has_files && has_log && core.connection.is_own(claim.session) {
             Claim::FLUSHED
         } else {
             claim.inode

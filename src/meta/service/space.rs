@@ -4,8 +4,8 @@ use super::Service;
 use crate::namespace;
 use crate::net::PeerInfo;
 use crate::runtime::Instant;
-use crate::types::space::{ROOM_IS_LENT, SpaceQuery};
-use crate::types::{Cred, FsError, Level};
+use crate::types::space::SpaceQuery;
+use crate::types::{Cred, FsError, Level, UpdateReply};
 use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
 
@@ -27,7 +27,7 @@ impl Service {
 /// An older client cannot wait for lent room, so for that client the quota is full.
 pub(super) fn as_known_to(caller: &PeerInfo, mut reply: MetaReply) -> MetaReply {
     if let MetaReply::Updated { result, .. } | MetaReply::Changed { result, .. } = &mut reply
-        && matches!(result, Err(ROOM_IS_LENT))
+        && matches!(result, Ok(UpdateReply::RoomIsLent))
         && !caller.program.levels.has(Level::SAFEGUARDS)
     {
         *result = Err(FsError::Quota);

@@ -11,7 +11,7 @@ use super::lookup::{lookup, unavailable};
 use super::reports::{entry, json};
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, Which};
-use crate::types::space::{Quota, SpaceAnswer, SpaceQuery, Trashed};
+use crate::types::space::{ItemId, Quota, SpaceAnswer, SpaceQuery, Trashed};
 use crate::types::{Cookie, Cred, FsError, InodeId, Name, Query, QueryReply};
 use crate::wire::status::holdings::{Holdings, PastFiles, QuotaStatus, Removal, SnapshotStatus, TrashStatus};
 use crate::wire::status::{StatusError, percent_encode};
@@ -133,10 +133,11 @@ async fn schedule_late(parts: &Observed) -> Result<u64, StatusError> {
 
 async fn trash(parts: &Observed, path: Vec<u8>) -> Result<TrashStatus, StatusError> {
     let dir = lookup(parts, path).await?;
-    let (mut all, mut cursor) = (Vec::new(), Some(InodeId(0)));
+    let (mut all, mut cursor) = (Vec::new(), Some(ItemId::default()));
     for _ in 0..TRASH_PAGES_MAX {
         let Some(after) = cursor else { break };
-        let answer = ask_space(parts, SpaceQuery::Trash { below: InodeId(dir.attr.inode), after }).await?;
+        let query = SpaceQuery::Trash { below: InodeId(dir.attr.inode), path: Vec::new(), after };
+        let answer = ask_space(parts, query).await?;
         let SpaceAnswer::Trash { items, next } = answer else { return Err(mismatch()) };
         all.extend(items);
         cursor = next;

@@ -16,8 +16,8 @@ use crate::content_of;
 
 const BYTES_MAX: u64 = 8 << 20;
 const FILE_LEN: usize = 9_000;
-/// Longer than any jump of a clock.
-const KEEP: Duration = Duration::from_secs(1_000_000_000);
+/// Shorter than many jumps of clocks, and much longer than the pause before a restore.
+const KEEP: Duration = Duration::from_secs(200);
 const PAUSE: Duration = Duration::from_millis(60);
 
 /// Works in a new directory `top` for about `span`, and returns the rules that were broken.
@@ -46,7 +46,7 @@ pub async fn run(addresses: Vec<NodeAddress>, top: String, span: Duration) -> Ve
 async fn prepare(admin: &Client, top: &str) -> Result<Account, ClientError> {
     let account = Account::Dir(admin.mkdir_all(top, 0o755).await?.inode);
     admin.set_trash(top, Some(KEEP)).await?;
-    admin.set_quota(account, Limit::new(Some(BYTES_MAX), None), false).await.map(|()| account)
+    admin.set_quota(account, Limit::new(Some(BYTES_MAX), None), false).await.map(|_| account)
 }
 
 async fn tidy(admin: &Client, top: &str) -> Result<(), ClientError> {

@@ -126,6 +126,7 @@ impl Script {
             UpdateReply::Removed(Some(attr)) => format!("removed: {}", stat(&attr)),
             UpdateReply::Locked => "locked".into(),
             UpdateReply::Owner(outcome) => format!("{outcome:?}"),
+            UpdateReply::RoomIsLent => "room is lent".into(),
             UpdateReply::Lent(amount) => format!("{amount:?}"),
             UpdateReply::Snapshot(snapshot) => format!("snapshot {}", snapshot.number),
             UpdateReply::Resent { done, .. } => format!("{done} done"),

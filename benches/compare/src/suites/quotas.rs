@@ -52,7 +52,10 @@ fn make_and_remove(ours: &Ours, count: u32, column: &str, table: &mut Table) {
             File::open(&dir).unwrap().sync_all().unwrap();
         });
         table.add(&format!("making, {name}"), column, f64::from(count) / made);
-        let removed = seconds(|| fs::remove_dir_all(&top).unwrap());
+        let removed = seconds(|| {
+            fs::remove_dir_all(&top).unwrap();
+            File::open(&side.root).unwrap().sync_all().unwrap();
+        });
         table.add(&format!("removing, {name}"), column, f64::from(count) / removed);
     }
 }

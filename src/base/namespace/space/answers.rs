@@ -2,17 +2,19 @@
 //!
 //! The functions read through a run of commands that writes nothing, because a run caches the directories.
 
+use std::collections::btree_map::{BTreeMap, Entry};
+
 use super::super::records::{Inode, read};
 use super::super::txn::{Step, Stop};
 use super::super::{Txn, View, ViewError, access, names};
 use super::records::{
-    self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, SUMS, State, Sums, account_key, key,
+    self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, SUMS, State, Sums, account_key, item_key, key,
 };
 use super::{sums, trash};
 use crate::types::space::{
-    Account, Limit, Payer, Quota, Room, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed,
+    Account, ItemId, Limit, Payer, Quota, Room, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed,
 };
-use crate::types::{Access, Cred, FsError, FsResult, InodeId, ROOT_INODE, Timestamp};
+use crate::types::{Access, Cred, FsError, FsResult, InodeId, ROOT_INODE};
 
 /// A page ends when its paths have this many bytes.
 const PATHS_LEN_MAX: usize = 256 << 10;
@@ -26,8 +28,8 @@ pub struct Outlook {
     pub had_trash: bool,
     /// The trash.
     pub trash: TrashTotals,
-    /// When the next item expires.
-    pub next_expiry: Option<Timestamp>,
+    /// The running time until the next item is due.
+    pub due_in_ms: Option<u64>,
 }
 
 /// The state of the sums and the trash.
@@ -41,7 +43,7 @@ pub fn outlook(view: &dyn View) -> Result<Outlook, ViewError> {
         is_counting: state.has_sums() && !state.is_counted(),
         had_trash: state.had_rule,
         trash: state.trash,
-        next_expiry: first.map(|(_, Expiry(at))| at),
+        due_in_ms: first.map(|(_, Expiry { due_ms, .. })| due_ms.saturating_sub(state.ran_ms)),
     })
 }
 
@@ -72,7 +74,7 @@ fn decide(txn: &mut Txn<'_>, cred: &Cred, query: SpaceQuery) -> Step<SpaceAnswer
         SpaceQuery::Room(id) => SpaceAnswer::Room(room(txn, id)?),
         SpaceQuery::Quota(account) => SpaceAnswer::Quota(quota(txn, cred, account)?),
         SpaceQuery::Quotas { after } => quotas(txn, cred, after)?,
-        SpaceQuery::Trash { below, after } => items(txn, cred, below, after)?,
+        SpaceQuery::Trash { below, path, after } => items(txn, cred, below, &path, after)?,
         SpaceQuery::Keep(dir) => {
             SpaceAnswer::Keep { keep_ms: trash::rule(txn, None, dir)?.1, totals: state.trash }
         }
@@ -115,7 +117,7 @@ fn quota(txn: &mut Txn<'_>, cred: &Cred, account: Account) -> Step<Quota> {
             for dir in &way {
                 access::require(&txn.named(*dir)?, cred, Access::EXEC)?;
             }
-            let path = path_of(txn, &way)?;
+            let path = path_of(txn, &mut BTreeMap::new(), &way)?;
             [b"/", path.strip_suffix(b"/").unwrap_or_default()].concat()
         }
         Account::User(uid) if cred.is_root() || cred.uid == uid => Vec::new(),
@@ -150,43 +152,79 @@ fn quotas(txn: &mut Txn<'_>, cred: &Cred, after: Option<Account>) -> Step<SpaceA
     Ok(SpaceAnswer::Quotas { quotas, next: None })
 }
 
-fn items(txn: &mut Txn<'_>, cred: &Cred, below: InodeId, after: InodeId) -> Step<SpaceAnswer> {
+/// A directory that is off the wanted path costs one look, however many items it has.
+fn items(
+    txn: &mut Txn<'_>,
+    cred: &Cred,
+    below: InodeId,
+    wanted: &[u8],
+    mut after: ItemId,
+) -> Step<SpaceAnswer> {
     access::require(&txn.dir(below)?, cred, Access::EXEC)?;
-    let page = records::page::<Item>(&txn.records, ITEM, Some(&key(ITEM, after.0)), SpaceUpdate::LIST_MAX)?;
-    let (mut items, mut len) = (Vec::new(), 0);
-    for (count, (key, item)) in (1..).zip(page) {
-        let id = InodeId(records::last(&key)?);
-        if let Some(way) = trash::way_to(txn, cred, &item, below)?
-            && let inode = txn.named(id)?
-            && trash::is_for(&item, &inode, cred)
-        {
-            let mut path = path_of(txn, &way.dirs)?;
-            if way.is_broken {
-                path.extend(format!("#{}/", item.dir).bytes());
+    let (mut items, mut len, mut known) = (Vec::new(), 0, BTreeMap::new());
+    for _ in 0..SpaceUpdate::LIST_MAX {
+        let Some((_, item)) = records::page::<Item>(&txn.records, ITEM, Some(&item_key(after)), 1)?.pop()
+        else {
+            return Ok(SpaceAnswer::Trash { items, next: None });
+        };
+        after = item.id;
+        let way = trash::way_to(txn, cred, &item, below)?;
+        let dir = way.dirs.map(|dirs| path_of(txn, &mut known, &dirs)).transpose()?;
+        let Some(mut path) = dir.filter(|dir| are_in_line(dir, wanted)) else {
+            // Where a broken way leads depends on the item.
+            if !way.is_broken {
+                after.number = u64::MAX;
             }
-            path.extend(item.name.as_bytes());
-            len += path.len();
-            let Item { by, removed, expires, .. } = item;
-            items.push(Trashed { inode: id, path, kind: inode.kind, used: inode.used, by, removed, expires });
+            continue;
+        };
+        if way.is_broken {
+            path.extend(format!("#{}/", item.id.dir).bytes());
         }
-        if count == SpaceUpdate::LIST_MAX || len > PATHS_LEN_MAX {
-            return Ok(SpaceAnswer::Trash { items, next: Some(id) });
+        path.extend(item.name.as_bytes());
+        if are_in_line(&path, wanted)
+            && let found = txn.named(item.inode)?
+            && trash::is_for(&item, &found, cred)
+        {
+            len += path.len();
+            let Item { id, inode, by, removed, expires, .. } = item;
+            items.push(Trashed { inode, path, kind: found.kind, used: found.used, by, removed, expires, id });
+        }
+        if len > PATHS_LEN_MAX {
+            break;
         }
     }
-    Ok(SpaceAnswer::Trash { items, next: None })
+    Ok(SpaceAnswer::Trash { items, next: Some(after) })
+}
+
+/// True if one path begins with the other.
+fn are_in_line(one: &[u8], other: &[u8]) -> bool {
+    let [one, other] =
+        [one, other].map(|path| path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()));
+    one.zip(other).all(|(one, other)| one == other)
 }
 
 /// The names of living or trashed directories in reverse order, each followed by a slash.
-fn path_of(txn: &mut Txn<'_>, way: &[InodeId]) -> Result<Vec<u8>, ViewError> {
+fn path_of(
+    txn: &mut Txn<'_>,
+    known: &mut BTreeMap<InodeId, Vec<u8>>,
+    way: &[InodeId],
+) -> Result<Vec<u8>, ViewError> {
     let mut path = Vec::new();
     for &id in way.iter().rev() {
-        let dir = txn.named(id)?;
-        let name = match dir.nlink {
-            0 => read::<Item>(&txn.records, &key(ITEM, id.0))?.map(|item| item.name),
-            _ => names::name_of(&txn.records, id, &dir)?,
-        };
-        path.extend(name.map_or_else(|| format!("#{id}").into_bytes(), |name| name.as_bytes().to_vec()));
+        path.extend_from_slice(match known.entry(id) {
+            Entry::Occupied(name) => name.into_mut(),
+            Entry::Vacant(free) => free.insert(name_of(txn, id)?),
+        });
         path.push(b'/');
     }
     Ok(path)
+}
+
+fn name_of(txn: &mut Txn<'_>, id: InodeId) -> Result<Vec<u8>, ViewError> {
+    let dir = txn.named(id)?;
+    let name = match dir.nlink {
+        0 => trash::item_of(&txn.records, id)?.map(|item| item.name),
+        _ => names::name_of(&txn.records, id, &dir)?,
+    };
+    Ok(name.map_or_else(|| format!("#{id}").into_bytes(), |name| name.as_bytes().to_vec()))
 }

@@ -1,8 +1,8 @@
 //! Sums, quotas and the trash (decision 0049).
 //!
 //! No operation knows of them. `apply` runs each change through [`accounted`], which looks at what was
-//! written: it moves the sums, takes the change back if it exceeds a quota, and keeps what has lost its last
-//! name. Holds: a cluster without quotas and trash pays one cached read for each change.
+//! written: it moves the sums, takes the change back if it exceeds a quota, and keeps the names that were
+//! removed. Holds: a cluster without quotas and trash pays one cached read for each change.
 //!
 //! Reading order: `records`, `sums`, `quotas`, `trash`, `answers`, `verify`.
 
@@ -44,7 +44,7 @@ pub(super) fn accounted(
     run: &mut dyn FnMut(&mut Txn<'_>) -> Step<UpdateReply>,
 ) -> Step<UpdateReply> {
     let state = State::of(&txn.records)?;
-    if !state.has_sums() && state.rule_count == 0 {
+    if !state.has_sums() && !state.has_trash() {
         return run(txn);
     }
     let superblock = txn.founded()?.clone();
@@ -59,12 +59,12 @@ pub(super) fn accounted(
             && let Some(refusal) = quotas::refusal(&txn.records, &moves, caller, update)?
         {
             txn.take_back(before, superblock)?;
-            return Err(refusal.into());
+            return Ok(refusal?);
         }
         moves.store(&txn.records)?;
     }
     if let Author::Waiting(caller, _) | Author::Returned(caller) = author
-        && state.rule_count > 0
+        && state.has_trash()
     {
         trash::follow(txn, &before, caller)?;
     }
@@ -88,12 +88,13 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SpaceUpdat
             numbers.iter().try_for_each(|number| quotas::repay(&txn.records, caller.session, *number))?;
         }
         SpaceUpdate::SetTrash { dir, keep_ms } => trash::set(txn, *dir, *keep_ms)?,
-        SpaceUpdate::Restore { below, inode, parent, name } => {
-            return trash::restore(txn, caller, *below, *inode, *parent, name).map(UpdateReply::Attr);
+        SpaceUpdate::Restore { below, item, inode, parent, name } => {
+            return trash::restore(txn, caller, *below, (*item, *inode), *parent, name)
+                .map(UpdateReply::Attr);
         }
-        SpaceUpdate::Empty(inodes) => {
-            bounded(inodes.len())?;
-            inodes.iter().try_for_each(|inode| trash::free(txn, *inode, caller.at))?;
+        SpaceUpdate::Empty(items) => {
+            bounded(items.len())?;
+            items.iter().try_for_each(|item| trash::take(txn, *item, caller.at))?;
         }
     }
     Ok(UpdateReply::Done)
@@ -102,8 +103,8 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SpaceUpdat
 pub(super) fn step(txn: &mut Txn<'_>, at: Timestamp, step: SpaceStep) -> Step<UpdateReply> {
     match step {
         SpaceStep::Count => sums::count_more(txn)?,
-        SpaceStep::Expire => trash::shrink(txn, at, None)?,
-        SpaceStep::GiveWay(rest) => trash::shrink(txn, at, Some(rest))?,
+        SpaceStep::Expire { ran_ms } => trash::expire(txn, at, ran_ms)?,
+        SpaceStep::GiveWay(rest) => trash::give_way(txn, at, rest)?,
         SpaceStep::Bypass(is_on) => State::change(&txn.records, |state| state.trash.is_bypassed = is_on)?,
         SpaceStep::FirstTrash { .. } if State::of(&txn.records)?.had_rule => {}
         SpaceStep::FirstTrash { keep_ms } => trash::set(txn, crate::types::ROOT_INODE, Some(keep_ms))?,

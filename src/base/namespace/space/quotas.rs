@@ -10,8 +10,8 @@ use super::super::txn::{Overlay, Step};
 use super::super::{Txn, View, ViewError};
 use super::records::{self, LENT, LIMIT, LOAN, Lent, Loan, SUMS, State, Sums, account_key, key, loan_key};
 use super::sums::{self, Moves};
-use crate::types::space::{Account, Amount, Limit, Payer, ROOM_IS_LENT, SpaceUpdate};
-use crate::types::{FsError, SessionId, Timestamp, Update};
+use crate::types::space::{Account, Amount, Limit, Payer, SpaceUpdate};
+use crate::types::{FsError, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
 
 /// A loan takes this part of the free room, so that other mounts find room too.
 const LOAN_PARTS: u64 = 8;
@@ -48,13 +48,13 @@ pub(super) fn set(txn: &mut Txn<'_>, account: Account, limit: Limit, force: bool
     Ok(())
 }
 
-/// Why the quotas refuse an update with these moves, if they do.
+/// The answer to an update with these moves, if the quotas refuse it.
 pub(super) fn refusal(
     records: &Overlay<'_>,
     moves: &Moves,
     caller: &Caller<'_>,
     update: &Update,
-) -> Result<Option<FsError>, ViewError> {
+) -> Result<Option<UpdateResult>, ViewError> {
     let mut crowded = Vec::new();
     for (&account, &moved) in &moves.sums {
         let mut growth = moved;
@@ -71,7 +71,7 @@ pub(super) fn refusal(
                 || (growth.inodes() > 0 && is_over(limit.inodes, total.inodes(), lent.inodes))
         };
         if exceeds(Amount::default()) {
-            return Ok(Some(FsError::Quota));
+            return Ok(Some(Err(FsError::Quota)));
         }
         if exceeds(records::of::<Lent>(records, LENT, account)?.amount)
             && !is_paid(records, caller, update, account)?
@@ -83,7 +83,7 @@ pub(super) fn refusal(
     for account in &crowded {
         records::change(records, &account_key(LENT, *account), |lent: &mut Lent| lent.wanted_until = until)?;
     }
-    Ok((!crowded.is_empty()).then_some(ROOM_IS_LENT))
+    Ok((!crowded.is_empty()).then_some(Ok(UpdateReply::RoomIsLent)))
 }
 
 /// True for a publish of writes that have returned under a loan. Such a publish brings their time.

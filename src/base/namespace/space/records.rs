@@ -8,8 +8,9 @@
 //! 34 session:8 number:8    loan
 //! 35 inode:8               where a file without a name counts
 //! 36 00 inode:8            rule of the trash on a directory
-//! 36 01 inode:8            item in the trash
-//! 37 time:8 inode:8        the items, by the time at which they expire
+//! 36 01 dir:8 number:8     item in the trash
+//! 36 02 inode:8            inode that has items
+//! 37 time:8 number:8       the items, by the running time at which they are due
 //! ```
 
 use std::ops::{AddAssign, ControlFlow, Neg, RangeInclusive};
@@ -21,7 +22,7 @@ use super::super::records::{Record, read};
 use super::super::txn::Overlay;
 use super::super::view::{corrupt, scan};
 use super::super::{View, ViewError};
-use crate::types::space::{Account, Amount, Limit, TrashTotals, Usage};
+use crate::types::space::{Account, Amount, ItemId, Limit, TrashTotals, Usage};
 use crate::types::{InodeId, Name, SessionId, Timestamp};
 
 pub(crate) const TAGS: RangeInclusive<u8> = 0x30..=0x37;
@@ -33,6 +34,7 @@ pub(super) const LOAN: &[u8] = &[0x34];
 pub(super) const LOOSE: &[u8] = &[0x35];
 pub(super) const RULE: &[u8] = &[0x36, 0];
 pub(super) const ITEM: &[u8] = &[0x36, 1];
+pub(super) const KEPT: &[u8] = &[0x36, 2];
 pub(super) const EXPIRY: &[u8] = &[0x37];
 
 pub(super) fn key(table: &[u8], number: u64) -> Vec<u8> {
@@ -55,8 +57,12 @@ pub(super) fn loan_key(session: SessionId, number: u64) -> Vec<u8> {
     key(&key(LOAN, session.0), number)
 }
 
-pub(super) fn expiry_key(at: Timestamp, inode: InodeId) -> Vec<u8> {
-    key(&key(EXPIRY, at.0.max(0).unsigned_abs()), inode.0)
+pub(super) fn item_key(id: ItemId) -> Vec<u8> {
+    key(&key(ITEM, id.dir.0), id.number)
+}
+
+pub(super) fn expiry_key(item: &Item) -> Vec<u8> {
+    key(&key(EXPIRY, item.due_ms), item.id.number)
 }
 
 fn wrong(key: &[u8]) -> ViewError {
@@ -123,6 +129,10 @@ pub(super) struct State {
     pub(super) rule_count: u64,
     pub(super) had_rule: bool,
     pub(super) trash: TrashTotals,
+    /// The number of the newest item.
+    pub(super) last_item: u64,
+    /// The running time of the trash. It passes only while there are items.
+    pub(super) ran_ms: u64,
 }
 
 impl State {
@@ -140,6 +150,10 @@ impl State {
 
     pub(super) const fn is_counted(&self) -> bool {
         self.counted_below.0 == u64::MAX
+    }
+
+    pub(super) const fn has_trash(&self) -> bool {
+        self.rule_count > 0 || self.trash.inodes > 0
     }
 
     pub(super) const fn has_limits(&self) -> bool {
@@ -217,23 +231,37 @@ pub(super) struct Rule {
     pub(super) keep_ms: u64,
 }
 
-/// An inode in the trash. It has this record in place of that of an orphan.
+/// A removed name in the trash.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Item {
-    pub(super) dir: InodeId,
+    pub(super) id: ItemId,
+    pub(super) inode: InodeId,
     pub(super) name: Name,
     /// The directory whose rule applied. The item is shown there if a directory in between is gone.
     pub(super) top: InodeId,
     pub(super) by: u32,
     pub(super) removed: Timestamp,
     pub(super) expires: Timestamp,
-    /// What it adds to the totals.
+    /// The running time before which it stays, whatever the wall clock says.
+    pub(super) due_ms: u64,
+}
+
+/// An inode that has items. Without a name, it has this record in place of that of an orphan.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Kept {
+    pub(super) item_count: u64,
+    /// The only item of a directory. That of a file may have left the trash before its others.
+    pub(super) newest: ItemId,
+    /// What it adds to the totals: nothing while it has a name.
     pub(super) bytes: u64,
 }
 
-/// The time at which an item expires.
+/// An entry in the order in which items expire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Expiry(pub(super) Timestamp);
+pub(super) struct Expiry {
+    pub(super) due_ms: u64,
+    pub(super) item: ItemId,
+}
 
 macro_rules! records {
     ($($record:ty = $name:literal;)*) => {
@@ -250,6 +278,7 @@ records! {
     Loose = "file without a name";
     Rule = "rule of the trash";
     Item = "item in the trash";
+    Kept = "inode with items";
     Expiry = "expiry";
 }
 
@@ -287,7 +316,7 @@ pub(super) fn forget_dir(records: &Overlay<'_>, dir: InodeId) -> Result<(), View
 }
 
 pub(crate) fn is_in_trash(view: &dyn View, inode: InodeId) -> Result<bool, ViewError> {
-    Ok(view.get(&key(ITEM, inode.0))?.is_some())
+    Ok(view.get(&key(KEPT, inode.0))?.is_some())
 }
 
 /// Validates a record of a dump. False for loans, which end with their sessions.
@@ -300,7 +329,8 @@ pub(crate) fn survives_restore(key: &[u8], value: &[u8]) -> Result<bool, ViewErr
         () if is(LENT, 10) || is(LOAN, 17) => Ok(false),
         () if is(LOOSE, 9) => Loose::decode(value).map(|_| true),
         () if is(RULE, 10) => Rule::decode(value).map(|_| true),
-        () if is(ITEM, 10) => Item::decode(value).map(|_| true),
+        () if is(ITEM, 18) => Item::decode(value).map(|_| true),
+        () if is(KEPT, 10) => Kept::decode(value).map(|_| true),
         () if is(EXPIRY, 17) => Expiry::decode(value).map(|_| true),
         () => Err(wrong(key)),
     }
@@ -325,8 +355,12 @@ mod tests {
             rule_count: 4,
             had_rule: true,
             trash: TOTALS,
+            last_item: 5,
+            ran_ms: 6,
         };
-        let item = Item { dir, name, top: InodeId(2), by: 3, removed: at, expires: Timestamp(6), bytes: 7 };
+        let (id, inode) = (ItemId { dir, number: 8 }, InodeId(3));
+        let item =
+            Item { id, inode, name, top: InodeId(2), by: 3, removed: at, expires: Timestamp(6), due_ms: 7 };
         let samples = vec![
             of(STATE, &state),
             of(&account_key(SUMS, Account::Dir(dir)), &Sums { used: 1, size: 2, files: 3, dirs: 4 }),
@@ -335,8 +369,9 @@ mod tests {
             of(&loan_key(SessionId(2), 3), &Loan { amount: AMOUNT, accounts: vec![Account::User(6)] }),
             of(&key(LOOSE, 3), &Loose { dir: Some(dir), uncounted: 4 }),
             of(&key(RULE, 3), &Rule { keep_ms: 9 }),
-            of(&key(ITEM, 3), &item),
-            of(&expiry_key(at, dir), &Expiry(at)),
+            of(&item_key(id), &item),
+            of(&key(KEPT, 3), &Kept { item_count: 2, newest: id, bytes: 9 }),
+            of(&expiry_key(&item), &Expiry { due_ms: 7, item: id }),
         ];
         crate::golden::check("space_records", samples);
     }

@@ -4,8 +4,7 @@ use super::super::ops::fixture::{Bench, name};
 use super::super::{Command, Op, Reply, Txn, apply, check, orphans};
 use super::{answer, outlook};
 use crate::types::space::{
-    Account, Amount, Limit, Payer, Quota, ROOM_IS_LENT, SpaceAnswer, SpaceQuery, SpaceStep, SpaceUpdate,
-    Trashed,
+    Account, Amount, ItemId, Limit, Payer, Quota, SpaceAnswer, SpaceQuery, SpaceStep, SpaceUpdate, Trashed,
 };
 use crate::types::{
     Cookie, Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Level, Link, MakeNode, MakeUnnamed,
@@ -63,7 +62,21 @@ fn quota(bench: &Bench, account: Account) -> Option<Quota> {
 }
 
 fn trash(bench: &Bench, uid: u32, below: InodeId) -> Vec<Trashed> {
-    match answer(&bench.view, &user(uid), SpaceQuery::Trash { below, after: InodeId(0) }).unwrap() {
+    trash_at(bench, uid, below, "")
+}
+
+fn restore(below: InodeId, item: &Trashed, parent: InodeId, text: &str) -> Update {
+    Update::Space(SpaceUpdate::Restore { below, item: item.id, inode: item.inode, parent, name: name(text) })
+}
+
+fn keep(bench: &mut Bench, dir: InodeId, keep_ms: Option<u64>) {
+    run(bench, 0, Update::Space(SpaceUpdate::SetTrash { dir, keep_ms })).unwrap();
+}
+
+/// Panics if one request is not enough.
+fn trash_at(bench: &Bench, uid: u32, below: InodeId, path: &str) -> Vec<Trashed> {
+    let query = SpaceQuery::Trash { below, path: path.into(), after: ItemId::default() };
+    match answer(&bench.view, &user(uid), query).unwrap() {
         Ok(SpaceAnswer::Trash { items, next: None }) => items,
         other => panic!("{other:?}"),
     }
@@ -97,8 +110,9 @@ fn draw(bench: &mut Bench, dice: &mut Dice) -> Option<Op> {
     let dirs = Vec::from_iter(all.iter().filter(|entry| entry.3).map(|entry| entry.2).chain([ROOT_INODE]));
     let (parent, text, uid) = (dice.of(&dirs)?, dice.of(&["a", "b", "c"])?, dice.of(&[0, 1, 2])?);
     let loose = Vec::from_iter(orphans(&bench.view, None, 100).unwrap().iter().map(|orphan| orphan.inode));
-    let trashed = Vec::from_iter(trash(bench, 0, ROOT_INODE).iter().map(|item| item.inode));
-    let any = [all.iter().map(|entry| entry.2).collect(), loose.clone(), trashed.clone()].concat();
+    let items = trash(bench, 0, ROOT_INODE);
+    let trashed = Vec::from_iter(items.iter().map(|item| item.inode));
+    let any = [all.iter().map(|entry| entry.2).collect(), loose.clone(), trashed].concat();
     let update = match dice.below(24) {
         0..=4 => {
             let kind =
@@ -143,13 +157,8 @@ fn draw(bench: &mut Bench, dice: &mut Dice) -> Option<Op> {
             dir: parent,
             keep_ms: dice.of(&[None, Some(0), Some(9), Some(9)])?,
         }),
-        20 | 21 => Update::Space(SpaceUpdate::Restore {
-            below: ROOT_INODE,
-            inode: dice.of(&trashed)?,
-            parent,
-            name: name(text),
-        }),
-        22 => Update::Space(SpaceUpdate::Empty(vec![dice.of(&trashed)?])),
+        20 | 21 => restore(ROOT_INODE, &dice.of(&items)?, parent, text),
+        22 => Update::Space(SpaceUpdate::Empty(vec![dice.of(&items)?.id])),
         _ => return Some(Op::FreeOrphans(loose)),
     };
     Some(op(bench, uid, update))
@@ -229,7 +238,7 @@ fn lent_room_is_kept_for_its_borrower_and_a_removed_file_is_no_way_around() {
     let (payer, need) = (Payer { dir: Some(dir), owner: None }, Amount { bytes: 1, inodes: 0 });
     let borrow = |number| Update::Space(SpaceUpdate::Borrow { number, payer, need });
     assert!(matches!(send(borrow(1)), Ok(UpdateReply::Lent(Some(lent))) if lent.bytes == 10 * MIB));
-    assert_eq!(send(Update::Publish(write(file, 0, 71 * MIB))), Err(ROOM_IS_LENT));
+    assert_eq!(send(Update::Publish(write(file, 0, 71 * MIB))), Ok(UpdateReply::RoomIsLent));
     assert_eq!(send(borrow(2)), Err(FsError::Quota), "the update that waits comes first");
     send(Update::Publish(write(file, 0, 70 * MIB))).unwrap();
     send(Update::Publish(write(file, 0, 79 * MIB).written(Timestamp(1)))).unwrap();
@@ -250,9 +259,10 @@ fn the_trash_shows_a_tree_to_its_remover_until_it_expires_or_gives_way() {
     let mut bench = bench();
     let [home, other] = ["home", "other"].map(|text| make(&mut bench, ROOT_INODE, text, FileKind::Dir));
     let dir = make(&mut bench, home, "dir", FileKind::Dir);
-    let [file, _, _] =
-        [(dir, "a"), (dir, "b"), (home, "c")].map(|(dir, text)| make(&mut bench, dir, text, FileKind::File));
-    run(&mut bench, 0, Update::Space(SpaceUpdate::SetTrash { dir: home, keep_ms: Some(1_000) })).unwrap();
+    for (dir, text) in [(dir, "a"), (dir, "b"), (home, "c")] {
+        make(&mut bench, dir, text, FileKind::File);
+    }
+    keep(&mut bench, home, Some(1_000));
     for update in [unlink(dir, "a", false), unlink(dir, "b", false), unlink(home, "dir", true)] {
         run(&mut bench, 7, update).unwrap();
     }
@@ -261,22 +271,87 @@ fn the_trash_shows_a_tree_to_its_remover_until_it_expires_or_gives_way() {
             .join(" ")
     };
     assert_eq!(paths(&bench, 7, ROOT_INODE), "home/dir home/dir/a home/dir/b");
+    let items = trash(&bench, 7, home);
     for (uid, below) in [(8, home), (7, other)] {
         assert_eq!(paths(&bench, uid, below), "");
-        let restore = SpaceUpdate::Restore { below, inode: file, parent: other, name: name("mine") };
-        assert_eq!(run(&mut bench, uid, Update::Space(restore)), Err(FsError::NotFound));
+        assert_eq!(run(&mut bench, uid, restore(below, &items[1], other, "mine")), Err(FsError::NotFound));
     }
-    for step in
-        [SpaceStep::Expire, SpaceStep::GiveWay(Amount { bytes: 0, inodes: 2 }), SpaceStep::Bypass(true)]
-    {
+    for step in [SpaceStep::GiveWay(Amount { bytes: 0, inodes: 2 }), SpaceStep::Bypass(true)] {
         bench.command(Op::Space(step)).unwrap();
     }
     run(&mut bench, 7, unlink(home, "c", false)).unwrap();
     assert_eq!(paths(&bench, 7, home), "dir dir/b");
-    run(&mut bench, 0, Update::Space(SpaceUpdate::Empty(vec![dir]))).unwrap();
+    run(&mut bench, 0, Update::Space(SpaceUpdate::Empty(vec![items[0].id]))).unwrap();
     assert_eq!(paths(&bench, 7, home), format!("#{dir}/b"));
     bench.now = bench.now.plus_millis(1_000);
-    bench.command(Op::Space(SpaceStep::Expire)).unwrap();
+    bench.command(Op::Space(SpaceStep::Expire { ran_ms: 2_000 })).unwrap();
     let totals = outlook(&bench.view).unwrap().trash;
     assert_eq!((totals.inodes, totals.given_up, orphans(&bench.view, None, 9).unwrap().len()), (0, 2, 4));
+}
+
+#[test]
+fn an_item_expires_only_by_both_the_wall_clock_and_the_running_time() {
+    const MINUTE: u64 = 60_000;
+    let mut bench = bench();
+    keep(&mut bench, ROOT_INODE, Some(2 * MINUTE));
+    let remove = |bench: &mut Bench| {
+        make(bench, ROOT_INODE, "file", FileKind::File);
+        run(bench, 0, unlink(ROOT_INODE, "file", false)).unwrap();
+    };
+    let left_after = |bench: &mut Bench, wall_ms, ran_ms| {
+        bench.now = bench.now.plus_millis(wall_ms);
+        bench.command(Op::Space(SpaceStep::Expire { ran_ms })).unwrap();
+        assert_eq!(check(&bench.view).unwrap(), [""; 0]);
+        trash(bench, 0, ROOT_INODE).len()
+    };
+    remove(&mut bench);
+    assert_eq!(left_after(&mut bench, 1_000_000 * MINUTE, 0), 1, "a wrong clock, or a long outage");
+    assert_eq!([(); 3].map(|()| left_after(&mut bench, 0, u64::MAX)), [1, 1, 0]);
+    remove(&mut bench);
+    assert_eq!([(); 3].map(|()| left_after(&mut bench, 0, MINUTE)), [1; 3], "a monotonic clock that races");
+    keep(&mut bench, ROOT_INODE, Some(1));
+    remove(&mut bench);
+    assert_eq!(left_after(&mut bench, 2, 2), 1, "the older item holds up no other");
+    assert_eq!([(); 3].map(|()| left_after(&mut bench, MINUTE, MINUTE)), [1, 1, 0]);
+}
+
+#[test]
+fn each_removed_name_keeps_its_file_and_comes_back() {
+    let mut bench = bench();
+    let home = make(&mut bench, ROOT_INODE, "home", FileKind::Dir);
+    let inode = make(&mut bench, ROOT_INODE, "outside", FileKind::File);
+    run(&mut bench, 0, Update::Publish(write(inode, 0, 10))).unwrap();
+    keep(&mut bench, home, Some(1_000));
+    for text in ["a", "b", "c"] {
+        run(&mut bench, 0, Update::Link(Link { inode, parent: home, name: name(text) })).unwrap();
+        run(&mut bench, 0, unlink(home, text, false)).unwrap();
+    }
+    keep(&mut bench, home, None);
+    let items = trash(&bench, 0, home);
+    for (update, nlink, bytes) in [
+        (unlink(ROOT_INODE, "outside", false), 0, 10),
+        (Update::Space(SpaceUpdate::Empty(vec![items[2].id])), 0, 10),
+        (restore(home, &items[0], home, "a"), 1, 0),
+        (restore(home, &items[1], home, "b"), 2, 0),
+    ] {
+        run(&mut bench, 0, update).unwrap();
+        assert_eq!((bench.attr(inode).nlink, outlook(&bench.view).unwrap().trash.bytes), (nlink, bytes));
+        assert!(orphans(&bench.view, None, 9).unwrap().is_empty());
+    }
+}
+
+#[test]
+fn a_listing_skips_the_items_of_other_directories() {
+    let mut bench = bench();
+    keep(&mut bench, ROOT_INODE, Some(1_000));
+    for (text, count) in [("anna", SpaceUpdate::LIST_MAX), ("ann", 2)] {
+        let parent = make(&mut bench, ROOT_INODE, text, FileKind::Dir);
+        for _ in 0..count {
+            for update in [Update::Make(MakeNode { parent, ..bench.file("f") }), unlink(parent, "f", false)] {
+                let op = op(&mut bench, 0, update);
+                bench.command(op).unwrap();
+            }
+        }
+    }
+    assert_eq!(["ann", "ann/f", "ann/g"].map(|path| trash_at(&bench, 0, ROOT_INODE, path).len()), [2, 2, 0]);
 }

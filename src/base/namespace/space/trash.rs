@@ -1,19 +1,17 @@
-//! The trash: an inode that loses its last name becomes an orphan only later.
+//! The trash: each removed name becomes an item, and an inode becomes an orphan only after its last item.
 //!
-//! Holds: an inode without a name is either an orphan or an item. An item keeps all records of its inode, and
-//! remembers its directory by id, so a removed tree stays a tree.
-
-use std::collections::BTreeMap;
+//! Holds: an inode without a name is either an orphan or has items. An item remembers its directory by id, so
+//! a removed tree stays a tree. It expires only by both the wall clock and the running time (decision 0040).
 
 use super::super::command::Caller;
 use super::super::records::{Entry, Inode, Orphan, Record, Slot, read};
 use super::super::txn::{Before, Overlay, Step};
-use super::super::{Txn, ViewError, access, dentry, keys, notes};
-use super::records::{self, EXPIRY, Expiry, ITEM, Item, RULE, Rule, State, expiry_key, key};
+use super::super::{Txn, View, ViewError, access, dentry, keys, notes};
+use super::records::{self, EXPIRY, Expiry, Item, KEPT, Kept, RULE, Rule, State, expiry_key, item_key, key};
 use super::sums::way_up;
 use crate::types::objects::{Note, UPLOADS};
-use crate::types::space::{Amount, SpaceUpdate, TrashTotals};
-use crate::types::{Access, Attr, Cred, FsError, InodeId, Name, ROOT_INODE, Timestamp};
+use crate::types::space::{Amount, ItemId, SpaceStep, SpaceUpdate, TrashTotals};
+use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, Timestamp};
 
 /// An item that lay deeper than this is shown as if its directory were gone.
 const DEPTH_MAX: usize = 2048;
@@ -37,48 +35,65 @@ pub(super) fn rule(
     Ok((ROOT_INODE, 0))
 }
 
-/// Keeps the inodes that a change has left without a name, and follows writes to items.
+/// Keeps the names that a change has removed, and follows the inodes that have items.
 pub(super) fn follow(txn: &mut Txn<'_>, before: &Before, caller: &Caller<'_>) -> Result<(), ViewError> {
-    let mut removed = BTreeMap::new();
-    for (&id, old) in &before.inodes {
-        let (Some(old), Some(now)) = (old, txn.any_inode(id)?) else { continue };
-        let bytes = now.used;
-        match (old.nlink, now.nlink) {
-            (1.., 0) => {
-                removed.insert(id, (old.is_dir(), bytes));
-            }
-            // A file that is removed first and then filled is a temporary file, which nobody wants back.
-            (0, 0) if old.used == 0 && bytes > 0 => free(txn, id, caller.at)?,
-            (0, 0) if old.used != bytes => {
-                if let Some(item) = take(&txn.records, id)? {
-                    put(&txn.records, id, &Item { bytes, ..item })?;
-                }
-            }
-            _ => {}
+    // Younger directories come first, so that as a rule a directory expires after its contents.
+    for (key, old) in before.records.iter().rev().filter(|(key, _)| key[0] == keys::DENTRY) {
+        let (Some(dir), Some(old)) = (keys::subject(key), old) else { continue };
+        if let Some(entry) = Slot::decode(old)?.entry
+            && let Some(Some(old)) = before.inodes.get(&entry.inode)
+            && let Some(now) = txn.any_inode(entry.inode)?
+            && (now.nlink == 0 || (now.nlink < old.nlink && !now.is_dir()))
+            && read::<Slot>(&txn.records, key)?.and_then(|slot| slot.entry).as_ref() != Some(&entry)
+        {
+            keep(txn, before, caller, dir, entry)?;
         }
     }
-    for (key, old) in before.records.iter().filter(|(key, _)| key[0] == keys::DENTRY) {
-        let (Some(dir), Some(old), false) = (keys::subject(key), old, removed.is_empty()) else { continue };
-        let Some(Entry { inode, name, .. }) = Slot::decode(old)?.entry else { continue };
-        let Some((is_dir, bytes)) = removed.remove(&inode) else { continue };
-        let (top, keep_ms @ 1..) = rule(txn, Some(before), if is_dir { inode } else { dir })? else {
-            continue;
-        };
-        // Nobody wants the parts of an S3 upload back, and they would crowd real files out.
-        if (is_dir && name.as_bytes() == UPLOADS.as_bytes())
-            || is_upload(txn, if is_dir { inode } else { dir })?
-        {
-            continue;
+    for (&id, old) in &before.inodes {
+        let (Some(old), Some(&Inode { nlink: 0, used, .. })) = (old, txn.any_inode(id)?) else { continue };
+        let Some(kept) = kept(&txn.records, id)? else { continue };
+        settle(txn, id, kept, caller.at)?;
+        // A file that is removed first and then filled is a temporary file, which nobody wants back.
+        if old.nlink == 0 && old.used == 0 && used > 0 {
+            take(txn, kept.newest, caller.at)?;
         }
-        if State::of(&txn.records)?.trash.is_bypassed {
-            State::change(&txn.records, |state| gave_way(&mut state.trash, caller.at))?;
-            continue;
-        }
-        let (by, expires) = (caller.cred.uid, caller.at.plus_millis(keep_ms));
-        txn.records.delete(&keys::orphan(inode))?;
-        put(&txn.records, inode, &Item { dir, name, top, by, removed: caller.at, expires, bytes })?;
     }
     Ok(())
+}
+
+fn keep(
+    txn: &mut Txn<'_>,
+    before: &Before,
+    caller: &Caller<'_>,
+    dir: InodeId,
+    entry: Entry,
+) -> Result<(), ViewError> {
+    let Entry { inode, name, kind } = entry;
+    let nearest = if kind == FileKind::Dir { inode } else { dir };
+    let (top, keep_ms @ 1..) = rule(txn, Some(before), nearest)? else { return Ok(()) };
+    // Nobody wants the parts of an S3 upload back, and they would crowd real files out.
+    if (kind == FileKind::Dir && name.as_bytes() == UPLOADS.as_bytes()) || is_upload(txn, nearest)? {
+        return Ok(());
+    }
+    let (records, state) = (&txn.records, State::of(&txn.records)?);
+    if state.trash.is_bypassed {
+        return State::change(records, |state| gave_way(&mut state.trash, caller.at));
+    }
+    let id = ItemId { dir, number: state.last_item.wrapping_add(1) };
+    let (by, removed, expires) = (caller.cred.uid, caller.at, caller.at.plus_millis(keep_ms));
+    put(records, &Item { id, inode, name, top, by, removed, expires, due_ms: due(state.ran_ms, keep_ms) })?;
+    records::change(records, &key(KEPT, inode.0), |kept: &mut Kept| {
+        (kept.item_count, kept.newest) = (kept.item_count.saturating_add(1), id);
+    })?;
+    State::change(records, |state| {
+        (state.last_item, state.trash.inodes) = (id.number, state.trash.inodes.saturating_add(1));
+    })
+}
+
+/// The running time after `wait_ms` more. It has a margin, because the leader's next step also adds time that
+/// has passed already.
+fn due(ran_ms: u64, wait_ms: u64) -> u64 {
+    ran_ms.saturating_add(wait_ms).saturating_add(wait_ms.min(SpaceStep::RAN_MS_MAX))
 }
 
 fn is_upload(txn: &mut Txn<'_>, dir: InodeId) -> Result<bool, ViewError> {
@@ -91,45 +106,79 @@ const fn gave_way(totals: &mut TrashTotals, at: Timestamp) {
     totals.gave_way = Some(at);
 }
 
-fn put(records: &Overlay<'_>, id: InodeId, item: &Item) -> Result<(), ViewError> {
-    records.put(&key(ITEM, id.0), item)?;
-    records.put(&expiry_key(item.expires, id), &Expiry(item.expires))?;
+fn kept(view: &dyn View, inode: InodeId) -> Result<Option<Kept>, ViewError> {
+    read(view, &key(KEPT, inode.0))
+}
+
+/// The item of a removed directory.
+pub(super) fn item_of(view: &dyn View, dir: InodeId) -> Result<Option<Item>, ViewError> {
+    kept(view, dir)?.map_or(Ok(None), |kept| read(view, &item_key(kept.newest)))
+}
+
+fn put(records: &Overlay<'_>, item: &Item) -> Result<(), ViewError> {
+    records.put(&item_key(item.id), item)?;
+    records.put(&expiry_key(item), &Expiry { due_ms: item.due_ms, item: item.id })
+}
+
+/// Takes an item out of the trash, if it is there.
+pub(super) fn take(txn: &mut Txn<'_>, id: ItemId, at: Timestamp) -> Result<(), ViewError> {
+    let records = &txn.records;
+    let Some(item) = read::<Item>(records, &item_key(id))? else { return Ok(()) };
+    records.delete(&item_key(id))?;
+    records.delete(&expiry_key(&item))?;
+    State::change(records, |state| state.trash.inodes = state.trash.inodes.saturating_sub(1))?;
+    let kept = kept(records, item.inode)?.unwrap_or_default();
+    settle(txn, item.inode, Kept { item_count: kept.item_count.saturating_sub(1), ..kept }, at)
+}
+
+/// Stores `kept` with the inode's present bytes. An inode with neither names nor items becomes an orphan,
+/// which the leader frees once nobody has it open.
+fn settle(txn: &mut Txn<'_>, id: InodeId, kept: Kept, at: Timestamp) -> Result<(), ViewError> {
+    let nameless = txn.any_inode(id)?.filter(|inode| inode.nlink == 0).map(|inode| inode.used);
+    let bytes = nameless.filter(|_| kept.item_count > 0).unwrap_or(0);
     // Huge reserved ranges may overflow the total. It wraps, so that it is right again when they are gone.
-    State::change(records, |State { trash, .. }| {
-        (trash.inodes, trash.bytes) = (trash.inodes.wrapping_add(1), trash.bytes.wrapping_add(item.bytes));
-    })
-}
-
-fn take(records: &Overlay<'_>, id: InodeId) -> Result<Option<Item>, ViewError> {
-    let Some(item) = read::<Item>(records, &key(ITEM, id.0))? else { return Ok(None) };
-    records.delete(&key(ITEM, id.0))?;
-    records.delete(&expiry_key(item.expires, id))?;
-    State::change(records, |State { trash, .. }| {
-        (trash.inodes, trash.bytes) = (trash.inodes.wrapping_sub(1), trash.bytes.wrapping_sub(item.bytes));
+    State::change(&txn.records, |State { trash, .. }| {
+        trash.bytes = trash.bytes.wrapping_sub(kept.bytes).wrapping_add(bytes);
     })?;
-    Ok(Some(item))
-}
-
-/// Turns an item into an orphan, which the leader frees once nobody has it open.
-pub(super) fn free(txn: &mut Txn<'_>, id: InodeId, at: Timestamp) -> Result<(), ViewError> {
-    if take(&txn.records, id)?.is_none() {
-        return Ok(());
+    if kept.item_count > 0 {
+        txn.records.delete(&keys::orphan(id))?;
+        return txn.records.put(&key(KEPT, id.0), &Kept { bytes, ..kept });
     }
-    let sessions_below = txn.founded()?.next_session;
-    txn.records.put(&keys::orphan(id), &Orphan { at, sessions_below, freeing: false, born: None })
+    if nameless.is_some() {
+        let sessions_below = txn.founded()?.next_session;
+        txn.records.put(&keys::orphan(id), &Orphan { at, sessions_below, freeing: false, born: None })?;
+    }
+    txn.records.delete(&key(KEPT, id.0))
 }
 
-/// Frees some expired items, and further ones while the trash holds more than `rest`.
-pub(super) fn shrink(txn: &mut Txn<'_>, at: Timestamp, rest: Option<Amount>) -> Result<(), ViewError> {
-    for (key, Expiry(expires)) in records::page(&txn.records, EXPIRY, None, SpaceUpdate::LIST_MAX)? {
-        if expires > at {
-            let TrashTotals { bytes, inodes, .. } = State::of(&txn.records)?.trash;
-            if rest.is_none_or(|rest| bytes <= rest.bytes && inodes <= rest.inodes) {
-                break;
+/// Lets running time pass, and frees some expired items. An item that the wall clock still keeps is queued
+/// again, so that it holds up no other.
+pub(super) fn expire(txn: &mut Txn<'_>, at: Timestamp, more_ms: u64) -> Result<(), ViewError> {
+    let ran_ms = State::of(&txn.records)?.ran_ms.saturating_add(more_ms.min(SpaceStep::RAN_MS_MAX));
+    State::change(&txn.records, |state| state.ran_ms = ran_ms)?;
+    let next = records::page::<Expiry>(&txn.records, EXPIRY, None, SpaceUpdate::LIST_MAX)?;
+    for (key, expiry) in next.iter().take_while(|(_, expiry)| expiry.due_ms <= ran_ms) {
+        txn.records.delete(key)?;
+        match read::<Item>(&txn.records, &item_key(expiry.item))? {
+            Some(item) if item.expires > at => {
+                let left_ms = item.expires.0.abs_diff(at.0).div_ceil(1_000_000);
+                put(&txn.records, &Item { due_ms: due(ran_ms, left_ms), ..item })?;
             }
-            State::change(&txn.records, |state| gave_way(&mut state.trash, at))?;
+            _ => take(txn, expiry.item, at)?,
         }
-        free(txn, InodeId(records::last(&key)?), at)?;
+    }
+    Ok(())
+}
+
+/// Frees some of the items that would expire next, while the trash holds more than `rest`.
+pub(super) fn give_way(txn: &mut Txn<'_>, at: Timestamp, rest: Amount) -> Result<(), ViewError> {
+    for (_, Expiry { item, .. }) in records::page(&txn.records, EXPIRY, None, SpaceUpdate::LIST_MAX)? {
+        let TrashTotals { bytes, inodes, .. } = State::of(&txn.records)?.trash;
+        if bytes <= rest.bytes && inodes <= rest.inodes {
+            break;
+        }
+        State::change(&txn.records, |state| gave_way(&mut state.trash, at))?;
+        take(txn, item, at)?;
     }
     Ok(())
 }
@@ -141,74 +190,72 @@ pub(super) fn is_for(item: &Item, inode: &Inode, cred: &Cred) -> bool {
 
 /// The directories between an item and a directory above it.
 pub(super) struct Way {
-    /// The nearest first.
-    pub(super) dirs: Vec<InodeId>,
+    /// The nearest first. `None` if the item lay elsewhere, or if the caller may not search one of them.
+    pub(super) dirs: Option<Vec<InodeId>>,
     /// True if the item's own directory is not reached any more, so that the way begins further up.
     pub(super) is_broken: bool,
 }
 
-/// `None` if the item did not lie below `below`, or if `cred` may not search a directory in between.
-pub(super) fn way_to(
-    txn: &mut Txn<'_>,
-    cred: &Cred,
-    item: &Item,
-    below: InodeId,
-) -> Result<Option<Way>, ViewError> {
-    for (is_broken, mut at) in [(false, item.dir), (true, item.top), (true, ROOT_INODE)] {
+pub(super) fn way_to(txn: &mut Txn<'_>, cred: &Cred, item: &Item, below: InodeId) -> Result<Way, ViewError> {
+    for (is_broken, mut at) in [(false, item.id.dir), (true, item.top), (true, ROOT_INODE)] {
         let mut dirs = Vec::new();
         while dirs.len() < DEPTH_MAX
             && let Some(dir) = txn.any_inode(at)?
         {
             let (is_removed, parent) = (dir.nlink == 0, dir.parent);
             if !access::may(dir, cred, Access::EXEC) || (at == ROOT_INODE && at != below) {
-                return Ok(None);
+                return Ok(Way { dirs: None, is_broken });
             }
             if at == below {
-                return Ok(Some(Way { dirs, is_broken }));
+                return Ok(Way { dirs: Some(dirs), is_broken });
             }
             dirs.push(at);
             at = if is_removed {
-                let Some(removed) = read::<Item>(&txn.records, &key(ITEM, at.0))? else { break };
-                removed.dir
+                let Some(removed) = item_of(&txn.records, at)? else { break };
+                removed.id.dir
             } else {
                 parent
             };
         }
     }
-    Ok(None)
+    Ok(Way { dirs: None, is_broken: true })
 }
 
 pub(super) fn restore(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
     below: InodeId,
-    id: InodeId,
+    (item, id): (ItemId, InodeId),
     parent: InodeId,
     name: &Name,
 ) -> Step<Attr> {
-    let item = read::<Item>(&txn.records, &key(ITEM, id.0))?.ok_or(FsError::NotFound)?;
+    let item = read::<Item>(&txn.records, &item_key(item))?;
+    let item = item.filter(|item| item.inode == id).ok_or(FsError::NotFound)?;
     let (inode, dir) = (txn.named(id)?, txn.dir(parent)?);
-    if !is_for(&item, &inode, caller.rights) || way_to(txn, caller.rights, &item, below)?.is_none() {
+    if !is_for(&item, &inode, caller.rights) || way_to(txn, caller.rights, &item, below)?.dirs.is_none() {
         return Err(FsError::NotFound.into());
     }
     access::require_change(&dir, caller.rights)?;
     if txn.child(parent, name)?.is_some() {
         return Err(FsError::Exists.into());
     }
-    if inode.is_dir() && dir.nlink == u32::MAX {
+    if inode.nlink == u32::MAX || (inode.is_dir() && dir.nlink == u32::MAX) {
         return Err(FsError::TooManyLinks.into());
     }
     let rule = txn.hash_rule()?;
     dentry::insert(&txn.records, rule, parent, Entry { inode: id, kind: inode.kind, name: name.clone() })?;
-    take(&txn.records, id)?;
     txn.with_inode(parent, |dir| {
         dir.modified(caller.at);
         dir.count_dentries(1, i32::from(inode.is_dir()))
     })??;
-    Ok(txn.with_inode(id, |inode| {
-        inode.parent = parent;
-        inode.nlink = if inode.is_dir() { 2 } else { 1 };
+    let attr = txn.with_inode(id, |inode| {
+        if inode.nlink == 0 {
+            inode.parent = parent;
+        }
+        inode.nlink = if inode.is_dir() { 2 } else { inode.nlink + 1 };
         inode.changed(caller.at);
         inode.attr(id)
-    })?)
+    })?;
+    take(txn, item.id, caller.at)?;
+    Ok(attr)
 }

@@ -1,6 +1,6 @@
 //! The invariants of sums, loans and the trash, for `check`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use super::super::lookup::inode_of;
@@ -8,7 +8,7 @@ use super::super::records::{Inode, Record};
 use super::super::view::scan;
 use super::super::{Txn, View, ViewError, keys};
 use super::records::{
-    self, Expiry, Item, Lent, Loan, Loose, Rule, State, Sums, account_in, expiry_key, last,
+    self, Expiry, Item, Kept, Lent, Loan, Loose, Rule, State, Sums, account_in, expiry_key, item_key, last,
 };
 use super::sums::Moves;
 use crate::types::space::{Account, Amount, Limit};
@@ -96,20 +96,28 @@ fn settings(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(),
 }
 
 fn trash(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), ViewError> {
-    let mut index =
-        BTreeSet::from_iter(all::<Expiry>(view, records::EXPIRY)?.into_iter().map(|(key, _)| key));
-    let (mut inodes, mut bytes) = (0, 0_u64);
+    let mut index = BTreeMap::from_iter(all::<Expiry>(view, records::EXPIRY)?);
+    let (mut counts, mut bytes) = (BTreeMap::<InodeId, u64>::new(), 0_u64);
     for (key, item) in all::<Item>(view, records::ITEM)? {
-        let id = InodeId(last(&key)?);
-        (inodes, bytes) = (inodes + 1, bytes.wrapping_add(item.bytes));
-        if inode_of(view, id)?.is_none_or(|inode| inode.nlink > 0) {
-            bad.push(format!("inode {id} is in the trash, but is missing or has a name"));
-        }
-        if !index.remove(&expiry_key(item.expires, id)) {
-            bad.push(format!("inode {id} is in the trash, but never expires"));
+        *counts.entry(item.inode).or_default() += 1;
+        let expiry = Expiry { due_ms: item.due_ms, item: item.id };
+        if index.remove(&expiry_key(&item)) != Some(expiry) || key != item_key(item.id) {
+            bad.push(format!("inode {} is in the trash, but never expires", item.inode));
         }
     }
-    bad.extend(index.iter().map(|key| format!("the expiry {key:02x?} belongs to nothing in the trash")));
+    let inodes: u64 = counts.values().sum();
+    for (key, kept) in all::<Kept>(view, records::KEPT)? {
+        let id = InodeId(last(&key)?);
+        bytes = bytes.wrapping_add(kept.bytes);
+        if inode_of(view, id)?.is_none_or(|inode| inode.nlink > 0 && (inode.is_dir() || kept.bytes > 0)) {
+            bad.push(format!("inode {id} is in the trash, but is missing or has a name"));
+        }
+        if counts.remove(&id) != Some(kept.item_count) {
+            bad.push(format!("inode {id} miscounts its items in the trash"));
+        }
+    }
+    bad.extend(counts.keys().map(|id| format!("inode {id} is in the trash, but is not kept")));
+    bad.extend(index.keys().map(|key| format!("the expiry {key:02x?} belongs to nothing in the trash")));
     if (inodes, bytes) != (state.trash.inodes, state.trash.bytes) {
         bad.push(format!("the trash has {inodes} inodes and {bytes} bytes, but counts {:?}", state.trash));
     }

@@ -73,7 +73,7 @@ struct Resender<'c> {
 fn passes(error: &ClientError) -> bool {
     match error {
         ClientError::Rpc { last, .. } => last.retry() != RetryClass::Never && !last.is_about_key(),
-        ClientError::Fs(FsError::NoSpace | FsError::Quota | crate::types::space::ROOM_IS_LENT) => true,
+        ClientError::Fs(FsError::NoSpace | FsError::Quota) => true,
         ClientError::Fs(error) => error.retry() != RetryClass::Never,
         ClientError::SessionExpired { .. } | ClientError::NotDurable { .. } => true,
         _ => false,
@@ -252,6 +252,8 @@ impl<'c> Resender<'c> {
     /// Sends an update past the log. `None` if the namespace refuses it.
     async fn update(&self, cred: &Cred, update: Update) -> Result<Option<UpdateReply>, ClientError> {
         match Box::pin(self.updates.send_for_sure(&self.session, cred, update)).await {
+            // The update is deferred, and the next round sends it again.
+            Ok(UpdateReply::RoomIsLent) => Err(FsError::TooManyInFlight.into()),
             Err(error) if error.fs().is_some() && !passes(&error) => Ok(None),
             other => other.map(Some),
         }
