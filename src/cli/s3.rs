@@ -83,7 +83,7 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
     let served = async {
         let keys = client.access_keys().await.map_err(|error| match () {
             () if error.is_about_key() => {
-                Failure::new(format!("a gateway must be able to change all files: {error}"))
+                Failure::new(format!("a gateway needs an admin's or a server's key: {error}"))
             }
             () if error.is_unknown_to_servers() => {
                 Failure::new(format!("upgrade the metadata servers first: {error}"))

@@ -123,8 +123,8 @@ impl Need {
             Query::Access { access, .. } if access.0 & Access::WRITE.0 != 0 => Self::Write,
             Query::Ahead { .. } => Self::WholeRead,
             Query::Object(..) => Self::WholeRead,
-            // With the secrets, the caller can change any file.
-            Query::AccessKeys => Self::WholeWrite,
+            // The secrets would still open the files after the caller's key is revoked.
+            Query::AccessKeys => Self::Admin,
             Query::Lookup { .. }
             | Query::Walk { .. }
             | Query::GetAttr { .. }

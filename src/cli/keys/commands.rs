@@ -316,11 +316,24 @@ async fn revoke(global: &Global, dir: &Path, name: &str) -> Result<String, Failu
     }
     let client = connect(global, ClientOptions::default()).await?;
     let revoked = client.revoke_key(serial).await;
+    // Servers of an earlier release refuse the question, and have no access keys.
+    let has_secrets = revoked.is_ok()
+        && client
+            .access_keys()
+            .await
+            .map_or_else(|error| !error.is_unknown_to_servers(), |all| !all.is_empty());
     client.close().await;
     revoked?;
+    let is_client =
+        listed.as_ref().is_some_and(|(folder, at)| folder.entries[*at].key.role == KeyRole::Client);
+    let advice = if has_secrets && !is_client {
+        "An admin's or a server's key can read the secrets of S3. If such a key was stolen, replace all that `pohmelfs keys s3 list` shows.\n"
+    } else {
+        ""
+    };
     if let Some((mut folder, index)) = listed {
         folder.entries[index].revoked = true;
         folder.save()?;
     }
-    Ok(format!("The key {name} is revoked. Its connections end within seconds.\n"))
+    Ok(format!("The key {name} is revoked. Its connections end within seconds.\n{advice}"))
 }
