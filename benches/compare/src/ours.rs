@@ -81,7 +81,14 @@ impl Ours {
 
     /// Like [`Ours::order`], and returns what the command has printed.
     pub fn answer_to(&self, words: &str) -> String {
-        output(self.command(words).envs(self.key_files.iter().map(|[_, admin]| ("POHMELFS_KEY", admin))))
+        output(&mut self.admin_command(words))
+    }
+
+    /// Like [`Ours::command`], with an admin's key.
+    pub fn admin_command(&self, words: &str) -> Command {
+        let mut command = self.command(words);
+        command.envs(self.key_files.iter().map(|[_, admin]| ("POHMELFS_KEY", admin)));
+        command
     }
 
     /// The measurements of `pohmelfs bench`.

@@ -17,7 +17,7 @@ const WORD: &str = "benchmark";
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
     let mut table =
-        Table::new("One replica, no TLS, and bodies without a signature. SeaweedFS does not fsync.".into());
+        Table::new("One replica, plain HTTP, and unsigned bodies. SeaweedFS does not fsync.".into());
     sh(&format!(
         "head -c 4096 /dev/urandom >small; head -c {} /dev/urandom >large; : >empty",
         large_mib(plan) * MIB
@@ -27,7 +27,7 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
             let ours = Ours::start(plan, &build, 1, 1);
             let key: Value = serde_json::from_str(&ours.answer_to("keys s3 add bench --json")).unwrap();
             let user = ["id", "secret"].map(|field| key[field].as_str().unwrap()).join(":");
-            let server = Server::start(&mut ours.command(&format!("s3 --listen {ADDRESS}")), user);
+            let server = Server::start(&mut ours.admin_command(&format!("s3 --listen {ADDRESS}")), user);
             let mut add = |row: &str, figure| table.add(row, &build.column("POHMELFS"), figure);
             if plan.has("objects") {
                 server.objects(plan, &mut add);
@@ -75,9 +75,10 @@ impl Server {
     fn start(command: &mut Command, user: String) -> Self {
         let server =
             Self { process: command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap(), user };
-        for (path, file) in [("", "empty"), ("/first", "small")] {
+        // Just after its start, SeaweedFS fails requests that come at the same time.
+        for (path, file) in [("", "empty"), ("/first[1-500]", "small")] {
             wait(until("the server to store", async || {
-                let ran = server.curl(1, path, Some(file)).output().unwrap();
+                let ran = server.curl(16, path, Some(file)).output().unwrap();
                 if ran.status.success() { Ok(()) } else { Err(format!("{ran:?}")) }
             }));
         }
@@ -87,12 +88,17 @@ impl Server {
     /// Puts `file` to all paths that the pattern stands for, or gets them.
     fn curl(&self, callers: usize, pattern: &str, file: Option<&str>) -> Command {
         let mut curl = shell(
-            r#"exec curl --no-progress-meter --fail --fail-early --noproxy '*' --parallel --parallel-immediate --expect100-timeout 0.001 \
+            r#"exec curl --no-progress-meter --fail --fail-early --noproxy '*' --parallel --parallel-immediate \
                --aws-sigv4 aws:amz:us-east-1:s3 -H 'x-amz-content-sha256: UNSIGNED-PAYLOAD' "$@" >/dev/null"#,
         );
         curl.args(["--user", &self.user, "--parallel-max", &callers.to_string()]);
-        curl.args(file.into_iter().flat_map(|file| ["--upload-file", file]))
-            .arg(format!("http://{ADDRESS}/bench{pattern}"));
+        match file {
+            None => &mut curl,
+            Some("large") => curl.args(["--upload-file", "large"]),
+            // With `--upload-file`, each request would first wait for `100 Continue`.
+            Some(file) => curl.args(["-XPUT", "-Hcontent-type:a/b", "--data-binary", &format!("@{file}")]),
+        }
+        .arg(format!("http://{ADDRESS}/bench{pattern}"));
         curl
     }
 
