@@ -15,6 +15,7 @@ mod calls;
 mod credentials;
 pub mod fuzz;
 mod head;
+mod metrics;
 mod protocol;
 mod server;
 mod service;

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use hyper::server::conn::http1;
@@ -66,7 +67,7 @@ struct Shared {
 }
 
 impl Gateway {
-    /// Listens, and serves the files of `client`. That client must be allowed to change all files.
+    /// Listens, and serves the files of `client`. That client needs the rights of an admin.
     ///
     /// # Errors
     /// When the address or the certificate cannot be used.
@@ -121,6 +122,7 @@ impl Shared {
             };
             let (shared, guest) = (self.clone(), lobby.enter(peer.ip()));
             self.tasks.spawn("s3-connection", async move {
+                shared.service.metrics.connections.fetch_add(1, Relaxed);
                 let connection = Arc::new(Connection { shared, signed: Notify::new(), _place: place });
                 let mut serving = Box::pin(connection.serve(stream));
                 // Only a connection that has changed nothing can be displaced.
@@ -157,6 +159,12 @@ struct Connection {
     _place: OwnedSemaphorePermit,
 }
 
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.shared.service.metrics.connections.fetch_sub(1, Relaxed);
+    }
+}
+
 impl Connection {
     async fn serve(self: &Arc<Self>, stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
@@ -174,7 +182,7 @@ impl Connection {
             let (own, (sender, answer)) = (self.clone(), oneshot::channel());
             self.shared.tasks.spawn("s3-request", async move {
                 // If the connection is gone, nobody needs the answer.
-                let _ = sender.send(own.shared.service.answer(request, &own.signed).await.finish());
+                let _ = sender.send(own.shared.service.answer(request, &own.signed).await);
             });
             answer
         });

@@ -1,8 +1,9 @@
 //! Answers one request: checks its signature, and runs its operation with the rights of the access key.
 //!
-//! Holds: without a valid signature, a request learns only whether the gateway is ready, and what the CORS
-//! rules of a bucket allow.
+//! Holds: without a valid signature, a request learns only whether the gateway is ready, its metrics, and
+//! what the CORS rules of a bucket allow.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::HeaderMap;
@@ -15,10 +16,11 @@ use crate::calls::call::Call;
 use crate::calls::{self, cors, parts};
 use crate::client::Client;
 use crate::credentials::Credentials;
+use crate::metrics::{Counted, Metrics};
 use crate::protocol::body::{Body, Inflow};
 use crate::protocol::error::{Code, Result};
 use crate::protocol::request::Request;
-use crate::protocol::response::Response;
+use crate::protocol::response::{Payload, Response};
 use crate::protocol::signature::Signature;
 use crate::runtime::{self, Failures};
 use crate::types::{Cred, Timestamp};
@@ -34,18 +36,23 @@ pub(crate) struct Service {
     domain: String,
     credentials: Credentials,
     documents: Semaphore,
+    pub(crate) metrics: Arc<Metrics>,
 }
 
 impl Service {
     pub(crate) fn new(client: &Client, domain: &str) -> Self {
         let client = client.with_cred(Cred::root()).with_umask(UMASK);
         let (credentials, documents) = (Credentials::new(client.clone()), Semaphore::new(DOCUMENTS_LEN_MAX));
-        Self { client, domain: domain.to_ascii_lowercase(), credentials, documents }
+        Self { client, domain: domain.to_ascii_lowercase(), credentials, documents, metrics: Arc::default() }
     }
 
     /// Notifies `signed` if the signature is right.
-    pub(crate) async fn answer(&self, request: hyper::Request<Incoming>, signed: &Notify) -> Response {
-        let (parts, incoming) = request.into_parts();
+    pub(crate) async fn answer(
+        &self,
+        request: hyper::Request<Incoming>,
+        signed: &Notify,
+    ) -> hyper::Response<Counted> {
+        let ((parts, incoming), began) = (request.into_parts(), runtime::now());
         let (method, uri, id) =
             (parts.method.clone(), parts.uri.clone(), format!("{:016X}", runtime::random_u64()));
         let (mut inflow, mut cors) =
@@ -61,7 +68,10 @@ impl Service {
         logs::debug!(request = %id, %method, path = uri.path(), status = response.status, "request answered");
         response.headers.extend(cors);
         let closes = (!inflow.drain().await).then_some("close");
-        response.with("x-amz-request-id", id).with("vary", "Origin").with_some("connection", closes)
+        self.metrics.count(method.as_str(), response.status, began.elapsed(), inflow.len);
+        let response =
+            response.with("x-amz-request-id", id).with("vary", "Origin").with_some("connection", closes);
+        response.finish().map(|payload| Counted(payload, self.metrics.clone()))
     }
 
     async fn run(
@@ -82,6 +92,11 @@ impl Service {
             ("GET" | "HEAD", "/healthz", None, None) => return Ok(Response::empty(200)),
             ("GET" | "HEAD", "/readyz", None, None) => {
                 return self.credentials.paths().await.map(|_| Response::empty(200));
+            }
+            ("GET", "/metrics", None, None) => {
+                let payload = Payload { first: self.metrics.to_string().into(), rest: None };
+                return Ok(Response { payload, ..Response::empty(200) }
+                    .with("content-type", "text/plain; version=0.0.4"));
             }
             _ => {}
         }

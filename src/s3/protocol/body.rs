@@ -36,11 +36,13 @@ pub(crate) struct Inflow {
     patience: Duration,
     /// True while the sender waits for `100 Continue`.
     is_withheld: bool,
+    /// Bytes so far.
+    pub(crate) len: u64,
 }
 
 impl Inflow {
     pub(crate) const fn new(incoming: Incoming, is_withheld: bool) -> Self {
-        Self { incoming, patience: PATIENCE, is_withheld }
+        Self { incoming, patience: PATIENCE, is_withheld, len: 0 }
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>> {
@@ -53,6 +55,7 @@ impl Inflow {
         let Some(frame) = frame else { return Ok(None) };
         let frame = frame.map_err(|_| Code::IncompleteBody.because("the body is shorter than announced"))?;
         let bytes = frame.into_data().unwrap_or_default();
+        self.len += bytes.len() as u64;
         let earned = BYTE_TIME * u32::try_from(bytes.len()).unwrap_or(u32::MAX);
         self.patience = (self.patience.saturating_sub(began.elapsed()) + earned).min(PATIENCE);
         Ok(Some(bytes))
