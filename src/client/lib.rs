@@ -81,7 +81,7 @@ pub use self::file::by_inode::{Held, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;
 pub use self::file::extents::{Located, Place, Replica};
 #[doc(hidden)]
-pub use self::file::objects::Draft;
+pub use self::file::objects::{Draft, Survey};
 pub use self::file::overlay::Overlay;
 pub use self::file::put::PutOptions;
 pub use self::file::reader::Reader;

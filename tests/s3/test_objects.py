@@ -3,10 +3,14 @@
 import base64
 import hashlib
 import os
+import subprocess
+import threading
+import urllib.request
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import BotoCoreError, ClientError
-from world import MIB, Case, client, gateway, needs_mount, run, until, world
+from world import MIB, PROGRAM, Case, client, gateway, needs_mount, run, until, world
 
 
 class Objects(Case):
@@ -62,6 +66,34 @@ class Objects(Case):
         self.assertEqual((self.get("d/big"), self.get("d/big", PartNumber=2)), (first + b"234", b"234"))
         self.assertNotIn(".s3-uploads", run("fs", "ls", "-a", f"/{self.bucket}"))
 
+    def test_clones_streams_and_rollbacks_keep_etags_headers_and_tags(self) -> None:
+        def facts(bucket: str) -> list[object]:
+            found: list[object] = []
+            for entry in self.s3.list_objects_v2(Bucket=bucket)["Contents"]:
+                at = {"Bucket": bucket, "Key": entry["Key"]}
+                found += [entry["Key"], entry["ETag"], self.s3.head_object(**at)["Metadata"]]
+                found.append(self.s3.get_object_tagging(**at)["TagSet"])
+            return found
+
+        def back_up(name: str, *flags: str) -> None:
+            stream = str(world().dir / f"{name}.stream")
+            run("snapshot", "create", top, name)
+            run("send", f"{top}@{name}", "--to", stream, *flags)
+            run("receive", f"{top}-far", stream)
+            self.assertEqual(facts(f"{self.bucket}-far"), facts(self.bucket))
+
+        top = f"/{self.bucket}"
+        for key, size in [("d/replaced", 5000), ("untagged", 5), ("folder/", 0)]:
+            self.put(key, os.urandom(size), Metadata={"a": "b"}, Tagging="t=1")
+        first = facts(self.bucket)
+        back_up("one")
+        self.put("d/replaced", b"new")
+        self.s3.delete_object_tagging(**self.at("untagged"))
+        back_up("two", "--since", "one")
+        run("fs", "clone", f"{top}@one", f"{top}-clone")
+        run("snapshot", "rollback", f"{top}@one")
+        self.assertEqual([facts(self.bucket), facts(f"{self.bucket}-clone")], [first, first])
+
     def test_an_abandoned_upload_expires(self) -> None:
         upload = self.s3.create_multipart_upload(**self.at("a"))["UploadId"]
         self.s3.upload_part(**self.at("a"), UploadId=upload, PartNumber=1, Body=b"x")
@@ -90,6 +122,51 @@ class Objects(Case):
         run("trash", "restore", f"{top}/d")
         self.assertEqual(self.get("d/e/a", IfMatch=etag), b"old")
         run("check")
+
+    def test_an_upload_needs_its_room_in_a_quota_only_once(self) -> None:
+        self.put("d/")
+        run("quota", "set", f"/{self.bucket}", "--bytes", "7M")
+        run("quota", "set", f"/{self.bucket}/d", "--bytes", "1M")
+        at, bodies = self.at("d/big"), [os.urandom(5 * MIB), os.urandom(MIB)]
+        at["UploadId"] = self.s3.create_multipart_upload(**at)["UploadId"]
+        parts = [
+            {"PartNumber": number, "ETag": self.s3.upload_part(**at, PartNumber=number, Body=body)["ETag"]}
+            for number, body in enumerate(bodies, 1)
+        ]
+        with self.refused("QuotaExceeded"):
+            self.s3.complete_multipart_upload(**at, MultipartUpload={"Parts": parts})
+        run("quota", "set", f"/{self.bucket}/d", "--bytes", "6M")
+        for s3 in [self.s3, self.tls]:
+            s3.complete_multipart_upload(**at, MultipartUpload={"Parts": parts})
+        self.put("rest", bytes(MIB))
+        self.assertTrue(self.get("d/big") == b"".join(bodies))
+        run("check")
+
+    def test_metrics_count_requests_and_bytes(self) -> None:
+        _, url = gateway()
+        s3 = client(url)
+        s3.put_object(**self.at("a"), Body=bytes(3000))
+        self.assertEqual(s3.get_object(**self.at("a"), Range="bytes=-70")["Body"].read(), bytes(70))
+        with self.refused("404"):
+            s3.head_object(**self.at("b"))
+        with urllib.request.urlopen(f"{url}/metrics") as answer:
+            lines = answer.read().decode().splitlines()
+        for line in [
+            'requests_total{method="HEAD",status="404"} 1',
+            'request_seconds_count{method="PUT"} 1',
+            "received_bytes_total 3000",
+            "sent_bytes_total 70",
+        ]:
+            self.assertIn(f"pohmelfs_s3_{line}", lines)
+
+    def test_only_an_admin_learns_secrets_that_outlive_a_revocation(self) -> None:
+        run("keys", "client", "laptop")
+        run("keys", "client", "boss", "--admin")
+        key = os.path.join(os.path.dirname(os.environ["POHMELFS_KEY"]), "laptop.key")
+        ran = subprocess.run([PROGRAM, "--key", key, "keys", "s3", "list"], capture_output=True, check=False)
+        self.assertIn(b"use an admin's key", ran.stderr)
+        self.assertNotIn("S3", run("keys", "revoke", "laptop"))
+        self.assertIn("S3", run("keys", "revoke", "boss"))
 
     def test_an_access_key_stays_in_its_bounds_until_it_is_revoked(self) -> None:
         self.put("inner/a", b"a")
@@ -161,3 +238,28 @@ class Objects(Case):
             self.assertTrue(body.read() == old)
         except (BotoCoreError, ClientError):
             self.assertEqual(self.get("a")[23 * MIB], ord("n"))
+
+    @needs_mount
+    def test_a_file_is_read_while_a_mount_appends_to_it(self) -> None:
+        start, stop = (b"o" + bytes(8191)) * 1100, threading.Event()
+        with open(world().mount / self.bucket / "log", "wb", 0) as file, ThreadPoolExecutor() as pool:
+            # More extents than one page of a plan has.
+            for offset in range(0, len(start), 8192):
+                os.pwrite(file.fileno(), b"o", offset)
+            file.seek(len(start))
+            file.write(b"line\n")
+
+            def append() -> None:
+                while not stop.wait(0.0005):
+                    file.write(b"line\n")
+
+            appending = pool.submit(append)
+            try:
+                for _ in range(2):
+                    got = self.get("log")
+                    self.assertTrue(got == start + b"line\n" * ((len(got) - len(start)) // 5))
+                    self.assertEqual(self.get("log", Range="bytes=-4"), b"ine\n")
+                    self.assertEqual(self.get("log", Range="bytes=8191-8193"), b"\0o\0")
+            finally:
+                stop.set()
+            appending.result()

@@ -44,33 +44,43 @@ pub(crate) struct Piece {
     pub(crate) source: Source,
 }
 
+impl Piece {
+    /// The part of the piece that lies in `range`.
+    pub(super) fn within(self, range: &std::ops::Range<u64>) -> Option<Self> {
+        let (from, to) = (self.offset.max(range.start), self.offset.saturating_add(self.len).min(range.end));
+        let (len, skip) = (to.checked_sub(from).filter(|len| *len > 0)?, from - self.offset);
+        let source = match self.source {
+            Source::Zeros => Source::Zeros,
+            Source::Here(bytes) => {
+                // An inline extent may be longer than its bytes; the rest reads as zeros.
+                let cut = |n: u64| usize::try_from(n).unwrap_or(usize::MAX).min(bytes.len());
+                Source::Here(bytes.slice(cut(skip)..cut(skip + len)))
+            }
+            Source::Block(block, at) => {
+                Source::Block(block, at.saturating_add(u32::try_from(skip).unwrap_or(u32::MAX)))
+            }
+        };
+        Some(Self { offset: from, len, source })
+    }
+}
+
 /// Cuts `offset..end` into pieces. `extents` are those that touch this range, in order.
 pub(super) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut at = offset;
     for extent in extents {
-        let from = extent.offset.max(at);
-        let to = extent.end().min(end);
-        if from >= to {
-            continue;
-        }
-        if from > at {
-            pieces.push(Piece { offset: at, len: from - at, source: Source::Zeros });
-        }
-        let skip = from - extent.offset;
         let source = match &extent.source {
             ExtentSource::Zero => Source::Zeros,
-            ExtentSource::Inline(bytes) => {
-                // An inline extent may be longer than its bytes; the rest reads as zeros.
-                let cut = |n: u64| usize::try_from(n).unwrap_or(usize::MAX).min(bytes.len());
-                Source::Here(bytes.slice(cut(skip)..cut(to - extent.offset)))
-            }
-            ExtentSource::Block { block, block_offset } => {
-                Source::Block(*block, block_offset.saturating_add(u32::try_from(skip).unwrap_or(u32::MAX)))
-            }
+            ExtentSource::Inline(bytes) => Source::Here(bytes.clone()),
+            ExtentSource::Block { block, block_offset } => Source::Block(*block, *block_offset),
         };
-        pieces.push(Piece { offset: from, len: to - from, source });
-        at = to;
+        let whole = Piece { offset: extent.offset, len: extent.len, source };
+        let Some(piece) = whole.within(&(at..end)) else { continue };
+        if piece.offset > at {
+            pieces.push(Piece { offset: at, len: piece.offset - at, source: Source::Zeros });
+        }
+        at = piece.offset + piece.len;
+        pieces.push(piece);
     }
     if at < end {
         pieces.push(Piece { offset: at, len: end - at, source: Source::Zeros });

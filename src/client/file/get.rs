@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -61,20 +62,24 @@ impl Client {
         let _handle = session.hold(inode);
         let first = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
         let begun = self.survey(&first, u64::MAX).await?;
-        self.get_begun(begun, first, 0, writer).await
+        self.get_begun(begun, first, 0, 0..u64::MAX, writer).await
     }
 
-    /// Writes the surveyed pages. The first one begins at `at`.
+    /// Writes the `wanted` bytes of the surveyed pages. The first page begins at `at`.
     pub(super) async fn get_begun(
         &self,
         Begun { attr, pages }: Begun,
         first: PlanPage,
         mut at: u64,
+        wanted: Range<u64>,
         mut writer: impl BlockWriter,
     ) -> Result<Attr, ClientError> {
         let (mut first, inode) = (Some(first).filter(|first| first.attr.version == attr.version), attr.inode);
         for (end, surveyed) in pages {
-            while at < end {
+            if end <= wanted.start {
+                (at, first) = (end, None);
+            }
+            while at < end.min(wanted.end) {
                 let page = match first.take() {
                     Some(first) => first,
                     None => self.core.plan_page(&self.cred, inode, at, end).await?,
@@ -86,7 +91,8 @@ impl Client {
                     return Err(replaced());
                 }
                 at = page.next.unwrap_or(end);
-                self.copy_out(&attr, page.pieces.into(), &mut writer).await?;
+                let pieces = page.pieces.into_iter().filter_map(|piece| piece.within(&wanted)).collect();
+                self.copy_out(&attr, pieces, &mut writer).await?;
             }
         }
         writer.end().await?;

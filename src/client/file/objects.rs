@@ -14,8 +14,8 @@ use crate::types::objects::{
     AccessKey, AccessKeyUpdate, Answer, Body, KeyPage, Listing, Note, ObjectQuery, ObjectUpdate, Put, Trail,
 };
 use crate::types::{
-    Attr, Claim, CloneRange, Extent, ExtentSource, FsError, InodeId, Name, Query, QueryReply, Update,
-    UpdateReply, codec,
+    Attr, Claim, CloneRange, Extent, ExtentSource, FsError, InodeId, Name, Query, QueryReply, SetAttr,
+    Update, UpdateReply, codec,
 };
 
 use super::super::blocks::stream::{BlockReader, BlockWriter};
@@ -24,7 +24,7 @@ use super::super::metadata::session::Handle;
 use super::super::{Client, ClientError};
 use super::contents::Contents;
 use super::extents::{PlanPage, plan};
-use super::get::replaced;
+use super::get::{Begun, replaced};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
 
 /// Most rounds of recalls for one answer, as for any query.
@@ -71,6 +71,27 @@ impl Drop for Draft {
     }
 }
 
+/// One state of a file, and where its bytes are.
+pub struct Survey {
+    client: Client,
+    begun: Begun,
+    first: PlanPage,
+    _handle: Handle,
+}
+
+impl Survey {
+    /// The attributes of this state.
+    #[must_use]
+    pub const fn attr(&self) -> &Attr {
+        &self.begun.attr
+    }
+
+    /// Writes a range of this state, or fails as `Client::get_object` does.
+    pub async fn get(self, range: Range<u64>, writer: impl BlockWriter) -> Result<(), ClientError> {
+        self.client.get_begun(self.begun, self.first, 0, range, writer).await.map(drop)
+    }
+}
+
 /// True if a file is as it was, except that it may have lost its last name.
 fn is_unchanged(was: &Attr, now: &Attr) -> bool {
     now.version.0.wrapping_sub(was.version.0) == u64::from(now.nlink == 0)
@@ -110,7 +131,15 @@ impl Client {
             to_offset = to_offset.checked_add(len).ok_or(FsError::TooBig)?;
         }
         let cloning = stream::iter(clones).map(|(source, clone)| self.clone_unchanged(source, clone));
-        cloning.buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+        let refusals = cloning.buffer_unordered(AT_ONCE).map(|cloned| match cloned {
+            Err(ClientError::Fs(FsError::Quota)) => Ok(true),
+            cloned => cloned.map(|()| false),
+        });
+        if refusals.try_collect::<Vec<_>>().await?.contains(&true) {
+            // Until the cluster frees it, the file would keep the quota full. All clones have ended.
+            self.setattr_at(to, SetAttr { size: Some(0), ..SetAttr::default() }, true).await?;
+            return Err(FsError::Quota.into());
+        }
         Ok(draft)
     }
 
@@ -185,7 +214,21 @@ impl Client {
         if !is_unchanged(attr, &begun.attr) {
             return Err(replaced());
         }
-        self.get_begun(begun, first, range.start, writer).await.map(drop)
+        self.get_begun(begun, first, range.start, range, writer).await.map(drop)
+    }
+
+    /// The present state of a file, even if the file grows all the time.
+    pub async fn survey_object(&self, inode: InodeId) -> Result<Survey, ClientError> {
+        let handle = self.core.connection.session(self.core.deadline()).await?.hold(inode);
+        let first = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
+        let begun = self.survey(&first, u64::MAX).await?;
+        Ok(Survey { client: self.clone(), begun, first, _handle: handle })
+    }
+
+    /// Keeps the contents of files that lose their names, until the result is dropped.
+    pub async fn hold_objects(&self, inodes: Vec<InodeId>) -> Result<impl Send + use<>, ClientError> {
+        let session = self.core.connection.session(self.core.deadline()).await?;
+        Ok(Vec::from_iter(inodes.into_iter().map(|inode| session.hold(inode))))
     }
 
     /// All access keys of S3, with their secrets.

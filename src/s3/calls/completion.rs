@@ -1,20 +1,25 @@
 //! CompleteMultipartUpload: clones the parts into one file, and gives that file its name.
 //!
-//! Holds: no byte is read or copied. A completion that fails leaves the upload as it was; one that has
-//! succeeded may be repeated, as long as its object exists.
+//! Holds: no byte is read or copied. A completion that fails leaves the upload as it was, unless a quota
+//! had no room for parts and object together. One that has succeeded may be repeated while its object exists.
+
+use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::call::{AT_ONCE, Call};
 use super::parts::Unfinished;
+use crate::bucket::Look;
+use crate::client::{ClientError, Draft};
 use crate::head::{self, Head, Parts};
 use crate::protocol::body::Body;
 use crate::protocol::checksum::{Algorithm, Summing};
 use crate::protocol::error::{Code, Result};
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
-use crate::types::Attr;
 use crate::types::objects::Note;
+use crate::types::space::Account;
+use crate::types::{Attr, Cred, FsError};
 
 /// Least length of each part but the last, as in S3.
 const PART_LEN_MIN: u64 = 5 << 20;
@@ -51,7 +56,12 @@ async fn join(
 
     let look = call.target().await?;
     let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
-    let draft = Box::pin(call.client.draft_of(ranges, look.parent().0)).await?;
+    let draft = match Box::pin(call.client.draft_of(ranges.clone(), look.parent().0)).await {
+        Err(ClientError::Fs(FsError::Quota)) => {
+            Box::pin(in_place_of(&unfinished, call, &look, ranges)).await?
+        }
+        draft => draft?,
+    };
     let notes = vec![
         (Note::Tags, head::encode(&unfinished.upload.tags)?),
         (Note::Head, head::encode(&head)?),
@@ -62,6 +72,30 @@ async fn join(
         logs::warn!(upload = %unfinished.id, %error, "the parts of a completed upload stay until it expires");
     }
     Ok((attr, head))
+}
+
+/// Joins parts for which a quota has room only once. It removes them first: a removed file does not count,
+/// and keeps its contents while it is held. If the completion fails after that, the upload is gone.
+async fn in_place_of(
+    unfinished: &Unfinished,
+    call: &Call<'_>,
+    look: &Look,
+    ranges: Vec<(Attr, Range<u64>)>,
+) -> Result<Draft> {
+    let used: u64 = ranges.iter().map(|(part, _)| part.used).sum();
+    for (depth, dir) in look.trail.steps[..=look.parent().1].iter().enumerate() {
+        let quota = call.client.with_cred(Cred::root()).quota(Account::Dir(dir.inode)).await?;
+        // The removal makes no room in a quota below the bucket.
+        let growth = if depth == 0 { 0 } else { used };
+        if quota.limit.bytes.zip(quota.usage).is_some_and(|(max, now)| now.used.saturating_add(growth) > max)
+        {
+            return Err(FsError::Quota.into());
+        }
+    }
+    let inodes = Vec::from_iter(ranges.iter().map(|(part, _)| part.inode));
+    let _held = call.client.hold_objects(inodes).await?;
+    Box::pin(unfinished.remove()).await?;
+    Ok(Box::pin(call.client.draft_of(ranges, look.parent().0)).await?)
 }
 
 /// The parts that the document lists, if they are as it says.

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 
 use super::call::Call;
 use crate::bucket::{LOOKS_MAX, Look, is_outdated, size_of};
-use crate::client::{BlockWriter, Client};
+use crate::client::{BlockWriter, Client, Survey};
 use crate::head::{self, Head, KEPT, Pairs, Parts};
 use crate::protocol::conditions;
 use crate::protocol::error::{Code, Error, Result};
@@ -22,7 +22,7 @@ use crate::protocol::response::{Payload, Response, header_time};
 use crate::protocol::xml::Xml;
 use crate::runtime;
 use crate::types::objects::Note;
-use crate::types::{Attr, Extent, FsError};
+use crate::types::{Attr, Extent, ExtentSource, FsError};
 
 /// A reader must take this many bytes in this time, because the blocks that wait for it take memory.
 const SLICE_LEN: usize = 256 << 10;
@@ -32,9 +32,20 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let (request, with_bytes) = (call.request, call.request.method == "GET");
     let notes: &[Note] =
         if request.param("partNumber").is_some() { &[Note::Tags, Note::Parts] } else { &[Note::Tags] };
-    for _ in 0..LOOKS_MAX {
+    for attempt in 0..LOOKS_MAX {
         let look = call.look(notes, with_bytes).await?;
         let (attr, head) = look.object()?;
+        // A file that a mount appends to changes after every look. It has no head that could get out of date,
+        // so the answer may show a later state.
+        let survey = if attempt > 0 && size_of(attr) > 0 && head::raw(&look.trail, Note::Head).is_empty() {
+            match Box::pin(call.client.survey_object(attr.inode)).await {
+                Err(error) if is_outdated(&error) => continue,
+                survey => Some(survey?),
+            }
+        } else {
+            None
+        };
+        let attr = survey.as_ref().map_or(attr, Survey::attr);
         let etag = head.etag(attr);
         let response =
             Response::empty(200).with("etag", &etag).with("last-modified", header_time(attr.mtime));
@@ -59,7 +70,10 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
         if !with_bytes || range.is_empty() {
             return Ok(response);
         }
-        match begin(call.client.clone(), attr.clone(), look.trail.extents, range).await {
+        if let Some(first) = inline(&look, &range).filter(|_| survey.is_none()) {
+            return Ok(Response { payload: Payload { first, rest: None }, ..response });
+        }
+        match begin(call.client.clone(), attr.clone(), look.trail.extents, survey, range).await {
             Err(Error { code: Code::SlowDown, .. }) => {}
             payload => return Ok(Response { payload: payload?, ..response }),
         }
@@ -103,16 +117,30 @@ fn choose(
     Ok((response, range.unwrap_or(0..size)))
 }
 
+/// The bytes of a small object, which come with the look.
+fn inline(look: &Look, range: &Range<u64>) -> Option<Bytes> {
+    let [Extent { offset: 0, source: ExtentSource::Inline(bytes), .. }] = look.trail.extents.as_deref()?
+    else {
+        return None;
+    };
+    Some(bytes.slice_ref(bytes.get(usize::try_from(range.start).ok()?..usize::try_from(range.end).ok()?)?))
+}
+
 /// Starts to read, and waits for the first bytes.
 async fn begin(
     client: Client,
     attr: Attr,
     extents: Option<Vec<Extent>>,
+    survey: Option<Survey>,
     range: Range<u64>,
 ) -> Result<Payload> {
     let (sender, mut rest) = mpsc::channel(2);
     let reading = async move {
-        let read = client.get_object(&attr, extents.as_deref(), range, Outflow(sender.clone())).await;
+        let outflow = Outflow(sender.clone());
+        let read = match survey {
+            Some(survey) => survey.get(range, outflow).await,
+            None => client.get_object(&attr, extents.as_deref(), range, outflow).await,
+        };
         if let Err(error) = read
             && !sender.is_closed()
         {
