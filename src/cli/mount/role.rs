@@ -69,3 +69,17 @@ impl Launch {
 pub(super) fn parent() -> io::Result<Link> {
     Link::new(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), None)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_roles_that_another_release_gives() {
+        let served = r#"{"connection":{"minor":50,"sys_inode":51},"root":{"Unix":[47]}}"#;
+        let text =
+            format!(r#"["Successor",{{"StandIn":7}},{{"Supervisor":{served}}},{{"Reviver":{served}}}]"#);
+        let roles: Vec<Role> = serde_json::from_str(&text).unwrap();
+        assert_eq!(serde_json::to_string(&roles).unwrap(), text);
+    }
+}

@@ -244,3 +244,47 @@ impl Server {
         Ok(server)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    /// All messages of a handover.
+    #[derive(Serialize, Deserialize)]
+    struct Messages {
+        formats: Vec<u32>,
+        outline: Outline,
+        state: State,
+        held: Vec<(Origin, bool)>,
+    }
+
+    /// `now` may have more fields than `was`.
+    fn assert_kept(was: &Value, now: &Value, path: &str) {
+        match was {
+            Value::Object(fields) => {
+                for (name, was) in fields {
+                    assert_kept(was, &now[name], &format!("{path}.{name}"));
+                }
+            }
+            Value::Array(items) => {
+                assert_eq!(Some(items.len()), now.as_array().map(Vec::len), "{path}");
+                for (at, was) in items.iter().enumerate() {
+                    assert_kept(was, &now[at], path);
+                }
+            }
+            _ => assert_eq!(was, now, "{path}"),
+        }
+    }
+
+    /// An upgrade of the package hands each mount to another release. So the sample never changes.
+    #[test]
+    fn golden_messages_of_a_handover_are_read_without_loss() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden/handover/1.json");
+        let text = std::fs::read_to_string(path).unwrap();
+        let read: Messages = serde_json::from_str(&text).unwrap();
+        assert!(read.formats.contains(&FORMAT), "add a sample of the new format");
+        assert_kept(&serde_json::from_str(&text).unwrap(), &serde_json::to_value(read).unwrap(), "");
+    }
+}
