@@ -22,6 +22,12 @@ const GAP_MAX: Duration = Duration::from_secs(2);
 const MISSES_MIN: u64 = 3;
 /// A directory that no program has listed needs two misses, and one more for this many names.
 const NAMES_PER_MISS: u64 = 256;
+/// git and rsync go through a tree by a list of their own. So a directory counts as listed, with all below
+/// it, after misses in this many of its subdirectories.
+const BRANCHES_MIN: u32 = 4;
+/// That holds for misses in directories of at most this many names. A larger one fills a request by itself,
+/// and its neighbours may belong to the workers of other machines.
+const SMALL_DIR_MAX: u64 = 64;
 /// Most credit that one miss spends; an entry costs at least 1. With the inodes that an update needs itself,
 /// this many fit into one take.
 const WINDOW_MAX: i64 = 500;
@@ -101,6 +107,10 @@ struct Run {
 #[derive(Debug, Default)]
 struct Progress {
     miss_count: u64,
+    /// True after a miss in or below the directory.
+    is_entered: bool,
+    /// The number of subdirectories that are entered.
+    branch_count: u32,
     after: u64,
     finished: Option<Instant>,
 }
@@ -110,6 +120,20 @@ impl Run {
         self.last = Some(now);
         self.near_credit = (self.near_credit + NEAR_GAIN * worth).min(WASTE_MAX);
         self.far_credit = (self.far_credit + FAR_GAIN * worth).min(2 * WINDOW_MAX);
+    }
+
+    /// Notes a miss in a small directory. Returns how many directories of its path count as listed.
+    fn enter(&mut self, path: &[InodeId]) -> usize {
+        let (mut is_new, mut listed_count) = (false, 0);
+        for (count, dir) in (1..).zip(path) {
+            let progress = self.dirs.entry(*dir).or_default();
+            progress.branch_count += u32::from(is_new);
+            is_new = !std::mem::replace(&mut progress.is_entered, true);
+            if progress.branch_count >= BRANCHES_MIN {
+                listed_count = count;
+            }
+        }
+        listed_count
     }
 
     /// Where the next page of a directory begins.
@@ -134,6 +158,7 @@ impl Trail {
         // Misses slowly make up for waste, so that a later program of an endless run gets its chance.
         run.waste = (run.waste - i64::from(run.miss_count.is_multiple_of(16))).max(0);
         run.common.retain(|above| path.contains(above));
+        let listed_count = listed_count.max(if size <= SMALL_DIR_MAX { run.enter(&path) } else { 0 });
         let progress = run.dirs.entry(dir).or_default();
         progress.miss_count += 1;
         let (here, is_listed) = (progress.miss_count, listed_count > 0);
@@ -246,6 +271,17 @@ mod tests {
     fn a_thousand_files_of_a_million_pay_for_themselves_alone() {
         let (trail, now) = (Trail::default(), crate::runtime::now());
         assert!((0..1000).all(|_| miss(&trail, &[2], 0, 1_000_000, now).is_none()));
+    }
+
+    #[test]
+    fn misses_in_several_small_directories_are_a_walk_without_a_listing() {
+        for (size, walked) in
+            [(SMALL_DIR_MAX, Some(vec![InodeId(13), InodeId(3)])), (SMALL_DIR_MAX + 1, None)]
+        {
+            let (trail, now) = (Trail::default(), crate::runtime::now());
+            assert!((10..13).all(|dir| miss(&trail, &[dir, 3, 2], 0, size, now).is_none()));
+            assert_eq!(miss(&trail, &[13, 3, 2], 0, size, now).map(|window| window.walked), walked);
+        }
     }
 
     #[test]

@@ -78,9 +78,13 @@ impl Core {
 
     /// Call this before the first read of an open file. True if it should call [`Core::read_ahead`].
     pub(crate) fn begins_to_read(&self, inode: InodeId) -> bool {
-        self.ahead.contents.used([inode], runtime::now());
-        self.transfers.sectors.capacity() > 0
-            && self.placed(inode).is_some_and(|(attr, _)| self.lacks_contents(&attr))
+        let is_miss = self.transfers.sectors.capacity() > 0
+            && self.placed(inode).is_some_and(|(attr, _)| self.lacks_contents(&attr));
+        // Contents that the cache has dropped before their use were fetched in vain.
+        if !is_miss {
+            self.ahead.contents.used([inode], runtime::now());
+        }
+        is_miss
     }
 
     /// Fetches the contents of a small file together with those of the next ones.
