@@ -8,9 +8,12 @@
 
 use std::time::Duration;
 
-use pohmelfs::client::{Client, ClientError, OpenOptions};
+use futures::future::try_join_all;
+use pohmelfs::client::{Client, ClientError, OpenOptions, Reader};
 use pohmelfs::runtime;
-use pohmelfs::types::{FsError, InodeId, Name, ROOT_INODE, Rename, RenameMode, SessionId};
+use pohmelfs::types::{
+    Cookie, FileKind, FsError, InodeId, MakeNode, Name, ROOT_INODE, Rename, RenameMode, SessionId, SetAttr,
+};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -30,6 +33,7 @@ enum Story {
     KilledSync,
     TruncateWithinBatch,
     IdOnlyInLog,
+    WalkBesideChanges,
 }
 
 /// The clients of the stories. `owner` and `rival` are in write-back mode; `plain` is not.
@@ -55,16 +59,18 @@ pub async fn run(number: u32, seed: u64, time: Duration) -> Vec<String> {
         KilledSync,
         TruncateWithinBatch,
         IdOnlyInLog,
+        WalkBesideChanges,
     ];
     stories.shuffle(&mut dice);
     let connect = async |part| workload::connect(&format!("{part}-{number}"), &meta_addresses()).await;
     let cast =
         Cast { owner: connect("owner").await, rival: connect("rival").await, plain: connect("plain").await };
+    cast.owner.set_cache_max(1 << 20);
     cast.owner.start_write_back();
     cast.rival.start_write_back();
     let mut broken = Vec::new();
     for story in stories {
-        runtime::sleep(dice.random_range(Duration::ZERO..time / 5)).await;
+        runtime::sleep(dice.random_range(Duration::ZERO..time / 6)).await;
         let (sessions, lost) = cast.settled().await;
         let held =
             cast.play(story, number, dice.random_range(Duration::ZERO..Duration::from_millis(10))).await;
@@ -128,6 +134,7 @@ impl Cast {
         match story {
             Story::LeaseThroughHardLink => return self.lease_through_hard_link(dir).await,
             Story::CrossedMoves => return self.crossed_moves(dir).await,
+            Story::WalkBesideChanges => return Box::pin(self.walk_beside_changes(dir, delay)).await,
             _ => get_busy(owner, dir).await?,
         }
         if matches!(story, Story::CreateBehindTake) {
@@ -185,6 +192,45 @@ impl Cast {
         get_busy(owner, p).await?;
         owner.rename_at(moving(p, "x", in_y)).await?;
         Ok(!succeeds(rival.rename_at(moving(q, "y", in_x)).await, FsError::Invalid)?)
+    }
+
+    /// The owner reads and changes the files of a directory in turn. From the fourth on, it fetches and takes
+    /// the others ahead (decision 0046), while `plain` truncates the last one. Each sees the other's changes.
+    async fn walk_beside_changes(&self, dir: InodeId, delay: Duration) -> Held {
+        let Self { owner, plain, .. } = self;
+        let file = |text| MakeNode {
+            parent: dir,
+            name: name(text),
+            kind: FileKind::File,
+            mode: 0o644,
+            umask: 0,
+            rdev: 0,
+            content: "old".into(),
+            exclusive: true,
+        };
+        let made = try_join_all(["a", "b", "c", "d", "e", "f"].map(|text| plain.make(file(text)))).await?;
+        let files = Vec::from_iter(made.iter().map(|(attr, _)| attr.inode));
+        owner.page_with_attrs(dir, Cookie(0), 10).await?;
+        let read =
+            async |file| Reader::new(owner.share(file).await?).read(0, 9).await.map(|all| all.concat());
+        let chmod = |file| owner.setattr_at(file, SetAttr { mode: Some(0o600), ..SetAttr::default() }, false);
+        let mut holds = true;
+        for file in &files[..3] {
+            holds &= read(*file).await? == b"old";
+            chmod(*file).await?;
+        }
+        let ahead = async {
+            read(files[3]).await?;
+            chmod(files[3]).await
+        };
+        let beside = async {
+            runtime::sleep(delay * 2).await;
+            plain.setattr_at(files[5], SetAttr { size: Some(1), ..SetAttr::default() }, false).await
+        };
+        futures::try_join!(ahead, beside)?;
+        println!("WALK took ahead: {}", owner.owns(files[4]));
+        chmod(files[4]).await?;
+        Ok(holds && read(files[5]).await? == b"o" && plain.getattr(files[4]).await?.mode == 0o600)
     }
 
     /// Two files share the block of one batch. The first file is truncated to zero before the second one is

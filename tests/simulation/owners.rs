@@ -24,7 +24,7 @@ use super::faults::{Disturbance, Fault, Timed};
 use super::{owner_stories, workload};
 
 /// Number of calls that each client makes.
-const CALLS: u32 = 150;
+const CALLS: u32 = 140;
 
 /// A file whose close has returned.
 #[derive(Clone, Copy, Debug)]
