@@ -88,6 +88,8 @@ pub(crate) struct MetaServer {
     /// Options of all connections.
     options: ChannelOptions,
     suspect: AtomicBool,
+    /// True once a map has named the server.
+    was_voter: AtomicBool,
     failures: Failures,
 }
 
@@ -101,6 +103,7 @@ impl MetaServer {
             address,
             options,
             suspect: AtomicBool::new(false),
+            was_voter: AtomicBool::new(false),
             failures: Failures::default(),
         }
     }
@@ -264,6 +267,8 @@ pub(crate) struct MetaServers {
     /// The number of voters in the newest map; 0: not known.
     voter_count: AtomicUsize,
     list: RwLock<Arc<Vec<Arc<MetaServer>>>>,
+    /// Given servers that no map has named. They are asked only for records (`sources`).
+    pub(super) learners: RwLock<Vec<Arc<MetaServer>>>,
     turn: AtomicUsize,
     /// The node id of the leader, as a server reported it lately; 0: not known. The leader may have changed
     /// since.
@@ -300,6 +305,7 @@ impl MetaServers {
             given,
             voter_count: AtomicUsize::new(0),
             list: RwLock::new(Arc::new(list)),
+            learners: RwLock::default(),
             turn: AtomicUsize::new(0),
             leader: AtomicU64::new(0),
             needs_leader: AtomicBool::new(false),
@@ -472,6 +478,17 @@ impl MetaServers {
         let is_gone = |s: &Arc<MetaServer>| {
             !map.has_meta_at(&s.address) && s.node().is_some_and(|node| map.has_left(node))
         };
+        let mut learners = self.learners.write();
+        learners.retain(is_gone);
+        for server in list.iter().filter(|s| self.given.contains(&s.address)) {
+            if map.has_meta_at(&server.address)
+                || server.node().is_some_and(|node| map.meta.contains_key(&node))
+            {
+                server.was_voter.store(true, Ordering::Relaxed);
+            } else if is_gone(server) && !server.was_voter.load(Ordering::Relaxed) {
+                learners.push(server.clone());
+            }
+        }
         let mut new: Vec<Arc<MetaServer>> =
             list.iter().filter(|s| self.given.contains(&s.address) && !is_gone(s)).cloned().collect();
         // If a server is suspect and the map has another address for it, the server has most likely moved. So

@@ -25,6 +25,8 @@ const TIMES: usize = 8;
 const NOISE: Duration = Duration::from_micros(500);
 /// A server that is slow or has failed gets its next question after this time.
 const REST: Duration = Duration::from_secs(2);
+/// Each further failure adds one [`REST`], up to this number: no probe tells when a learner is back.
+const RESTS_MAX: u32 = 15;
 /// A server that keeps declining misses twice as many turns each time, up to this number.
 const MISSED_MAX: u32 = 64;
 
@@ -45,6 +47,8 @@ struct Pace {
     /// Turns that the server still misses, and turns that it will miss if it declines again.
     misses: u32,
     penalty: u32,
+    /// Failures since the last answer.
+    failure_count: u32,
 }
 
 impl Pace {
@@ -80,6 +84,7 @@ impl Turns {
         let pace = self.paces.entry(node).or_default();
         match outcome {
             Outcome::Answered(took) => {
+                pace.failure_count = 0;
                 pace.times.push_front(took);
                 pace.times.truncate(TIMES);
                 (pace.penalty, pace.rests_until) = (0, pace.time().map(|_| now + REST));
@@ -88,7 +93,13 @@ impl Turns {
             Outcome::Declined => {
                 (pace.misses, pace.penalty) = (pace.penalty, (2 * pace.penalty).clamp(1, MISSED_MAX))
             }
-            Outcome::Failed => *pace = Pace { rests_until: Some(now + REST), ..Pace::default() },
+            Outcome::Failed => {
+                // Questions that were in flight together count as one failure.
+                let is_new = pace.rests_until.is_none_or(|until| now >= until);
+                let failure_count = (pace.failure_count + u32::from(is_new)).clamp(1, RESTS_MAX);
+                *pace =
+                    Pace { rests_until: Some(now + REST * failure_count), failure_count, ..Pace::default() };
+            }
         }
     }
 }
@@ -139,7 +150,12 @@ impl Sources {
                 .as_ref()
                 .is_none_or(|(address, id)| address == server.address() || *id == Some(*node))
         };
-        let usable = list.iter().filter(|server| !server.is_suspect() && server.knows_loans());
+        let learners = servers.learners.read();
+        let usable = list
+            .iter()
+            .filter(|server| !server.is_suspect())
+            .chain(&*learners)
+            .filter(|server| server.knows_loans());
         let (nodes, usable): (Vec<_>, Vec<_>) =
             usable.filter_map(|server| Some((server.node()?, server))).filter(is_wanted).unzip();
         turns.next(&nodes, runtime::now()).map(|at| (nodes[at], usable[at].clone()))
@@ -152,12 +168,17 @@ impl Sources {
         servers: &MetaServers,
         map: &ClusterMap,
     ) -> io::Result<()> {
+        let (list, learners) = (servers.list(), servers.learners.read().clone());
         let find = |word: &str| {
             let mut voters = map.meta.values();
             let voter =
                 voters.find(|m| m.name == word || m.address.0 == word || word.parse() == Ok(m.node.0));
-            let given =
-                || servers.list().iter().find(|s| s.address().0 == word).map(|s| (s.address().clone(), None));
+            let given = || {
+                list.iter()
+                    .chain(&learners)
+                    .find(|s| s.address().0 == word)
+                    .map(|s| (s.address().clone(), None))
+            };
             voter.map(|voter| (voter.address.clone(), Some(voter.node))).or_else(given).ok_or_else(|| {
                 let names = Vec::from_iter(map.meta.values().map(|voter| voter.name.as_str())).join(", ");
                 let text = format!(
