@@ -14,7 +14,7 @@ use crate::wire::Applied;
 use rand::{RngExt, SeedableRng};
 
 mod by_inode;
-mod get;
+pub(crate) mod get;
 mod sessions;
 mod std_like;
 

@@ -21,6 +21,9 @@ use super::super::error::At;
 use super::super::{Client, ClientError};
 use super::extents::{Piece, PlanPage, Planned, Source};
 
+/// Most attempts to plan a file of several pages from one version. Each costs a query for each page.
+const SURVEYS_MAX: usize = 4;
+
 /// A file as it was when a get began.
 pub(super) struct Begun {
     pub(super) attr: Attr,
@@ -99,9 +102,26 @@ impl Client {
         Ok(attr)
     }
 
-    /// Plans the file up to `end`; it may grow meanwhile. The get shows the moment of the last page. An
-    /// earlier page belongs to that moment if it is still the same afterwards.
+    /// Plans the file up to `end`, if possible from one version. A file that keeps growing has none for long
+    /// enough. The get then shows the moment of the last page, if no look finds an earlier page changed.
     pub(super) async fn survey(&self, first: &PlanPage, end: u64) -> Result<Begun, ClientError> {
+        let (mut version, mut begun) = (first.attr.version, self.survey_once(first, end).await?);
+        let start = first.pieces.first().map_or(0, |piece| piece.offset);
+        for _ in 1..SURVEYS_MAX {
+            if begun.attr.version == version {
+                break;
+            }
+            let first = self.core.plan_page(&self.cred, begun.attr.inode, start, end).await?;
+            let again = self.survey_once(&first, end).await?;
+            if !again.pages.starts_with(&begun.pages[..begun.pages.len() - 1]) {
+                return Err(replaced());
+            }
+            (version, begun) = (first.attr.version, again);
+        }
+        Ok(begun)
+    }
+
+    async fn survey_once(&self, first: &PlanPage, end: u64) -> Result<Begun, ClientError> {
         let note = |page: &PlanPage| (page.next.unwrap_or(page.attr.size.min(end)), digest(&page.pieces));
         let (mut attr, mut pages, mut next) = (first.attr.clone(), vec![note(first)], first.next);
         while let Some(at) = next {
@@ -200,4 +220,23 @@ enum Read {
 pub(super) fn replaced() -> ClientError {
     let text = "the file was replaced or overwritten while it was read: read it again";
     io::Error::new(io::ErrorKind::StaleNetworkFileHandle, text).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::get::{replace_by_clone, start, write};
+
+    /// If two more replacements brought each page back in time, the get would join both contents.
+    #[tokio::test]
+    async fn a_survey_spans_an_append_but_no_replacement() {
+        let (_fake, client) = start().await;
+        write(&client, "/f", "a", (0..2200).step_by(2)).await;
+        let inode = client.stat("/f").await.unwrap().inode;
+        let first = client.core.plan_page(&client.cred, inode, 0, u64::MAX).await.unwrap();
+        let survey = async || client.survey(&first, u64::MAX).await.map(|begun| begun.attr.size);
+        write(&client, "/f", "a", [2199]).await;
+        assert_eq!(survey().await.unwrap(), 2200);
+        Box::pin(replace_by_clone(&client, [1000, 2300])).await;
+        assert_eq!(survey().await.unwrap_err().kind(), super::replaced().kind());
+    }
 }

@@ -8,14 +8,19 @@ use tokio::io::AsyncReadExt;
 use crate::testing::Fake;
 use crate::{Client, ClientOptions, OpenOptions, Place};
 
-async fn start() -> (Fake, Client) {
+pub(crate) async fn start() -> (Fake, Client) {
     let fake = Fake::start(1, 1).await;
     fake.raise_level();
     let client = fake.connect(ClientOptions { blocks_in_flight: 1, ..ClientOptions::default() }).await;
     (fake, client)
 }
 
-async fn write(client: &Client, path: &str, text: &'static str, offsets: impl IntoIterator<Item = u64>) {
+pub(crate) async fn write(
+    client: &Client,
+    path: &str,
+    text: &'static str,
+    offsets: impl IntoIterator<Item = u64>,
+) {
     let file = client.open(path, OpenOptions::writing()).await.unwrap();
     for offset in offsets {
         file.write_at(offset, text.into()).await.unwrap();
@@ -23,7 +28,7 @@ async fn write(client: &Client, path: &str, text: &'static str, offsets: impl In
     file.close().await.unwrap();
 }
 
-async fn replace_by_clone(client: &Client, changed: [u64; 2]) {
+pub(crate) async fn replace_by_clone(client: &Client, changed: [u64; 2]) {
     client.copy("/f", "/clone").await.unwrap();
     write(client, "/clone", "b", changed).await;
     client.copy("/clone", "/f").await.unwrap();
