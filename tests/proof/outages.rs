@@ -88,6 +88,7 @@ impl Scene {
         let prefix = format!("{text}.conflict-");
         let copies: Vec<_> = listing.split_whitespace().filter(|word| word.starts_with(&prefix)).collect();
         assert_eq!(copies.len(), 1, "{text} in {listing}");
+        assert_eq!(copies[0].ends_with(".partial"), ["a", "e"].contains(&text), "written in place");
         self.read(&format!("{dir}/{}", copies[0]))
     }
 
@@ -130,6 +131,7 @@ fn a_conflict_keeps_both_sides_and_fails_only_calls_on_its_files() {
     let before = async {
         open.write_at(0, PACKED.into()).await.unwrap();
         open.flush().await.unwrap();
+        scene.rename("a", "e").await.unwrap();
         scene.write(*dir, "new", b"my new").await;
         scene.write(*dir, "next", b"my b").await;
         scene.rename("next", "b").await.unwrap();
@@ -145,9 +147,10 @@ fn a_conflict_keeps_both_sides_and_fails_only_calls_on_its_files() {
         }
     });
     assert_eq!(contested.map(|path| scene.read(path)), [b"theirs"; 4]);
-    assert!(["a", "new", "b"].map(|text| scene.copy_of("/d", text)) == [PACKED, b"my new", b"my b"]);
+    assert!(["e", "new", "b"].map(|text| scene.copy_of("/d", text)) == [PACKED, b"my new", b"my b"]);
     assert!(scene.read("/d/calm") == PACKED);
-    assert_eq!(owner.write_back_use().lost, 4);
+    assert_eq!(scene.read("/d/e"), b"old", "a partial copy replaces no file");
+    assert_eq!(owner.write_back_use().lost, 5);
 
     of_owner.block_on(owner.mkdir("/unrelated", 0o755)).unwrap();
     assert!(scene.syncs(calm));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! a new name is taken          the inode gets the name NAME.conflict-SESSION-N
-//! a written file has changed   the written bytes go to a new file with such a name
+//! a written file has changed   the written bytes go to a new file NAME.conflict-SESSION-N.partial
 //! the directory is gone        the same, in /lost+found/UID
 //! anything else                the change is left out
 //! ```
@@ -51,12 +51,18 @@ impl Resender<'_> {
             None => self.place_of_subject().await?,
         };
         let path = self.path(&place).await?;
+        let advice = if logged.is_some() {
+            "compare the two files"
+        } else {
+            "the saved file has only the bytes that were not stored yet, and zeros before and between them: \
+             do not put it in the place of the other"
+        };
         if can_be_saved && let Some(other) = self.detour(&place, logged).await? {
             self.report(place.0);
             logs::error!(
                 path,
                 saved_as = other,
-                "a change conflicts with one that another client made during an outage: compare the two files"
+                "a change conflicts with one that another client made during an outage: {advice}"
             );
         } else if matches!(update, Update::Make(_) | Update::Publish(_)) {
             logs::error!(path, "a file could not be stored after an outage: write it again");
@@ -109,7 +115,9 @@ impl Resender<'_> {
             };
             let mut found = None;
             if let Some(dir) = dir {
-                let other = (dir.inode, conflict_name(&place.1, self.session.id().0, change.position)?);
+                let part = if logged.is_some() { "" } else { ".partial" };
+                let suffix = format!(".conflict-{}-{}{part}", self.session.id().0, change.position);
+                let other = (dir.inode, conflict_name(&place.1, &suffix)?);
                 let path = self.path(&other).await?;
                 // No kernel has checked that the writer may create files here, so the cluster must.
                 let writer = Cred { groups: Vec::new(), ..change.cred.clone() };
@@ -214,8 +222,8 @@ impl Resender<'_> {
 }
 
 /// The suffix comes last, so that patterns such as `*.conf` do not match the copy.
-fn conflict_name(name: &Name, session: u64, position: u64) -> Result<Name, ClientError> {
-    let (name, suffix) = (name.as_bytes(), format!(".conflict-{session}-{position}"));
+fn conflict_name(name: &Name, suffix: &str) -> Result<Name, ClientError> {
+    let name = name.as_bytes();
     let len = name.len().min(NAME_LEN_MAX - suffix.len());
     let len = str::from_utf8(name).map_or(len, |text| text.floor_char_boundary(len));
     Ok(Name::new([&name[..len], suffix.as_bytes()].concat())?)
