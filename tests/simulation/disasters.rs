@@ -29,6 +29,8 @@ use super::workload;
 const STREAM: u64 = 0x6469_7361_7374_6572;
 const SECOND: Duration = Duration::from_secs(1);
 const FILES: u8 = 3;
+/// In the file of a block, the bytes begin before this offset.
+const HEAD_LEN_MAX: usize = 1024;
 
 /// Strikes a healthy cluster of its six first servers. The error is the rule that was broken.
 pub fn strike(cluster: &mut Cluster, seed: u64, has_rewrites: bool) -> Result<(), String> {
@@ -215,7 +217,8 @@ fn write(cluster: &mut Cluster, file: u8) -> Result<(), String> {
 fn keeps(cluster: &Cluster, host: usize, file: u8) -> Result<(), String> {
     let (host, wanted) = (&cluster.hosts[host], contents(file));
     let mut stored = image(&host.disk, Path::new("/")).into_iter().filter_map(|(_, bytes)| bytes);
-    let is_kept = stored.any(|bytes| bytes.windows(wanted.len()).any(|part| part == wanted));
+    let is_kept =
+        stored.any(|bytes| bytes.windows(wanted.len()).take(HEAD_LEN_MAX).any(|part| part == wanted));
     if is_kept { Ok(()) } else { Err(format!("{} has deleted the block of {}", host.name, path(file))) }
 }
 

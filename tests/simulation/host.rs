@@ -90,12 +90,12 @@ impl Host {
 
     /// Runs the host for one tick; `at` is the time since the start.
     pub fn tick(&mut self, at: Duration) {
-        let Some((runtime, _)) = &self.running else { return };
+        let Some((runtime, program)) = &self.running else { return };
         if self.is_fast && (at.as_nanos() / TICK.as_nanos()).is_multiple_of(GAINS_EVERY) {
             self.lag += TICK;
             self.skew += i64::try_from(TICK.as_nanos()).unwrap();
         }
-        if self.is_paused {
+        if self.is_paused || (program.is_finished() && runtime.metrics().num_alive_tasks() == 0) {
             self.lag += TICK;
             return;
         }

@@ -240,7 +240,9 @@ fn joined(gots: &[Got]) -> Result<Vec<u8>, String> {
             return Err(format!("no client has read the bytes {}..{start}", content.len()));
         }
         let known = content.len().min(start + got.bytes.len());
-        if let Some(at) = (start..known).find(|at| content[*at] != got.bytes[at - start]) {
+        if content[start..known] != got.bytes[..known - start]
+            && let Some(at) = (start..known).find(|at| content[*at] != got.bytes[at - start])
+        {
             let other = gots.iter().find(|g| {
                 let inside = usize::try_from(g.offset).is_ok_and(|o| o <= at && at < o + g.bytes.len());
                 inside && !std::ptr::eq(*g, got)

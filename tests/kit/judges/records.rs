@@ -44,7 +44,7 @@ pub fn record(id: RecordId, len: usize) -> Vec<u8> {
     // other.
     state = splitmix64(&mut state);
     while bytes.len() < len {
-        bytes.extend(splitmix64(&mut state).to_le_bytes());
+        bytes.extend_from_slice(&splitmix64(&mut state).to_le_bytes());
     }
     bytes.truncate(len);
     bytes
@@ -54,7 +54,9 @@ pub fn record(id: RecordId, len: usize) -> Vec<u8> {
 pub fn recognise(bytes: &[u8]) -> Result<(RecordId, usize), String> {
     let (id, len) = header(bytes)?;
     let whole = record(id, len);
-    if let Some(at) = (0..len).find(|at| bytes.get(*at) != Some(&whole[*at])) {
+    if !bytes.starts_with(&whole)
+        && let Some(at) = (0..len).find(|at| bytes.get(*at) != Some(&whole[*at]))
+    {
         let what = if at < bytes.len() { "differs from" } else { "ends at" };
         return Err(format!("record {id} of {len} bytes {what} its byte {at}"));
     }

@@ -77,6 +77,16 @@ pub(super) enum What {
     Reset,
 }
 
+impl Connection {
+    /// True if a step at `now` would change nothing. That holds for most connections at most ticks.
+    pub(super) fn is_at_rest(&self, now: u64) -> bool {
+        let rests = |end: &End| {
+            end.outbox.is_empty() && end.unacknowledged.is_none() && now - end.heard <= end.silence
+        };
+        matches!(self.stage, Stage::Open) && rests(&self.ends[0]) && rests(&self.ends[1])
+    }
+}
+
 impl End {
     pub(super) fn new(host: HostId, address: SocketAddr, silence: u64, at: u64) -> Self {
         Self {
@@ -97,6 +107,11 @@ impl End {
             reader: None,
             writer: None,
         }
+    }
+
+    /// True if nothing more can come from this end.
+    pub(super) fn is_over(&self) -> bool {
+        self.is_gone && self.outbox.is_empty()
     }
 
     /// Sends a segment. It arrives after all earlier ones.

@@ -188,16 +188,16 @@ impl World {
     pub(super) fn advance(&mut self, to: u64) -> Vec<Waker> {
         self.now = self.now.max(to);
         let mut woken = Vec::new();
-        let ids: Vec<u64> = self.connections.keys().copied().collect();
-        for id in ids {
-            // The connection is taken out of the map, because a step also needs the rest of the world.
-            let Some(mut connection) = self.connections.remove(&id) else { continue };
-            self.step(id, &mut connection, &mut woken);
-            let is_over = |end: &End| end.is_gone && end.outbox.is_empty();
-            if !connection.ends.iter().all(is_over) {
-                self.connections.insert(id, connection);
+        // The connections are taken out, because a step also needs the rest of the world.
+        let mut connections = std::mem::take(&mut self.connections);
+        connections.retain(|id, connection| {
+            if !connection.is_at_rest(self.now) {
+                self.step(*id, connection, &mut woken);
             }
-        }
+            let [caller, called] = &connection.ends;
+            !(caller.is_over() && called.is_over())
+        });
+        self.connections = connections;
         woken
     }
 
