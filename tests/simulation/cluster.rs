@@ -22,6 +22,7 @@ use pohmelfs::wire::status::{MetaStatus, StatusSource};
 use pohmelfs_kit::judges::keys;
 use tokio::sync::Notify;
 
+use super::borrowers::{Borrowers, answers_on_loan};
 use super::host::{Host, Program, TICK};
 use super::roll::Roll;
 
@@ -70,6 +71,8 @@ pub struct Look {
     pub node: NodeId,
     pub name: String,
     pub meta: MetaStatus,
+    /// See [`answers_on_loan`].
+    pub on_loan: u64,
 }
 
 /// See [`Cluster::begin_ambush`].
@@ -100,6 +103,7 @@ pub struct Cluster {
     /// Hosts that stay down until they are started explicitly.
     down: Vec<HostId>,
     ambush: Option<Ambush>,
+    pub borrowers: Borrowers,
 }
 
 impl Cluster {
@@ -136,6 +140,7 @@ impl Cluster {
             restarts: BTreeMap::new(),
             down: Vec::new(),
             ambush: None,
+            borrowers: Borrowers::default(),
         }
     }
 
@@ -291,7 +296,8 @@ impl Cluster {
         let running = sources.into_iter().filter(|(host, _)| self.hosts[*host].is_running());
         let asked = running.filter_map(|(host, source)| {
             let status = self.hosts[host].ask(async move { source.server().await })?;
-            Some(Look { host, node: status.node, name: self.hosts[host].name.clone(), meta: status.meta? })
+            let (name, on_loan) = (self.hosts[host].name.clone(), answers_on_loan(&status));
+            Some(Look { host, node: status.node, name, on_loan, meta: status.meta? })
         });
         asked.collect()
     }

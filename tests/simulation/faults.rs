@@ -16,6 +16,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;
 
+use super::borrowers::Silence;
 use super::cluster::{Cluster, DATA, META, meta_addresses, node_of};
 use super::host::Program;
 use super::members::{self, Event};
@@ -35,6 +36,8 @@ pub enum Fault {
     /// Waits for the next leader: see [`Cluster::begin_ambush`].
     BeginAmbush,
     EndAmbush,
+    /// Waits for a follower that gives a lease, or with `None` no longer: see `borrowers`.
+    AwaitBorrower(Option<Silence>),
     Pause(HostId),
     Resume(HostId),
     Cut(HostId, HostId),
@@ -211,21 +214,15 @@ pub fn stop_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Ve
     (0..count).map(&mut stop).collect()
 }
 
-/// Stops one founder or cuts it off from the other two, for longer than the leader waits for its leases.
-/// Two times in three it is a follower. Clients still reach it.
-pub fn silent_server(seed: u64, from: Duration, to: Duration) -> Disturbance {
+/// Silences a follower that gives leases, for longer than the leader waits for them.
+pub fn silent_borrower(seed: u64, from: Duration, to: Duration) -> Disturbance {
     let mut dice = StdRng::seed_from_u64(seed.rotate_left(16) ^ TIME_STREAM);
-    let (host, at) = (dice.random_range(0..META), dice.random_range(from..to));
-    let end = (at + Duration::from_millis(dice.random_range(200..1_500))).min(to);
-    let mut pairs = vec![(Fault::Pause(host), Fault::Resume(host))];
-    if dice.random() {
-        let others = (0..META).filter(|other| *other != host);
-        pairs = others.map(|other| (Fault::Cut(other, host), Fault::Mend(other, host))).collect();
-    }
-    pairs
-        .into_iter()
-        .flat_map(|(fault, mend)| [Timed { at, fault }, Timed { at: end, fault: mend }])
-        .collect()
+    let silence =
+        Silence { is_stopped: dice.random(), span: Duration::from_millis(dice.random_range(200..1_500)) };
+    vec![
+        Timed { at: dice.random_range(from..(from + to) / 2), fault: Fault::AwaitBorrower(Some(silence)) },
+        Timed { at: to - silence.span, fault: Fault::AwaitBorrower(None) },
+    ]
 }
 
 /// Picks about half of the hosts `0..hosts`, and makes their clocks run 1 % fast from the start.
@@ -327,6 +324,7 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         Fault::Transfer => transfer(cluster),
         Fault::BeginAmbush => cluster.begin_ambush(),
         Fault::EndAmbush => cluster.end_ambush(),
+        Fault::AwaitBorrower(silence) => cluster.borrowers.planned = silence,
         Fault::Rot(host, draw) => rot(cluster, host, draw),
         Fault::Pause(host) => cluster.hosts[host].is_paused = true,
         Fault::Resume(host) => cluster.hosts[host].is_paused = false,

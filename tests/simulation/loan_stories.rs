@@ -11,9 +11,10 @@ use pohmelfs::types::{InodeId, ROOT_INODE, SetAttr};
 use pohmelfs::wire::members::MembersRequest;
 use pohmelfs::wire::message::MetaRequest;
 
-use super::cluster::{META, node_of};
+use super::borrowers::answers_on_loan;
+use super::cluster::{META, address_of, node_of};
 use super::owner_stories::mkdir;
-use super::stage::{SHORT, STEP_MAX, Stage};
+use super::stage::{NEWCOMER, SHORT, STEP_MAX, Stage};
 
 /// Inodes in a range.
 const RANGE: u64 = 128;
@@ -100,16 +101,28 @@ impl Play {
 
     /// The number of questions that a server has answered as a follower.
     fn answers(&self, server: usize) -> u64 {
-        let loans =
-            self.stage.status(server).unwrap().workers.into_iter().find(|w| w.name == "loans").unwrap();
-        loans.line.split(' ').next().unwrap().parse().unwrap()
+        answers_on_loan(&self.stage.status(server).unwrap())
     }
 
     /// Lets the follower give the reader a lease.
     fn lease(&mut self, inode: InodeId) {
-        let (answers, asked) = (self.answers(1), self.reader.record_use().asked);
+        self.lease_from(1, inode);
+    }
+
+    fn lease_from(&mut self, server: usize, inode: InodeId) {
+        let (answers, asked) = (self.answers(server), self.reader.record_use().asked);
         assert_eq!([self.mode(inode), self.mode(inode)], [OLD; 2]);
-        assert_eq!((self.answers(1) - answers, self.reader.record_use().asked - asked), (1, 1), "no lease");
+        assert_eq!(
+            (self.answers(server) - answers, self.reader.record_use().asked - asked),
+            (1, 1),
+            "no lease"
+        );
+    }
+
+    fn order(&mut self, request: MembersRequest) {
+        self.run(|_, writer| async move {
+            writer.request(&MetaRequest::Members(request), STEP_MAX).await.unwrap()
+        });
     }
 
     fn cut_off_follower(&self, is_cut: bool) {
@@ -198,13 +211,38 @@ fn a_client_whose_leases_have_ended_asks_no_follower() {
 fn loans_end_with_their_leader_and_the_next_one_lends_anew() {
     let mut play = Play::new(1, 1).busy();
     play.lease(A);
-    let request =
-        MetaRequest::Members(MembersRequest::TransferLeader { from: node_of(0), to: Some(node_of(2)) });
-    play.run(|_, writer| async move { writer.request(&request, STEP_MAX).await.unwrap() });
+    play.order(MembersRequest::TransferLeader { from: node_of(0), to: Some(node_of(2)) });
     play.stage.pass(2500);
     play.lease(A);
     play.change(A);
     assert_eq!(play.mode(A), NEW);
+}
+
+#[test]
+fn a_learner_gives_leases_that_stay_exact_through_its_promotion_and_removal() {
+    let (mut play, node) = (Play::new(1, 3), node_of(NEWCOMER));
+    play.stage.start_newcomer();
+    play.order(MembersRequest::Add { node, address: address_of(node) });
+    play.reader = play.stage.client(0);
+    play.stage.pass(2000);
+    play.reader.read_from(Some(&address_of(node).0)).unwrap();
+    let mut play = play.busy();
+    let inodes = [1, 2, 3].map(|range| InodeId(range * RANGE));
+    inodes.into_iter().for_each(|inode| play.lease_from(NEWCOMER, inode));
+    let steps = [
+        (None, Some(false)),
+        (Some(MembersRequest::Promote { node }), Some(true)),
+        (Some(MembersRequest::Remove { node }), None),
+    ];
+    for (inode, (order, is_voter)) in inodes.into_iter().zip(steps) {
+        if let Some(order) = order {
+            play.order(order);
+        }
+        let members = play.stage.status(0).unwrap().meta.unwrap().members;
+        assert_eq!(members.iter().find(|member| member.node == node).map(|member| member.voter), is_voter);
+        assert!(play.change(inode) < Duration::from_millis(500));
+        assert_eq!(play.mode(inode), NEW, "a stale read; voter: {is_voter:?}");
+    }
 }
 
 /// The writer changes `inode` while the reader asks for its `neighbours`. Then the writer changes these too.

@@ -9,6 +9,7 @@
 //! the servers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod borrowers;
 mod cluster;
 mod disasters;
 mod distant;
@@ -37,6 +38,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use pohmelfs_kit::judges::workload;
 use rand::RngExt;
+
+/// The allocator of the program, which is faster than the system's.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Seeds that once found a bug. The bugs were:
 /// - A read returned half of a write.
@@ -191,7 +196,8 @@ fn a_run() {
         println!("{server} gave up: {reason}");
     }
     println!(
-        "RUN {} calls ({} unknown), {} records, {} reads, {} faults, {} orders, {:.1} s, {} looks, trace {:016x}",
+        "RUN {} calls ({} unknown), {} records, {} reads, {} faults, {} orders, {:.1} s, {} looks, \
+         {} answers on loan, {} borrowers silenced, trace {:016x}",
         verdict.calls,
         verdict.unknown,
         verdict.records,
@@ -200,6 +206,8 @@ fn a_run() {
         verdict.orders.len(),
         verdict.took.as_secs_f64(),
         verdict.looks,
+        verdict.on_loan,
+        verdict.silenced,
         verdict.trace,
     );
     assert!(verdict.broken.is_empty(), "seed {seed}:\n{}", verdict.broken.join("\n"));

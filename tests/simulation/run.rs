@@ -28,10 +28,12 @@ use super::host::Program;
 use super::owners::{self, Owners};
 use super::roll::Standing;
 use super::workload::{self, Work};
-use super::{disasters, lease_stories, members, moves, owner_outage, rewrites, rights};
+use super::{borrowers, disasters, lease_stories, members, moves, owner_outage, rewrites, rights};
 
 /// Time between two checks of the metadata servers' status.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
+/// The same while `borrowers` waits for a loan, which the next update may collect.
+const LURK_EVERY: Duration = Duration::from_millis(4);
 /// After all faults have ended, all calls must return within this time. A single call or connection attempt
 /// may take up to half a minute.
 const QUIET_WITHIN: Duration = Duration::from_secs(120);
@@ -46,6 +48,11 @@ const FAULTS_UNTIL: Duration = Duration::from_secs(12);
 /// which once broke a rule still produces the same faults.
 pub const FULL_FROM: u64 = 1 << 32;
 
+/// False for the seeds that found their bugs without unequal timers and silent borrowers: the first ten.
+fn has_all_faults(seed: u64) -> bool {
+    seed >= FULL_FROM && !super::BROKE_ONCE[..10].contains(&seed)
+}
+
 /// True for the runs whose clients are in write-back mode and run the workload of the module `owners`.
 fn has_owners(seed: u64) -> bool {
     seed >= FULL_FROM && seed % 6 == 5
@@ -59,7 +66,7 @@ fn has_access_times(seed: u64) -> bool {
 
 /// True for the runs in which the election timers of the metadata servers differ.
 fn has_unequal_timers(seed: u64) -> bool {
-    seed >= FULL_FROM && seed % 7 < 2
+    has_all_faults(seed) && seed % 7 < 2
 }
 
 /// True for the runs in which all servers and clients have keys.
@@ -106,7 +113,7 @@ impl Plan {
         }
         disturbances.extend(has_owners(seed).then(|| owners::stop_one(seed, FAULTS_FROM, FAULTS_UNTIL)));
         disturbances
-            .extend((seed >= FULL_FROM).then(|| faults::silent_server(seed, FAULTS_FROM, FAULTS_UNTIL)));
+            .extend(has_all_faults(seed).then(|| faults::silent_borrower(seed, FAULTS_FROM, FAULTS_UNTIL)));
         // A run with an older server must have no keys, moves, rewrites or owners: these features need a
         // format level that the older server does not know. Seeds with `seed % 12 == 8` have none of them.
         let has_older_server = seed >= FULL_FROM && seed % 12 == 8 && !has_newcomers;
@@ -129,6 +136,9 @@ pub struct Verdict {
     pub took: Duration,
     /// How many times the status of a metadata server was checked.
     pub looks: u64,
+    /// How many questions for records followers answered, and how many of these followers were silenced.
+    pub on_loan: u64,
+    pub silenced: u32,
     /// Orders of operators, and their outcome.
     pub orders: Vec<String>,
     /// Servers that gave up and were started again, with the reason.
@@ -248,7 +258,8 @@ impl Running {
         let until = self.cluster.at + limit;
         while self.cluster.at < until && !is_done() {
             self.cluster.tick();
-            if self.cluster.at >= self.looked + LOOK_EVERY {
+            let pause = if self.cluster.borrowers.planned.is_some() { LURK_EVERY } else { LOOK_EVERY };
+            if self.cluster.at >= self.looked + pause {
                 self.looked = self.cluster.at;
                 self.look();
             }
@@ -285,6 +296,7 @@ impl Running {
     fn look(&mut self) {
         let looks = self.cluster.looks();
         self.cluster.roll.look(&looks);
+        borrowers::look(&mut self.cluster, &looks);
         for look in looks {
             let (name, meta) = (&look.name, &look.meta);
             (name, meta.term, &meta.raft_state, meta.applied, &meta.state_hash).hash(&mut self.trace);
@@ -516,6 +528,8 @@ impl Running {
         self.verdict.unknown = history.calls().iter().filter(|call| call.outcome().is_none()).count();
         self.verdict.took = self.cluster.at;
         self.verdict.looks = self.watch.looks;
+        self.verdict.on_loan = self.cluster.borrowers.answer_count;
+        self.verdict.silenced = self.cluster.borrowers.silenced_count;
         self.verdict.orders = self.cluster.roll.orders();
         self.verdict.gave_up = self.cluster.shared.gave_up.lock().clone();
         format!("{:?}", self.cluster.network.counts()).hash(&mut self.trace);

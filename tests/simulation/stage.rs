@@ -1,5 +1,6 @@
 //! Three metadata servers and a host for clients, which a story drives step by step.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use pohmelfs::wire::members::MembersRequest;
 use pohmelfs::wire::message::MetaRequest;
 use pohmelfs::wire::status::{ServerStatus, StatusSource};
 
-use super::cluster::{META, address_of, meta_addresses, node_of};
+use super::cluster::{META, address_of, node_of};
 use super::host::{Host, Program, TICK};
 
 /// Values of `election_ms_max`: the default, and one whose leases last three seconds.
@@ -21,6 +22,9 @@ pub const SHORT: u64 = 400;
 pub const LONG: u64 = 4000;
 /// No step of a story takes this long.
 pub const STEP_MAX: Duration = Duration::from_secs(60);
+
+/// The index of the server that [`Stage::start_newcomer`] starts, and of its host.
+pub const NEWCOMER: usize = META + 1;
 
 /// What a story shares with the program of one server.
 pub struct Server {
@@ -32,7 +36,7 @@ pub struct Server {
 pub struct Stage {
     pub network: Network,
     pub hosts: Vec<Host>,
-    pub servers: [Arc<Mutex<Server>>; META],
+    pub servers: BTreeMap<usize, Arc<Mutex<Server>>>,
     pub at: Duration,
 }
 
@@ -55,6 +59,7 @@ fn program(index: usize, server: Arc<Mutex<Server>>) -> Program {
             advertise: own.address,
             directory: "/meta".into(),
             peers: (0..META).map(peer).collect(),
+            join: index == NEWCOMER,
             ..MetaConfig::example()
         };
         config.timers.election_ms_max = server.lock().election_ms_max;
@@ -78,6 +83,7 @@ impl Stage {
         let mut hosts: Vec<Host> = (0..META).map(host).collect();
         hosts.push(Host::new(&network, "clients", Box::new(|_disk| Box::pin(std::future::pending()))));
         hosts.iter_mut().for_each(Host::start);
+        let servers = servers.into_iter().enumerate().collect();
         let mut stage = Self { network, hosts, servers, at: Duration::ZERO };
         stage.pass(timers[0] + 2000);
         let from = node_of(stage.leader());
@@ -89,6 +95,19 @@ impl Stage {
         stage.pass(2000);
         assert_eq!(stage.leader(), 0);
         stage
+    }
+
+    /// Starts a server that waits to be added.
+    pub fn start_newcomer(&mut self) {
+        let server = Arc::new(Mutex::new(Server { election_ms_max: SHORT, source: None }));
+        self.servers.insert(NEWCOMER, server.clone());
+        self.hosts.push(Host::new(
+            &self.network,
+            &format!("meta-{}", NEWCOMER + 1),
+            program(NEWCOMER, server),
+        ));
+        self.hosts[NEWCOMER].start();
+        self.until(|stage| stage.status(NEWCOMER));
     }
 
     pub fn pass(&mut self, millis: u64) {
@@ -120,12 +139,13 @@ impl Stage {
     /// A client that knows the servers from index `first` on.
     pub fn client(&mut self, first: usize) -> Client {
         let options = ClientOptions { connect_timeout: STEP_MAX, ..ClientOptions::default() };
-        self.run(async move { Client::connect_with_key(&meta_addresses()[first..], options, None).await })
-            .unwrap()
+        let addresses =
+            Vec::from_iter(self.servers.range(first..).map(|(index, _)| address_of(node_of(*index))));
+        self.run(async move { Client::connect_with_key(&addresses, options, None).await }).unwrap()
     }
 
     pub fn status(&self, server: usize) -> Option<ServerStatus> {
-        let source = self.servers[server].lock().source.clone()?;
+        let source = self.servers[&server].lock().source.clone()?;
         self.hosts[server].ask(async move { source.server().await })
     }
 
