@@ -151,7 +151,7 @@ impl Service {
         Self {
             node: own.node,
             owners: Owners::new(settings, reader.clone(), linearizer.clone(), claims.clone(), pulses.clone()),
-            keeper: SpaceKeeper::new(reader.clone(), proposer.clone(), pulses.clone()),
+            keeper: SpaceKeeper::new(reader.clone(), proposer.clone(), pulses.clone(), grace_ms),
             pulses,
             data_servers: Arc::new(data_servers),
             recalls: Arc::new(Recalls::new(
