@@ -69,7 +69,8 @@ impl Linearizer {
             let linearizer = self.clone();
             let round = self.rounds.join(move || {
                 let linearizer = linearizer.clone();
-                async move { linearizer.round().await }
+                // In a box, or its kilobytes would be part of every request, and be copied with it.
+                Box::pin(async move { linearizer.round().await })
             });
             let failed = match runtime::timeout_at(leader_by, round).await {
                 Ok(Ok(index)) => {

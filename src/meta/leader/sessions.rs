@@ -2,7 +2,7 @@
 //! of a session is committed.
 //!
 //! A tick reads the new sessions, those that may have expired, and one page of the others, to notice which
-//! were closed. Holds: after a tick, every open session is known; a closed one may be, until its page is read.
+//! were closed. Holds: after a tick, every open session is known; a closed one may be, until its turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

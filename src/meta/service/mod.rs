@@ -16,7 +16,6 @@ mod space;
 mod updates;
 
 use std::net::IpAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -281,7 +280,7 @@ impl Service {
             MetaRequest::Accepted => self.accepted(),
             MetaRequest::Show(topic) => Ok(report_reply(self.status()?.report(topic).await)),
             MetaRequest::Page(topic) => Ok(report_reply(self.status()?.page(topic).await)),
-            MetaRequest::Space { cred, query } => self.space(&cred, query, deadline).await,
+            MetaRequest::Space { cred, query } => Box::pin(self.space(&cred, query, deadline)).await,
             MetaRequest::Check => self.check(deadline).await,
             MetaRequest::Blocks { node, after, limit } => {
                 self.linearize(deadline).await?;
@@ -308,12 +307,14 @@ impl Service {
             MetaRequest::FilesFree => {
                 Ok(MetaReply::FilesFree(self.pulses.disks(&self.consensus).files_free()))
             }
-            MetaRequest::Rights(ask) if !ask.changes() => self.trustee.tell(caller, &ask, deadline).await,
+            MetaRequest::Rights(ask) if !ask.changes() => {
+                Box::pin(self.trustee.tell(caller, &ask, deadline)).await
+            }
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
             MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
             MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
-            MetaRequest::Past { cred, query } => self.past(caller, &cred, &query, deadline).await,
+            MetaRequest::Past { cred, query } => Box::pin(self.past(caller, &cred, &query, deadline)).await,
             MetaRequest::Policy(inode) => self.policy(inode, deadline).await,
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
@@ -392,7 +393,7 @@ impl Service {
             let known = self.consensus.watch_leader();
             let failed = match self.consensus.leader() {
                 Some(leader) if leader.node == self.node => {
-                    let asked = pin!(self.lead(request.clone()));
+                    let asked = Box::pin(self.lead(request.clone()));
                     // When the leader changes, stop waiting for an update: it is safe to send the update to
                     // the new leader at once. Keep waiting for other requests, because a request that changes
                     // the members may itself have caused the change of leader.
@@ -473,9 +474,6 @@ impl Service {
                 Ok(MetaReply::Updated { result, epoch })
             }
             MetaRequest::Change(change) => self.update_of_holder(&leader, change).await,
-            MetaRequest::Peek(peek) => Ok(MetaReply::Peeked(self.claims.peek(peek).await)),
-            MetaRequest::Claims(request) => Ok(MetaReply::Claims(self.claims.answer(request).await?)),
-            MetaRequest::Flush(flush) => Box::pin(self.claims.flush(flush)).await.map(MetaReply::Flush),
             MetaRequest::Records(asked) => {
                 self.allow_records(&asked.holder)?;
                 Ok(MetaReply::Records(
@@ -486,11 +484,25 @@ impl Service {
                 self.allow_records(&holder)?;
                 self.recalls.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
             }
-            MetaRequest::KeepAlive(keep_alive) => self.keep_alive(&leader, &keep_alive).await,
+            other => Box::pin(self.lead_rare(&leader, other)).await,
+        }
+    }
+
+    /// The rest of [`Service::lead`]. Its large future would otherwise be copied with every update.
+    async fn lead_rare(
+        self: &Arc<Self>,
+        leader: &Leader,
+        request: MetaRequest,
+    ) -> Result<MetaReply, RpcError> {
+        match request {
+            MetaRequest::Peek(peek) => Ok(MetaReply::Peeked(self.claims.peek(peek).await)),
+            MetaRequest::Claims(request) => Ok(MetaReply::Claims(self.claims.answer(request).await?)),
+            MetaRequest::Flush(flush) => Box::pin(self.claims.flush(flush)).await.map(MetaReply::Flush),
+            MetaRequest::KeepAlive(keep_alive) => self.keep_alive(leader, &keep_alive).await,
             MetaRequest::Register { spec, cluster } => {
-                self.data_servers.register(&leader, spec, cluster).await
+                self.data_servers.register(leader, spec, cluster).await
             }
-            MetaRequest::Heartbeat(report) => self.data_servers.heartbeat(&leader, report),
+            MetaRequest::Heartbeat(report) => self.data_servers.heartbeat(leader, report),
             MetaRequest::Reclaimed { node, blocks } => {
                 bounded(&blocks)?;
                 leader.deleted(node, &blocks);
@@ -506,11 +518,11 @@ impl Service {
                 Box::pin(self.retention.dump_ended(dump, is_complete)).await.map(|()| MetaReply::Done)
             }
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
-            MetaRequest::Grace { node, kept } => self.data_servers.keeps(&leader, node, kept),
+            MetaRequest::Grace { node, kept } => self.data_servers.keeps(leader, node, kept),
             MetaRequest::Lease(request) => Box::pin(self.answer_without_lease(request)).await,
             MetaRequest::Owner(request) => self.owners.answer(request).await.map(MetaReply::Owner),
             MetaRequest::Troubles { node, troubles } => {
-                self.data_servers.has_troubles(&leader, node, troubles)
+                self.data_servers.has_troubles(leader, node, troubles)
             }
             MetaRequest::History(Sign { node, from, to }) => self.sign(node, from, to).await,
             MetaRequest::Abandon(blocks) => self.abandon(blocks).await,
@@ -557,7 +569,7 @@ impl Service {
                 // Never forward a request a second time. Finding the leader is the job of the server that the
                 // client asked first.
                 match self.consensus.leader() {
-                    Some(leader) if leader.node == self.node => encode(&self.lead(request).await?),
+                    Some(leader) if leader.node == self.node => encode(&Box::pin(self.lead(request)).await?),
                     _ => Err(RpcError::NoLeader),
                 }
             }
@@ -658,13 +670,13 @@ impl Handler for Entrance {
                     reason: format!("a {} may not speak for a metadata server", from.role),
                 })
             }
-            kind::DIVISION => service.divide(&request.meta).await,
+            kind::DIVISION => Box::pin(service.divide(&request.meta)).await,
             kind::PEER => {
                 let reply = service.peer(from.remote.ip(), &request.meta).await?;
                 Ok(Reply { meta: reply.into(), ..Reply::default() })
             }
             kind::RAFT_FIRST..=kind::RAFT_LAST => {
-                service.consensus.handle_peer(request.kind, request.meta, request.payload).await
+                Box::pin(service.consensus.handle_peer(request.kind, request.meta, request.payload)).await
             }
             other => Err(RpcError::Refused {
                 reason: format!("kind {other:#x} is not known to a metadata server"),

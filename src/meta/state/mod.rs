@@ -6,8 +6,8 @@
 //! sled always holds the state at one log index; every value read from a file is checked before it is used.
 //! Not here: what the records mean (`namespace`), when to take a snapshot or purge the log (`raft`).
 //!
-//! Reading order: `record`, `memory` (how reads find a record), `overlay`, `engine`, `layer`, `page`, `writer`,
-//! `batch`, `snapshot` and `copy`, `recover`, `core`.
+//! Reading order: `record`, `memory` (how reads find a record), `overlay`, `engine`, `layer`, `page`,
+//! `writer`, `batch`, `snapshot` and `copy`, `recover`, `core`.
 
 mod aside;
 mod batch;
