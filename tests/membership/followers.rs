@@ -1,8 +1,28 @@
 //! Followers give leases, and a follower rewrites files.
 
-use pohmelfs::types::{ROOT_INODE, SetAttr};
+use pohmelfs::types::{Name, ROOT_INODE, SetAttr};
 use pohmelfs_kit::fragments::{append, layout};
 use pohmelfs_kit::{Cluster, Shape, until};
+
+/// Without the records of groups, a client has to ask twice for each file.
+async fn new_files_bring_their_groups(cluster: &Cluster) {
+    let (writer, names) =
+        (cluster.client().await, ["a", "b"].map(|name| Name::new(name.to_owned()).unwrap()));
+    for name in &names {
+        writer.create_at(ROOT_INODE, name.clone(), 0o644, true).await.unwrap();
+    }
+    writer.close().await;
+    until("an answer from the records of one question", async || {
+        let reader = cluster.client().await;
+        for index in [0, 1, 1] {
+            reader.lookup(ROOT_INODE, &names[index]).await.unwrap();
+        }
+        let used = reader.record_use();
+        reader.close().await;
+        if used.answered > 0 { Ok(()) } else { Err(format!("{} questions", used.asked)) }
+    })
+    .await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_gives_leases_and_rewrites_and_the_other_one_takes_over() {
@@ -12,6 +32,7 @@ async fn a_follower_gives_leases_and_rewrites_and_the_other_one_takes_over() {
     let (reader, writer) = (cluster.client().await, cluster.client().await);
     let refusal = reader.read_from(Some("nobody")).unwrap_err().to_string();
     assert!(refusal.contains("meta-1, meta-2, meta-3"), "{refusal}");
+    new_files_bring_their_groups(&cluster).await;
     for _ in 0..2 {
         let follower = until("a follower that rewrites", async || {
             let rewrites = |index: &usize| {

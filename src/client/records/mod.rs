@@ -73,6 +73,9 @@ struct State {
     /// Some cached records describe groups of data servers. This is the epoch of the cluster map from which
     /// they come.
     epoch: Epoch,
+    /// True if the last reply was of no use without such a record. A query about a new file lacks its inode
+    /// first, so it would never ask for the groups.
+    lacks_groups: bool,
     holder: Holder,
     /// When the leases end.
     until: Option<Instant>,
@@ -288,10 +291,10 @@ impl KeptRecords {
                         return Local::Answer(reply, ttl);
                     }
                 }
-                Err(Lacking::Inode) => {}
+                Err(Lacking::Inode) if !state.lacks_groups => {}
                 // A record that describes the whole cluster is missing. Ask with epoch 0: the leader then
                 // sends all such records that the answer needs.
-                Err(Lacking::Cluster) => asked.epoch = Epoch(0),
+                Err(_) => asked.epoch = Epoch(0),
             }
         }
         if state.pause.is_some_and(|until| asked.at < until) {
@@ -318,13 +321,14 @@ impl KeptRecords {
             state.learn(brought, &keeps);
         }
         let session = state.session;
+        state.lacks_groups = false;
         drop(state);
         self.wanted.notify_one();
-        alone
-            .answer_with(owned, cred, query)
-            .ok()
-            .map(|(reply, _)| reply)
-            .filter(|reply| !alone.meets_claim(owned, reply, session))
+        let answer = alone.answer_with(owned, cred, query);
+        if matches!(answer, Err(Lacking::Cluster)) {
+            self.state.write().lacks_groups = true;
+        }
+        answer.ok().map(|(reply, _)| reply).filter(|reply| !alone.meets_claim(owned, reply, session))
     }
 
     /// Drops the cached records of inodes that this client now owns. No recall reports the changes of an
