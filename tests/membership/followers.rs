@@ -6,8 +6,7 @@ use pohmelfs_kit::{Cluster, Shape, until};
 
 /// Without the records of groups, a client has to ask twice for each file.
 async fn new_files_bring_their_groups(cluster: &Cluster) {
-    let (writer, names) =
-        (cluster.client().await, ["a", "b"].map(|name| Name::new(name.to_owned()).unwrap()));
+    let (writer, names) = (cluster.client().await, ["a", "b"].map(|name| Name::new(name).unwrap()));
     for name in &names {
         writer.create_at(ROOT_INODE, name.clone(), 0o644, true).await.unwrap();
     }
