@@ -53,7 +53,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// - A server was removed before it knew any member, and then asked nobody.
 /// - A leader began a change of the members just after its own removal.
 /// - A new cluster stayed at the first format level, which repairs nothing.
-const BROKE_ONCE: [u64; 10] = [
+/// - Snapshots missed the writes of a client that had begun before a new cluster raised its level.
+const BROKE_ONCE: [u64; 11] = [
     708_199_578,
     708_200_553,
     708_200_639,
@@ -64,6 +65,7 @@ const BROKE_ONCE: [u64; 10] = [
     9_122_027_908,
     7_122_800_343,
     7_122_801_324,
+    8_600_000_213,
 ];
 /// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.
 const FRESH: u64 = 6;

@@ -16,9 +16,11 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::ClientError;
 use super::metadata::session::Session;
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, InodeId, SessionId};
+use crate::types::{Claim, InodeId, Level, SessionId};
+use crate::wire::RpcError;
 use crate::wire::claims::Written;
 
 /// After the cluster has refused a claim because its format level is too low, the client claims no file for
@@ -78,6 +80,7 @@ struct Table {
     /// Dropped claims that are not reported to the cluster yet.
     dropped: Vec<Claim>,
     paused_until: Option<Instant>,
+    is_cluster_new: bool,
     recalled: u64,
 }
 
@@ -185,8 +188,17 @@ impl Claims {
     }
 
     /// Notes that the cluster's format level is too low for claims.
-    pub(super) fn pause(&self) {
-        self.table.lock().paused_until = Some(runtime::now() + REFUSED_PAUSE);
+    pub(super) fn pause(&self, refusal: &ClientError) {
+        let mut table = self.table.lock();
+        table.paused_until = Some(runtime::now() + REFUSED_PAUSE);
+        table.is_cluster_new = matches!(refusal, ClientError::Rpc { last, .. }
+            if matches!(**last, RpcError::LevelTooLow { active: Level::FIRST, .. }));
+    }
+
+    /// True if the last refusal came from a cluster at the first level. It raises its level by itself as soon
+    /// as all founders answer, and from then on readers and snapshots miss unpublished bytes without a claim.
+    pub(super) fn is_cluster_new(&self) -> bool {
+        self.table.lock().is_cluster_new
     }
 
     pub(super) fn usage(&self) -> ClaimUse {

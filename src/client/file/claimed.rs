@@ -64,7 +64,7 @@ impl Client {
             }
             Ok((attr, ..)) => Ok((attr, None)),
             Err(e) if e.is_unknown_to_servers() => {
-                self.core.claims.pause();
+                self.core.claims.pause(&e);
                 self.make_shared(make).await
             }
             Err(e) => Err(e),
@@ -74,7 +74,7 @@ impl Client {
 
 impl File {
     /// Like [`File::write_at_as`], but other clients read the bytes as soon as the call has returned. The
-    /// bytes are durable only after a flush. Below format level 3 there are no claims, so other clients see
+    /// bytes are durable only after a flush. At format level 2 there are no claims, so other clients see
     /// the bytes only after a flush.
     ///
     /// A client must write each inode through one `File` and its clones.
@@ -92,9 +92,12 @@ impl File {
         }
         self.claim(&mut state).await?;
         self.write_locked(&mut state, cred, offset, data).await?;
-        let Some(claim) = &mut state.claim else { return Ok(()) };
-        (claim.written, claim.write_count) = (runtime::now(), claim.write_count + 1);
-        if claim.live_session().is_some_and(|session| session.surely_lives()) {
+        if let Some(claim) = &mut state.claim {
+            (claim.written, claim.write_count) = (runtime::now(), claim.write_count + 1);
+            if claim.live_session().is_some_and(|session| session.surely_lives()) {
+                return Ok(());
+            }
+        } else if !self.core().claims.is_cluster_new() {
             return Ok(());
         }
         let (loss_count, session) = (self.loss_count(), self.session().id());
@@ -174,7 +177,7 @@ impl File {
                 Ok(_) => state.claim.insert(claim).grant(session, inode),
                 // The next round of the loop moves the file to a new session, or fails.
                 Err(ClientError::SessionExpired { .. }) => {}
-                Err(e) if e.is_unknown_to_servers() => core.claims.pause(),
+                Err(e) if e.is_unknown_to_servers() => core.claims.pause(&e),
                 Err(e) => return Err(e),
             }
         }
