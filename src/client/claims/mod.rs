@@ -195,8 +195,8 @@ impl Claims {
             if matches!(**last, RpcError::LevelTooLow { active: Level::FIRST, .. }));
     }
 
-    /// True if the last refusal came from a cluster at the first level. It raises its level by itself as soon
-    /// as all founders answer, and from then on readers and snapshots miss unpublished bytes without a claim.
+    /// True if the last refusal came from a cluster at the first level. Such a cluster raises its level once
+    /// all founders answer. Readers and snapshots would then miss unpublished bytes that have no claim.
     pub(super) fn is_cluster_new(&self) -> bool {
         self.table.lock().is_cluster_new
     }
