@@ -8,16 +8,18 @@ use std::time::Duration;
 use chrono::DateTime;
 
 use super::service::Service;
-use crate::namespace::{Op, snapshots};
+use crate::namespace::{self, Op, snapshots};
 use crate::runtime::{self, Failures};
-use crate::types::Timestamp;
 use crate::types::snapshots::{Flush, NewSnapshot, Period, SnapshotStep};
+use crate::types::{Level, Timestamp};
 use crate::wire::RpcError;
 
 /// Time between two looks for work.
 const PAUSE: Duration = Duration::from_millis(500);
 /// After a step in the background, the log is left to clients for so many times as long as the step took.
 const REST: u32 = 3;
+/// A mount asks again for claims 5 s after a refusal, and publishes bytes when they are 5 s old.
+const UNCLAIMED_MAX: Duration = Duration::from_secs(12);
 
 /// Never returns. A step that is dropped is decided again by the next leader.
 pub(super) async fn run(service: &Service) {
@@ -45,7 +47,20 @@ async fn commit(service: &Service, step: SnapshotStep) -> Result<(), RpcError> {
     outcome.map(drop).map_err(|error| RpcError::Refused { reason: error.to_string() })
 }
 
+/// At level 2, mounts write without claims, so nobody can ask them for their bytes. Snapshots wait for the
+/// crawl, and the crawl waits here until those bytes are published.
+async fn outwait_unclaimed_writes(service: &Service) -> Result<(), RpcError> {
+    let mut rest = Duration::ZERO;
+    while service.reader.read(|view, _| namespace::level(view))?.0 == Level::PACKED {
+        rest = UNCLAIMED_MAX;
+        runtime::sleep(PAUSE).await;
+    }
+    runtime::sleep(rest).await;
+    Ok(())
+}
+
 async fn do_chores(service: &Service) -> Result<(), RpcError> {
+    outwait_unclaimed_writes(service).await?;
     while let Some(step) = service.reader.read(|view, _| snapshots::chore(view))? {
         let began = runtime::now();
         commit(service, step).await?;
