@@ -164,13 +164,18 @@ impl Client {
         error
     }
 
-    /// Notes that a stream of this snapshot has arrived: see [`Snapshot::is_backup`]. A schedule spares the
-    /// newest such snapshot, and the metrics report its time.
+    /// Notes that a stream of this snapshot was sent: see [`Snapshot::is_backup`]. A schedule spares the
+    /// newest such snapshot and its base `since`, and the metrics report its time.
     ///
     /// # Errors
     /// [`FsError::NotOwner`] unless the caller is root, took the snapshot, or owns its directory.
-    pub async fn mark_snapshot_sent(&self, snapshot: &Snapshot) -> Result<(), ClientError> {
-        self.update_snapshots(SnapshotUpdate::MarkSent { dir: snapshot.dir, number: snapshot.number })
+    pub async fn mark_snapshot_sent(
+        &self,
+        snapshot: &Snapshot,
+        since: Option<&Snapshot>,
+    ) -> Result<(), ClientError> {
+        let since = since.map(|base| base.number);
+        self.update_snapshots(SnapshotUpdate::MarkSent { dir: snapshot.dir, number: snapshot.number, since })
             .await
             .map(drop)
     }

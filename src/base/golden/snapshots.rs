@@ -28,6 +28,7 @@ pub(crate) fn snapshot() -> Snapshot {
         kept_bytes: 8,
         kept_records: 9,
         ran_ms: 10,
+        sent_since: Some(1),
     }
 }
 
@@ -56,7 +57,7 @@ pub(super) fn updates() -> [Update; 6] {
     [
         Create(new()),
         Remove { dir, number },
-        MarkSent { dir, number },
+        MarkSent { dir, number, since: Some(1) },
         ForceRemove(2),
         Hold(2, true),
         Schedule(dir, vec![PERIOD]),

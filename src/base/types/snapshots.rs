@@ -41,6 +41,8 @@ pub struct Snapshot {
     pub kept_records: u64,
     /// The running time of the cluster when it was taken (`namespace/backups`).
     pub(crate) ran_ms: u64,
+    /// The number of the base, if it was last sent as an incremental stream.
+    pub(crate) sent_since: Option<u32>,
 }
 
 impl Snapshot {
@@ -155,6 +157,7 @@ pub enum SnapshotUpdate {
     MarkSent {
         dir: InodeId,
         number: u32,
+        since: Option<u32>,
     },
     /// Removes any snapshot that is not held.
     ForceRemove(u32),

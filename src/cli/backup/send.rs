@@ -68,7 +68,7 @@ async fn send(client: &Client, args: &SendArgs) -> Result<ExitCode, Failure> {
         io::ErrorKind::BrokenPipe => Failure::new("the receiver went away before the end of the stream"),
         _ => Failure::new(error),
     })?;
-    if let Err(error) = client.mark_snapshot_sent(&job.snapshot).await {
+    if let Err(error) = client.mark_snapshot_sent(&job.snapshot, job.since.as_ref()).await {
         text::complain(&format!("the stream is whole, but the cluster has not noted this backup: {error}"));
     }
     let (name, base) = (&job.snapshot.name, job.since.as_ref().map(|since| &since.name));

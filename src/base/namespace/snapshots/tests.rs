@@ -126,11 +126,15 @@ fn a_schedule_keeps_its_count_and_what_is_held_or_was_sent_last() {
         assert!(bench.commands(&[step.clone(), step]).iter().all(Result::is_ok));
         match round {
             1 => run(&mut bench, SnapshotUpdate::Hold(1, true)).unwrap(),
-            2 | 3 => run(&mut bench, SnapshotUpdate::MarkSent { dir, number: round }).unwrap(),
+            // The streams of 3 and 4 do not arrive.
+            2..=4 => {
+                let since = (round > 2).then_some(2);
+                run(&mut bench, SnapshotUpdate::MarkSent { dir, number: round, since }).unwrap()
+            }
             _ => continue,
         };
     }
-    assert_eq!(Vec::from_iter(all(&bench.view).unwrap().iter().map(|kept| kept.number)), [7, 6, 3, 1]);
+    assert_eq!(Vec::from_iter(all(&bench.view).unwrap().iter().map(|kept| kept.number)), [7, 6, 4, 2, 1]);
     assert_eq!(run(&mut bench, SnapshotUpdate::Remove { dir, number: 7 }), Err(FsError::NotOwner));
     assert_eq!(run(&mut bench, SnapshotUpdate::ForceRemove(1)), Err(FsError::Busy));
     assert_eq!(take(&mut bench, dir, "7"), Err(FsError::Exists));

@@ -43,12 +43,13 @@ pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SnapshotUp
             }
             remove(&txn.records, &snapshot)?;
         }
-        SnapshotUpdate::MarkSent { dir, number } => {
+        SnapshotUpdate::MarkSent { dir, number, since } => {
             let snapshot = find(txn, number, Some(dir))?;
             if !caller.rights.is_root() && caller.cred.uid != snapshot.uid {
                 access::require_owner(&txn.dir(dir)?, caller.rights)?;
             }
-            txn.records.put(&snapshot_key(number), &Snapshot { is_backup: true, ..snapshot })?;
+            txn.records
+                .put(&snapshot_key(number), &Snapshot { is_backup: true, sent_since: since, ..snapshot })?;
         }
         SnapshotUpdate::ForceRemove(number) => remove(&txn.records, &find(txn, number, None)?)?,
         SnapshotUpdate::Hold(number, is_held) => {
@@ -194,13 +195,15 @@ fn take(
         if others.iter().any(|other| other.name == new.name) {
             new.name = format!("{}-{:08x}", new.name, new.id >> 96);
         }
-        // The next incremental backup needs the newest snapshot that was sent.
-        let base = others.iter().find(|other| other.is_backup).map(|base| base.number);
+        // The next incremental backup needs the newest snapshot that was sent, or the base of that stream
+        // if its receiver has failed. A sender into a pipe cannot know which.
+        let sent = others.iter().find(|other| other.is_backup);
+        let bases = sent.map_or([None; 2], |sent| [Some(sent.number), sent.sent_since]);
         let own = others.iter().filter(|other| other.period_secs == Some(secs));
         let now_ms = ran_ms(&txn.records)?;
         let (expired, young): (Vec<_>, Vec<_>) = own
             .skip(usize::from(rule.0.keep).saturating_sub(1))
-            .filter(|old| !old.is_held && Some(old.number) != base)
+            .filter(|old| !old.is_held && !bases.contains(&Some(old.number)))
             .partition(|old| has_served(old, rule.0, now_ms));
         // A clock that never stops jumping must not use up the snapshots of the cluster.
         if young.len() < Snapshot::OF_DIR_MAX {
