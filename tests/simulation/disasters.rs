@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use pohmelfs::client::{Client, Place};
 use pohmelfs::runtime::disk::{Disk, MemoryDisk};
 use pohmelfs::runtime::{self, random_below};
-use pohmelfs::types::{Erasure, FilesOrder, Policy, ROOT_INODE, StorageClass};
+use pohmelfs::types::{Erasure, FilesOrder, Policy, ROOT_INODE, SetAttr, SetTime, StorageClass, Timestamp};
 use pohmelfs::wire::dump::{BackupRequest, DumpReply, DumpRequest};
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::status::Health;
@@ -74,6 +74,9 @@ fn fail_dumps(cluster: &mut Cluster) -> Result<(), String> {
         dump(true).await?;
         set_erasure(&client, StorageClass::coded(2, 1)).await?;
         let inode = client.stat(path(0)).await.map_err(|e| e.to_string())?.inode;
+        // After a leader's clock was ahead, the times of a new file lie in the future, so it is not cold.
+        let long_ago = SetAttr { mtime: Some(SetTime::At(Timestamp(0))), ..SetAttr::default() };
+        client.setattr_at(inode, long_ago, false).await.map_err(|e| e.to_string())?;
         let is_coded = |place: &Place| matches!(place, Place::Block { block, .. } if block.group.class().code().is_some());
         while !client
             .locate(inode)
