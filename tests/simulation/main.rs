@@ -54,7 +54,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// - A leader began a change of the members just after its own removal.
 /// - A new cluster stayed at the first format level, which repairs nothing.
 /// - Snapshots missed the writes of a client that had begun before a new cluster raised its level.
-const BROKE_ONCE: [u64; 11] = [
+/// - The first leader was wiped before another founder had the first entry, and nobody campaigned.
+const BROKE_ONCE: [u64; 12] = [
     708_199_578,
     708_200_553,
     708_200_639,
@@ -66,6 +67,7 @@ const BROKE_ONCE: [u64; 11] = [
     7_122_800_343,
     7_122_801_324,
     8_600_000_213,
+    8_700_000_330,
 ];
 /// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.
 const FRESH: u64 = 6;

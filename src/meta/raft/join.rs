@@ -30,15 +30,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::BasicNode;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::entry::RaftEntry;
 use openraft::errors::RaftError;
+use openraft::storage::RaftLogStorageExt;
+use openraft::{BasicNode, EntryPayload};
 
-use super::log::{Standing, StoredVote};
+use super::log::{EntryId, Standing, StoredVote};
 use super::membership::OwnMembership;
 use super::messages::{Probed, Roster, kind, pack, unpack};
 use super::network::Lane;
-use super::store::log_id;
+use super::store::{LogStore, log_id};
+use super::types::{Membership, RaftEntryOf};
 use super::{Consensus, Leader, MetricsWatch, StoreError, leader_of, log_index_of};
 use crate::runtime::{self, Failures};
 use crate::types::{LogIndex, NodeAddress, NodeId};
@@ -57,6 +60,9 @@ enum Verdict {
     /// Other servers are making the cluster. This node waits for their leader, and refuses all terms up to
     /// `floor`.
     Follow { floor: u64 },
+    /// Others have voted, but no log has the first entry: its only holder was wiped. Nobody can campaign
+    /// without it, so this node writes it again. It refuses all terms up to `floor`.
+    FoundAgain { floor: u64 },
     /// There is a cluster, and this node is a member of it. The node refuses all terms up to `floor`.
     Join { floor: u64 },
     /// There may be a cluster, but no reliable answer lists this node as a member.
@@ -95,10 +101,15 @@ fn judge(
     match founders.keys().all(|node| node.0 == me || answers.contains_key(&node.0)) {
         // Some server has seen a leader, but no server has a list of members in its log yet: ask again.
         true if seen_leader => Verdict::Wait,
+        true if floor > 0 && newest.is_none() => Verdict::FoundAgain { floor },
         true if floor > 0 => Verdict::Follow { floor },
         true => Verdict::Found,
         false => Verdict::Wait,
     }
+}
+
+fn nodes_of(voters: &BTreeMap<NodeId, NodeAddress>) -> BTreeMap<u64, BasicNode> {
+    voters.iter().map(|(node, address)| (node.0, BasicNode::new(address))).collect()
 }
 
 impl Consensus {
@@ -147,7 +158,9 @@ impl Consensus {
         let promise = |floor| StoredVote { term: floor, node: me.0, committed: false };
         let (standing, floor) = match verdict {
             Verdict::Found => (Standing::Member, None),
-            Verdict::Follow { floor } => (Standing::Member, Some(promise(floor))),
+            Verdict::Follow { floor } | Verdict::FoundAgain { floor } => {
+                (Standing::Member, Some(promise(floor)))
+            }
             Verdict::Join { floor } => (Standing::Joining, Some(promise(floor))),
             Verdict::Removed => {
                 self.retire(LogIndex(0)).await;
@@ -173,6 +186,9 @@ impl Consensus {
             });
             note.await.map_err(|e| failed(e.to_string()))?;
         }
+        if matches!(verdict, Verdict::FoundAgain { .. }) {
+            self.found_again(&servers).await?;
+        }
         self.set_own_membership(OwnMembership::Unknown);
         self.take_part(standing).await?;
         if verdict == Verdict::Found {
@@ -184,10 +200,8 @@ impl Consensus {
     /// Writes the first entry, which is the same on every founder, and notes that this node is a member.
     async fn found(&self, voters: &BTreeMap<NodeId, NodeAddress>) -> Result<(), StoreError> {
         let failed = |reason: String| StoreError::new("making the cluster", reason);
-        let members: BTreeMap<u64, BasicNode> =
-            voters.iter().map(|(node, address)| (node.0, BasicNode::new(address))).collect();
         let raft = self.raft().map_err(|e| failed(e.to_string()))?;
-        match raft.initialize(members).await {
+        match raft.initialize(nodes_of(voters)).await {
             Ok(()) => logs::info!(voters = voters.len(), "cluster made"),
             // Another voter was faster, and its entry is already here.
             Err(RaftError::APIError(e)) => logs::info!(reason = %e, "another server made the cluster"),
@@ -195,6 +209,14 @@ impl Consensus {
         }
         let note = self.shared.log.update_durably(|hard| hard.standing = Standing::Member);
         note.await.map_err(|e| failed(e.to_string()))
+    }
+
+    /// Stores the first entry before openraft starts, because `initialize` refuses a node that has a vote.
+    async fn found_again(&self, voters: &BTreeMap<NodeId, NodeAddress>) -> Result<(), StoreError> {
+        let members = EntryPayload::Membership(Membership::from(nodes_of(voters)));
+        let first = RaftEntryOf::new(log_id(EntryId { term: 0, index: 0 }), members);
+        let stored = LogStore(self.shared.log.clone()).blocking_append([first]).await;
+        stored.map_err(|e| StoreError::new("making the cluster", e.to_string()))
     }
 
     /// Asks all servers that this node learns of, again and again, until the answers give a verdict.
@@ -384,8 +406,10 @@ mod tests {
         assert_eq!(judged(1, &[1, 2, 3], &[answer(2, 0, false), answer(3, 0, false)]), Verdict::Found);
         assert_eq!(
             judged(1, &[1, 2, 3], &[answer(2, 0, false), answer(3, 2, false)]),
-            Verdict::Follow { floor: 2 }
+            Verdict::FoundAgain { floor: 2 }
         );
+        let candidate = Roster { at: Some(LogId::new_term_index(0, 0)), ..answer(3, 2, false) };
+        assert_eq!(judged(1, &[1, 2, 3], &[answer(2, 0, false), candidate]), Verdict::Follow { floor: 2 });
         assert_eq!(judged(1, &[], &[answer(2, 0, false), answer(3, 0, false)]), Verdict::Stranger);
     }
 
