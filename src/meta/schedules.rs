@@ -18,7 +18,8 @@ use crate::wire::RpcError;
 const PAUSE: Duration = Duration::from_millis(500);
 /// After a step in the background, the log is left to clients for so many times as long as the step took.
 const REST: u32 = 3;
-/// A mount asks again for claims 5 s after a refusal, and publishes bytes when they are 5 s old.
+/// How long a mount may keep bytes without a claim after an upgrade. The mount asks for claims again 5 s
+/// after a refusal, and publishes bytes that are 5 s old.
 const UNCLAIMED_MAX: Duration = Duration::from_secs(12);
 
 /// Never returns. A step that is dropped is decided again by the next leader.
@@ -47,8 +48,8 @@ async fn commit(service: &Service, step: SnapshotStep) -> Result<(), RpcError> {
     outcome.map(drop).map_err(|error| RpcError::Refused { reason: error.to_string() })
 }
 
-/// At level 2, mounts write without claims, so nobody can ask them for their bytes. Snapshots wait for the
-/// crawl, and the crawl waits here until those bytes are published.
+/// At level 2, mounts write without claims, so the leader cannot ask for their buffered bytes. Snapshots wait
+/// for the crawl of names, and the crawl waits here until the mounts have published those bytes.
 async fn outwait_unclaimed_writes(service: &Service) -> Result<(), RpcError> {
     let mut rest = Duration::ZERO;
     while service.reader.read(|view, _| namespace::level(view))?.0 == Level::PACKED {

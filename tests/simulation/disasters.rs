@@ -74,7 +74,7 @@ fn fail_dumps(cluster: &mut Cluster) -> Result<(), String> {
         dump(true).await?;
         set_erasure(&client, StorageClass::coded(2, 1)).await?;
         let inode = client.stat(path(0)).await.map_err(|e| e.to_string())?.inode;
-        // After a leader's clock was ahead, the times of a new file lie in the future, so it is not cold.
+        // Only cold files are coded. After a leader's clock was ahead, new files have times in the future.
         let long_ago = SetAttr { mtime: Some(SetTime::At(Timestamp(0))), ..SetAttr::default() };
         client.setattr_at(inode, long_ago, false).await.map_err(|e| e.to_string())?;
         let is_coded = |place: &Place| matches!(place, Place::Block { block, .. } if block.group.class().code().is_some());

@@ -41,7 +41,7 @@ pub struct Snapshot {
     pub kept_records: u64,
     /// The running time of the cluster when it was taken (`namespace/backups`).
     pub(crate) ran_ms: u64,
-    /// The number of the base, if it was last sent as an incremental stream.
+    /// If the last stream of this snapshot was incremental: the number of that stream's base.
     pub(crate) sent_since: Option<u32>,
 }
 

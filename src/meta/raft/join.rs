@@ -60,8 +60,8 @@ enum Verdict {
     /// Other servers are making the cluster. This node waits for their leader, and refuses all terms up to
     /// `floor`.
     Follow { floor: u64 },
-    /// Others have voted, but no log has the first entry: its only holder was wiped. Nobody can campaign
-    /// without it, so this node writes it again. It refuses all terms up to `floor`.
+    /// Other servers have voted, but the only server with the first entry was wiped. A server needs that
+    /// entry to campaign, so this node writes the entry again, and refuses all terms up to `floor`.
     FoundAgain { floor: u64 },
     /// There is a cluster, and this node is a member of it. The node refuses all terms up to `floor`.
     Join { floor: u64 },

@@ -196,7 +196,7 @@ fn take(
             new.name = format!("{}-{:08x}", new.name, new.id >> 96);
         }
         // The next incremental backup needs the newest snapshot that was sent, or the base of that stream
-        // if its receiver has failed. A sender into a pipe cannot know which.
+        // if the receiver has failed. A sender into a pipe does not learn of such a failure.
         let sent = others.iter().find(|other| other.is_backup);
         let bases = sent.map_or([None; 2], |sent| [Some(sent.number), sent.sent_since]);
         let own = others.iter().filter(|other| other.period_secs == Some(secs));
