@@ -105,6 +105,9 @@ pub(super) struct Core {
     pub skipped: Mutex<BTreeMap<BlockId, BlockRef>>,
     /// Blocks that this process has received, and that are not known to be published.
     pub unpublished: Mutex<BTreeSet<BlockId>>,
+    /// Blocks that were received after the last signature, the oldest first. Metadata can lose their sessions
+    /// without an alarm.
+    pub unsigned: Mutex<Vec<BlockId>>,
     /// Stored blocks under whose ids a writer has sent other bytes, or may have. If such an id is freed, the
     /// namespace may mean those other bytes.
     pub disputed: Mutex<BTreeSet<BlockId>>,
@@ -237,6 +240,7 @@ impl Core {
             published_until: Mutex::default(),
             skipped: Mutex::default(),
             unpublished: Mutex::default(),
+            unsigned: Mutex::default(),
             disputed: Mutex::default(),
             sweep_due: AtomicBool::new(false),
             started: at,
@@ -351,8 +355,17 @@ impl Core {
         self.disputed.lock().extend(ids);
     }
 
+    /// Disputes the unsigned blocks if the metadata may have gone back since the last call.
+    pub(super) fn dispute_if_interrupted(&self) {
+        let unsigned = self.unsigned.lock();
+        if self.meta.take_interruption() {
+            self.disputed.lock().extend(unsigned.iter().filter(|id| self.store.stat(**id).is_ok()));
+        }
+    }
+
     /// Notes that a writer has stored a block here.
     pub(super) fn received(&self, id: BlockId) {
+        self.unsigned.lock().push(id);
         self.blocks_changed.notify_one();
         let mut unpublished = self.unpublished.lock();
         if unpublished.len() < UNPUBLISHED_MAX {

@@ -65,10 +65,18 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 
 async fn round(core: &Core, signs: bool) -> Result<(), RpcError> {
     let witness = &mut *core.witness.lock().await;
-    if signs && !core.went_back() {
-        sign(core, witness.mark.signature, witness.mark.signature).await?;
-    }
-    compare(core, witness).await?;
+    let covered = if signs { core.unsigned.lock().len() } else { 0 };
+    let looked = async {
+        if signs && !core.went_back() {
+            sign(core, witness.mark.signature, witness.mark.signature).await?;
+        }
+        compare(core, witness).await
+    };
+    let looked = looked.await;
+    // From here on, either the witness or a dispute protects these blocks.
+    core.dispute_if_interrupted();
+    core.unsigned.lock().drain(..covered);
+    looked?;
     if signs && !core.went_back() {
         let in_all = (witness.serial + 1).is_multiple_of(IN_ALL_EVERY);
         keep(core, witness, in_all).await;

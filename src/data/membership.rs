@@ -200,6 +200,7 @@ async fn capacity(core: &Core) -> Capacity {
 /// blocks, because clients may have stored some without it. Nor can it assume that its workers may run,
 /// because an operator may have paused them. And metadata that went back may have reused the newest ids.
 fn note_absence(core: &Core) {
+    core.dispute_if_interrupted();
     core.dispute_newest(history::UNWITNESSED_MAX);
     core.whole.lock().was_away();
     core.workers().iter().for_each(|worker| worker.was_away());

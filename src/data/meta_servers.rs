@@ -39,6 +39,10 @@ struct State {
     given: Vec<NodeAddress>,
     /// A channel to each metadata server, in the order in which the servers are asked.
     channels: Vec<Channel>,
+    /// The server of the last answer, and the number of the connection to it.
+    answerer: Option<(NodeAddress, u64)>,
+    /// See [`MetaChannels::take_interruption`].
+    is_interrupted: bool,
 }
 
 fn open(address: &NodeAddress, hello: &Hello, key: Option<&Key>) -> Channel {
@@ -58,7 +62,14 @@ impl MetaChannels {
         runtime::shuffle(&mut given);
         let hello = Hello { node: Some(node), cluster, ..Hello::new(Role::Data, name) };
         let channels = given.iter().map(|address| open(address, &hello, key.as_ref())).collect();
-        Self { state: Mutex::new(State { hello, given, channels }), key }
+        let state = State { hello, given, channels, answerer: None, is_interrupted: false };
+        Self { state: Mutex::new(state), key }
+    }
+
+    /// True if, since the last call, a request has failed or an answer has come over another connection. The
+    /// metadata servers may then have started from another state.
+    pub(super) fn take_interruption(&self) -> bool {
+        std::mem::take(&mut self.state.lock().is_interrupted)
     }
 
     /// From now on, connects to servers of `cluster` only.
@@ -76,7 +87,7 @@ impl MetaChannels {
     /// stricter rules (`client/metadata/servers`), because it must not count a server twice in a majority.
     pub(super) fn learn(&self, map: &ClusterMap) {
         let mut state = self.state.lock();
-        let State { hello, given, channels } = &mut *state;
+        let State { hello, given, channels, .. } = &mut *state;
         // The configuration and the map may name different addresses for one server. While the channel to the
         // configured address is connected, that channel is enough. Otherwise the server most likely has a new
         // address, so open a channel to its address in the map.
@@ -162,9 +173,14 @@ impl MetaChannels {
         let (mut foreign, mut own) = (Vec::new(), None);
         for channel in channels {
             let error = match call(&channel, request, timeout).await {
-                Ok(reply) => return Ok((reply, channel.address().clone())),
+                Ok(reply) => {
+                    self.note_answer(&channel);
+                    return Ok((reply, channel.address().clone()));
+                }
                 Err(error) => error,
             };
+            // An older program refuses requests that it does not know, which is an answer too.
+            self.state.lock().is_interrupted |= !matches!(error, RpcError::Refused { .. });
             self.put_last(&channel);
             match error {
                 // This address leads to another cluster. That may be just one mistake in the configuration,
@@ -186,6 +202,13 @@ impl MetaChannels {
             return Err(Failed { error, strangers: Vec::new() });
         }
         Err(Failed { error: last, strangers: foreign })
+    }
+
+    fn note_answer(&self, channel: &Channel) {
+        let mut state = self.state.lock();
+        let answerer = Some((channel.address().clone(), channel.connection_count()));
+        state.is_interrupted |= state.answerer != answerer;
+        state.answerer = answerer;
     }
 
     fn put_last(&self, failed: &Channel) {

@@ -305,6 +305,7 @@ async fn delete_freed(
     cluster: Option<ClusterId>,
     blocks: Vec<BlockId>,
 ) -> Result<Gone, RpcError> {
+    core.dispute_if_interrupted();
     let (disputed, certain) = blocks.into_iter().partition(|id| core.disputed.lock().contains(id));
     let (deleted, count) = delete(core, cluster, certain).await?;
     let (aside, aside_count) = set_aside(core, cluster, disputed).await?;

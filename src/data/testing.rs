@@ -60,13 +60,22 @@ struct Door {
 
 impl Fake {
     pub(super) async fn start(cluster: u128) -> Self {
-        let tasks = Tasks::new();
         let map = ClusterMap { cluster: ClusterId(cluster), epoch: Epoch(1), ..ClusterMap::default() };
-        let namespace = Arc::new(Mutex::new(Namespace { map, ..Namespace::default() }));
+        Self::serve(Arc::new(Mutex::new(Namespace { map, ..Namespace::default() })), "127.0.0.1:0").await
+    }
+
+    /// Closes all connections, and serves the same namespace at the same address.
+    pub(super) async fn restart(&mut self) {
+        self.tasks.stop().await;
+        *self = Self::serve(self.namespace.clone(), &self.address).await;
+    }
+
+    async fn serve(namespace: Arc<Mutex<Namespace>>, address: &str) -> Self {
+        let (tasks, cluster) = (Tasks::new(), namespace.lock().map.cluster);
         let (sender, heartbeats) = watch::channel(0);
         let door = Door { namespace: namespace.clone(), heartbeats: sender };
-        let hello = Hello { cluster: Some(ClusterId(cluster)), ..Hello::new(Role::Meta, "fake") };
-        let listen = NodeAddress("127.0.0.1:0".into());
+        let hello = Hello { cluster: Some(cluster), ..Hello::new(Role::Meta, "fake") };
+        let listen = NodeAddress(address.into());
         let server = Server::bind(&listen, hello, door, Limits::default(), &tasks).await.unwrap();
         Self { namespace, address: server.local_addr().to_string(), heartbeats, tasks }
     }

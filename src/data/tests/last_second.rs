@@ -27,12 +27,21 @@ struct Story {
 impl Story {
     /// A server has the only replica of the newer block. The older state knows only a session with its id.
     async fn begin() -> Self {
+        let story = Self::start().await;
+        story.write().await;
+        story
+    }
+
+    async fn start() -> Self {
         let (place, fake) = (tempfile::tempdir().unwrap(), Fake::start(0xc1).await);
         let server = DataServer::start(config(101, place.path(), &[&fake.address])).await.unwrap();
         server.caught_up().await;
-        fake.namespace.lock().pending.insert(newer().0.id);
-        Caller::new(&server).put(newer().0, &newer().1).await.unwrap();
         Self { fake, server, place }
+    }
+
+    async fn write(&self) {
+        self.fake.namespace.lock().pending.insert(newer().0.id);
+        Caller::new(&self.server).put(newer().0, &newer().1).await.unwrap();
     }
 
     /// Puts the id into the reclaim queue.
@@ -87,6 +96,33 @@ async fn a_refused_writer_abandons_the_id() {
     story.free();
     reclaim::queue(story.server.core()).await.unwrap();
     story.newer_state_returns().await;
+}
+
+#[tokio::test]
+async fn the_id_is_used_and_freed_without_a_server_that_stays_up() {
+    let mut story = Story::start().await;
+    // No signature is made while the witness is locked.
+    let witness = story.server.core().witness.lock().await;
+    story.write().await;
+    story.fake.restart().await;
+    drop(witness);
+    while !story.server.core().unsigned.lock().is_empty() {
+        story.fake.heartbeat().await;
+    }
+    story.fake.heartbeat().await;
+    story.free();
+    reclaim::queue(story.server.core()).await.unwrap();
+    story.newer_state_returns().await;
+}
+
+#[tokio::test]
+async fn a_block_that_is_freed_without_an_interruption_is_deleted() {
+    let story = Story::start().await;
+    story.write().await;
+    story.free();
+    reclaim::queue(story.server.core()).await.unwrap();
+    let store = &story.server.core().store;
+    assert_eq!((store.block_count(), store.aside_count()), (0, 0));
 }
 
 #[tokio::test]

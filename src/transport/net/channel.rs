@@ -60,6 +60,7 @@ impl Channel {
             wanted: AtomicBool::new(false),
             wake: Notify::new(),
             turn: AtomicUsize::new(0),
+            connection_count: AtomicU64::new(0),
             peer: Mutex::default(),
             latency_nanos: AtomicU64::new(0),
             received: AtomicU64::new(0),
@@ -238,6 +239,13 @@ impl Channel {
     #[must_use]
     pub fn peer_program(&self) -> Option<Program> {
         self.inner.shared.peer.lock().2.clone()
+    }
+
+    /// How often the channel has connected.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn connection_count(&self) -> u64 {
+        self.inner.shared.connection_count.load(Ordering::Relaxed)
     }
 
     /// True while the channel is connected.

@@ -68,6 +68,7 @@ pub(super) struct Shared {
     /// Number of failed attempts to connect. If the peer's name has several addresses, each attempt begins
     /// with the next address.
     pub(super) turn: AtomicUsize,
+    pub(super) connection_count: AtomicU64,
     pub(super) peer: Mutex<(Option<ClusterId>, Option<NodeId>, Option<Program>)>,
     /// Moving average of the time from request to reply, in nanoseconds; 0 before the first reply.
     pub(super) latency_nanos: AtomicU64,
@@ -137,6 +138,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                     }
                     None => logs::debug!(peer = %shared.address, class = ?shared.class, "connected"),
                 }
+                shared.connection_count.fetch_add(1, Ordering::Relaxed);
                 shared.standing.send_replace(Standing::Up(connection.clone()));
                 let broken = drive(&shared, &mut link, &connection, shown.as_ref()).await;
                 // Change the state before failing the calls, so that a woken caller does not find the broken
