@@ -195,3 +195,39 @@ async fn a_copy_stays_equal_through_random_changes_and_killed_leaders() {
     assert_eq!(far.snapshots("/copy").await.unwrap().len(), history.len());
     assert_eq!([source.check().await, target.check().await].concat(), Vec::<String>::new());
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_others_change_during_a_receive_stays_out_of_its_snapshot() {
+    let cluster = Cluster::start(1, 1).await;
+    cluster.at_newest_level().await;
+    let (client, other, progress) = (cluster.client().await, cluster.client().await, Progress::default());
+    let receive = async |mut input: &[u8]| {
+        client.receive_snapshot(&mut input, "/copy", IfChanged::Refuse, &progress).await
+    };
+    client.mkdir("/src", 0o755).await.unwrap();
+    client.write("/src/old", "right").await.unwrap();
+    let one = client.create_snapshot("/src", "one").await.unwrap();
+    receive(&stream(&client, &client, &one, None).await).await.unwrap();
+    // The receiver needs two commits for each level, one after the other.
+    client.mkdir_all(format!("/src{}", "/d".repeat(50)), 0o755).await.unwrap();
+    let two = client.create_snapshot("/src", "two").await.unwrap();
+    let bytes = stream(&client, &client, &two, Some(&one)).await;
+    for (name, removes) in [("old", false), ("new", false), ("old", true)] {
+        let (mut receiving, path) = (Box::pin(receive(&bytes)), format!("/copy/{name}"));
+        while other.stat("/copy/d").await.is_err() {
+            assert!(futures::poll!(&mut receiving).is_pending());
+            tokio::task::yield_now().await;
+        }
+        if removes {
+            other.unlink(&path).await.unwrap();
+        } else {
+            other.write(&path, "wrong").await.unwrap();
+        }
+        let error = receiving.await.unwrap_err().to_string();
+        assert!(error.contains(&format!("somebody has changed {name:?}")), "{error}");
+        assert!(client.snapshot("/copy", "two").await.unwrap_err().is_not_found());
+        assert!(client.snapshots("/copy").await.unwrap().iter().any(|kept| error.contains(&kept.name)));
+    }
+    receive(&bytes).await.unwrap();
+    assert_equal(&client, "/copy", &listing(&client, "/src").await, "undisturbed").await;
+}

@@ -1,6 +1,6 @@
 //! The differences between two snapshots, for people.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 
 use futures::future::try_join_all;
@@ -11,7 +11,7 @@ use super::plan::Plan;
 use super::step::{Attributes, Names, relative};
 use super::walk::{Visit, Walk};
 use crate::ClientError;
-use crate::types::{Attr, FileKind, Seen};
+use crate::types::{Attr, FileKind, InodeId, Seen};
 
 /// One difference between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -95,6 +95,26 @@ pub(super) async fn diff(old: &Frozen, new: &Frozen) -> Result<Vec<Difference>, 
     all.sort_by(|a, b| a.path.cmp(&b.path));
     all.dedup();
     Ok(all)
+}
+
+/// The path of some difference that concerns none of the `expected` inodes.
+pub(super) async fn unexpected_change(
+    old: &Frozen,
+    new: &Frozen,
+    expected: &BTreeSet<InodeId>,
+) -> Result<Option<PathBuf>, ClientError> {
+    let Changes { lost, gained, kept } = Changes::between(old, new).await?;
+    // A file that stays may have lost a hard link together with an expected directory.
+    let gone = lost.iter().filter(|(_, seen)| !kept.contains_key(&seen.attr.inode));
+    if let Some((path, _)) = gone.chain(&gained).find(|(_, seen)| !expected.contains(&seen.attr.inode)) {
+        return Ok(Some(relative(path)));
+    }
+    for (inode, pair) in &kept {
+        if !expected.contains(inode) && is_modified(old, new, pair).await? {
+            return Ok(Some(relative(&pair.path)));
+        }
+    }
+    Ok(None)
 }
 
 async fn is_modified(old: &Frozen, new: &Frozen, pair: &Kept) -> Result<bool, ClientError> {

@@ -12,7 +12,8 @@ use std::path::Path;
 
 use futures::FutureExt;
 
-use super::frozen::is_staging;
+use super::diff::unexpected_change;
+use super::frozen::{Frozen, is_staging};
 use super::progress::Progress;
 use super::staging::{self, Staging};
 use super::stream::{Header, Input, Position, Reader};
@@ -20,7 +21,7 @@ use super::target::Target;
 use super::trees::partial;
 use crate::error::At;
 use crate::types::snapshots::{Snapshot, Which};
-use crate::types::{Cookie, InodeId, SetAttr, SetTime};
+use crate::types::{Cookie, FsError, InodeId, SetAttr, SetTime};
 use crate::{Client, ClientError};
 
 /// The name of the snapshot that exists while a receive changes its target.
@@ -174,7 +175,7 @@ impl Receiver<'_> {
     ) -> Result<Snapshot, ClientError> {
         let client = self.client;
         let mark = client.create_snapshot_of(dir, UNFINISHED, None).await.at(self.target)?;
-        let error = match self.apply(dir, staging).boxed().await {
+        let error = match self.apply(&mark, staging).boxed().await {
             Ok(snapshot) => return client.remove_snapshot(&mark).await.map(|()| snapshot),
             Err(error) => error,
         };
@@ -198,15 +199,32 @@ impl Receiver<'_> {
         })
     }
 
-    async fn apply(&self, dir: InodeId, staging: &mut Staging<'_>) -> Result<Snapshot, ClientError> {
-        let (client, origin) = (self.client, &self.header.snapshot);
-        staging.play(&Target::new(client, dir, self.progress)).boxed().await?;
+    async fn apply(&self, mark: &Snapshot, staging: &mut Staging<'_>) -> Result<Snapshot, ClientError> {
+        let (client, origin, dir) = (self.client, &self.header.snapshot, mark.dir);
+        let target = Target::new(client, dir, self.progress).collecting(self.header.base.is_some());
+        staging.play(&target).boxed().await?;
         if staging.parent == dir {
             let mtime = Some(SetTime::At(client.getattr(dir).await?.mtime));
             staging.remove().boxed().await?;
             client.setattr_at(dir, SetAttr { mtime, ..SetAttr::default() }, false).await?;
         }
-        client.create_snapshot_of(dir, &origin.name, Some((origin.id, origin.at))).await
+        let made = client.create_snapshot_of(dir, &origin.name, Some((origin.id, origin.at))).await?;
+        let Some(reached) = target.into_reached() else { return Ok(made) };
+        // No later stream would correct what somebody else has brought into this snapshot.
+        let [old, new] = [mark, &made].map(|snapshot| Frozen::new(client, snapshot));
+        let error = match unexpected_change(&old, &new, &reached).boxed().await {
+            Ok(None) => return Ok(made),
+            Ok(Some(path)) => self.refusal(format!(
+                "somebody has changed {path:?} in the target during the receive: stop that, and receive again"
+            )),
+            // The stream may have closed a directory to a receiver that is not root.
+            Err(error) if error.fs() == Some(FsError::Denied) => {
+                logs::warn!(%error, "cannot check whether others have changed the target meanwhile");
+                return Ok(made);
+            }
+            Err(error) => error,
+        };
+        client.remove_snapshot(&made).await.and(Err(error))
     }
 
     async fn fit(&self) -> Result<Fit, ClientError> {

@@ -3,7 +3,7 @@
 //! Holds: paths are resolved name by name from the top, and no symlink is followed. No byte of a block is
 //! copied. When a call returns, none of its updates is still being sent, unless the cluster does not answer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use futures::future::join_all;
@@ -44,11 +44,29 @@ pub(super) struct Target<'a> {
     top: InodeId,
     progress: &'a Progress,
     known: Mutex<BTreeMap<Names, Seen>>,
+    /// The inodes that steps have made, or had in their paths; `None` if nobody will ask.
+    reached: Option<Mutex<BTreeSet<InodeId>>>,
 }
 
 impl<'a> Target<'a> {
     pub(super) fn new(client: &'a Client, top: InodeId, progress: &'a Progress) -> Self {
-        Self { client, top, progress, known: Mutex::default() }
+        Self { client, top, progress, known: Mutex::default(), reached: None }
+    }
+
+    /// Makes the target collect the inodes for [`Target::into_reached`], if `collects` is true.
+    pub(super) fn collecting(self, collects: bool) -> Self {
+        Self { reached: collects.then(Mutex::default), ..self }
+    }
+
+    pub(super) fn into_reached(self) -> Option<BTreeSet<InodeId>> {
+        self.reached.map(Mutex::into_inner)
+    }
+
+    fn remember(&self, path: &[Name], seen: Seen) {
+        if let Some(reached) = &self.reached {
+            reached.lock().insert(seen.attr.inode);
+        }
+        self.known.lock().insert(path.to_vec(), seen);
     }
 
     pub(super) async fn run(&self, steps: Vec<(Step, Source<'_>)>) -> Result<(), ClientError> {
@@ -78,7 +96,7 @@ impl<'a> Target<'a> {
                 let make = MakeNode { parent, name, kind, mode, umask: 0, rdev, content, exclusive: true };
                 let (attr, _) = client.make(make).await?;
                 // Only a directory with extended attributes can pass on an access list.
-                self.known.lock().insert(path.clone(), Seen { attr, ..dir });
+                self.remember(path, Seen { attr, ..dir });
             }
             Action::MoveFrom(from) => {
                 let ((from_dir, from_name), (to_dir, to_name)) =
@@ -95,6 +113,9 @@ impl<'a> Target<'a> {
             }
             Action::Remove => {
                 let (dir, name) = self.spot(path).await?;
+                if self.reached.is_some() {
+                    self.find(path).await?;
+                }
                 remove(client, dir.attr.inode, name).await?;
                 self.forget(path);
             }
@@ -238,7 +259,7 @@ impl<'a> Target<'a> {
         if mode != seen.attr.mode && !self.client.cred.is_root() && seen.attr.uid == self.client.cred.uid {
             let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
             seen.attr = self.client.setattr_at(seen.attr.inode, set, false).await?;
-            self.known.lock().insert(path.to_vec(), seen.clone());
+            self.remember(path, seen.clone());
         }
         Ok(seen)
     }
@@ -258,7 +279,7 @@ impl<'a> Target<'a> {
                 None => (self.client.here_at(self.top, Vec::new()).await?.0, 0),
             };
             let seen = found.pop().ok_or(FsError::NotFound)?;
-            self.known.lock().insert(path[..len].to_vec(), seen);
+            self.remember(&path[..len], seen);
         }
     }
 
