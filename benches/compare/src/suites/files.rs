@@ -189,7 +189,7 @@ impl<'a> Run<'a> {
     }
 
     fn tree(&mut self) {
-        let count = archive(self.plan);
+        let count = archive(self.plan.size(5_000, 50));
         let through = |script| move |dir: &Path| count as f64 / timed(dir, script);
         for (side, dir) in self.sides.iter().zip(&self.dirs) {
             self.plan.sync();
@@ -218,7 +218,7 @@ impl<'a> Run<'a> {
     }
 
     fn warm(&mut self) {
-        let (time, count) = (self.time, archive(self.plan));
+        let (time, count) = (self.time, archive(self.plan.size(5_000, 50)));
         for dir in &self.dirs {
             // `git status` needs no objects, and storing them would take longer than all measurements.
             timed(dir, &format!("{UNTAR} && git init -q && git update-index --add --info-only dir-*/*"));
@@ -297,8 +297,8 @@ fn noise(len: usize) -> Vec<u8> {
 pub const UNTAR: &str = r#"tar -xf "$TMPDIR/tree.tar""#;
 
 /// Makes the archive for [`UNTAR`]: text files as long as source files. Returns their number.
-pub fn archive(plan: &Plan) -> usize {
-    let (source, count, mut lengths) = (new_dir(), plan.size(5_000, 50), StdRng::seed_from_u64(1));
+pub fn archive(count: usize) -> usize {
+    let (source, mut lengths) = (new_dir(), StdRng::seed_from_u64(1));
     for path in (0..count).map(|index| source.join(source_name(index))) {
         let text: Vec<u8> = noise(lengths.random_range(200..12_200)).iter().map(|b| b'a' + b % 26).collect();
         fs::create_dir_all(path.parent().unwrap()).unwrap();

@@ -12,6 +12,7 @@ mod servers;
 mod size;
 mod snapshots;
 mod turns;
+mod writers;
 
 use crate::plan::Plan;
 use crate::table::Table;
@@ -39,8 +40,8 @@ pub const ALL: &[Suite] = &[
         size::measure,
         &["lookups", "start", "wipe", "creates", "snapshot", "steady", "blocks"],
     ),
-    Suite::new("quotas", "quotas", quotas::measure, &[]).with_root(),
-    Suite::new("snapshots", "snapshots", snapshots::measure, &[]).with_root(),
+    Suite::new("quotas", "quotas", quotas::measure, &["writers", "limits"]).with_root(),
+    Suite::new("snapshots", "snapshots", snapshots::measure, &["writers", "large", "coded"]).with_root(),
     Suite::new("compaction", "results", compaction::measure, &[]),
     Suite::new("backup", "results", backup::measure, &[]).with_root(),
     Suite::new("mount", "results-mount", mounts::mount, &files::PARTS).with_root(),

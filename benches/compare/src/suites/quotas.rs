@@ -6,58 +6,47 @@ use std::io::{ErrorKind, Write};
 use pohmelfs_base::types::ROOT_INODE;
 use pohmelfs_base::types::space::Account;
 
+use super::writers;
 use crate::calls::together;
 use crate::machine::{MIB, seconds, wait};
 use crate::names::Names;
 use crate::ours::Ours;
 use crate::plan::Plan;
-use crate::sides::{MODES, Side};
+use crate::sides::Side;
 use crate::table::Table;
 
+const ORDERS: [&str; 2] = ["quota set / --bytes 100T", "trash set / --keep 1d"];
+
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let count = plan.size(10_000, 100);
-    let mut costs = Table::new(format!("Files a second: {count} files of 8 KiB, eight directories deep."))
-        .ratio("quota and trash", "neither");
-    let mut figures = Table::new("Three metadata and three data servers.".into());
-    for _ in 0..plan.runs(1) {
-        // An older build has no quotas.
-        let ours = Ours::start(plan, &plan.builds()[0], 3, 3);
-        make_and_remove(&ours, count, "neither", &mut costs);
-        ours.order("quota set / --bytes 100T");
-        ours.order("trash set / --keep 1d");
-        make_and_remove(&ours, count, "quota and trash", &mut costs);
-        let took = seconds(|| ours.order("trash restore /writeback"));
-        figures.add("`trash restore`, files a second", "figure", f64::from(count) / took);
-        figures.add("16 writers on four mounts fill a quota, %", "figure", fill(&ours, plan.size(1024, 16)));
-        let (client, mut names) = (ours.uncached_client(), Names::default());
-        for inodes in plan.inodes(&[10_000_000]) {
-            names.fill(&ours, inodes);
-            let took =
-                seconds(|| assert!(wait(client.quota(Account::Dir(ROOT_INODE))).unwrap().usage.is_some()));
-            figures.add(&format!("the sums of {inodes} inodes, ms"), "figure", 1e3 * took);
-        }
-        wait(client.close());
-    }
-    vec![costs, figures]
+    let costs = || writers::compare(plan, &[("neither", &[]), ("quota and trash", &ORDERS)]).0;
+    plan.has("writers").then(costs).into_iter().chain(plan.has("limits").then(|| limits(plan))).collect()
 }
 
-fn make_and_remove(ours: &Ours, count: u32, column: &str, table: &mut Table) {
-    for (name, mode) in MODES {
-        let side = Side::ours(ours, name, mode, None);
-        let top = side.root.join(mode);
-        let dir = top.join("2/3/4/5/6/7/8");
-        fs::create_dir_all(&dir).unwrap();
-        let made = seconds(|| {
-            (0..count).for_each(|number| fs::write(dir.join(number.to_string()), [7; 8192]).unwrap());
-            File::open(&dir).unwrap().sync_all().unwrap();
-        });
-        table.add(&format!("making, {name}"), column, f64::from(count) / made);
-        let removed = seconds(|| {
-            fs::remove_dir_all(&top).unwrap();
-            File::open(&side.root).unwrap().sync_all().unwrap();
-        });
-        table.add(&format!("removing, {name}"), column, f64::from(count) / removed);
+fn limits(plan: &Plan) -> Table {
+    let mut figures = Table::new("Three metadata and three data servers.".into());
+    // An older build has no quotas.
+    let ours = Ours::start(plan, &plan.builds()[0], 3, 3);
+    ORDERS.iter().for_each(|words| ours.order(words));
+    figures.add("`trash restore`, files a second", "figure", restore(&ours, plan.size(10_000, 100)));
+    figures.add("16 writers on four mounts fill a quota, %", "figure", fill(&ours, plan.size(1024, 16)));
+    let (client, mut names) = (ours.uncached_client(), Names::default());
+    for inodes in plan.inodes(&[10_000_000]) {
+        names.fill(&ours, inodes);
+        let took = seconds(|| assert!(wait(client.quota(Account::Dir(ROOT_INODE))).unwrap().usage.is_some()));
+        figures.add(&format!("the sums of {inodes} inodes, ms"), "figure", 1e3 * took);
     }
+    wait(client.close());
+    figures
+}
+
+fn restore(ours: &Ours, count: usize) -> f64 {
+    let side = Side::ours(ours, "remover", "writeback", None);
+    let dir = side.root.join("removed");
+    fs::create_dir(&dir).unwrap();
+    writers::make(&dir, count);
+    fs::remove_dir_all(&dir).unwrap();
+    drop(side);
+    count as f64 / seconds(|| ours.order("trash restore /removed"))
 }
 
 /// How many percent of a quota are written before each writer has got EDQUOT.

@@ -1,6 +1,6 @@
 //! How long a snapshot takes, and what snapshots cost the writers.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
@@ -8,70 +8,39 @@ use pohmelfs_base::types::{Name, ROOT_INODE, RenameMode};
 use pohmelfs_client::Client;
 use pohmelfs_kit::{Shape, content_of, until};
 
-use super::files::{UNTAR, archive};
+use super::writers;
 use crate::calls::rate_while;
-use crate::machine::{MIB, output, seconds, shell, wait};
+use crate::machine::{MIB, seconds, wait};
 use crate::names::Names;
 use crate::ours::{Ours, PATIENCE, disk_mib};
 use crate::plan::Plan;
-use crate::sides::{MODES, Side};
+use crate::sides::Side;
 use crate::table::{Table, median};
 
-const COLUMNS: [&str; 3] = ["no snapshot", "beside a snapshot", "under snapshot and quota"];
+const COLUMNS: [(&str, &[&str]); 3] = [
+    ("no snapshot", &[]),
+    ("beside a snapshot", &["snapshot create /other s"]),
+    ("under snapshot and quota", &["snapshot create /tree s", "quota set /tree --bytes 1T"]),
+];
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let (count, packed) = (plan.size(10_000, 100), archive(plan));
-    let mut costs = Table::new(format!(
-        "Files a second, eight directories deep: {count} of 8 KiB, and a tar of {packed}."
-    ))
-    .ratio(COLUMNS[1], COLUMNS[0])
-    .ratio(COLUMNS[2], COLUMNS[0]);
     let mut figures = Table::new("Three metadata and three data servers; six for the code.".into());
     let mut add = |row: &str, figure| figures.add(row, "figure", figure);
-    for _ in 0..plan.runs(1) {
-        // An older build has no snapshots.
-        let ours = Ours::start(plan, &plan.builds()[0], 3, 3);
-        make(&ours, (count, packed), 0, &mut costs, &mut || ());
-        make(&ours, (count, packed), 1, &mut costs, &mut || ours.order("snapshot create /0 s"));
-        let client = ours.uncached_client();
-        add(
-            "old records of a tree without snapshots",
-            wait(client.snapshot("/0", "s")).unwrap().kept_records as f64,
-        );
-        make(&ours, (count, packed), 2, &mut costs, &mut || {
-            ["snapshot create /2 s", "quota set /2 --bytes 1T"]
-                .into_iter()
-                .for_each(|words| ours.order(words))
-        });
+    let costs = plan.has("writers").then(|| {
+        let (costs, clusters) = writers::compare(plan, &COLUMNS);
+        let client = clusters[1].uncached_client();
+        let kept = wait(client.snapshot("/other", "s")).unwrap().kept_records;
+        add("old records of a tree without snapshots", kept as f64);
         wait(client.close());
-        drop(ours);
+        costs
+    });
+    if plan.has("large") {
         large(plan, &mut add);
+    }
+    if plan.has("coded") {
         add("snapshotted files at rest, coded 4+2, times their size", coded(plan));
     }
-    vec![costs, figures]
-}
-
-fn make(
-    ours: &Ours,
-    (count, packed): (u32, usize),
-    column: usize,
-    table: &mut Table,
-    prepare: &mut dyn FnMut(),
-) {
-    let path = |mode| format!("{column}/{mode}/3/4/5/6/7/8");
-    MODES.iter().for_each(|(_, mode)| ours.order(&format!("fs mkdir -p /{}", path(*mode))));
-    prepare();
-    for (name, mode) in MODES {
-        let side = Side::ours(ours, name, mode, None);
-        let dir = side.root.join(path(mode));
-        let took = seconds(|| {
-            (0..count).for_each(|number| fs::write(dir.join(number.to_string()), [7; 8192]).unwrap());
-            File::open(&dir).unwrap().sync_all().unwrap();
-        });
-        table.add(&format!("making, {name}"), COLUMNS[column], f64::from(count) / took);
-        let took = seconds(|| output(shell(&format!("{UNTAR} && sync .")).current_dir(&dir)));
-        table.add(&format!("unpacking, {name}"), COLUMNS[column], packed as f64 / took);
-    }
+    costs.into_iter().chain([figures]).collect()
 }
 
 /// The median time of a snapshot of the root, in milliseconds.
