@@ -15,7 +15,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -67,6 +67,8 @@ pub(super) struct Core {
     damage: Notify,
     /// The number of dumps and checks that wait for `snapshot_work`.
     copies_waiting: AtomicU64,
+    /// By how many bytes the records have grown since the last snapshot, or since the start.
+    growth: AtomicI64,
     /// How many times apply had to wait for the writer.
     pub waits: AtomicU64,
     /// Why the view was rebuilt when it was opened.
@@ -96,6 +98,7 @@ impl Core {
             failure: Mutex::default(),
             damage: Notify::new(),
             copies_waiting: AtomicU64::new(0),
+            growth: AtomicI64::new(0),
             waits: AtomicU64::new(0),
             rebuilt,
             _lock: lock,
@@ -202,6 +205,7 @@ impl Core {
             }
             record::follow(&mut stamp.tally, change);
         }
+        self.growth.fetch_add(changes.iter().map(record::growth).sum(), Ordering::Relaxed);
         self.published.lock().note(stamp.position.index, position.index, &changes);
         stamp.position = position;
         let mut memory = self.memory.write();
@@ -220,6 +224,7 @@ impl Core {
     /// call.
     pub(super) fn build_snapshot(&self, packing: Packing) -> Result<SnapshotFile, StoreError> {
         let mut last = self.snapshot_work.lock();
+        let covered = self.growth.load(Ordering::Relaxed);
         let (file, contents) = self.copy(
             (packing, &last),
             &mut self.pace(),
@@ -229,6 +234,7 @@ impl Core {
                 self.snapshots.adopt(path, stamp)
             },
         )?;
+        self.growth.fetch_sub(covered, Ordering::Relaxed);
         *last = contents;
         last.path.clone_from(&file.path);
         Ok(file)
@@ -354,6 +360,7 @@ impl Core {
         let mut memo = self.applier.lock();
         (*memo, *last) = (Memo::default(), Contents::default());
         let file = self.snapshots.adopt(received, &stamp)?;
+        self.growth.store(0, Ordering::Relaxed);
         self.replace_by(&file.path).inspect_err(|e| {
             self.fail(&e.to_string());
         })?;
@@ -385,8 +392,13 @@ impl Core {
 
     /// Room on the disk of the state.
     pub(super) fn room(&self) -> Result<Room, StoreError> {
+        self.room_for(self.growth.load(Ordering::Relaxed).max(0).unsigned_abs())
+    }
+
+    /// The room if the next snapshot is `growth` bytes longer than the newest.
+    pub(super) fn room_for(&self, growth: u64) -> Result<Room, StoreError> {
         let engine = self.memory.read().engine.clone();
-        self.snapshots.room(engine.map_or(0, |engine| engine.layers.store.disk_bytes()))
+        self.snapshots.room(engine.map_or(0, |engine| engine.layers.store.disk_bytes()), growth)
     }
 
     /// Closes sled cleanly, and marks the view as clean in the manifest unless something failed before. The

@@ -377,7 +377,7 @@ impl Machine for State {
         }
         // A state that was set aside may be an only copy, so it stays until its room is needed for files.
         if let Some(_work) = self.core().snapshot_work.try_lock()
-            && self.room().is_ok_and(|room| room.free < room.reserve)
+            && self.core().room_for(0).is_ok_and(|room| room.free < room.reserve)
             && let Err(error) = aside::remove_but(&self.core().config, 0)
         {
             logs::warn!(%error, "the disk is nearly full, and a state that was set aside cannot be removed");

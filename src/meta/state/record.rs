@@ -49,6 +49,12 @@ pub(super) fn follow(tally: &mut Tally, change: &Change) {
     }
 }
 
+/// How many bytes a change adds to the records.
+pub(super) fn growth(change: &Change) -> i64 {
+    let len = |value: Option<&[u8]>| value.map_or(0, |value| (change.key.len() + value.len()) as u64);
+    len(change.new.as_deref()).cast_signed() - len(change.old.as_deref()).cast_signed()
+}
+
 fn checksum(key: &[u8], value: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(key), value)
 }

@@ -78,12 +78,13 @@ impl Snapshots {
 
     /// Returns three amounts of disk space: what is free, what the next snapshot needs, and what the server
     /// needs so that users can remove all their files. The next snapshot is assumed to be about as long as
-    /// the newest. `view_len` is the size of the view in bytes.
+    /// the newest. `view_len` is the size of the view in bytes. If the records have gained `growth` bytes,
+    /// the next snapshot will raise all needs, and the reserve has to cover that beforehand.
     ///
     /// When users remove files, the disk gets fuller at first: the log grows, and the view writes the changed
     /// records anew. Space is freed only after the next snapshot, which lacks those files and allows the log
     /// to be cut. sled's own files do not shrink; sled reuses the space in them.
-    pub(super) fn room(&self, view_len: u64) -> Result<Room, StoreError> {
+    pub(super) fn room(&self, view_len: u64, growth: u64) -> Result<Room, StoreError> {
         let failed =
             |e: std::io::Error| StoreError::new(format!("looking for room in {}", self.dir.display()), e);
         let newest = match self.files()?.first() {
@@ -91,9 +92,9 @@ impl Snapshots {
             None => 0,
         };
         let space = self.disk.space(&self.dir).map_err(failed)?;
-        let next = newest + newest / 4;
-        let needed = 2 * next + LOG_ROOM.min(space.total / 16);
-        let reserve = needed + view_len / 8 + VIEW_ROOM.min(space.total / 16);
+        let needed_after = |len: u64| 2 * (len + len / 4) + LOG_ROOM.min(space.total / 16);
+        let needed = needed_after(newest);
+        let reserve = needed_after(newest + growth) + view_len / 8 + VIEW_ROOM.min(space.total / 16);
         let disk = match space.device {
             0 => 0,
             device => xxhash_rust::xxh3::xxh3_64_with_seed(self.disk.boot_id().as_bytes(), device),

@@ -82,3 +82,20 @@ fn a_copy_that_has_no_room_is_refused_with_the_numbers() {
         state.freeze().unwrap();
     });
 }
+
+/// Otherwise fast writers pass the point at which a snapshot still fits, and no removal frees any space.
+#[test]
+fn the_reserve_grows_with_the_records_before_a_snapshot_has_them() {
+    without_threads(|| {
+        let place = TestFolder::on(Arc::new(MemoryDisk::new()));
+        let (mut model, mut rng, state) = (Model::new(), Rng(7), place.open());
+        for _ in 0..20 {
+            model.grow(&mut rng, 200, 20_000);
+        }
+        model.replay(&state);
+        let foreseen = || state.room().unwrap().reserve - state.core().room_for(0).unwrap().reserve;
+        let (before, built) = (foreseen(), state.build_snapshot().unwrap());
+        assert!(before > 2 * built.len, "{before} bytes for a snapshot of {}", built.len);
+        assert_eq!(foreseen(), 0);
+    });
+}
