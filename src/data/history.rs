@@ -73,7 +73,7 @@ async fn round(core: &Core, signs: bool) -> Result<(), RpcError> {
         compare(core, witness).await
     };
     let looked = looked.await;
-    // From here on, either the witness or a dispute protects these blocks.
+    // The new signature covers the first `covered` blocks. After an interruption, a dispute covers them.
     core.dispute_if_interrupted();
     core.unsigned.lock().drain(..covered);
     looked?;

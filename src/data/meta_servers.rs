@@ -179,7 +179,7 @@ impl MetaChannels {
                 }
                 Err(error) => error,
             };
-            // An older program refuses requests that it does not know, which is an answer too.
+            // A refusal is no interruption: an older metadata server refuses every unknown request.
             self.state.lock().is_interrupted |= !matches!(error, RpcError::Refused { .. });
             self.put_last(&channel);
             match error {

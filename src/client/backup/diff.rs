@@ -104,7 +104,7 @@ pub(super) async fn unexpected_change(
     expected: &BTreeSet<InodeId>,
 ) -> Result<Option<PathBuf>, ClientError> {
     let Changes { lost, gained, kept } = Changes::between(old, new).await?;
-    // A file that stays may have lost a hard link together with an expected directory.
+    // The removal of an expected directory also removes the hard links in that directory. Skip those links.
     let gone = lost.iter().filter(|(_, seen)| !kept.contains_key(&seen.attr.inode));
     if let Some((path, _)) = gone.chain(&gained).find(|(_, seen)| !expected.contains(&seen.attr.inode)) {
         return Ok(Some(relative(path)));

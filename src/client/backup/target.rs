@@ -44,7 +44,7 @@ pub(super) struct Target<'a> {
     top: InodeId,
     progress: &'a Progress,
     known: Mutex<BTreeMap<Names, Seen>>,
-    /// The inodes that steps have made, or had in their paths; `None` if nobody will ask.
+    /// The inodes that steps have made, or had in their paths. `None` unless the target collects inodes.
     reached: Option<Mutex<BTreeSet<InodeId>>>,
 }
 

@@ -83,7 +83,7 @@ fn a_copy_that_has_no_room_is_refused_with_the_numbers() {
     });
 }
 
-/// Otherwise fast writers pass the point at which a snapshot still fits, and no removal frees any space.
+/// With a smaller reserve, fast writers fill the disk until no snapshot fits. Removals then free no space.
 #[test]
 fn the_reserve_grows_with_the_records_before_a_snapshot_has_them() {
     without_threads(|| {
