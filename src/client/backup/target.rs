@@ -6,7 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
 use super::frozen::Frozen;
@@ -23,7 +25,7 @@ use crate::types::{
 use crate::{Client, ClientError, Spot};
 
 /// Updates that are sent together share a commit.
-const UPDATES_IN_FLIGHT: usize = 128;
+const UPDATES_IN_FLIGHT: usize = 256;
 /// Maximum number of resolved paths that are kept: some tens of MB.
 const KNOWN_MAX: usize = 50_000;
 /// Maximum number of extents in one update: 512 KiB if all are inline.
@@ -74,15 +76,26 @@ impl<'a> Target<'a> {
             self.known.lock().clear();
         }
         for wave in waves(steps) {
-            for steps in wave.chunks(UPDATES_IN_FLIGHT) {
-                self.progress.go_on()?;
-                let results = join_all(steps.iter().map(|(step, source)| self.step(step, source))).await;
-                for ((step, _), result) in steps.iter().zip(results) {
-                    result.at(relative(&step.path))?;
-                    self.progress.count_inode(step);
+            let (mut waiting, mut running, mut outcome) = (wave.iter(), FuturesUnordered::new(), Ok(()));
+            loop {
+                while outcome.is_ok()
+                    && running.len() < UPDATES_IN_FLIGHT
+                    && let Some((step, source)) = waiting.next()
+                {
+                    running.push(self.counted_step(step, source));
                 }
+                let Some(result) = running.next().await else { break };
+                outcome = outcome.and(result);
             }
+            outcome?;
         }
+        Ok(())
+    }
+
+    async fn counted_step(&self, step: &Step, source: &Source<'_>) -> Result<(), ClientError> {
+        self.progress.go_on()?;
+        self.step(step, source).await.at(relative(&step.path))?;
+        self.progress.count_inode(step);
         Ok(())
     }
 
@@ -165,7 +178,7 @@ impl<'a> Target<'a> {
                 published => published,
             },
             Source::File(from, mut from_offset) => {
-                for ranges in ranges.chunks(UPDATES_IN_FLIGHT / 8) {
+                for ranges in ranges.chunks(UPDATES_IN_FLIGHT / 16) {
                     let mut clones = Vec::new();
                     for range in ranges {
                         let (to_offset, len) = (range.start, range.end - range.start);

@@ -112,7 +112,8 @@ impl Client {
         let old = old.map(|old| Frozen::new(self, old));
         let plan = Plan { old, new: Frozen::new(self, new), write_len_max: u64::MAX };
         let (target, mut batches) = (Target::new(self, top, progress), plan.steps().chunks(STEPS_AHEAD));
-        while let Some(batch) = batches.next().await {
+        let mut next = batches.next().await;
+        while let Some(batch) = next {
             let mut steps = Vec::new();
             for planned in batch {
                 let (step, written) = planned?;
@@ -122,7 +123,9 @@ impl Client {
                     written.map_or(Source::None, |(file, all)| Source::Snapshot(&plan.new, file, all)),
                 ));
             }
-            target.run(steps).await?;
+            let (done, planned) = futures::future::join(target.run(steps), batches.next()).await;
+            done?;
+            next = planned;
         }
         Ok(())
     }
