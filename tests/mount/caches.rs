@@ -89,6 +89,31 @@ async fn contents_are_fetched_once_and_no_cache_shows_wrong_bytes() {
     assert!(read.unwrap() == large);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_end_of_a_long_scan_is_kept_only_if_it_is_repeated_or_warmed() {
+    const LEN: u64 = 40 << 20;
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::start(1, 1).await;
+    let scanner = Mount::start(&cluster, "scanner", &["-o", "memory=1G"]).await;
+    let bytes = vec![7; usize::try_from(LEN).unwrap()];
+    let file = File::create(scanner.path("long")).unwrap();
+    file.write_all_at(&bytes, pohmelfs::client::Reader::SCAN_AFTER).unwrap();
+    file.sync_all().unwrap();
+    drop(file);
+    let kept_after_scan = || {
+        assert!(fs::read(scanner.path("long")).unwrap().ends_with(&bytes));
+        stats(&cluster, &scanner).cache_bytes
+    };
+    assert!(kept_after_scan() < LEN / 4);
+    assert!(kept_after_scan() >= LEN);
+
+    let warmed = Mount::start(&cluster, "warmed", &["-o", "memory=1G"]).await;
+    assert!(cluster.command(&["warm", warmed.path("long").to_str().unwrap()]).status.success());
+    assert!(stats(&cluster, &warmed).cache_bytes >= LEN);
+}
+
 /// Neither size nor mtime tells the kernel of these changes.
 fn pages_are_exact_at_each_open(cluster: &Cluster, cached: &Mount, other: &Mount) {
     let read_count = || stats(cluster, cached).ops.iter().find(|op| op.name == "read").unwrap().count;

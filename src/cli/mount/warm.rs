@@ -4,8 +4,8 @@
 //! mount. It goes on after an error, and fails at the end.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
-use std::os::unix::fs::MetadataExt;
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -16,6 +16,7 @@ use indicatif::ProgressBar;
 use rustix::fs::{Mode, OFlags};
 
 use super::super::{Failure, progress, text};
+use crate::client::Reader;
 use crate::mount::table;
 use crate::runtime;
 
@@ -94,17 +95,17 @@ fn visit(path: &Path, device: u64, bar: &ProgressBar) -> io::Result<Visited> {
             .collect::<Result<_, _>>()
             .map(Visited::Entries);
     }
-    let mut file = File::from(rustix::fs::open(
-        path,
-        OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC,
-        Mode::empty(),
-    )?);
     let (mut buffer, mut len) = (vec![0; usize::try_from(found.len()).unwrap_or(READ_LEN).min(READ_LEN)], 0);
-    while len < found.len()
-        && let read @ 1.. = file.read(&mut buffer)? as u64
-    {
-        bar.inc(read);
-        len += read;
+    // Each part has its own open. Otherwise the mount would take a long file for a scan, and not keep it.
+    for part in 1..=found.len().div_ceil(Reader::SCAN_AFTER) {
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+        while len < found.len().min(part * Reader::SCAN_AFTER)
+            && let read @ 1.. = file.read_at(&mut buffer, len)? as u64
+        {
+            bar.inc(read);
+            len += read;
+        }
     }
     Ok(Visited::File(len))
 }

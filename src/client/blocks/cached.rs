@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 
 use super::budget;
+use super::sector_cache::Keep;
 use super::transfers::Transfers;
 use crate::runtime;
 use crate::types::{BlockRef, SECTOR_LEN};
@@ -31,13 +32,20 @@ impl Transfers {
     ) -> Option<Vec<Bytes>> {
         let (mut found, rest) = self.sectors.get(block, from, from + len, unit);
         if rest < from + len {
-            found.push(Box::pin(self.fetch(block, rest, from + len - rest, unit)).await?);
+            found.push(Box::pin(self.fetch(block, rest, from + len - rest, unit, Keep::Always)).await?);
         }
         Some(found)
     }
 
     /// As [`Transfers::read_cached`], for bytes that the memory lacks.
-    pub(crate) async fn fetch(&self, block: &BlockRef, from: u32, len: u32, unit: u32) -> Option<Bytes> {
+    pub(crate) async fn fetch(
+        &self,
+        block: &BlockRef,
+        from: u32,
+        len: u32,
+        unit: u32,
+        keep: Keep,
+    ) -> Option<Bytes> {
         let local = self.local.get();
         let unit = if local.is_some() { SECTOR_LEN } else { unit };
         let (start, end) = (from - from % unit, (from + len).next_multiple_of(unit).min(block.len));
@@ -55,7 +63,7 @@ impl Transfers {
             }
             bytes
         };
-        self.sectors.put(block, start, unit, &bytes);
+        self.sectors.put(block, start, unit, &bytes, keep);
         (from + len <= end).then(|| bytes.slice((from - start) as usize..(from + len - start) as usize))
     }
 
@@ -69,7 +77,7 @@ impl Transfers {
             stream::iter(parts).for_each_concurrent(AT_A_TIME, move |((block, from, len), room)| {
                 let transfers = transfers.clone();
                 async move {
-                    transfers.fetch(&block, from, len, SECTOR_LEN).await;
+                    transfers.fetch(&block, from, len, SECTOR_LEN, Keep::Always).await;
                     drop(room);
                 }
             });

@@ -21,6 +21,17 @@ const SHARD_LEN_MIN: usize = 4 * BLOCK_LEN_MAX as usize;
 /// is part of it, because a cluster that went back to an older state uses ids again.
 type Key = (BlockId, Checksum, u32, u32);
 
+/// In place of a unit: the entry has no bytes, and only says that a scan has passed.
+const PASSED: u32 = 0;
+
+/// When fetched bytes enter the cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keep {
+    Always,
+    /// For scans. Most are not repeated, and in a virtual machine new memory can cost as much as the read.
+    IfRepeated,
+}
+
 const fn key(block: &BlockRef, unit: u32, index: u32) -> Key {
     (block.id, block.checksum, unit, index)
 }
@@ -99,9 +110,13 @@ impl SectorCache {
     }
 
     /// Adds whole units that had to be fetched, starting at the offset `from`.
-    pub(crate) fn put(&self, block: &BlockRef, from: u32, unit: u32, bytes: &Bytes) {
+    pub(crate) fn put(&self, block: &BlockRef, from: u32, unit: u32, bytes: &Bytes, keep: Keep) {
         self.misses.fetch_add(bytes.len().div_ceil(unit as usize) as u64, Ordering::Relaxed);
-        if bytes.len() == BLOCK_LEN_MAX as usize && self.kept.shard_capacity() >= SHARD_LEN_MIN as u64 {
+        let passed = key(block, PASSED, from / unit);
+        if keep == Keep::IfRepeated && self.kept.remove(&passed).is_none() {
+            self.kept.insert(passed, Bytes::new());
+        } else if bytes.len() == BLOCK_LEN_MAX as usize && self.kept.shard_capacity() >= SHARD_LEN_MIN as u64
+        {
             self.kept.insert(key(block, BLOCK_LEN_MAX, 0), bytes.clone());
         } else {
             self.copy(block, from, unit, bytes);
@@ -156,9 +171,9 @@ mod tests {
         let (cache, full) = (SectorCache::new(64 << 20), Bytes::from(vec![0; BLOCK_LEN_MAX as usize]));
         cache.set_capacity(256 << 20);
         let are_kept = || (0..6).all(|index| cache.get(&block(index), 5, 70_000, SECTOR_LEN).1 == 70_000);
-        (0..6).for_each(|index| cache.put(&block(index), 0, SECTOR_LEN, &full));
+        (0..6).for_each(|index| cache.put(&block(index), 0, SECTOR_LEN, &full, Keep::Always));
         assert!(are_kept());
-        (6..646).for_each(|index| cache.put(&block(index), 0, SECTOR_LEN, &full));
+        (6..646).for_each(|index| cache.put(&block(index), 0, SECTOR_LEN, &full, Keep::Always));
         assert!(are_kept() && (200 << 20..=256 << 20).contains(&cache.usage().0));
         cache.set_capacity(16 << 20);
         assert!(cache.usage().0 <= 16 << 20);

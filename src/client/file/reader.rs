@@ -29,6 +29,7 @@ use crate::runtime::{self, Instant, Task};
 use crate::types::{Attr, BlockId, BlockRef, Cred, PAGE_LEN, SECTOR_LEN};
 
 use super::super::blocks::budget;
+use super::super::blocks::sector_cache::Keep;
 use super::super::{ClientError, File};
 use super::extents::{Piece, Planned, Source};
 use super::{LAYER_ROUNDS_MAX, SIZE_MAX};
@@ -69,6 +70,8 @@ struct Ahead {
     next: u64,
     /// How many sequential reads there were in a row.
     in_order: u32,
+    /// The offset of the first of them.
+    began: u64,
     /// Length of the read-ahead window; 0: nothing is read ahead.
     window: u64,
     /// The end of the range that was planned so far.
@@ -88,7 +91,7 @@ impl Ahead {
         let near = offset >= self.next.saturating_sub(DISORDER) && offset <= self.next + DISORDER;
         let in_order = offset == self.next || (self.in_order > 1 && near);
         if !in_order {
-            *self = Self { next: end, reading: self.reading, ..Self::default() };
+            *self = Self { next: end, began: offset, reading: self.reading, ..Self::default() };
             return end;
         }
         self.in_order = self.in_order.saturating_add(1);
@@ -164,6 +167,10 @@ impl std::fmt::Debug for Reader {
 }
 
 impl Reader {
+    /// After this many bytes in order, a reader is a scan: the memory keeps only what was scanned before.
+    #[doc(hidden)]
+    pub const SCAN_AFTER: u64 = 256 << 20;
+
     /// Makes a reader that has read nothing yet.
     #[must_use]
     pub fn new(file: File) -> Self {
@@ -338,11 +345,13 @@ impl Reader {
         }
         let core = self.file.core().clone();
         let Some(room) = budget::try_take(&core.transfers.ahead, len as usize) else { return };
+        let is_scan = piece.offset.saturating_sub(ahead.began) >= Self::SCAN_AFTER;
+        let keep = if is_scan { Keep::IfRepeated } else { Keep::Always };
         // Fetch in the client's runtime: transferring blocks would slow down a thread that answers other
         // calls.
         let _home = self.file.core().connection.home.enter();
         let bytes = runtime::spawn("client-read-ahead", async move {
-            core.transfers.fetch(&block, from, len, SECTOR_LEN).await
+            core.transfers.fetch(&block, from, len, SECTOR_LEN, keep).await
         });
         let end = piece.offset + piece.len;
         ahead.chunks.push_back(Chunk { end, block, from, len, bytes: bytes.shared(), _room: room });
