@@ -15,7 +15,7 @@ use super::store::StoreError;
 use super::{history, new_store_check};
 use crate::runtime::{self, Failures, StopSignal};
 use crate::types::{
-    Capacity, Cred, Epoch, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query, QueryReply,
+    Capacity, Cred, Epoch, FsError, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query, QueryReply,
 };
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
@@ -31,7 +31,9 @@ enum Problem {
     #[error(transparent)]
     Rpc(#[from] RpcError),
     #[error("the cluster refuses this server: {0}")]
-    Refused(crate::types::FsError),
+    Refused(FsError),
+    #[error("the metadata servers have not founded the cluster yet")]
+    Unfounded,
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error(
@@ -262,6 +264,7 @@ async fn fetch_map(core: &Core, epoch: Epoch) -> Result<(), Problem> {
             }
             Ok(())
         }
+        (MetaReply::Answered { result: Err(FsError::Stale), .. }, _) => Err(Problem::Unfounded),
         (MetaReply::Answered { result: Err(error), .. }, _) => Err(Problem::Refused(error)),
         (other, _) => Err(unexpected(&other).into()),
     }
