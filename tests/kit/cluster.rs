@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::{File, TryLockError};
-use std::net::TcpListener;
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
@@ -14,6 +13,7 @@ use pohmelfs_base::wire::status::{ClusterStatus, MetaStatus, ServerRole, ServerS
 use pohmelfs_client::{Client, ClientOptions};
 use rand::RngExt;
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::node::{Node, Place};
@@ -136,12 +136,19 @@ impl Turn {
     }
 }
 
+/// True if no address of this machine has a listener on `port`. The probe itself does not listen.
+fn is_free(port: u16) -> bool {
+    let probe = TcpSocket::new_v4().unwrap();
+    probe.set_reuseaddr(true).unwrap();
+    probe.bind(([0; 4], port).into()).is_ok()
+}
+
 fn free_port() -> u16 {
     let count = (PORTS.end - PORTS.start) / TURNS;
     let first = PORTS.start + TURN.load(Ordering::Relaxed) * count;
     loop {
         let port = rand::rng().random_range(first..first + count);
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
+        if is_free(port) {
             return port;
         }
     }
