@@ -15,7 +15,7 @@ fn clusters(plan: &Plan) -> Vec<Ours> {
 }
 
 pub fn mount(plan: &Plan) -> Vec<Table> {
-    let (clusters, time) = (clusters(plan), plan.time(3_000));
+    let (mut clusters, time) = (clusters(plan), plan.time(3_000));
     let mut method = format!("Three replicas, {time:?} for each rate. A cold row begins with a new mount.");
     let mut sides = vec![Side::disk()];
     if has("bindfs") {
@@ -49,6 +49,9 @@ pub fn mount(plan: &Plan) -> Vec<Table> {
         for ours in clusters.iter().filter(|_| plan.has("metadata")) {
             replacement(ours, &mut table);
         }
+        // The first side of a row meets the background work of the row before.
+        sides.reverse();
+        clusters.reverse();
     }
     vec![table]
 }

@@ -16,14 +16,17 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
     let time = plan.time(3_000);
     let clusters: Vec<Ours> = plan.builds().iter().map(|build| Ours::start(plan, build, 3, 3)).collect();
     let pairs_of = |ours| MODES.map(|(name, mode)| [(); 2].map(|()| Side::ours(ours, name, mode, None)));
-    let pairs: Vec<[Side; 2]> = clusters.iter().flat_map(pairs_of).collect();
+    let mut pairs: Vec<[Side; 2]> = clusters.iter().flat_map(pairs_of).collect();
     let mut tables = [
         format!("Calls a second of both mounts together, during {time:?}."),
         "Share of the mount that made fewer calls, %.".into(),
         "The longest call, ms.".into(),
     ]
     .map(Table::new);
-    for (what, work) in WORKS.repeat(plan.runs(1)) {
+    for (n, (what, work)) in WORKS.repeat(plan.runs(1)).into_iter().enumerate() {
+        if n > 0 && n % WORKS.len() == 0 {
+            pairs.reverse();
+        }
         for (how, order) in ORDERS {
             for [one, other] in &pairs {
                 let dir = rand::random::<u64>().to_string();

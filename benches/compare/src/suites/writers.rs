@@ -14,6 +14,7 @@ use crate::table::Table;
 const DEEP: &str = "tree/2/3/4/5/6/7";
 
 /// Each column gets a cluster of its own, prepared by these commands. Ratios refer to the first column.
+/// Another build gets only that column, because it may have no such settings.
 pub fn compare(plan: &Plan, columns: &[(&str, &[&str])]) -> (Table, Vec<Ours>) {
     let counts = [plan.size(200, 50), plan.size(2_000, 50)];
     let method = format!(
@@ -22,16 +23,18 @@ pub fn compare(plan: &Plan, columns: &[(&str, &[&str])]) -> (Table, Vec<Ours>) {
         counts[0], counts[1]
     );
     let mut table = columns[1..].iter().fold(Table::new(method), |all, one| all.ratio(one.0, columns[0].0));
-    let clusters = Vec::from_iter(columns.iter().map(|(_, orders)| {
-        // An older build has no such settings.
-        let ours = Ours::start(plan, &plan.builds()[0], 3, 3);
+    let builds = plan.builds();
+    let mut all = Vec::from_iter(columns.iter().map(|column| (&builds[0], column)));
+    all.extend(builds.get(1).zip(columns.first()));
+    let mut clusters = Vec::from_iter(all.iter().map(|(build, (_, orders))| {
+        let ours = Ours::start(plan, build, 3, 3);
         [DEEP, "other"].iter().for_each(|dir| ours.order(&format!("fs mkdir -p /{dir}")));
         orders.iter().for_each(|words| ours.order(words));
         ours
     }));
     for ((name, mode), count) in MODES.into_iter().zip(counts) {
         let mount = |(ours, (column, _)): (_, &(&str, _))| Side::ours(ours, column, mode, None);
-        let mut sides = Vec::from_iter(clusters.iter().zip(columns).map(mount));
+        let mut sides = Vec::from_iter(clusters.iter().zip(all.iter().map(|one| one.1)).map(mount));
         let mut in_turns = |what: &str, dir: &str, work: &dyn Fn(&Path)| {
             for run in 0..plan.runs(5) {
                 for side in &sides {
@@ -52,6 +55,7 @@ pub fn compare(plan: &Plan, columns: &[(&str, &[&str])]) -> (Table, Vec<Ours>) {
         in_turns("unpacking", "unpacked", &|dir| drop(output(shell(UNTAR).current_dir(dir))));
         in_turns("removing", "made", &|dir| fs::remove_dir_all(dir).unwrap());
     }
+    clusters.truncate(columns.len());
     (table, clusters)
 }
 
