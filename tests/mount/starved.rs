@@ -6,11 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use pohmelfs_kit::mounts::possible;
-use pohmelfs_kit::rounds;
-use rustix::fs::{AtFlags, statat};
+use pohmelfs_kit::{rounds, until};
+use rustix::fs::{AtFlags, renameat, statat};
 use rustix::thread::{CpuSet, gettid, sched_getcpu, sched_setaffinity};
 
 use super::kernel_names::two_machines;
+use super::write_back::{WRITE_BACK, stats};
 
 /// The longest time for which a thread is kept from its processor.
 const BUSY_MAX: Duration = Duration::from_secs(1);
@@ -65,4 +66,38 @@ async fn a_starved_caller_sees_no_old_mode_and_no_old_name() {
         }
     }
     assert_eq!((old_modes, old_names), (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_voids_the_answer_of_a_starved_thread_but_none_that_was_taken() {
+    const RENAMES: u64 = 300;
+    if !possible() {
+        return;
+    }
+    let (cluster, a, _b) = two_machines(WRITE_BACK).await;
+    for n in 0..rounds(30) {
+        let path = a.path(n.to_string());
+        fs::create_dir_all(path.join("first")).unwrap();
+        let (dir, mkdir) = (File::open(&path).unwrap(), || fs::create_dir(path.join("second")).unwrap());
+        assert!(!is_old_after(mkdir, || dir.metadata().unwrap().nlink() != 4), "round {n}");
+    }
+
+    // Some kernels ask for a directory's attributes after each change in it, so compare two runs.
+    let getattrs = || stats(&cluster, &a).ops.iter().find(|op| op.name == "getattr").unwrap().count;
+    let requests_of_renames = |meanwhile: &dyn Fn()| {
+        let (dir, before) = (tempfile::tempdir_in(a.path("0")).unwrap(), getattrs());
+        let open = File::open(&dir).unwrap();
+        File::create(dir.path().join("0")).unwrap();
+        meanwhile();
+        (0..RENAMES).for_each(|n| renameat(&open, n.to_string(), &open, (n + 1).to_string()).unwrap());
+        getattrs() - before
+    };
+    let alone = requests_of_renames(&|| std::thread::sleep(2 * BUSY_MAX));
+    let missing = a.path("missing");
+    let look = || assert!(!std::thread::scope(|scope| scope.spawn(|| missing.exists()).join().unwrap()));
+    until("renames that cost no more after another thread's lookup", async || {
+        let count = requests_of_renames(&look);
+        if count < alone + RENAMES / 2 { Ok(()) } else { Err(format!("{count} requests, {alone} alone")) }
+    })
+    .await;
 }

@@ -1,11 +1,11 @@
-//! Which threads have lately asked for attributes that the kernel may cache.
+//! Requests for attributes whose answers `kernel` does not follow: they are not finished, or go to a thread
+//! that the mount cannot see.
 //!
 //! The kernel caches an answer only when the asking thread wakes up. If another thread changes a directory
 //! meanwhile, the kernel caches the old attributes of that directory, unless the mount tells it to forget
-//! them. The asking thread itself sleeps until its answer arrives, and cannot make such a change. So a
-//! program with one thread needs no such notification.
+//! them. That costs the next call a request, so the mount does it only if an answer may be on its way.
 //!
-//! Holds: in doubt, [`Askers::has_other_than`] is true.
+//! Holds: in doubt, [`Askers::has_any`] is true.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::runtime::{self, Instant};
 
-/// The mount assumes that a thread receives its answer within this time, even on a busy machine.
+/// The mount assumes that an unknown thread receives its answer within this time, even on a busy machine.
 const TAKEN_AFTER: Duration = Duration::from_secs(1);
 /// The number that the kernel sends for every thread of another PID namespace.
 const UNKNOWN_THREAD: u32 = 0;
@@ -25,10 +25,8 @@ pub(super) struct Askers(Mutex<State>);
 struct State {
     /// Requests without an answer yet.
     running: usize,
-    /// The thread that got the last answer, and when.
-    last: Option<(u32, Instant)>,
-    /// The time of the latest answer to any thread other than the one in `last`.
-    other: Option<Instant>,
+    /// The time of the latest answer to an unknown thread.
+    answered: Option<Instant>,
 }
 
 /// A guard for a request. The request counts as running until the guard is dropped.
@@ -43,14 +41,10 @@ impl Askers {
         Asking { askers: self, thread }
     }
 
-    /// True if an answer may be on its way to a thread other than `thread`.
-    pub(super) fn has_other_than(&self, thread: u32) -> bool {
+    /// True if such an answer may be on its way.
+    pub(super) fn has_any(&self) -> bool {
         let state = self.0.lock();
-        let answered = match state.last {
-            Some((last, _)) if last == thread && thread != UNKNOWN_THREAD => state.other,
-            last => last.map(|(_, at)| at),
-        };
-        state.running > 0 || answered.is_some_and(|at| at.elapsed() < TAKEN_AFTER)
+        state.running > 0 || state.answered.is_some_and(|at| at.elapsed() < TAKEN_AFTER)
     }
 }
 
@@ -58,10 +52,8 @@ impl Drop for Asking<'_> {
     fn drop(&mut self) {
         let mut state = self.askers.0.lock();
         state.running -= 1;
-        if let Some((last, at)) = state.last.replace((self.thread, runtime::now()))
-            && last != self.thread
-        {
-            state.other = Some(at);
+        if self.thread == UNKNOWN_THREAD {
+            state.answered = Some(runtime::now());
         }
     }
 }
@@ -71,24 +63,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn only_recent_answers_to_other_threads_count() {
+    async fn only_running_requests_and_recent_answers_to_unknown_threads_count() {
         let askers = Askers::default();
         let asking = askers.begin(7);
         runtime::sleep(2 * TAKEN_AFTER).await;
-        assert!(askers.has_other_than(8), "its request still runs");
+        assert!(askers.has_any(), "its request still runs");
         drop(asking);
-        assert!(!askers.has_other_than(7) && askers.has_other_than(8));
-        (0..2).for_each(|_| drop(askers.begin(8)));
-        assert!(askers.has_other_than(7) && askers.has_other_than(8));
-        runtime::sleep(TAKEN_AFTER).await;
-        drop(askers.begin(8));
-        assert!(!askers.has_other_than(8));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_unknown_thread_always_counts_as_another_thread() {
-        let askers = Askers::default();
+        assert!(!askers.has_any());
         drop(askers.begin(UNKNOWN_THREAD));
-        assert!(askers.has_other_than(UNKNOWN_THREAD));
+        assert!(askers.has_any());
+        runtime::sleep(TAKEN_AFTER).await;
+        assert!(!askers.has_any());
     }
 }

@@ -335,10 +335,11 @@ impl MountFs {
     /// directories, if it may have cached them. The kernel also forgets them without being told. But an
     /// answer with the old attributes may still be in flight to another thread, and only this notification
     /// keeps the kernel from caching that answer.
-    fn forget_dirs(&self, thread: u32, dirs: Vec<u64>) {
+    fn forget_dirs(&self, dirs: Vec<u64>) {
         let Shared { askers, client, kernel, notifier, .. } = &*self.shared;
         for dir in dirs {
-            if (askers.has_other_than(thread) && client.is_shown(self.inode(dir))) || kernel.is_untaken(dir) {
+            // In this order: a request leaves `askers` only after `kernel` has noted its answer.
+            if (askers.has_any() && client.is_shown(self.inode(dir))) || kernel.is_untaken(dir) {
                 notifier.barrier(dir);
             }
         }
@@ -432,7 +433,7 @@ impl Filesystem for MountFs {
         if let Ok(Answer::Entry(entry)) = &mut answer {
             self.prolong(arrival, entry);
         }
-        self.forget_dirs(thread, dirs);
+        self.forget_dirs(dirs);
         answer
     }
 

@@ -82,6 +82,8 @@ pub(super) struct Nodes {
     misses: BTreeSet<Dentry>,
     /// The highest number of a file that was forgotten for lack of room.
     evicted_max: u64,
+    /// False if no directory has ever had a second node. That saves each answer two searches.
+    has_second_nodes: bool,
 }
 
 impl Nodes {
@@ -147,6 +149,7 @@ impl Nodes {
         if is_file && attr.nlink > 1 && id <= self.evicted_max && !self.has(id) {
             return;
         }
+        self.has_second_nodes |= id != number_of(id);
         let node = self.nodes.entry(key(id)).or_insert_with(|| Node {
             reference_count: 0,
             is_file,
@@ -197,7 +200,8 @@ impl Nodes {
         if id == Request::ROOT && !self.has(id) {
             self.count(id, &Attr { mode: 0, ..attr.clone() }, request.at);
         }
-        let may_cache = has_ttl && [id, request.node].iter().all(|id| self.all_of(*id).nth(1).is_none());
+        let is_single = |id| !self.has_second_nodes || self.all_of(id).nth(1).is_none();
+        let may_cache = has_ttl && is_single(id) && is_single(request.node);
         let Some(node) = self.nodes.get_mut(&key(id)) else { return may_cache };
         let rights = [attr.mode, attr.uid, attr.gid];
         let may_cache = std::mem::replace(&mut node.rights, rights) == rights && may_cache;
@@ -350,6 +354,7 @@ impl Nodes {
                 is_cached: true,
                 removed: None,
             };
+            all.has_second_nodes |= id != number_of(id);
             all.nodes.insert(key(id), node);
         }
         all
