@@ -100,7 +100,7 @@ async fn the_error_names_a_missing_majority_and_a_missing_device() {
     // Hide `/dev/fuse`: the program runs in a mount namespace in which a tmpfs covers `/dev`.
     let mut command = std::process::Command::new("unshare");
     command.args(["--mount", "sh", "-c", "mount -t tmpfs none /dev && touch /dev/null && exec \"$@\"", "sh"]);
-    command.arg(env!("CARGO_BIN_EXE_pohmelfs")).arg("mount").args(arguments);
+    command.arg(pohmelfs_kit::node::program_path()).arg("mount").args(arguments);
     let out = pohmelfs_kit::mounts::blocking(move || command.output().unwrap()).await;
     let text = String::from_utf8_lossy(&out.stderr);
     assert!(!out.status.success() && text.contains("modprobe fuse"), "{text}");

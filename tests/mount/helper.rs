@@ -48,7 +48,7 @@ async fn options_of_a_mount_change_while_it_is_used() {
     let mount = Mount::start(&cluster, "m", &["-o", "noexec,ro,rw"]).await;
     fs::write(mount.path("file"), "text").unwrap();
     let helper = cluster.root().join("mount.fuse.pohmelfs");
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_pohmelfs"), &helper).unwrap();
+    std::os::unix::fs::symlink(pohmelfs_kit::node::program_path(), &helper).unwrap();
     let remount = |options: &'static str| {
         let mut command = Command::new(&helper);
         command.arg("pohmelfs").arg(&mount.dir).args(["-o", options]);
@@ -94,7 +94,7 @@ async fn users_can_mount_on_their_own_directories() {
     std::os::unix::fs::chown(&log, Some(USER), Some(USER)).unwrap();
     // The built program may be in a directory that other users cannot enter.
     let program = cluster.root().join("pohmelfs");
-    fs::copy(env!("CARGO_BIN_EXE_pohmelfs"), &program).unwrap();
+    fs::copy(pohmelfs_kit::node::program_path(), &program).unwrap();
     let servers = cluster.meta()[0].address.clone();
     let run = |user: u32, arguments: &[&str]| {
         let mut command = Command::new(&program);
@@ -139,7 +139,7 @@ async fn a_forced_unmount_by_a_user_leaves_the_other_directory_mounted() {
     }
     // The built program may be in a directory that other users cannot enter.
     let program = cluster.root().join("pohmelfs");
-    fs::copy(env!("CARGO_BIN_EXE_pohmelfs"), &program).unwrap();
+    fs::copy(pohmelfs_kit::node::program_path(), &program).unwrap();
     let servers = cluster.meta()[0].address.clone();
     let as_user = |arguments: &[&str], dir: &Path| {
         let mut command = Command::new(&program);
@@ -176,7 +176,7 @@ async fn the_helper_mounts_what_fstab_says() {
     let dir = cluster.root().join("dir");
     std::fs::create_dir(&dir).unwrap();
     let helper = cluster.root().join("mount.pohmelfs");
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_pohmelfs"), &helper).unwrap();
+    std::os::unix::fs::symlink(pohmelfs_kit::node::program_path(), &helper).unwrap();
     let options = format!("rw,_netdev,log={}", cluster.root().join("mount.log").display());
     let source = format!("{}:/", cluster.meta()[0].address);
     let call = |flags: &'static [&'static str]| {

@@ -260,7 +260,7 @@ async fn a_line_of_fstab_can_be_mounted_twice() {
     client.close().await;
     let place = Place::new(&cluster, "photos");
     let helper = cluster.root().join("mount.pohmelfs");
-    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_pohmelfs"), &helper).unwrap();
+    std::os::unix::fs::symlink(pohmelfs_kit::node::program_path(), &helper).unwrap();
     let source = format!("{}:/photos", cluster.meta()[0].address);
     for _ in 0..2 {
         let mut command = Command::new(&helper);

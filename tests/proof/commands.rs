@@ -17,7 +17,9 @@ fn shell(cluster: &Cluster, on_terminal: bool, line: &str) -> Command {
     } else {
         command.args(["-c", &line]);
     }
-    command.env("PROGRAM", env!("CARGO_BIN_EXE_pohmelfs")).env("POHMELFS_CLUSTER", &cluster.addresses()[0].0);
+    command
+        .env("PROGRAM", pohmelfs_kit::node::program_path())
+        .env("POHMELFS_CLUSTER", &cluster.addresses()[0].0);
     command.envs([("TZ", "JST-9"), ("TERM", "xterm"), ("SHELL", "/bin/sh")]);
     command
 }
@@ -96,6 +98,7 @@ async fn an_operator_needs_no_node_ids_and_only_80_columns() {
         let output = shell(&cluster, true, &format!("\"$PROGRAM\" {command}")).output().unwrap();
         let text = String::from_utf8(output.stdout).unwrap();
         assert!(text.contains(wanted), "{text}");
+        assert!(!text.contains("is back"), "no server of a new cluster was away: {text}");
         assert!(text.lines().all(|line| console::measure_text_width(line) <= 80), "{text}");
     }
     let name = &cluster.nodes[cluster.follower().await].name;

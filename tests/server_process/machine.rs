@@ -365,7 +365,7 @@ fn config_check_reports_all_mistakes_at_once_but_not_their_consequences() {
 fn the_package_is_installed_upgraded_removed_and_purged_and_the_files_stay() {
     const SKIPPED: i32 = 77;
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/package/run.sh"));
-    let status = script.env("POHMELFS_BIN", env!("CARGO_BIN_EXE_pohmelfs")).status().unwrap();
+    let status = script.env("POHMELFS_BIN", pohmelfs_kit::node::program_path()).status().unwrap();
     assert!(matches!(status.code(), Some(0 | SKIPPED)), "{status}");
 }
 

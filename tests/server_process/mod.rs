@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 const PATIENCE: Duration = Duration::from_secs(60);
 
 fn pohmelfs() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_pohmelfs"));
+    let mut command = Command::new(pohmelfs_kit::node::program_path());
     command
         .env_remove("POHMELFS_CLUSTER")
         .env_remove("POHMELFS_LOG")
