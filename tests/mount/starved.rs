@@ -3,11 +3,12 @@
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 use pohmelfs_kit::mounts::possible;
 use pohmelfs_kit::{rounds, until};
-use rustix::fs::{AtFlags, renameat, statat};
+use rustix::fs::{AtFlags, Mode, StatxFlags, mkdirat, renameat, statat, statx};
 use rustix::thread::{CpuSet, gettid, sched_getcpu, sched_setaffinity};
 
 use super::kernel_names::two_machines;
@@ -68,19 +69,43 @@ async fn a_starved_caller_sees_no_old_mode_and_no_old_name() {
     assert_eq!((old_modes, old_names), (0, 0));
 }
 
+/// Makes directories in `dir` while a thread of low priority asks the mount for its attributes. Returns how
+/// often the kernel had an old link count afterwards.
+fn old_link_counts(dir: &File) -> usize {
+    let mut processor = CpuSet::new();
+    processor.set(sched_getcpu());
+    let (ask, asked) = mpsc::channel();
+    let (answer, answered) = mpsc::channel();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            sched_setaffinity(None, &processor).unwrap();
+            rustix::process::setpriority_process(Some(gettid()), 10).unwrap();
+            for () in asked {
+                answer.send(()).unwrap();
+                statx(dir, "", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::NLINK).unwrap();
+                answer.send(()).unwrap();
+            }
+        });
+        let is_old = move |count: &u64| {
+            ask.send(()).unwrap();
+            answered.recv().unwrap();
+            mkdirat(dir, count.to_string(), Mode::RWXU).unwrap();
+            answered.recv().unwrap();
+            dir.metadata().unwrap().nlink() != *count
+        };
+        (3..1_000).filter(is_old).count()
+    })
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_voids_the_answer_of_a_starved_thread_but_none_that_was_taken() {
+async fn a_change_voids_an_answer_on_its_way_but_none_that_was_taken() {
     const RENAMES: u64 = 300;
     if !possible() {
         return;
     }
     let (cluster, a, _b) = two_machines(WRITE_BACK).await;
-    for n in 0..rounds(30) {
-        let path = a.path(n.to_string());
-        fs::create_dir_all(path.join("first")).unwrap();
-        let (dir, mkdir) = (File::open(&path).unwrap(), || fs::create_dir(path.join("second")).unwrap());
-        assert!(!is_old_after(mkdir, || dir.metadata().unwrap().nlink() != 4), "round {n}");
-    }
+    fs::create_dir(a.path("0")).unwrap();
+    assert_eq!(old_link_counts(&File::open(a.path("0")).unwrap()), 0);
 
     // Some kernels ask for a directory's attributes after each change in it, so compare two runs.
     let getattrs = || stats(&cluster, &a).ops.iter().find(|op| op.name == "getattr").unwrap().count;
