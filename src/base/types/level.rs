@@ -2,7 +2,7 @@
 //!
 //! A program knows a range of levels ([`LevelRange::OURS`]). The level that a cluster works at is a record of
 //! the namespace, so it changes at the same log index on every voter. Holds: a command above the cluster's
-//! level is not proposed (`meta/proposer`); and if a new level changes what an older command does,
+//! level is not proposed (`meta/updates/proposer`); and if a new level changes what an older command does,
 //! `apply` checks the cluster's level first.
 //!
 //! ```text
@@ -13,6 +13,7 @@
 //!          groups move and are split; orders and policies of operators; leases on records, claims, grants
 //!          and access times; signed tokens
 //! level 4  safeguards against the loss of acknowledged changes
+//! level 5  what `docs/data-on-disk.md` lists for it
 //! ```
 //!
 //! Not here: versions of the protocol, which `wire/hello` agrees on for each connection.
@@ -51,7 +52,7 @@ impl Level {
     #[doc(hidden)]
     pub const SAFEGUARDS: Self = Self(4);
     /// The newest level that this program knows.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
 }
 
 impl Default for Level {
