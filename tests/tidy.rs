@@ -193,11 +193,11 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/meta/status/mod.rs", "cluster_now"),
     ("src/meta/status/mod.rs", "server_now"),
     ("src/base/namespace/golden.rs", "of_files_and_servers"),
-    ("src/base/namespace/records/tests.rs", "record_bytes_are_frozen"),
+    ("src/base/namespace/store/records/tests.rs", "record_bytes_are_frozen"),
     // A loop of attempts, whose branches all change the same local state.
     ("src/client/blocks/download.rs", "ask_replicas"),
     ("src/client/blocks/upload.rs", "store"),
-    ("src/client/metadata/retry.rs", "exchange"),
+    ("src/client/connection/metadata/retry.rs", "exchange"),
     // Each of these functions is a sequence of checks and steps whose order matters. Such a sequence is best
     // read in one piece.
     ("src/cli/check/mod.rs", "check_page"),

@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::connection::metadata::retry::Patience;
+use super::connection::metadata::session::{HandedSession, Making, Session};
 use super::connection::unexpected;
 pub use super::file::lost_writes::{HandedTold, Losses};
-use super::metadata::retry::Patience;
-use super::metadata::session::{HandedSession, Making, Session};
 use super::{CLOSE_TIMEOUT, Client, ClientError};
 use crate::runtime;
 use crate::types::{Cred, Token, Update};

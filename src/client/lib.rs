@@ -25,30 +25,20 @@ use pohmelfs_transport::{net, runtime};
 
 pub mod backup;
 mod blocks;
-mod claims;
+mod calls;
+mod coherence;
 mod connection;
 mod core;
 mod error;
 mod file;
 #[doc(hidden)]
 pub mod handover;
-mod loans;
-mod metadata;
 mod names;
 mod options;
-mod owner;
-mod quotas;
-mod records;
-mod rights;
-mod shortcuts;
-mod snapshots;
-mod ticket;
-mod tokens;
-mod trail;
-mod trash;
+mod prefetch;
+mod reservations;
 mod updates;
 mod workers;
-mod write_back;
 
 #[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
@@ -68,14 +58,23 @@ use crate::types::{ClusterMap, Cred, InodeId, NodeAddress, NodeId, SessionId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest};
 
+use self::connection::metadata::retry::Patience;
+use self::connection::metadata::servers::MetaServers;
 use self::core::Core;
-use self::metadata::retry::Patience;
-use self::metadata::servers::MetaServers;
 
 #[doc(hidden)]
 pub use self::blocks::local_cache::LocalCache;
 pub use self::blocks::stream::{BlockReader, BlockWriter};
-pub use self::claims::ClaimUse;
+pub use self::calls::trash::{RestoreOptions, RestoredTrash};
+pub use self::coherence::claims::ClaimUse;
+#[doc(hidden)]
+pub use self::coherence::delegations::Unstored;
+pub use self::coherence::delegations::{SyncMark, WriteBackUse};
+pub use self::coherence::leases::RecordUse;
+#[doc(hidden)]
+pub use self::coherence::leases::kernel::Kernel;
+#[doc(hidden)]
+pub use self::coherence::leases::shown::SLACK;
 pub use self::error::ClientError;
 pub use self::file::by_inode::{Held, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;
@@ -94,13 +93,6 @@ pub use self::names::by_path::{Resolved, Spot};
 pub use self::names::directories::{DirStream, RemovedTree};
 pub use self::names::leases::{Lease, Leased};
 pub use self::options::{ClientOptions, OpenOptions, Spread};
-#[doc(hidden)]
-pub use self::owner::Unstored;
-pub use self::owner::{SyncMark, WriteBackUse};
-pub use self::records::RecordUse;
-#[doc(hidden)]
-pub use self::records::{kernel::Kernel, shown::SLACK};
-pub use self::trash::{RestoreOptions, RestoredTrash};
 pub use crate::types::SYMLINKS_MAX;
 
 /// How long `close` waits for the workers to end. One of them closes the session, so this time must be longer

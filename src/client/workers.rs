@@ -18,13 +18,14 @@ use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Readin
 
 use super::ClientError;
 use super::blocks::abandoned;
+use super::calls::rights;
+use super::coherence::delegations::sender;
+use super::coherence::leases;
 use super::connection::Connection;
+use super::connection::metadata::retry::Patience;
+use super::connection::metadata::session::Session;
 use super::core::{Core, recalls};
-use super::metadata::retry::Patience;
-use super::metadata::session::Session;
-use super::owner::sender;
-use super::ticket::Ticket;
-use super::{records, rights};
+use super::updates::ticket::Ticket;
 
 /// Number of keep-alives per ttl of a session. One is not enough: an election may take a second or two, and
 /// several keep-alives may be lost.
@@ -52,7 +53,7 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     tasks.spawn("client-abandoned", abandoned::report(core.transfers.clone(), tasks.stopping()));
     tasks.spawn("client-map", follow_map(connection.clone(), tasks.stopping()));
     tasks.spawn("client-settle", settle(core.clone(), settling, tasks.stopping()));
-    tasks.spawn("client-recalls", records::watch(connection.clone(), core.records.clone(), tasks.stopping()));
+    tasks.spawn("client-recalls", leases::watch(connection.clone(), core.records.clone(), tasks.stopping()));
     tasks.spawn("client-claims", recalls::serve(core.clone(), tasks.stopping()));
     tasks.spawn("client-write-back", sender::serve(core.sender(), tasks.stopping()));
     tasks.spawn("client-loans", super::core::quotas::repay(core.clone(), tasks.stopping()));

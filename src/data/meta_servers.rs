@@ -84,7 +84,8 @@ impl MetaChannels {
 
     /// Updates the list of metadata servers: adds those of `map`, and drops those that were removed from the
     /// cluster. It does no harm here if one server is listed twice, under two addresses. A client has
-    /// stricter rules (`client/metadata/servers`), because it must not count a server twice in a majority.
+    /// stricter rules (`client/connection/metadata/servers`), because it must not count a server twice in a
+    /// majority.
     pub(super) fn learn(&self, map: &ClusterMap) {
         let mut state = self.state.lock();
         let State { hello, given, channels, .. } = &mut *state;

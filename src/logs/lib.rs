@@ -6,6 +6,32 @@
 #[doc(hidden)]
 pub use tracing;
 
+/// The start of a module's path, and the start of its target. The first row that fits counts. A released
+/// target stays as it is when its module moves.
+const TARGETS: &[(&str, &str)] = &[
+    ("pohmelfs_client::calls", "pohmelfs::client"),
+    ("pohmelfs_client::coherence::delegations", "pohmelfs::client::owner"),
+    ("pohmelfs_client::coherence::leases", "pohmelfs::client::records"),
+    ("pohmelfs_client::coherence", "pohmelfs::client"),
+    ("pohmelfs_client::connection::metadata", "pohmelfs::client::metadata"),
+    ("pohmelfs_client::connection::tokens", "pohmelfs::client::tokens"),
+    ("pohmelfs_client::prefetch", "pohmelfs::client::trail"),
+    ("pohmelfs_client::reservations", "pohmelfs::client::loans"),
+    ("pohmelfs_client::updates::ticket", "pohmelfs::client::ticket"),
+    ("pohmelfs_meta::coherence::delegations", "pohmelfs::meta::owners"),
+    ("pohmelfs_meta::coherence::leases", "pohmelfs::meta::recalls"),
+    ("pohmelfs_meta::coherence", "pohmelfs::meta"),
+    ("pohmelfs_meta::dumps", "pohmelfs::meta::backup"),
+    ("pohmelfs_meta::jobs::retention", "pohmelfs::meta::backup::retention"),
+    ("pohmelfs_meta::jobs", "pohmelfs::meta"),
+    ("pohmelfs_meta::reads", "pohmelfs::meta"),
+    ("pohmelfs_meta::rights", "pohmelfs::meta"),
+    ("pohmelfs_meta::updates", "pohmelfs::meta"),
+    ("pohmelfs_mount::fs::snapshots", "pohmelfs::mount::fs::past"),
+    ("pohmelfs_transport", "pohmelfs"),
+    ("pohmelfs_", "pohmelfs::"),
+];
+
 /// The public path of a module, computed by the compiler. It has at most `N` bytes.
 #[doc(hidden)]
 pub struct Target<const N: usize> {
@@ -15,13 +41,14 @@ pub struct Target<const N: usize> {
 
 impl<const N: usize> Target<N> {
     pub const fn of(module: &str) -> Self {
-        let (head, tail) = if let Some(tail) = strip_prefix(module, "pohmelfs_transport") {
-            ("pohmelfs", tail)
-        } else if let Some(tail) = strip_prefix(module, "pohmelfs_") {
-            ("pohmelfs::", tail)
-        } else {
-            ("", module)
-        };
+        let (mut head, mut tail, mut rows) = ("", module, TARGETS);
+        while let [(start, target), others @ ..] = rows {
+            if let Some(rest) = strip_prefix(module, start) {
+                (head, tail) = (target, rest);
+                break;
+            }
+            rows = others;
+        }
         let mut bytes = [0; N];
         let (for_head, rest) = bytes.split_at_mut(head.len());
         for_head.copy_from_slice(head.as_bytes());
@@ -49,7 +76,7 @@ const fn strip_prefix<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
 #[macro_export]
 macro_rules! event {
     ($level:ident, $($fields:tt)+) => {{
-        const TARGET: &str = $crate::Target::<{ module_path!().len() + 1 }>::of(module_path!()).as_str();
+        const TARGET: &str = $crate::Target::<{ module_path!().len() + 4 }>::of(module_path!()).as_str();
         $crate::tracing::event!(target: TARGET, $crate::tracing::Level::$level, { $($fields)+ })
     }};
 }
@@ -93,6 +120,8 @@ mod tests {
         for (module, target) in [
             ("pohmelfs_transport::net::server", "pohmelfs::net::server"),
             ("pohmelfs_meta::raft", "pohmelfs::meta::raft"),
+            ("pohmelfs_meta::coherence::leases::table", "pohmelfs::meta::recalls::table"),
+            ("pohmelfs_meta::jobs::upkeep", "pohmelfs::meta::upkeep"),
             ("pohmelfs_mount", "pohmelfs::mount"),
             ("pohmelfs::cli::serve", "pohmelfs::cli::serve"),
             ("pohmelfs", "pohmelfs"),

@@ -6,7 +6,7 @@
 
 use super::pulse::{DOUBLE, Pulses};
 use super::raft::Consensus;
-use super::reader::StateReader;
+use super::reads::reader::StateReader;
 use crate::types::ClusterId;
 use crate::wire::RpcError;
 

@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::backup::grace;
+use super::dumps::grace;
 use super::leader::Leader;
 use super::membership::execute::Membership;
-use super::proposer::Proposer;
-use super::reader::StateReader;
+use super::reads::reader::StateReader;
+use super::updates::proposer::Proposer;
 use crate::namespace::{self, BackupStep, BlockUse, Op, View, ViewError};
 use crate::runtime;
 use crate::types::{

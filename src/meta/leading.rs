@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::jobs::rewrite;
+use super::jobs::upkeep::{Patience, Upkeep};
 use super::leader::{Leader, NodeTimes};
 use super::notes;
 use super::raft::{Consensus, Members};
-use super::rewrite;
 use super::service::Service;
 use super::state::State;
-use super::upkeep::{Patience, Upkeep};
 use crate::namespace::{self, Op};
 use crate::runtime::{self, Failures, StopSignal};
 use crate::types::{ClusterId, Layout, MetaNode, NodeId, SessionId};
@@ -109,7 +109,7 @@ async fn lead(
     };
     // If a step of the upkeep is dropped here, the next leader decides that step again.
     tokio::select! {
-        _ = Box::pin(super::schedules::run(service)) => {}
+        _ = Box::pin(super::jobs::schedules::run(service)) => {}
         () = tick_through(term, service, config, &leader, failures, stop) => {}
         () = service.keeper.run() => {}
         ((), (), ()) = futures::future::join3(upkeep.run(), service.retention.run(), raising) => {}

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use super::reader::StateReader;
+use super::reads::reader::StateReader;
 use super::state::State;
 use crate::namespace;
 use crate::runtime::{self, Instant};

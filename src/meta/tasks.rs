@@ -6,14 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::backup::dump;
+use super::coherence::leases;
+use super::dumps::dump;
 use super::identity::Identity;
+use super::jobs::rewrite;
 use super::leading::{self, LeaderConfig};
 use super::peers::Peers;
 use super::raft::Consensus;
-use super::reader::StateReader;
+use super::reads::reader::StateReader;
 use super::service::Service;
-use super::{notes, pulse, recalls, rewrite};
+use super::{notes, pulse};
 use crate::net::Server;
 use crate::runtime::{self, Failures, StopSignal, Tasks};
 use crate::types::{Layout, Level, NodeId};
@@ -49,7 +51,7 @@ pub(super) fn start_tasks(
         tasks.spawn("keep-signing", trustee.keep_signing(consensus, service.node, tasks.stopping()));
     }
     tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
-    tasks.spawn("forget-silent", recalls::forget_silent(service.recalls.clone(), tasks.stopping()));
+    tasks.spawn("forget-silent", leases::forget_silent(service.recalls.clone(), tasks.stopping()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
     let (consensus, peers) = (service.consensus.clone(), service.peers.clone());
     tasks.spawn("follow-members", follow_members(service.node, consensus, peers, tasks.stopping()));

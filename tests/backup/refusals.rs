@@ -20,7 +20,7 @@ fn refused(cluster: &Cluster, arguments: &[&str], words: &[&str]) {
 }
 
 /// Builds the first block of a dump, as a cluster at this format level would write it. The block holds one
-/// record, the level; `namespace/level_record.rs` describes its layout.
+/// record, the level; `namespace/store/level_record.rs` describes its layout.
 fn block_of_level(level: u16) -> Vec<u8> {
     let mut packed = BytesMut::new();
     pack_record(&mut packed, &[0x12], &[&[1][..], &level.to_le_bytes(), &[0; 8]].concat());

@@ -413,7 +413,8 @@ pub(super) fn records_reply() -> RecordsReply {
     }
 }
 
-/// The compiler cannot check this, because `client/owner/resend` matches only the updates that it can meet.
+/// The compiler cannot check this, because `client/coherence/delegations/resend` matches only the updates
+/// that it can meet.
 #[test]
 fn owners_log_only_updates_that_they_can_send_again() {
     let mut logged = Vec::from_iter(updates().iter().filter(|u| u.can_be_logged()).map(super::variant));

@@ -5,8 +5,9 @@
 //! about a caller, so the kernel checks the permissions itself. The mount then *vouches* for the caller: it
 //! marks the request as already checked (decision 0023).
 
-use super::records::Inode;
-use super::{View, ViewError, level_record};
+use super::store::level_record;
+use super::store::records::Inode;
+use super::{View, ViewError};
 use crate::types::{Access, Cred, FsError, FsResult, Level};
 
 const S_ISUID: u32 = 0o4000;
@@ -132,7 +133,7 @@ pub(super) fn group_and_mode_of_new(dir: &Inode, cred: &Cred, mode: u32, is_dir:
 #[cfg(test)]
 mod tests {
     use super::super::acl::{Extended, Named};
-    use super::super::records::tests::sample_inode;
+    use super::super::store::records::tests::sample_inode;
     use super::*;
     use crate::types::FileKind;
 

@@ -8,9 +8,10 @@
 
 use bytes::Bytes;
 
-use super::records::{Entry, Inode, Record, Slot};
+use super::store::keys;
+use super::store::records::{Entry, Inode, Record, Slot};
 use super::txn::{Before, Step};
-use super::{Touched, Txn, View, ViewError, keys};
+use super::{Touched, Txn, View, ViewError};
 use crate::types::{InodeId, Logged, OwnerUpdate, SessionId, Update, UpdateReply};
 
 /// Calls `run`, which carries out `update`. With debug assertions, panics after an undeclared change.

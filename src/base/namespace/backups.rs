@@ -2,7 +2,7 @@
 //! the cluster has run.
 //!
 //! A wall clock may jump ahead by years, and the times of commands follow it. So leaders also count the
-//! *running time* with their monotonic clocks (`meta/backup/retention`), and a period ends only when it is
+//! *running time* with their monotonic clocks (`meta/jobs/retention`), and a period ends only when it is
 //! over by both measures (decision 0040).
 //! Holds: the running time is never more than the time that has really passed. The record exists from format
 //! level 4 on, once the cluster was dumped or restored, or got a schedule of snapshots.
@@ -10,8 +10,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::records::{Record, read};
-use super::{View, ViewError, keys};
+use super::store::keys;
+use super::store::records::{Record, read};
+use super::{View, ViewError};
 use crate::types::Timestamp;
 
 /// How long the blocks of a dump are retained: eight days, enough for weekly dumps.

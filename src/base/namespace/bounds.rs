@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use super::lookup::{hash_rule, usable};
-use super::records::Inode;
+use super::store::records::Inode;
 use super::txn::{Step, Stop};
 use super::{View, ViewError, access, dentry, grant_on};
 use crate::types::{

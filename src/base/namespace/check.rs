@@ -21,12 +21,13 @@ use std::ops::ControlFlow;
 use super::dentry::{self, HashRule};
 use super::locks::{LOCKS_MAX, LockCount, StoredLock, Table};
 use super::ops::{nodes, session, xattr_record};
-use super::records::{
+use super::routes::Routes;
+use super::store::keys;
+use super::store::records::{
     Block, Healthy, Inode, Orphan, Reclaim, Record, Session, Slot, StoredReply, Superblock, read,
 };
-use super::routes::Routes;
-use super::view::{corrupt, scan};
-use super::{View, ViewError, extents, keys};
+use super::store::view::{corrupt, scan};
+use super::{View, ViewError, extents};
 use crate::types::{
     BlockId, BlockRef, Cookie, ExtentSource, FileKind, GroupId, InodeId, Name, ROOT_INODE, SessionId,
     Timestamp,

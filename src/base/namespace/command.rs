@@ -11,8 +11,8 @@ use crate::types::{
 /// One decided change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The time that the leader gave the command (`meta/prepare`). If an earlier command had a later time,
-    /// `apply` uses that time instead, so time never goes back.
+    /// The time that the leader gave the command (`meta/updates/prepare`). If an earlier command had a later
+    /// time, `apply` uses that time instead, so time never goes back.
     pub at: Timestamp,
     /// What to do.
     pub op: Op,

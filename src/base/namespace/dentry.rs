@@ -17,9 +17,9 @@
 //!
 //! The hash has a random seed in each cluster, so nobody can choose names that collide.
 
-use super::keys;
-use super::records::{Entry, Slot, Superblock, read};
 use super::sorted::{self, Progress, Target};
+use super::store::keys;
+use super::store::records::{Entry, Slot, Superblock, read};
 use super::txn::{Naming, Overlay, Step};
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, FsError, InodeId, Name};
@@ -168,7 +168,7 @@ pub(super) fn point(
 #[cfg(test)]
 mod tests {
     use super::super::Txn;
-    use super::super::memory::MemoryView;
+    use super::super::store::memory::MemoryView;
     use super::*;
 
     fn name(text: &str) -> Name {

@@ -14,10 +14,10 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use super::keys;
-use super::records::{Block, Reclaim, Record, Session, StoredExtent, read};
+use super::store::keys;
+use super::store::records::{Block, Reclaim, Record, Session, StoredExtent, read};
+use super::store::view::{corrupt, scan};
 use super::txn::{Overlay, Step};
-use super::view::{corrupt, scan};
 use super::{View, ViewError};
 use crate::types::{
     BLOCK_LEN_MAX, BlockId, BlockRef, Extent, ExtentSource, FsError, GroupId, INLINE_LEN_MAX, InodeId,
@@ -409,7 +409,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::super::Txn;
-    use super::super::memory::MemoryView;
+    use super::super::store::memory::MemoryView;
     use super::*;
     use crate::types::{Checksum, GroupId};
 

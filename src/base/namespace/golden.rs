@@ -11,11 +11,12 @@ use super::acl::{Extended, Named};
 use super::dentry::HashRule;
 use super::locks::{LockCount, StoredLock, Waiting};
 use super::ops::fixture::Bench;
-use super::records::tests::sample_inode;
-use super::records::*;
 use super::restore::{Lineage, Restored};
 use super::routes::Route;
-use super::{BlockUse, Op, View, acl, block_refs, keys};
+use super::store::keys;
+use super::store::records::tests::sample_inode;
+use super::store::records::*;
+use super::{BlockUse, Op, View, acl, block_refs};
 use crate::golden::{self, Sample};
 use crate::types::*;
 
@@ -170,7 +171,7 @@ fn of_files_and_servers() -> Vec<Sample> {
         of_inode("of a device", &Inode { rdev: 0x0103, ..sample_inode(FileKind::CharDev) }),
         of_inode("with a claim", &Inode { claim: Some((SessionId(300), 7)), ..sample_inode(FileKind::File) }),
         of_inode("with a grant", &Inode { grant: Some((SessionId(300), 7)), ..sample_inode(FileKind::File) }),
-        of("", &super::records::Grant { number: 7, ids: 300..364 }),
+        of("", &super::store::records::Grant { number: 7, ids: 300..364 }),
         of_inode("with an access list", &Inode { acl: Some(Box::new(acl)), ..sample_inode(FileKind::File) }),
         of("", &Slot { chain: 1, entry: Some(entry) }),
         of("tombstone", &Slot { chain: 2, entry: None }),
@@ -314,17 +315,18 @@ fn source(file: &str) -> String {
 /// The numbers of all tables, as `keys.rs` defines them.
 fn tables() -> BTreeSet<u8> {
     let number = |line: &str| {
-        let (name, value) = line.strip_prefix("pub(super) const ")?.strip_suffix(';')?.split_once(": ")?;
+        let (name, value) =
+            line.strip_prefix("pub(in crate::namespace) const ")?.strip_suffix(';')?.split_once(": ")?;
         let value =
             value.strip_prefix("u8 = ").or_else(|| value.strip_prefix("&[u8] = &[")?.strip_suffix(']'))?;
         Some(value.parse().unwrap_or_else(|_| panic!("{name} is {value}")))
     };
-    source("keys.rs").lines().filter_map(number).collect()
+    source("store/keys.rs").lines().filter_map(number).collect()
 }
 
 /// The names of all records, as the sources define them.
 fn names() -> Vec<String> {
-    let sources = ["records.rs", "locks.rs", "restore/mod.rs", "routes.rs"].map(source).concat();
+    let sources = ["store/records.rs", "locks.rs", "restore/mod.rs", "routes.rs"].map(source).concat();
     let lines = sources.lines().map(str::trim).filter(|line| line.ends_with("\";"));
     lines.filter_map(|line| Some(line.split_once(" = \"")?.1.trim_end_matches("\";").to_owned())).collect()
 }

@@ -11,9 +11,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::records::{Grant, Record, StoredInodeOwned, read};
-use super::view::scan;
-use super::{Touched, View, ViewError, keys};
+use super::store::keys;
+use super::store::records::{Grant, Record, StoredInodeOwned, read};
+use super::store::view::scan;
+use super::{Touched, View, ViewError};
 use crate::types::{Claim, Description, InodeId, Payload, SessionId, Update};
 
 /// The grant that covers an inode. It is returned as a `Claim`, because a grant is recalled like a claim.

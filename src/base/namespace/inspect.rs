@@ -6,10 +6,13 @@
 use std::ops::ControlFlow;
 
 use super::ops::{self, nodes};
-use super::records::{Block, Orphan, Reclaim, Record, Restoring, Session, StoredReply, Superblock, read};
 use super::routes::Routes;
-use super::view::{corrupt, scan};
-use super::{Reply, View, ViewError, extents, keys, level_record};
+use super::store::records::{
+    Block, Orphan, Reclaim, Record, Restoring, Session, StoredReply, Superblock, read,
+};
+use super::store::view::{corrupt, scan};
+use super::store::{keys, level_record};
+use super::{Reply, View, ViewError, extents};
 use crate::types::{
     BlockId, BlockRef, ClusterId, ClusterMap, DumpStamp, Epoch, InodeId, Level, Orders, RequestId, SessionId,
     Timestamp, Unreferenced,

@@ -26,10 +26,11 @@ use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
-use super::records::{Record, read};
+use super::store::keys;
+use super::store::records::{Record, read};
+use super::store::view::{corrupt, scan};
 use super::txn::Overlay;
-use super::view::{corrupt, scan};
-use super::{View, ViewError, keys};
+use super::{View, ViewError};
 use crate::types::{FsError, HeldLock, InodeId, Lock, LockKind, LockOwner, LockRange, RequestId, SessionId};
 
 /// Limit on the locks and waiting requests of one file. The limit exists because each change reads the file's
@@ -452,7 +453,7 @@ pub(super) fn deadlocks(
 
 #[cfg(test)]
 mod tests {
-    use super::super::records::tests::frozen;
+    use super::super::store::records::tests::frozen;
     use super::*;
 
     /// Running clusters have these bytes on their disks. If this test fails, give the record a new version;

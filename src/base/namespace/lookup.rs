@@ -6,10 +6,11 @@
 use std::ops::ControlFlow;
 
 use super::dentry::{self, HashRule};
-use super::records::{Inode, Record, Slot, Superblock, read};
+use super::store::keys;
+use super::store::records::{Inode, Record, Slot, Superblock, read};
+use super::store::view::{corrupt, scan};
 use super::txn::Step;
-use super::view::{corrupt, scan};
-use super::{View, ViewError, access, keys, usable};
+use super::{View, ViewError, access, usable};
 use crate::types::{Access, Cookie, Cred, DirEntry, FsError, InodeId, Name};
 
 /// The superblock: ESTALE before the cluster is founded.

@@ -18,12 +18,8 @@ mod extents;
 mod golden;
 mod grants;
 mod inspect;
-mod key;
-mod keys;
-mod level_record;
 mod locks;
 mod lookup;
-mod memory;
 mod mount_queries;
 mod names;
 mod notes;
@@ -34,7 +30,6 @@ mod partial;
 mod policies;
 mod query;
 mod recorder;
-mod records;
 mod restore;
 mod retained;
 pub mod rewrite;
@@ -45,11 +40,11 @@ pub mod snapshots;
 mod sorted;
 #[doc(hidden)]
 pub mod space;
+mod store;
 mod touched;
 mod txn;
 mod uploads;
 mod usable;
-mod view;
 mod writers;
 
 pub use apply::apply;
@@ -65,10 +60,7 @@ pub use inspect::{
 };
 #[doc(hidden)]
 pub use inspect::{data_nodes, sessions_after};
-pub use key::Key;
-pub use keys::counting_key_len;
 pub use locks::{lock_place, still_waits_at, waiting_at};
-pub use memory::MemoryView;
 #[doc(hidden)]
 pub use objects::access_keys::access_keys;
 pub use ops::claim::{claim_on, claims_in};
@@ -87,10 +79,13 @@ pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
 pub use retained::{is_only_retained, releasable};
 #[doc(hidden)]
 pub use signatures::signature;
+pub use store::key::Key;
+pub use store::keys::counting_key_len;
+pub use store::memory::MemoryView;
+pub use store::view::{Change, ChangeSet, View, ViewError};
 pub use touched::Touched;
 pub use txn::{Memo, Txn};
 #[doc(hidden)]
 pub use uploads::Published;
-pub use view::{Change, ChangeSet, View, ViewError};
 #[doc(hidden)]
 pub use writers::writers;

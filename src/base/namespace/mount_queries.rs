@@ -7,7 +7,7 @@
 
 use super::View;
 use super::lookup::{dentries, hash_rule, named, step, usable, usable_dir};
-use super::records::Inode;
+use super::store::records::Inode;
 use super::txn::{Step, Stop};
 use crate::types::{Cookie, Cred, FsError, InodeId, Listed, Name, Query, QueryReply, Seen};
 

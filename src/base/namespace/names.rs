@@ -13,10 +13,11 @@ use std::ops::ControlFlow;
 use serde::{Deserialize, Serialize};
 
 use super::policies::NO_DIR;
-use super::records::{Inode, Record, Slot, read};
+use super::store::records::{Inode, Record, Slot, read};
+use super::store::view::{corrupt, page, scan};
+use super::store::{keys, level_record};
 use super::txn::{Naming, Overlay};
-use super::view::{corrupt, page, scan};
-use super::{Txn, View, ViewError, keys, level_record, writers};
+use super::{Txn, View, ViewError, writers};
 use crate::types::{Cookie, InodeId, Level, Name};
 
 /// A directory, and the upper bits of a cookie. Among ten million names, 150 share these bits.

@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 
-use super::records::Inode;
-use super::{Txn, View, ViewError, keys};
+use super::store::keys;
+use super::store::records::Inode;
+use super::{Txn, View, ViewError};
 use crate::types::objects::Note;
 use crate::types::{InodeId, XATTR_VALUE_LEN_MAX as PIECE_LEN};
 

@@ -15,9 +15,10 @@ use bytes::Bytes;
 use super::command::Caller;
 use super::lookup::{hash_rule, inode_of};
 use super::policies::NO_DIR;
-use super::records::Grant;
+use super::store::keys;
+use super::store::records::Grant;
 use super::txn::Stop;
-use super::{Key, Txn, View, ViewError, access, dentry, grants, keys, ops};
+use super::{Key, Txn, View, ViewError, access, dentry, grants, ops};
 use crate::types::{
     Cred, Expected, FsError, FsResult, InodeId, Query, QueryReply, RecordRange, Records, RequestId,
     SessionId, Timestamp, Update, UpdateResult, Version,

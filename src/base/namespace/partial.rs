@@ -16,11 +16,12 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::keys::subject;
 use super::lookup::{hash_rule, inode_of};
 use super::policies::NO_DIR;
-use super::records::{Inode, Record, Slot};
-use super::{Key, Owned, View, ViewError, dentry, keys};
+use super::store::keys;
+use super::store::keys::subject;
+use super::store::records::{Inode, Record, Slot};
+use super::{Key, Owned, View, ViewError, dentry};
 use crate::types::{
     Attr, Claim, Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
     SessionId,

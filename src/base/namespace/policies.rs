@@ -13,9 +13,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use super::lookup::inode_of;
-use super::records::{Inode, Record, Superblock, read};
-use super::view::{corrupt, scan};
-use super::{View, ViewError, keys};
+use super::store::keys;
+use super::store::records::{Inode, Record, Superblock, read};
+use super::store::view::{corrupt, scan};
+use super::{View, ViewError};
 use crate::types::{Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass};
 
 /// The `parent` of a file whose directory is not known.

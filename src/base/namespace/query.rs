@@ -15,12 +15,13 @@ use super::dentry::HashRule;
 use super::locks::{self, Table};
 use super::lookup::{dentries, hash_rule, named, step, superblock, usable, usable_dir};
 use super::ops::{nodes, xattr};
-use super::records::{Healthy, Inode, read};
 use super::routes::Routes;
+use super::store::keys;
+use super::store::records::{Healthy, Inode, read};
+use super::store::view::scan;
 use super::txn::{Step, Stop};
 use super::usable::require_file;
-use super::view::scan;
-use super::{View, ViewError, access, extents, inspect, keys, mount_queries};
+use super::{View, ViewError, access, extents, inspect, mount_queries};
 use crate::types::{
     Access, Cookie, Cred, DataNode, DomainLabel, ExtentSource, FileKind, Found, FsError, FsTotals, Group,
     GroupId, INLINE_LEN_MAX, InodeId, Name, NodeId, NodeState, Query, QueryReply, Storage, fitting,

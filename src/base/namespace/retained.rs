@@ -11,10 +11,11 @@ use std::ops::ControlFlow;
 use serde::{Deserialize, Serialize};
 
 use super::backups::{Backups, Completed, expired_at};
-use super::records::{Block, Inode, Record, Superblock, read};
+use super::store::keys;
+use super::store::records::{Block, Inode, Record, Superblock, read};
+use super::store::view::scan;
 use super::txn::Overlay;
-use super::view::scan;
-use super::{Txn, View, ViewError, extents, keys};
+use super::{Txn, View, ViewError, extents};
 use crate::types::{BlockId, BlockRef, RewriteStep, SessionId, Timestamp};
 
 /// A dump has copied the state this long after it began, or has failed.

@@ -16,9 +16,10 @@ use std::collections::btree_map::Entry;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::records::{Block, Record, read};
-use super::view::corrupt;
-use super::{View, ViewError, keys};
+use super::store::keys;
+use super::store::records::{Block, Record, read};
+use super::store::view::corrupt;
+use super::{View, ViewError};
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, GroupId};
 
 /// Where the blocks with one tag are.

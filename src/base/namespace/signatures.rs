@@ -5,9 +5,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::records::{Record, read};
+use super::store::keys;
+use super::store::records::{Record, read};
 use super::txn::Step;
-use super::{Txn, View, ViewError, keys};
+use super::{Txn, View, ViewError};
 use crate::types::{FsError, NodeId, UpdateReply};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

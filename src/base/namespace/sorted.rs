@@ -14,9 +14,10 @@ use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
-use super::records::{Entry, Record, Slot, read};
-use super::view::scan;
-use super::{View, ViewError, keys};
+use super::store::keys;
+use super::store::records::{Entry, Record, Slot, read};
+use super::store::view::scan;
+use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, InodeId, Name};
 
 /// The dentries up to this cookie are sorted.

@@ -18,9 +18,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::dentry::{self, HashRule};
-use super::keys;
-use super::records::{Entry, Inode, Record, Superblock};
-use super::view::{corrupt, scan};
+use super::store::keys;
+use super::store::records::{Entry, Inode, Record, Superblock};
+use super::store::view::{corrupt, scan};
 use super::{Change, ChangeSet, Key, View, ViewError, usable};
 use crate::types::{Cookie, FsError, InodeId, Name, RequestId, SessionId};
 
@@ -458,7 +458,7 @@ impl<'v> Txn<'v> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::memory::MemoryView;
+    use super::super::store::memory::MemoryView;
     use super::*;
 
     fn keys_of(view: &dyn View, from: &[u8], to: &[u8]) -> Vec<u8> {

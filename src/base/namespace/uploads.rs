@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 
-use super::records::{Block, Reclaim, Record};
 use super::routes::Routes;
+use super::store::keys;
+use super::store::records::{Block, Reclaim, Record};
 use super::txn::Step;
-use super::{BlockUse, Change, Txn, View, ViewError, block_refs, keys};
+use super::{BlockUse, Change, Txn, View, ViewError, block_refs};
 use crate::types::{BlockId, BlockRef, LogIndex, SessionId, Unreferenced, UpdateReply};
 
 /// Number of blocks remembered, in 5 MiB. Data servers ask every second.

@@ -3,8 +3,8 @@
 use std::borrow::Borrow;
 
 use super::ViewError;
-use super::records::Inode;
-use super::view::corrupt;
+use super::store::records::Inode;
+use super::store::view::corrupt;
 use crate::types::{FileKind, FsError, InodeId};
 
 /// An inode that can be used: ESTALE if it is missing or being freed.

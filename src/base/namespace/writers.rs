@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::records::{Record, Session, read};
+use super::store::records::{Record, Session, read};
+use super::store::view::page;
+use super::store::{keys, level_record};
 use super::txn::Overlay;
-use super::view::page;
-use super::{View, ViewError, keys, level_record};
+use super::{View, ViewError};
 use crate::types::{Level, SessionId};
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

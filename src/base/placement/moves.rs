@@ -1,6 +1,6 @@
 //! Choosing the next moves: which group gets which server as a stayer, and which stayer becomes a leaver.
 //!
-//! `meta/upkeep` commits a [`Plan`] and then asks for the next one.
+//! `meta/jobs/upkeep` commits a [`Plan`] and then asks for the next one.
 //! Holds: a plan removes no member from a group that has blocks; a server's fullness is computed from the
 //! bytes that it will keep when all moves have ended, so a plan does not depend on the progress of moves.
 

@@ -40,8 +40,9 @@ enum Space {
 pub enum Delivery {
     /// The client sends it until it is answered, or the caller gives up.
     Sent,
-    /// Like `Sent`, but an owner may do it by itself. `client/owner/resend` must know each such update.
-    /// The leader checks only the level of the batch, so the owner must check a higher level itself.
+    /// Like `Sent`, but an owner may do it by itself. `client/coherence/delegations/resend` must know each
+    /// such update. The leader checks only the level of the batch, so the owner must check a higher level
+    /// itself.
     Logged,
     /// The client sends it even after the caller has given up, because it releases locks. Otherwise a lock
     /// could stay in place, and block other lock owners.

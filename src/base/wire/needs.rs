@@ -1,7 +1,7 @@
 //! The rule of roles: which kind of key the caller needs for each kind of request.
 //!
-//! `meta/guard` and `data/guard` apply the rule before anything else. Holds: no wildcard match arm allows a
-//! request, so a new kind of request needs a decision here, and a row in `docs/security.md`.
+//! `meta/rights/guard` and `data/guard` apply the rule before anything else. Holds: no wildcard match arm
+//! allows a request, so a new kind of request needs a decision here, and a row in `docs/security.md`.
 //! Not here: which files a confined key may use (`types/uses`, `namespace/bounds`), and the need of each
 //! update (`types/description`).
 

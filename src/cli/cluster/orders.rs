@@ -1,6 +1,6 @@
 //! `pohmelfs workers`: shows and directs the background work on blocks.
 //!
-//! The leader judges each order (`meta/upkeep/orders.rs`). Holds: every command can be repeated.
+//! The leader judges each order (`meta/jobs/upkeep/orders.rs`). Holds: every command can be repeated.
 
 use std::process::ExitCode;
 use std::time::Duration;

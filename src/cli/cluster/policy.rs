@@ -1,6 +1,6 @@
 //! `pohmelfs policy`: how the files of the cluster, or those below a directory, are stored.
 //!
-//! The leader judges each change (`meta/upkeep`). Holds: every command can be repeated.
+//! The leader judges each change (`meta/jobs/upkeep`). Holds: every command can be repeated.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

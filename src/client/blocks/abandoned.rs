@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::connection::Connection;
+use super::super::connection::metadata::retry::Patience;
 use super::super::error::ClientError;
-use super::super::metadata::retry::Patience;
 use super::transfers::Transfers;
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockRef, Extent, ExtentSource, FsError, Unreferenced};

@@ -22,7 +22,7 @@ use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
 use super::super::connection::Observer;
-use super::super::tokens::Tokens;
+use super::super::connection::tokens::Tokens;
 use super::short_reads::ShortReads;
 
 /// How long a server that failed or stayed silent is avoided: longer than a restart takes, and short enough

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use super::super::ClientError;
+use super::super::connection::metadata::retry::Patience;
+use super::super::connection::metadata::session::Session;
 use super::super::connection::unexpected;
-use super::super::metadata::retry::Patience;
-use super::super::metadata::session::Session;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
 use crate::runtime::{self, Instant};

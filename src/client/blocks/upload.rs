@@ -24,8 +24,8 @@ use crate::types::{
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
+use super::super::connection::metadata::session::Session;
 use super::super::error::ClientError;
-use super::super::metadata::session::Session;
 use super::data_servers::{Abandoned, Answer, DataServer, Leaving, MOVING_MAX, Work};
 use super::transfers::Transfers;
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::trail::{INODES_MAX, Miss, Page, Trail, Window};
+use super::super::prefetch::{INODES_MAX, Miss, Page, Trail, Window};
 use super::Core;
 use crate::namespace::Touched;
 use crate::runtime::{self, Instant};

@@ -18,17 +18,17 @@ use tokio::sync::mpsc;
 
 use super::blocks::data_servers::DataServers;
 use super::blocks::transfers::Transfers;
-use super::claims::Claims;
+use super::coherence::claims::Claims;
+use super::coherence::delegations::Ownership;
+use super::coherence::delegations::sender::Sender;
+use super::coherence::leases::KeptRecords;
 use super::connection::Connection;
+use super::connection::metadata::servers::MetaServers;
 use super::error::ClientError;
-use super::loans::Loans;
-use super::metadata::servers::MetaServers;
 use super::options::ClientOptions;
-use super::owner::Ownership;
-use super::owner::sender::Sender;
-use super::records::KeptRecords;
-use super::ticket::Ticket;
+use super::reservations::Loans;
 use super::updates::Updates;
+use super::updates::ticket::Ticket;
 use crate::runtime::{Handle, Instant};
 use crate::types::{InodeId, Policy};
 

@@ -7,11 +7,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::super::ClientError;
-use super::super::claims::exchange;
-use super::super::claims::grants::GrantRecalls;
+use super::super::coherence::claims::exchange;
+use super::super::coherence::claims::grants::GrantRecalls;
+use super::super::coherence::leases::{Asked, Local};
 use super::super::connection::Boxed;
-use super::super::metadata::majority_read::Answer;
-use super::super::records::{Asked, Local};
+use super::super::connection::metadata::majority_read::Answer;
 use super::Core;
 use crate::runtime::Instant;
 use crate::types::{Cred, FsResult, InodeId, LogIndex, Query, QueryReply};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::ClientError;
+use super::super::connection::metadata::retry::Patience;
+use super::super::connection::metadata::session::Session;
 use super::super::connection::{Boxed, unexpected};
-use super::super::loans::{Expense, Lack, Paid, Purse};
-use super::super::metadata::retry::Patience;
-use super::super::metadata::session::Session;
+use super::super::reservations::{Expense, Lack, Paid, Purse};
 use super::Core;
 use crate::runtime::{self, Instant, StopSignal};
 use crate::types::space::{Amount, Payer, SpaceAnswer, SpaceQuery, SpaceUpdate};

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt, future};
 
-use super::super::claims::exchange;
-use super::super::owner::sender;
+use super::super::coherence::claims::exchange;
+use super::super::coherence::delegations::sender;
 use super::Core;
 use crate::runtime::StopSignal;
 use crate::types::Claim;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::super::ClientError;
 use super::super::connection::Boxed;
-use super::super::metadata::session::Session;
+use super::super::connection::metadata::session::Session;
 use super::Core;
 use crate::namespace;
 use crate::runtime::{self, Instant};

@@ -12,7 +12,7 @@ use crate::types::{
 };
 use crate::wire::Applied;
 
-use super::super::metadata::session::Handle;
+use super::super::connection::metadata::session::Handle;
 use super::super::{Client, ClientError, File, OpenOptions};
 
 /// Keeps an inode alive, even after its last name is removed. Used for an open directory or an `O_PATH`

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use super::super::claims::{Claimant, HeldClaim};
+use super::super::coherence::claims::{Claimant, HeldClaim};
 use super::super::{Client, ClientError};
 use super::unpublished::State;
 use super::{File, Inner, SIZE_MAX, attr_of};

@@ -21,7 +21,7 @@ use crate::types::{
 use super::super::blocks::budget;
 use super::super::blocks::stream::BlockReader;
 use super::super::blocks::upload::BlockIds;
-use super::super::metadata::session::{Handle, Session};
+use super::super::connection::metadata::session::{Handle, Session};
 use super::super::{Client, ClientError};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
 

@@ -58,9 +58,9 @@ use crate::wire::Applied;
 
 use self::extents::{Piece, Source};
 use super::blocks::upload::BlockIds;
+use super::connection::metadata::session::{Handle, Session};
 use super::core::Core;
 use super::error::At;
-use super::metadata::session::{Handle, Session};
 use super::options::OpenOptions;
 use super::{Client, ClientError};
 

@@ -19,8 +19,8 @@ use crate::types::{
 };
 
 use super::super::blocks::stream::{BlockReader, BlockWriter};
-use super::super::claims::exchange;
-use super::super::metadata::session::Handle;
+use super::super::coherence::claims::exchange;
+use super::super::connection::metadata::session::Handle;
 use super::super::{Client, ClientError};
 use super::contents::Contents;
 use super::extents::{PlanPage, plan};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::ClientError;
-use super::super::loans::Expense;
+use super::super::reservations::Expense;
 use super::File;
 use super::unpublished::State;
 use crate::types::Cred;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::super::claims::exchange;
+use super::super::coherence::claims::exchange;
 use super::super::connection::unexpected;
 use super::super::{Client, ClientError};
 use super::File;

@@ -11,8 +11,8 @@ use crate::types::{Cred, InodeId, Query, QueryReply, Update, UpdateReply, Versio
 use crate::wire::Applied;
 
 use super::super::ClientError;
+use super::super::connection::metadata::session::Session;
 use super::super::core::Core;
-use super::super::metadata::session::Session;
 
 impl Core {
     /// Like [`Core::update_for_sure`], for an update of `inode`. `before` is a version that the file had

@@ -69,11 +69,11 @@ pub(crate) struct State {
     pub(super) is_freed: bool,
     /// The claim on the file. While there is one, other clients make this client publish before they use the
     /// file.
-    pub(super) claim: Option<super::super::claims::HeldClaim>,
+    pub(super) claim: Option<super::super::coherence::claims::HeldClaim>,
     /// How many of the next small writes are each published immediately, without a claim.
     pub(super) unclaimed_writes: u32,
     /// The loans that have paid for the unpublished writes.
-    pub(super) loans: Vec<std::sync::Arc<super::super::loans::Loan>>,
+    pub(super) loans: Vec<std::sync::Arc<super::super::reservations::Loan>>,
 }
 
 impl State {

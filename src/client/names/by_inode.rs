@@ -15,8 +15,8 @@ use crate::types::{
     SetXattr, Unlink, Update, UpdateReply, XattrMode,
 };
 
+use super::super::connection::metadata::retry::Patience;
 use super::super::connection::unexpected;
-use super::super::metadata::retry::Patience;
 use super::super::{Client, ClientError};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};

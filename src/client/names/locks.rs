@@ -19,9 +19,9 @@ use crate::types::{
 };
 use crate::wire::{Applied, RpcError};
 
+use super::super::connection::metadata::lockers::Asked;
+use super::super::connection::metadata::session::Session;
 use super::super::core::Core;
-use super::super::metadata::lockers::Asked;
-use super::super::metadata::session::Session;
 use super::super::{Client, ClientError};
 
 /// A waiting client asks a server whether its lock was granted. This is the shortest time between two such

@@ -13,11 +13,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
-use super::super::linearizer::Linearizer;
 use super::super::peers::Peers;
-use super::super::proposer::Proposer;
 use super::super::raft::{Change, Consensus, ConsensusError};
-use super::super::reader::StateReader;
+use super::super::reads::linearizer::Linearizer;
+use super::super::reads::reader::StateReader;
+use super::super::updates::proposer::Proposer;
 use super::rules::{self, Seen, Step, Stranger, View};
 use crate::runtime::{self, Failures};
 use crate::types::{MetaNode, NodeAddress, NodeId, NodeSpec, NodeState};

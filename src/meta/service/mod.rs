@@ -24,29 +24,29 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use super::backup::dump::Dumps;
-use super::backup::restore::Restorer;
-use super::backup::retention::Retention;
-use super::claims::Claims;
+use super::coherence::claims::Claims;
+use super::coherence::delegations::{self, Owners};
+use super::coherence::leases::Recalls;
 use super::data_servers::{DataServers, bounded};
+use super::dumps::dump::Dumps;
+use super::dumps::restore::Restorer;
 use super::failover::{LEADER_PATIENCE, LEADER_POLL, another_leader, while_leading};
-use super::guard::{Admitted, Guard};
+use super::jobs::retention::Retention;
+use super::jobs::rewrite::Post;
+use super::jobs::space::SpaceKeeper;
+use super::jobs::upkeep::Upkeep;
 use super::leader::Leader;
-use super::linearizer::Linearizer;
 use super::membership::execute::{Membership, Tools};
-use super::owners::{self, Owners};
 use super::peers::Peers;
-use super::proposer::Proposer;
 use super::pulse::Pulses;
 use super::raft::Consensus;
-use super::reader::{RESTORING, StateReader};
-use super::recalls::Recalls;
-use super::rewrite::Post;
-use super::space::SpaceKeeper;
+use super::reads::linearizer::Linearizer;
+use super::reads::reader::{RESTORING, StateReader};
+use super::rights::guard::{Admitted, Guard};
+use super::rights::trust::Trustee;
 use super::state::State;
 use super::status::{Counts, Observed};
-use super::trust::Trustee;
-use super::upkeep::Upkeep;
+use super::updates::proposer::Proposer;
 use super::{admission, check};
 use crate::namespace::{self, View, ViewError};
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
@@ -146,7 +146,7 @@ impl Service {
         let pulses = Arc::new(Pulses::new(own.node, own.address.clone()));
         let claims = Arc::new(Claims::new(reader.clone(), linearizer.clone(), proposer.clone()));
         let Bounds { write_back, request_max: wait_max, .. } = bounds;
-        let settings = owners::Settings { address: own.address.clone(), write_back, wait_max };
+        let settings = delegations::Settings { address: own.address.clone(), write_back, wait_max };
         Self {
             node: own.node,
             owners: Owners::new(settings, reader.clone(), linearizer.clone(), claims.clone(), pulses.clone()),

@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Service;
+use crate::coherence::delegations;
 use crate::lock_waits::lock_waits;
 use crate::namespace;
 use crate::net::{PeerInfo, Proof};
+use crate::reads::quorum;
 use crate::runtime::{self, Instant};
 use crate::types::past::PastQuery;
 use crate::types::{Cred, Epoch, Level, Query, QueryReply, codec};
@@ -16,7 +18,6 @@ use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{LeaseRequest, MetaReply, MetaRequest, Reading};
 use crate::wire::owners::OwnerReply;
-use crate::{owners, quorum};
 
 impl Service {
     pub(super) async fn query(
@@ -49,7 +50,7 @@ impl Service {
         let with_claims = caller.program.levels.has(Level::CLAIMS);
         let answer = || self.reader.answer(cred, query, epoch, with_claims, as_of);
         let mut reply = answer()?;
-        if matches!(reply, MetaReply::Owner(_)) && !owners::recalls_by_itself(caller) {
+        if matches!(reply, MetaReply::Owner(_)) && !delegations::recalls_by_itself(caller) {
             reply = Box::pin(self.answer_past_owners(answer, deadline)).await?;
         }
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply

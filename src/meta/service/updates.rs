@@ -8,13 +8,13 @@
 use std::sync::atomic::Ordering;
 
 use super::Service;
+use crate::coherence::leases::Own;
 use crate::leader::Leader;
 use crate::namespace;
-use crate::prepare::client_op;
-use crate::reader::RESTORING;
-use crate::recalls::Own;
+use crate::reads::reader::RESTORING;
 use crate::runtime;
 use crate::types::{Cred, Epoch, FsError, InodeId, Level, Query, Update, UpdateResult};
+use crate::updates::prepare::client_op;
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::{ChangeRequest, Holder, MetaReply, UpdateRequest};

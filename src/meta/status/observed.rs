@@ -7,16 +7,16 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::data_servers::DataServers;
+use crate::jobs::upkeep::Upkeep;
 use crate::leader::Leader;
-use crate::linearizer::Linearizer;
 use crate::peers::Peers;
-use crate::proposer::Proposer;
 use crate::pulse::Pulses;
 use crate::raft::Consensus;
-use crate::reader::StateReader;
+use crate::reads::linearizer::Linearizer;
+use crate::reads::reader::StateReader;
 use crate::state::State;
 use crate::types::NodeId;
-use crate::upkeep::Upkeep;
+use crate::updates::proposer::Proposer;
 use crate::wire::Program;
 use crate::wire::status::WorkerStatus;
 

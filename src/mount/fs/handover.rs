@@ -14,7 +14,7 @@ use super::dirs::{HandedDir, OpenDir};
 use super::kernel::HandedNodes;
 use super::locks::owners::HandedOwners;
 use super::open_files::{HandedHandles, HandedInodes, OpenFile};
-use super::past::HandedPast;
+use super::snapshots::HandedPast;
 use super::{MountFs, Shared};
 use crate::client::Reader;
 use crate::client::handover::HandedTold;

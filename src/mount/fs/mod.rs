@@ -32,8 +32,8 @@ mod names;
 mod open_files;
 mod opening;
 mod page_cache;
-mod past;
 mod places;
+mod snapshots;
 mod space;
 mod storing;
 #[cfg(test)]
@@ -133,7 +133,7 @@ struct Shared {
     page_cache: page_cache::PageCache,
     losers: Losers,
     known: Known,
-    past: past::Past,
+    past: snapshots::Past,
     askers: Askers,
     accesses: AccessTimes,
     space: LastSpace,
@@ -157,7 +157,7 @@ impl MountFs {
             page_cache: page_cache::PageCache::default(),
             losers: Losers::default(),
             known: Known::default(),
-            past: past::Past::default(),
+            past: snapshots::Past::default(),
             askers: Askers::default(),
             accesses: AccessTimes::default(),
             space: LastSpace::default(),

@@ -5,10 +5,11 @@
 
 use std::ops::ControlFlow;
 
-use super::super::records::Record;
+use super::super::store::keys;
+use super::super::store::records::Record;
+use super::super::store::view::{corrupt, scan};
 use super::super::txn::Step;
-use super::super::view::{corrupt, scan};
-use super::super::{Txn, View, ViewError, keys};
+use super::super::{Txn, View, ViewError};
 use crate::types::objects::{AccessKey, AccessKeyUpdate};
 use crate::types::{FsError, QueryReply, UpdateReply, codec};
 

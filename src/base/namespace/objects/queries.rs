@@ -9,12 +9,13 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::super::lookup::{dentries, hash_rule, named, usable_dir};
-use super::super::records::{Inode, Record};
 use super::super::routes::Routes;
 use super::super::sorted::{self, Progress, Target};
+use super::super::store::keys;
+use super::super::store::records::{Inode, Record};
+use super::super::store::view::scan;
 use super::super::txn::Step;
-use super::super::view::scan;
-use super::super::{View, access, dentry, extents, keys, notes};
+use super::super::{View, access, dentry, extents, notes};
 use super::UNSORTED_MAX;
 use crate::types::objects::{
     Answer, DEPTH_MAX, HEAD_LISTED, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note, ObjectQuery, PAGE_MAX,

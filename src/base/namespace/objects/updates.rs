@@ -5,10 +5,11 @@ use bytes::Bytes;
 
 use super::super::command::Caller;
 use super::super::ops::xattr_record::XATTR_COUNT_MAX;
-use super::super::records::{Inode, Orphan, read};
 use super::super::sorted::{self, Progress, Target};
+use super::super::store::keys;
+use super::super::store::records::{Inode, Orphan, read};
 use super::super::txn::{Step, Stop};
-use super::super::{Txn, access, keys, lookup, notes, ops};
+use super::super::{Txn, access, lookup, notes, ops};
 use super::UNSORTED_MAX;
 use crate::types::objects::{Body, DEPTH_MAX, Expect, NOTES_LEN_MAX, Note, ObjectUpdate, Put};
 use crate::types::{

@@ -7,10 +7,11 @@ use bytes::Bytes;
 
 use super::super::acl::{self, Acl};
 use super::super::command::Caller;
-use super::super::records::Inode;
+use super::super::store::keys;
+use super::super::store::records::Inode;
+use super::super::store::view::corrupt;
 use super::super::txn::Step;
-use super::super::view::corrupt;
-use super::super::{Txn, View, ViewError, access, keys};
+use super::super::{Txn, View, ViewError, access};
 use super::xattr_record::{XATTR_COUNT_MAX, record_of, value_of};
 use crate::types::{FileKind, FsError, InodeId, UpdateReply, XattrMode};
 

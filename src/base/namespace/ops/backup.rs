@@ -4,12 +4,13 @@
 //! cluster may have deleted these blocks since, so the restored cluster must not miss them. But a newer dump
 //! may need them, so it must not delete them either. It *forgets* them: they lose their records without
 //! entering the reclaim queue, and the grace keeps them like all blocks that the namespace does not know.
-//! Not here: which step is right (`meta/backup/retention`).
+//! Not here: which step is right (`meta/jobs/retention`).
 
 use super::super::backups::Backups;
 use super::super::retained::{self, Dumps};
+use super::super::store::keys;
 use super::super::txn::Step;
-use super::super::{BackupStep, Txn, ViewError, keys};
+use super::super::{BackupStep, Txn, ViewError};
 use super::{level, nodes, orphans};
 use crate::types::{Level, Timestamp, UpdateReply};
 

@@ -5,9 +5,10 @@
 //! Not here: asking a client to end its claim (`meta::claims`).
 
 use super::super::command::Caller;
-use super::super::records::{Inode, Record, StoredInodeClaimed, StoredInodeOwned};
+use super::super::store::keys;
+use super::super::store::records::{Inode, Record, StoredInodeClaimed, StoredInodeOwned};
 use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, keys, writers};
+use super::super::{Txn, View, ViewError, writers};
 use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply};
 
 /// The claim on a file, if it has one.

@@ -1,8 +1,9 @@
 //! The first command of a cluster: its identity and the root directory.
 
 use super::super::Txn;
-use super::super::records::{Healthy, Inode, Superblock};
-use super::super::{keys, txn::Step};
+use super::super::store::keys;
+use super::super::store::records::{Healthy, Inode, Superblock};
+use super::super::txn::Step;
 use crate::types::{
     BLOCK_LEN_MAX, ClusterId, Epoch, FileKind, FsError, Layout, ROOT_INODE, SessionId, Timestamp, UpdateReply,
 };

@@ -5,10 +5,11 @@
 //! Not here: asking an owner to release an inode (`meta::claims`). (Decision 0031.)
 
 use super::super::command::Caller;
-use super::super::records::{Grant, Inode, read};
 use super::super::routes::Routes;
+use super::super::store::keys;
+use super::super::store::records::{Grant, Inode, read};
 use super::super::txn::{Step, Stop};
-use super::super::{Txn, ViewError, access, extents, grants, keys, writers};
+use super::super::{Txn, ViewError, access, extents, grants, writers};
 use crate::types::{
     BLOCK_LEN_MAX, BlockRef, Claim, FsError, InodeId, Logged, OwnerOutcome, OwnerUpdate, ROOT_INODE,
     SessionId, Update, UpdateReply, codec,

@@ -1,9 +1,10 @@
 //! The label of the cluster: its name for people.
 
 use super::super::command::Caller;
-use super::super::records::{Label, Record, read};
+use super::super::store::records::{Label, Record, read};
+use super::super::store::{keys, level_record};
 use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, keys, level_record};
+use super::super::{Txn, View, ViewError};
 use crate::types::{FsError, SetLabel, Update, UpdateReply};
 
 /// The label; empty if there is none.

@@ -2,10 +2,11 @@
 //!
 //! Not here: the bytes of its record (`level_record`).
 
-use super::super::level_record::{encode, level};
 use super::super::names::Crawl;
+use super::super::store::keys;
+use super::super::store::level_record::{encode, level};
 use super::super::txn::Step;
-use super::super::{Txn, ViewError, keys, retained};
+use super::super::{Txn, ViewError, retained};
 use crate::types::{FsError, Level, Timestamp, UpdateReply};
 
 /// True if the cluster works at the level `wanted` or above.
@@ -39,7 +40,7 @@ pub(crate) fn raise(txn: &mut Txn<'_>, at: Timestamp, to: Level) -> Step<UpdateR
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::level_record::decode;
+    use super::super::super::store::level_record::decode;
     use super::super::fixture::Bench;
     use super::*;
     use crate::golden;

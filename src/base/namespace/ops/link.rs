@@ -1,11 +1,12 @@
 //! Give an inode one more dentry.
 
+use super::super::Txn;
 use super::super::access;
 use super::super::command::Caller;
 use super::super::dentry;
-use super::super::records::{Entry, Inode, Orphan, read};
+use super::super::store::keys;
+use super::super::store::records::{Entry, Inode, Orphan, read};
 use super::super::txn::Step;
-use super::super::{Txn, keys};
 use super::parent::parent_after_move;
 use crate::types::{Access, FsError, Link, UpdateReply};
 

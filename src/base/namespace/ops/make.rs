@@ -5,9 +5,10 @@ use bytes::Bytes;
 use super::super::access;
 use super::super::command::Caller;
 use super::super::dentry;
-use super::super::records::{Entry, Inode, StoredExtent};
+use super::super::store::keys;
+use super::super::store::records::{Entry, Inode, StoredExtent};
 use super::super::txn::Step;
-use super::super::{Txn, ViewError, keys};
+use super::super::{Txn, ViewError};
 use super::acl;
 use crate::types::{
     Access, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, Level, MODE_BITS, MakeNode,

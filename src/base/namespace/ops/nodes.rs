@@ -4,10 +4,11 @@
 
 use std::ops::ControlFlow;
 
-use super::super::records::{Healthy, Record, read};
+use super::super::store::keys;
+use super::super::store::records::{Healthy, Record, read};
+use super::super::store::view::scan;
 use super::super::txn::Step;
-use super::super::view::scan;
-use super::super::{Txn, View, ViewError, keys};
+use super::super::{Txn, View, ViewError};
 use super::level;
 use crate::types::{
     Capacity, DataNode, FsError, Group, GroupId, Level, MetaNode, NodeId, NodeReport, NodeSpec, NodeState,

@@ -1,9 +1,10 @@
 //! Free orphans that no session holds, in bounded steps.
 
 use super::super::extents::{self, Edit};
-use super::super::records::{Orphan, read};
+use super::super::store::keys;
+use super::super::store::records::{Orphan, read};
 use super::super::txn::Step;
-use super::super::{Op, Txn, ViewError, keys};
+use super::super::{Op, Txn, ViewError};
 use crate::types::{ExtentSource, InodeId, UpdateReply};
 
 /// Frees as much as one command may: the extents first, then the inode and its other records. A partly freed

@@ -2,7 +2,7 @@
 //! this field.
 
 use super::super::policies::NO_DIR;
-use super::super::records::Inode;
+use super::super::store::records::Inode;
 use super::super::{Txn, ViewError};
 use super::level;
 use crate::types::{FileKind, InodeId, Level};

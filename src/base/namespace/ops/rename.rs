@@ -5,9 +5,9 @@
 
 use super::super::access;
 use super::super::command::Caller;
-use super::super::records::{Entry, Inode};
+use super::super::store::records::{Entry, Inode};
+use super::super::store::view::corrupt;
 use super::super::txn::Step;
-use super::super::view::corrupt;
 use super::super::{Txn, ViewError, dentry};
 use super::make::born;
 use super::parent::parent_after_move;

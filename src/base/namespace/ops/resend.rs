@@ -2,15 +2,17 @@
 //!
 //! Holds: such a change overwrites or removes only what the owner had seen. A new inode gets the id that the
 //! owner's programs know, and no id is used twice.
-//! Not here: what becomes of a change that conflicts (`client/owner/resend`). (Decision 0036.)
+//! Not here: what becomes of a change that conflicts (`client/coherence/delegations/resend`). (Decision
+//! 0036.)
 
 use std::ops::ControlFlow;
 
 use super::super::command::Caller;
-use super::super::records::{Grant, read};
+use super::super::store::keys;
+use super::super::store::records::{Grant, read};
+use super::super::store::view::scan;
 use super::super::txn::{Step, Stop};
-use super::super::view::scan;
-use super::super::{Touched, Txn, View, ViewError, access, keys, locks};
+use super::super::{Touched, Txn, View, ViewError, access, locks};
 use super::grant::Run;
 use crate::types::{FsError, InodeId, Level, Resend, Resent, SessionId, UpdateReply};
 

@@ -12,10 +12,11 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::super::backups::Backups;
 use super::super::extents::{self, Edit};
 use super::super::policies::{self, NO_DIR};
-use super::super::records::{Reclaim, Record, Slot, read};
 use super::super::routes::Routes;
+use super::super::store::keys;
+use super::super::store::records::{Reclaim, Record, Slot, read};
 use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, keys, retained};
+use super::super::{Txn, View, ViewError, retained};
 use super::{backup, grant, level, nodes};
 use crate::types::{
     BlockRef, Cookie, Copied, Extent, ExtentSource, FileKind, FilesOrder, FsError, InodeId, Level, Policy,

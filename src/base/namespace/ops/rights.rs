@@ -6,10 +6,11 @@ use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::records::{Record, Session, read};
+use super::super::store::keys;
+use super::super::store::records::{Record, Session, read};
+use super::super::store::view::{corrupt, scan};
 use super::super::txn::Step;
-use super::super::view::{corrupt, scan};
-use super::super::{Txn, View, ViewError, keys};
+use super::super::{Txn, View, ViewError};
 use super::session::LABEL_LEN_MAX;
 use crate::types::{FsError, KeySerial, RightsStep, SessionId, Signing, Timestamp, UpdateReply};
 

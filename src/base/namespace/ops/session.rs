@@ -18,10 +18,11 @@
 
 use std::ops::ControlFlow;
 
-use super::super::records::{Record, Session, StoredReply, read};
+use super::super::store::keys;
+use super::super::store::records::{Record, Session, StoredReply, read};
+use super::super::store::view::{corrupt, scan};
 use super::super::txn::{Announced, Step};
-use super::super::view::{corrupt, scan};
-use super::super::{Reply, Txn, View, ViewError, keys};
+use super::super::{Reply, Txn, View, ViewError};
 use crate::types::{FsError, OpenSession, RequestId, SessionId, Timestamp, UpdateReply};
 
 /// Maximum number of replies remembered for a session: a client with more unanswered requests must wait.

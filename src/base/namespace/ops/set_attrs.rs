@@ -3,7 +3,7 @@
 use super::super::access;
 use super::super::command::Caller;
 use super::super::extents::{Edit, SIZE_MAX};
-use super::super::records::Inode;
+use super::super::store::records::Inode;
 use super::super::txn::Step;
 use super::super::{Txn, ViewError};
 use super::xattr::{drop_capability, drop_outdated};

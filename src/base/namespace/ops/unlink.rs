@@ -3,9 +3,10 @@
 use super::super::access;
 use super::super::command::Caller;
 use super::super::policies::NO_DIR;
-use super::super::records::{Inode, Orphan};
+use super::super::store::keys;
+use super::super::store::records::{Inode, Orphan};
 use super::super::txn::{Step, Stop};
-use super::super::{Txn, ViewError, dentry, keys};
+use super::super::{Txn, ViewError, dentry};
 use crate::types::{Access, Attr, FsError, InodeId, Level, Timestamp, Unlink, UpdateReply};
 
 pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) -> Step<UpdateReply> {

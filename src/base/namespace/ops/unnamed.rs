@@ -3,11 +3,12 @@
 //! The inode is an orphan from the start, and only the session that made it may hold it. That session can
 //! give the inode a first dentry with `link`; from then on it is a file like all others.
 
+use super::super::Txn;
 use super::super::access;
 use super::super::command::Caller;
-use super::super::records::{Born, Inode, Orphan};
+use super::super::store::keys;
+use super::super::store::records::{Born, Inode, Orphan};
 use super::super::txn::Step;
-use super::super::{Txn, keys};
 use super::make::born;
 use crate::types::{FileKind, MakeUnnamed, UpdateReply};
 

@@ -1,12 +1,13 @@
 //! Steps of the upkeep: groups change their members or are split, and data servers are drained and removed.
 //!
 //! Holds: no group has a removed member; a server with a drain order is never Up. Not here: which step is
-//! right (`placement`, `meta/upkeep`).
+//! right (`placement`, `meta/jobs/upkeep`).
 
-use super::super::records::read;
+use super::super::Txn;
 use super::super::routes::{Route, Routes};
+use super::super::store::keys;
+use super::super::store::records::read;
 use super::super::txn::Step;
-use super::super::{Txn, keys};
 use super::nodes;
 use crate::types::{
     Epoch, FsError, Group, GroupId, Layout, NodeId, NodeState, Orders, Timestamp, UpdateReply, UpkeepStep,

@@ -12,10 +12,11 @@ use bytes::Bytes;
 
 use super::super::acl;
 use super::super::command::Caller;
-use super::super::records::Inode;
+use super::super::store::keys;
+use super::super::store::records::Inode;
+use super::super::store::view::scan;
 use super::super::txn::Step;
-use super::super::view::scan;
-use super::super::{Txn, View, ViewError, access, keys, notes};
+use super::super::{Txn, View, ViewError, access, notes};
 use super::acl::Which;
 use super::xattr_record::{XATTR_COUNT_MAX, record_of, value_of};
 use crate::types::{

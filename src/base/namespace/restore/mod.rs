@@ -26,12 +26,13 @@ use super::inspect::{SuperblockInfo, info};
 use super::names::{Crawl, NameCount, place_in};
 use super::ops::rewrite::CloneCount;
 use super::ops::rights::Revoked;
-use super::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
 use super::retained::{Dumps, RetainedAt};
 use super::routes::Route;
 use super::sorted::{Progress, Target};
-use super::view::corrupt;
-use super::{View, ViewError, extents, keys, level_record, snapshots};
+use super::store::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
+use super::store::view::corrupt;
+use super::store::{keys, level_record};
+use super::{View, ViewError, extents, snapshots};
 use crate::types::objects::AccessKey;
 use crate::types::{
     BlockRef, ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, Policy, ROOT_INODE, StateHash,
@@ -260,7 +261,7 @@ impl Fate {
 
 #[cfg(test)]
 mod tests {
-    use super::super::records::tests::frozen;
+    use super::super::store::records::tests::frozen;
     use super::*;
 
     /// Running clusters have these bytes on their disks. If this test fails, give the record a new version;

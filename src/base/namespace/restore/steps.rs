@@ -13,12 +13,13 @@
 //!
 //! Not here: what becomes of each record (`mod.rs`).
 
+use super::super::Txn;
 use super::super::backups::Backups;
 use super::super::names::Crawl;
 use super::super::ops::{level, nodes};
-use super::super::records::{Healthy, Restoring, Superblock, read};
+use super::super::store::records::{Healthy, Restoring, Superblock, read};
+use super::super::store::{keys, level_record};
 use super::super::txn::Step;
-use super::super::{Txn, keys, level_record};
 use super::{Fate, LIVES_MAX, Lineage, Restored, obstacles};
 use crate::types::{
     DataNode, DumpStamp, FLOOR_MAX, FsError, InodeId, Level, NodeState, RestoreStep, SessionId, StateHash,

@@ -1,7 +1,7 @@
 //! Finds the ranges of files that should move into new blocks (decision 0032).
 //!
-//! `meta/rewrite` calls it, one page of the state at a time. Holds: the state may change between two pages.
-//! A plan may then be useless, but never harmful, because the swap compares each range again.
+//! `meta/jobs/rewrite` calls it, one page of the state at a time. Holds: the state may change between two
+//! pages. A plan may then be useless, but never harmful, because the swap compares each range again.
 //! Not here: copying, and the swap (`ops/rewrite`).
 //!
 //! Reading order: `rules` (what is worth a rewrite), `plan` (one new block), `file` (the blocks of one file),

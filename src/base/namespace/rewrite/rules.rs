@@ -4,7 +4,7 @@
 //! one window, and no rule asks to rewrite it again. So rewriting terminates.
 
 use super::super::policies::losses_max;
-use super::super::records::Inode;
+use super::super::store::records::Inode;
 use crate::types::{BlockRef, Erasure, Extent, ExtentSource, Layout, Policy, StorageClass, Timestamp};
 
 /// Folding must save at least this many extents.

@@ -5,9 +5,10 @@ use std::ops::ControlFlow;
 
 use super::super::lookup::named;
 use super::super::policies::{NO_DIR, Policies, safety};
-use super::super::records::{Block, Inode, Record, Slot};
-use super::super::view::scan;
-use super::super::{Change, View, ViewError, keys};
+use super::super::store::keys;
+use super::super::store::records::{Block, Inode, Record, Slot};
+use super::super::store::view::scan;
+use super::super::{Change, View, ViewError};
 use crate::types::{Cookie, FileKind, INLINE_LEN_MAX, InodeId, RewriteStep};
 
 /// The number of records that are read in one call.

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::super::keys::{self, Range};
 use super::super::lookup::usable_dir;
-use super::super::records::{Record, Slot, read};
+use super::super::store::keys::{self, Range};
+use super::super::store::records::{Record, Slot, read};
+use super::super::store::view::page;
 use super::super::txn::{Before, Step, Stop};
-use super::super::view::page;
 use super::super::{Touched, Txn, View, ViewError, access, bounds, notes};
 use super::past::Past;
 use super::records::{

@@ -4,10 +4,10 @@
 
 use bytes::Bytes;
 
-use super::super::keys::{self, Range};
-use super::super::records::{Record, read};
+use super::super::store::keys::{self, Range};
+use super::super::store::records::{Record, read};
+use super::super::store::view::page;
 use super::super::txn::Overlay;
-use super::super::view::page;
 use super::super::{View, ViewError, extents};
 use super::records::{
     ENTRY, Era, HEAD, Head, List, Old, REMOVED, State, TIES, eras, old_key, saved_for, split_old, wrong,

@@ -9,9 +9,9 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::super::keys::{self, Range};
-use super::super::records::Record;
-use super::super::view::{page, scan};
+use super::super::store::keys::{self, Range};
+use super::super::store::records::Record;
+use super::super::store::view::{page, scan};
 use super::super::{View, ViewError};
 use super::records::{Old, eras, old_bound, saved_for, split_old};
 

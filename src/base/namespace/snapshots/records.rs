@@ -17,9 +17,9 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::keys::{self, Range};
-use super::super::records::{Record, read};
-use super::super::view::{corrupt, page};
+use super::super::store::keys::{self, Range};
+use super::super::store::records::{Record, read};
+use super::super::store::view::{corrupt, page};
 use super::super::{View, ViewError, extents};
 use crate::types::snapshots::{Schedule, Snapshot};
 use crate::types::{BlockRef, ExtentSource, InodeId};

@@ -6,10 +6,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::super::records::Inode;
+use super::super::store::keys;
+use super::super::store::records::Inode;
+use super::super::store::view::page;
 use super::super::txn::{Before, Step, Stop};
-use super::super::view::page;
-use super::super::{Key, Op, Txn, View, ViewError, keys};
+use super::super::{Key, Op, Txn, View, ViewError};
 use super::records::{COMMON, List, State, TIES, eras, old_key, saved_for};
 use super::{olds, walk};
 use crate::types::{InodeId, RewriteStep, UpdateReply};

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::super::lookup::inode_of;
-use super::super::records::{Inode, read};
+use super::super::store::records::{Inode, read};
 use super::super::txn::Step;
 use super::super::{View, ViewError, access, bounds, names};
 use super::past::Past;

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use super::super::ops::fixture::{Bench, T0, name};
-use super::super::records::{Inode, Record};
-use super::super::{BackupStep, Op, Reply, check, dump_record, keys};
+use super::super::store::keys;
+use super::super::store::records::{Inode, Record};
+use super::super::{BackupStep, Op, Reply, check, dump_record};
 use super::records::*;
 use super::{all, answer, in_the_way, schedules};
 use crate::golden;

@@ -4,9 +4,10 @@
 
 use super::super::backups::Backups;
 use super::super::command::Caller;
-use super::super::records::read;
+use super::super::store::keys;
+use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
-use super::super::{Txn, ViewError, access, keys, names};
+use super::super::{Txn, ViewError, access, names};
 use super::records::{HEAD, Head, List, REMOVED, SCHEDULE, STATE, State, of_dir, snapshot_key};
 use super::{olds, walk};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use super::super::keys::{self, Range};
 use super::super::names::{self, NameCount};
-use super::super::records::{Inode, Record, Slot};
-use super::super::view::scan;
+use super::super::store::keys::{self, Range};
+use super::super::store::records::{Inode, Record, Slot};
+use super::super::store::view::scan;
 use super::super::{View, ViewError};
 use super::records::{
     ENTRY, Era, HEAD, Head, List, OLD, Old, REMOVED, SCHEDULE, SNAPSHOT, STATE, State, TIES, Ties, old_key,

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use super::super::records::Inode;
+use super::super::store::keys;
+use super::super::store::records::Inode;
 use super::super::txn::{Before, Overlay};
-use super::super::{Key, Txn, ViewError, keys, names};
+use super::super::{Key, Txn, ViewError, names};
 use super::records::{COMMON, Head, List, State, TIES, Ties};
 use crate::types::{InodeId, ROOT_INODE};
 

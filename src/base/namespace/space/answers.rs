@@ -4,7 +4,7 @@
 
 use std::collections::btree_map::{BTreeMap, Entry};
 
-use super::super::records::{Inode, read};
+use super::super::store::records::{Inode, read};
 use super::super::txn::{Step, Stop};
 use super::super::{Txn, View, ViewError, access, names};
 use super::records::{

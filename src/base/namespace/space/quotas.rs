@@ -2,10 +2,10 @@
 //!
 //! Holds: no loan and no ordinary update takes usage and loans together beyond a limit. So whatever was paid
 //! from a loan fits, unless the limit was lowered or the file has moved since.
-//! Not here: spending a loan (`client/loans`).
+//! Not here: spending a loan (`client/reservations`).
 
 use super::super::command::Caller;
-use super::super::records::read;
+use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
 use super::super::{Txn, View, ViewError};
 use super::records::{self, LENT, LIMIT, LOAN, Lent, Loan, SUMS, State, Sums, account_key, key, loan_key};

@@ -17,10 +17,10 @@ use std::ops::{AddAssign, ControlFlow, Neg, RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
-use super::super::keys::Range;
-use super::super::records::{Record, read};
+use super::super::store::keys::Range;
+use super::super::store::records::{Record, read};
+use super::super::store::view::{corrupt, scan};
 use super::super::txn::Overlay;
-use super::super::view::{corrupt, scan};
 use super::super::{View, ViewError};
 use crate::types::space::{Account, Amount, ItemId, Limit, TrashTotals, Usage};
 use crate::types::{InodeId, Name, SessionId, Timestamp};

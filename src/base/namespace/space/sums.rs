@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::policies::NO_DIR;
-use super::super::records::{Inode, read};
+use super::super::store::records::{Inode, read};
+use super::super::store::view::corrupt;
 use super::super::txn::{Before, Overlay};
-use super::super::view::corrupt;
 use super::super::{Txn, ViewError};
 use super::records::{self, LOOSE, Loose, SUMS, State, Sums, account_key, key};
 use crate::types::space::{Account, SpaceUpdate};

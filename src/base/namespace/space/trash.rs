@@ -4,9 +4,10 @@
 //! a removed tree stays a tree. It expires only by both the wall clock and the running time (decision 0040).
 
 use super::super::command::Caller;
-use super::super::records::{Entry, Inode, Orphan, Record, Slot, read};
+use super::super::store::keys;
+use super::super::store::records::{Entry, Inode, Orphan, Record, Slot, read};
 use super::super::txn::{Before, Overlay, Step};
-use super::super::{Txn, View, ViewError, access, dentry, keys, notes};
+use super::super::{Txn, View, ViewError, access, dentry, notes};
 use super::records::{self, EXPIRY, Expiry, Item, KEPT, Kept, RULE, Rule, State, expiry_key, item_key, key};
 use super::sums::way_up;
 use crate::types::objects::{Note, UPLOADS};

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use super::super::lookup::inode_of;
-use super::super::records::{Inode, Record};
-use super::super::view::scan;
-use super::super::{Txn, View, ViewError, keys};
+use super::super::store::keys;
+use super::super::store::records::{Inode, Record};
+use super::super::store::view::scan;
+use super::super::{Txn, View, ViewError};
 use super::records::{
     self, Expiry, Item, Kept, Lent, Loan, Loose, Rule, State, Sums, account_in, expiry_key, item_key, last,
 };

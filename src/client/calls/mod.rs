@@ -1,0 +1,8 @@
+//! The calls of [`crate::Client`] besides those for `names` and for a `file`, with one file for each family.
+
+pub(crate) mod quotas;
+pub(crate) mod rights;
+pub(crate) mod shortcuts;
+pub(crate) mod snapshots;
+pub(crate) mod trash;
+pub(crate) mod write_back;

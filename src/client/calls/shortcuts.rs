@@ -1,0 +1,169 @@
+//! The most common tasks in one call each, named as in `std::fs`.
+
+use std::io;
+use std::path::Path;
+
+use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
+
+use crate::runtime;
+use crate::types::{Access, Attr, FsError, Name, NewContents, NodeAddress, Replace, Update, UpdateReply};
+
+use crate::error::At;
+use crate::{Client, ClientError, ClientOptions, FileCursor, OpenOptions, PutOptions};
+
+fn invalid_input(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> ClientError {
+    io::Error::new(io::ErrorKind::InvalidInput, error).into()
+}
+
+impl Client {
+    /// Connects to metadata servers such as `"host1:7001,host2:7001"`, with the rights and the umask of this
+    /// process. [`Client::connect`] takes options.
+    ///
+    /// # Errors
+    /// Those of [`Client::connect`]. Also fails if an address is invalid.
+    pub async fn connect_to(servers: impl AsRef<str>) -> Result<Self, ClientError> {
+        let servers = NodeAddress::parse_list(servers.as_ref()).map_err(invalid_input)?;
+        Ok(Self::connect(&servers, ClientOptions::of_process()).await?.with_umask(runtime::umask()))
+    }
+
+    /// Like [`Client::connect_to`], with the servers in the environment variable `POHMELFS_CLUSTER`.
+    ///
+    /// # Errors
+    /// Those of [`Client::connect_to`]. Also fails if the variable is not set.
+    pub async fn from_env() -> Result<Self, ClientError> {
+        let servers = std::env::var("POHMELFS_CLUSTER").ok().filter(|servers| !servers.is_empty());
+        let advice = "no metadata servers: set POHMELFS_CLUSTER to HOST:PORT,HOST:PORT,...";
+        Self::connect_to(servers.ok_or_else(|| invalid_input(advice))?).await
+    }
+
+    /// The whole contents of a file.
+    ///
+    /// # Errors
+    /// Those of [`Client::get`]. Also fails if the memory for the contents cannot be allocated.
+    pub async fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>, ClientError> {
+        let path = path.as_ref();
+        for _ in 1..Self::GETS_MAX {
+            match self.read_once(path).await {
+                Err(error) if error.kind() == io::ErrorKind::StaleNetworkFileHandle => {}
+                done => return done,
+            }
+        }
+        self.read_once(path).await
+    }
+
+    async fn read_once(&self, path: &Path) -> Result<Vec<u8>, ClientError> {
+        let attr = self.stat(path).await?;
+        let mut contents = Vec::new();
+        let reserved = contents.try_reserve_exact(usize::try_from(attr.size).unwrap_or(usize::MAX));
+        reserved.map_err(|e| ClientError::Io(e.into())).at(path)?;
+        self.get_inode(attr.inode, &mut contents).await.at(path)?;
+        Ok(contents)
+    }
+
+    /// The whole contents of a text file.
+    ///
+    /// # Errors
+    /// Those of [`Client::read`]. Also fails if the contents are not UTF-8.
+    pub async fn read_to_string(&self, path: impl AsRef<Path>) -> Result<String, ClientError> {
+        let path = path.as_ref();
+        let text = String::from_utf8(self.read(path).await?);
+        text.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.utf8_error()).into()).at(path)
+    }
+
+    /// Creates a file or replaces its contents. When the call returns, the new contents are durable and
+    /// visible.
+    ///
+    /// # Errors
+    /// Those of [`Client::put`].
+    pub async fn write(&self, path: impl AsRef<Path>, contents: impl AsRef<[u8]>) -> Result<(), ClientError> {
+        self.put(contents.as_ref(), path, PutOptions::default()).await.map(drop)
+    }
+
+    /// Creates or empties a file, and opens it for writing. Flush or close the cursor before it is dropped.
+    ///
+    /// # Errors
+    /// Those of [`Client::open`].
+    pub async fn create(&self, path: impl AsRef<Path>) -> Result<FileCursor, ClientError> {
+        let options = OpenOptions { read: false, truncate: true, ..OpenOptions::writing() };
+        Ok(self.open(path, options).await?.into_cursor())
+    }
+
+    /// Opens a file for reading from its start.
+    ///
+    /// # Errors
+    /// Those of [`Client::open`].
+    pub async fn open_read(&self, path: impl AsRef<Path>) -> Result<FileCursor, ClientError> {
+        Ok(self.open(path, OpenOptions::reading()).await?.into_cursor())
+    }
+
+    /// Copies a file within the cluster and returns its length. Both files share their blocks, so no bytes
+    /// move. A new file gets the permission bits of `from`, less the umask. The target changes in one step,
+    /// as with [`Client::put`].
+    ///
+    /// # Errors
+    /// Those of [`Client::open`]. Also fails if both paths lead to the same file.
+    pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<u64, ClientError> {
+        let (from, to) = (from.as_ref(), to.as_ref());
+        let source = self.open(from, OpenOptions::reading()).await?;
+        let mode = source.attr().await.at(from)?.mode & 0o777;
+        if !self.exists(to).await? {
+            let spot = self.spot(to).await?;
+            if spot.must_be_dir {
+                return Err(ClientError::from(FsError::IsDir).at(to));
+            }
+            let options = OpenOptions { mode, ..OpenOptions::writing() };
+            let new = self.tmpfile_open_at(spot.parent, options).await.at(to)?.file;
+            let (_, len) = new.clone_range(0, &source, 0, 0).await.at(to)?;
+            match self.link_at(new.inode(), spot.parent, spot.name).await {
+                Err(error) if error.is_exists() => {}
+                linked => return linked.map(|_| len).at(to),
+            }
+        }
+        let target = self.open(to, OpenOptions { read: false, mode, ..OpenOptions::writing() }).await?;
+        if source.inode() == target.inode() {
+            return Err(invalid_input("source and target are the same file").at(to));
+        }
+        let contents = NewContents::Of(source.inode());
+        let replace = Replace { inode: target.inode(), contents, mode: None, mtime: None };
+        match self.core.update(&self.cred, Update::Replace(replace)).await {
+            Ok(UpdateReply::Attr(attr)) => return Ok(attr.size),
+            Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Replace"))),
+            Err(error) if error.is_unknown_to_servers() => {}
+            Err(error) => return Err(error.at(to)),
+        }
+        let (attr, len) = target.clone_range(0, &source, 0, 0).await.at(to)?;
+        if attr.size > len {
+            target.truncate(len).await.at(to)?;
+        }
+        Ok(len)
+    }
+
+    /// True if `path` leads to a file or directory, following symlinks.
+    ///
+    /// # Errors
+    /// Those of [`Client::stat`], except "no such file".
+    pub async fn exists(&self, path: impl AsRef<Path>) -> Result<bool, ClientError> {
+        match self.stat(path).await {
+            Err(e) if e.is_not_found() => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+
+    /// The names in a directory with their attributes, unsorted, as a `Stream`. The stream ends after an
+    /// error.
+    ///
+    /// # Errors
+    /// Those of `opendir(3)`.
+    pub async fn read_dir(
+        &self,
+        path: impl AsRef<Path>,
+    ) -> Result<BoxStream<'static, Result<(Name, Attr), ClientError>>, ClientError> {
+        let path = path.as_ref().to_owned();
+        let dir = self.readdir(&path, true).await?;
+        self.access(dir.inode, Access::READ).await.at(&path)?;
+        let entries = stream::try_unfold(dir, |mut dir| async move {
+            Ok(dir.next_with_attr().await?.map(|entry| (entry, dir)))
+        });
+        Ok(entries.map_err(move |e: ClientError| e.at(&path)).boxed())
+    }
+}

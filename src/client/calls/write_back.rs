@@ -1,0 +1,109 @@
+//! The calls that turn the write-back mode on, wait for its log, and tell its state.
+//!
+//! Not here: the mode itself (`owner`).
+
+use crate::coherence::delegations::{SyncMark, Unstored, WriteBackUse};
+use crate::connection::metadata::retry::Patience;
+use crate::connection::unexpected;
+use crate::types::InodeId;
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::needs::Need;
+use crate::wire::owners::{OwnerReply, OwnerRequest};
+use crate::{Client, ClientError};
+
+impl Client {
+    /// Turns the write-back mode on, for all clones. Changes in directories that only this client uses then
+    /// return before they are durable; other clients still see them at once. They are durable after
+    /// [`File::sync`](crate::File::sync) or [`Client::sync_changes`], and usually within 0.2 s.
+    ///
+    /// False if the mode stays off, because the client's key is read-only or confined.
+    #[doc(hidden)]
+    pub fn start_write_back(&self) -> bool {
+        let may = self.core.connection.require(Need::WholeWrite).is_ok();
+        self.core.owner.set_on(may);
+        may
+    }
+
+    /// True if the configuration of the cluster asks mounts to write back, and the client's key allows it.
+    ///
+    /// # Errors
+    /// If no server answers.
+    #[doc(hidden)]
+    pub async fn cluster_writes_back(&self) -> Result<bool, ClientError> {
+        if self.core.connection.require(Need::WholeWrite).is_err() {
+            return Ok(false);
+        }
+        let request = MetaRequest::Owner(OwnerRequest::WritesBack);
+        match self.core.connection.request(&request, Patience::Short, self.core.deadline()).await {
+            Ok(MetaReply::Owner(OwnerReply::WritesBack(writes_back))) => Ok(writes_back),
+            Ok(other) => Err(unexpected(&other)),
+            Err(e) if e.is_unknown_to_servers() => Ok(false),
+            Err(e) => Err(e),
+        }
+    }
+
+    /// A mark of how many losses of written-back changes there were so far. [`Client::sync_changes`] reports
+    /// the losses that come after this mark.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sync_mark(&self) -> SyncMark {
+        self.core.owner.sync_mark()
+    }
+
+    /// Makes all completed changes durable, except for unflushed writes to open files. `inode` is the file or
+    /// directory that the caller syncs.
+    ///
+    /// # Errors
+    /// If no server answers. Also fails once with EIO in each of these cases, where the changes of a
+    /// directory include those of its files, and the changes of the root include all:
+    ///
+    /// - Changes of `inode` were lost since `mark` was made.
+    /// - Changes of `inode` were lost earlier, and no sync of `inode` has reported that yet.
+    #[doc(hidden)]
+    pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
+        self.core.owner.sync(&self.core.connection, inode, mark).await
+    }
+
+    /// True if this client owns the inode (write-back mode), and so may change it without asking the cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn owns(&self, inode: InodeId) -> bool {
+        self.core.owner.has(inode)
+    }
+
+    /// True after a successful [`Client::start_write_back`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn writes_back(&self) -> bool {
+        self.core.owner.is_on()
+    }
+
+    /// Statistics of this client's write-back mode.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn write_back_use(&self) -> WriteBackUse {
+        self.core.owner.usage()
+    }
+
+    /// How much the log has to store.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unstored(&self) -> Unstored {
+        let usage = self.write_back_use();
+        Unstored { changes: usage.unsent, len: usage.unsent_len, progress: usage.batches }
+    }
+
+    /// Up to `max` files and directories with changes in the log. If the client does not remember the name of
+    /// a directory, a path begins with `<inode N>`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unstored_paths(&self, max: usize) -> Vec<String> {
+        self.core.owner.unstored_paths(&self.core.records, max)
+    }
+
+    /// Returns when all changes that are in the log now are durable, or counted as lost. Has no deadline.
+    #[doc(hidden)]
+    pub async fn store_changes(&self) {
+        while self.core.owner.flush_log(Some(self.core.deadline())).await.is_err() {}
+    }
+}

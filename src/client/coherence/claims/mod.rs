@@ -1,0 +1,262 @@
+//! The claims that this client holds on files with unpublished writes.
+//!
+//! An open file keeps a [`HeldClaim`]; dropping it ends the claim. `exchange` talks to the leader.
+//! Holds: a claim is in the table from before its update is sent until its writes are published. So a
+//! recalled claim that is not in the table can be ended at once. (Decision 0028.)
+//! Not here: when a file is claimed and published (`file/claimed`).
+
+pub(crate) mod exchange;
+pub(crate) mod grants;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::ClientError;
+use crate::connection::metadata::session::Session;
+use crate::runtime::{self, Instant};
+use crate::types::{Claim, InodeId, Level, SessionId};
+use crate::wire::RpcError;
+use crate::wire::claims::Written;
+
+/// After the cluster has refused a claim because its format level is too low, the client claims no file for
+/// this long.
+const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+
+/// Dropped claims are collected for this long, so that one command ends many of them.
+const GATHER: Duration = Duration::from_millis(50);
+
+/// Time between two searches for idle claims.
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
+/// A writer that needed long to give a claim back counts as slow for this time.
+const SLOW_FOR: Duration = Duration::from_secs(2);
+
+/// An open file that may hold a claim.
+pub(crate) trait Claimant: Send + Sync {
+    /// Publishes the writes, and drops the claim with this number. May keep the claim if publishing fails.
+    fn give_back(self: Arc<Self>, number: u64) -> BoxFuture<'static, ()>;
+    /// Publishes the writes, and keeps the claim. False if that fails.
+    fn store(self: Arc<Self>) -> BoxFuture<'static, bool>;
+    /// Drops the claim if all writes are published and the last write is old.
+    fn drop_idle_claim(&self);
+    /// The unpublished writes, if this is the file `inode`.
+    fn written(&self, inode: InodeId) -> Option<Written>;
+}
+
+/// Statistics of a client's claims.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClaimUse {
+    /// Files that are claimed now.
+    pub held: u64,
+    /// Claims that were given back because another client needed the file.
+    pub recalled: u64,
+}
+
+/// The claims of one client.
+#[derive(Debug, Default)]
+pub(crate) struct Claims {
+    table: Mutex<Table>,
+    /// Notified at the first claim: from then on, the client listens for recalls.
+    used: Notify,
+    /// Notified when `Table::dropped` is no longer empty.
+    dropped: Notify,
+    /// Other clients that have lately needed long to give a claim back, and when.
+    slow: Mutex<BTreeMap<SessionId, Instant>>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    last_number: u64,
+    /// The claims by number, each with its file. A file that is still being made has no claimant yet.
+    held: BTreeMap<u64, Option<Weak<dyn Claimant>>>,
+    /// Files that had to give a claim back although they could not publish.
+    unstored: BTreeMap<InodeId, Weak<dyn Claimant>>,
+    /// Dropped claims that are not reported to the cluster yet.
+    dropped: Vec<Claim>,
+    paused_until: Option<Instant>,
+    is_cluster_new: bool,
+    recalled: u64,
+}
+
+impl Claims {
+    /// Makes a new claim. The caller must still send the update that requests the claim. Returns `None` while
+    /// the cluster's format level is too low for claims.
+    pub(crate) fn begin(self: &Arc<Self>) -> Option<HeldClaim> {
+        let mut table = self.table.lock();
+        if table.paused_until.is_some_and(|until| runtime::now() < until) {
+            return None;
+        }
+        table.last_number += 1;
+        let number = table.last_number;
+        table.held.insert(number, None);
+        let now = runtime::now();
+        Some(HeldClaim {
+            claims: self.clone(),
+            number,
+            granted: None,
+            began: now,
+            written: now,
+            write_count: 0,
+        })
+    }
+
+    /// The number of the latest claim.
+    pub(crate) fn last_number(&self) -> u64 {
+        self.table.lock().last_number
+    }
+
+    /// Skips the numbers that another client has used in the same session.
+    pub(crate) fn continue_after(&self, last_number: u64) {
+        self.table.lock().last_number = last_number;
+    }
+
+    /// Makes the client listen for recalls.
+    pub(crate) fn listen(&self) {
+        self.used.notify_one();
+    }
+
+    /// Returns when the client must listen for recalls.
+    pub(crate) async fn first_use(&self) {
+        self.used.notified().await;
+    }
+
+    /// Makes the file of a recalled claim publish its writes. True if the claim is no longer held.
+    pub(crate) async fn give_back(&self, number: u64) -> bool {
+        let claimant = self.table.lock().held.get(&number).cloned().flatten();
+        if let Some(claimant) = claimant.as_ref().and_then(Weak::upgrade) {
+            claimant.give_back(number).await;
+        }
+        let mut table = self.table.lock();
+        let is_dropped = !table.held.contains_key(&number);
+        table.recalled += u64::from(is_dropped);
+        is_dropped
+    }
+
+    /// The unpublished writes to a claimed file.
+    pub(crate) fn written(&self, inode: InodeId) -> Option<Written> {
+        let claimants: Vec<_> = self.table.lock().held.values().flatten().cloned().collect();
+        claimants.iter().filter_map(Weak::upgrade).find_map(|claimant| claimant.written(inode))
+    }
+
+    pub(crate) fn note_slow(&self, writer: SessionId) {
+        let mut slow = self.slow.lock();
+        slow.retain(|_, at| at.elapsed() < SLOW_FOR);
+        slow.insert(writer, runtime::now());
+    }
+
+    pub(crate) fn is_slow(&self, writer: SessionId) -> bool {
+        self.slow.lock().get(&writer).is_some_and(|at| at.elapsed() < SLOW_FOR)
+    }
+
+    /// Makes [`Claims::store_all`] cover a file that has writes without a claim.
+    pub(crate) fn note_unstored(&self, inode: InodeId, claimant: Weak<dyn Claimant>) {
+        let mut table = self.table.lock();
+        table.unstored.retain(|_, file| file.strong_count() > 0);
+        table.unstored.insert(inode, claimant);
+    }
+
+    /// Publishes all writes that were made under a claim. False if one fails.
+    pub(crate) async fn store_all(&self) -> bool {
+        let claimants: Vec<_> = {
+            let table = self.table.lock();
+            table.held.values().flatten().chain(table.unstored.values()).cloned().collect()
+        };
+        let storing: Vec<_> = claimants.iter().filter_map(Weak::upgrade).map(Claimant::store).collect();
+        !futures::future::join_all(storing).await.contains(&false)
+    }
+
+    /// Waits for dropped claims that the cluster must hear of.
+    pub(crate) async fn next_dropped(&self) -> Vec<Claim> {
+        self.dropped.notified().await;
+        runtime::sleep(GATHER).await;
+        std::mem::take(&mut self.table.lock().dropped)
+    }
+
+    /// Drops claims when they have become idle. Never returns.
+    pub(crate) async fn drop_idle(&self) {
+        loop {
+            runtime::sleep(IDLE_PERIOD).await;
+            let claimants: Vec<_> = self.table.lock().held.values().flatten().cloned().collect();
+            claimants.iter().filter_map(Weak::upgrade).for_each(|claimant| claimant.drop_idle_claim());
+        }
+    }
+
+    /// Notes that the cluster's format level is too low for claims.
+    pub(crate) fn pause(&self, refusal: &ClientError) {
+        let mut table = self.table.lock();
+        table.paused_until = Some(runtime::now() + REFUSED_PAUSE);
+        table.is_cluster_new = matches!(refusal, ClientError::Rpc { last, .. }
+            if matches!(**last, RpcError::LevelTooLow { active: Level::FIRST, .. }));
+    }
+
+    /// True if the last refusal came from a cluster at the first level. Such a cluster raises its level once
+    /// all founders answer. Readers and snapshots would then miss unpublished bytes that have no claim.
+    pub(crate) fn is_cluster_new(&self) -> bool {
+        self.table.lock().is_cluster_new
+    }
+
+    pub(crate) fn usage(&self) -> ClaimUse {
+        let table = self.table.lock();
+        ClaimUse { held: table.held.len() as u64, recalled: table.recalled }
+    }
+}
+
+/// A claim of this client, granted or only requested.
+#[derive(Debug)]
+pub(crate) struct HeldClaim {
+    claims: Arc<Claims>,
+    pub(crate) number: u64,
+    granted: Option<(Arc<Session>, InodeId)>,
+    /// When the cluster granted the claim.
+    pub(crate) began: Instant,
+    /// When the file was last written.
+    pub(crate) written: Instant,
+    /// The number of writes under this claim.
+    pub(crate) write_count: u64,
+}
+
+impl HeldClaim {
+    /// Records which open file gives this claim back on a recall.
+    pub(crate) fn belongs_to(&self, claimant: Weak<dyn Claimant>) {
+        self.claims.table.lock().held.insert(self.number, Some(claimant));
+    }
+
+    /// Notes that the cluster has committed the claim.
+    pub(crate) fn grant(&mut self, session: Arc<Session>, inode: InodeId) {
+        (self.granted, self.began) = (Some((session, inode)), runtime::now());
+        self.claims.used.notify_one();
+    }
+
+    /// The session in which the claim was granted, unless that session is gone.
+    pub(crate) fn live_session(&self) -> Option<&Session> {
+        self.granted.as_ref().map(|(session, _)| &**session).filter(|session| !session.is_gone())
+    }
+}
+
+impl Drop for HeldClaim {
+    fn drop(&mut self) {
+        let mut table = self.claims.table.lock();
+        table.held.remove(&self.number);
+        match &self.granted {
+            // The list of dropped claims is full, so the cluster is not told. The cluster keeps the claim
+            // until another client recalls it.
+            Some(_) if table.dropped.len() == Claim::BATCH_MAX => {}
+            Some((session, inode)) => {
+                table.dropped.push(Claim { session: session.id(), number: self.number, inode: *inode });
+                self.claims.dropped.notify_one();
+            }
+            // The cluster may have granted the claim although the caller gave up, so the client must listen
+            // for recalls.
+            None if table.paused_until.is_none_or(|until| until <= runtime::now()) => {
+                self.claims.used.notify_one()
+            }
+            None => {}
+        }
+    }
+}

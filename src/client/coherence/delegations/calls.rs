@@ -1,0 +1,231 @@
+//! What calls do with the owner's state: they log changes, ask for inodes, and wait for the log.
+//!
+//! `core` and `write_back` call this module.
+//! Holds: a call may be dropped at every await, because the sender task does all work with the cluster.
+
+use std::pin::pin;
+
+use tokio::sync::oneshot;
+
+use super::log::{BATCH_LEN_MAX, Log};
+use super::{Ownership, State, SyncMark};
+use crate::ClientError;
+use crate::connection::metadata::session::Session;
+use crate::connection::{Connection, put_off};
+use crate::runtime::{self, Instant};
+use crate::types::{Cred, FileKind, InodeId, OwnerUpdate, Update, UpdateReply, UpdateResult};
+use crate::wire::Applied;
+
+impl State {
+    /// Maximum number of file bytes that one publish may put into the log; 0 while files are not packed. The
+    /// bytes must fit into a block. They must also fit into a request, because they travel inside the batch
+    /// if no block can be stored.
+    fn packed_max(&self, connection: &Connection) -> usize {
+        let may_pack = self.log.has_room_to_pack() && self.habits.may_pack(runtime::now());
+        if may_pack { BATCH_LEN_MAX.min(connection.map().layout.block_len as usize) } else { 0 }
+    }
+
+    fn owns(&self, inode: InodeId) -> bool {
+        self.grant.as_ref().is_some_and(|grant| grant.records.has(inode))
+    }
+
+    fn may_have(&self, inode: InodeId) -> bool {
+        let is_leaving = self.grant.as_ref().is_some_and(|grant| grant.leaving.contains(&inode));
+        self.owns(inode) || (!is_leaving && self.habits.may_take(inode, runtime::now()))
+    }
+}
+
+impl Ownership {
+    /// Applies an update locally and logs it, if that is possible without waiting for the cluster.
+    pub(crate) fn log_now(
+        &self,
+        connection: &Connection,
+        session: &Session,
+        cred: &Cred,
+        update: &Update,
+    ) -> Option<UpdateResult> {
+        if !self.is_on() || !update.can_be_logged() {
+            return None;
+        }
+        let state = &mut *self.state.write();
+        let packed_max = if matches!(update, Update::Publish(_)) { state.packed_max(connection) } else { 0 };
+        let grant =
+            state.grant.as_mut().filter(|grant| grant.is_usable() && grant.session.id() == session.id())?;
+        if !state.log.has_room() {
+            return None;
+        }
+        let is_first = !state.log.ends_with_change();
+        let result = grant.change(cred, update, packed_max, &mut state.log)?;
+        state.counts.changes += u64::from(result.is_ok());
+        if let Some(entry) = state.log.newest().filter(|_| result.is_ok()) {
+            let changed = || entry.basis.versions().map(|(inode, _)| inode);
+            changed().for_each(|inode| state.habits.logged(inode, entry.at));
+            self.trail.used(changed(), entry.at);
+        }
+        if is_first || state.log.fills_batch() {
+            self.work.notify_one();
+        }
+        Some(result)
+    }
+
+    /// True if the inode is owned, and the log has room for `len` bytes of its contents.
+    pub(crate) fn may_pack(&self, connection: &Connection, inode: InodeId, len: usize) -> bool {
+        self.has(inode) && len <= self.state.read().packed_max(connection)
+    }
+
+    /// Gives up the inodes that an update of this client needs.
+    pub(crate) fn release_for(&self, update: &Update) {
+        self.state.write().release_for(update);
+    }
+
+    /// Notes the reply to an update that was not logged.
+    pub(crate) fn note_sent(&self, reply: &UpdateReply) {
+        if let UpdateReply::Made { attr, .. } = reply
+            && attr.kind == FileKind::Dir
+            && self.is_on()
+        {
+            self.state.write().habits.made(attr.inode, runtime::now());
+        }
+    }
+
+    /// Counts an update that needs `inodes`, and that changes a name in `grown` or appends to it. True if
+    /// they are worth taking even alone; `None` if they must be left to other clients.
+    pub(crate) fn weigh(&self, grown: Option<InodeId>, inodes: &[InodeId]) -> Option<bool> {
+        let (state, now) = (&mut *self.state.write(), runtime::now());
+        let is_busy = grown.is_some_and(|inode| {
+            state.habits.changes(inode, now) || state.owns(inode) || self.trail.pays(now)
+        });
+        inodes.iter().all(|inode| state.may_have(*inode)).then_some(is_busy)
+    }
+
+    /// True if the inode is not owned, and was not given up lately.
+    pub(crate) fn is_untried(&self, inode: InodeId) -> bool {
+        let state = self.state.read();
+        !state.owns(inode) && !state.habits.has_given_up(inode, runtime::now())
+    }
+
+    /// Counts a change of an inode in `dir`. True if taking the entries of `dir` ahead would have helped.
+    pub(crate) fn misses(&self, dir: InodeId, inode: InodeId) -> bool {
+        let is_untried = self.is_untried(inode);
+        let mut state = self.state.write();
+        is_untried && state.may_have(dir) && state.habits.misses_first(inode, runtime::now())
+    }
+
+    /// Those of `inodes` and `neighbours` that one request should take. `None` if one of `inodes` must be
+    /// left to other clients.
+    pub(crate) fn still_to_take(
+        &self,
+        mut inodes: Vec<InodeId>,
+        neighbours: Vec<InodeId>,
+    ) -> Option<Vec<InodeId>> {
+        let state = self.state.read();
+        if !inodes.iter().all(|inode| state.may_have(*inode)) {
+            return None;
+        }
+        inodes.extend(neighbours);
+        inodes.retain(|inode| !state.owns(*inode) && state.may_have(*inode));
+        inodes.truncate(OwnerUpdate::TAKE_MAX);
+        Some(inodes)
+    }
+
+    /// Asks the sender task to take `inodes`. The channel closes when the task has tried.
+    pub(crate) fn wish(&self, inodes: Vec<InodeId>) -> oneshot::Receiver<()> {
+        let (waker, taken) = oneshot::channel();
+        {
+            let wishes = &mut self.state.write().wishes;
+            wishes.retain(|(_, waker)| !waker.is_closed());
+            wishes.push_back((inodes, waker));
+        }
+        self.work.notify_one();
+        taken
+    }
+
+    /// See [`Client::sync_changes`](crate::Client::sync_changes).
+    pub(crate) async fn sync(
+        &self,
+        connection: &Connection,
+        inode: InodeId,
+        mark: &SyncMark,
+    ) -> Result<(), ClientError> {
+        if !self.is_on() {
+            return Ok(());
+        }
+        let end = self.state.write().log.hurry();
+        let batches = || self.state.read().counts.batches;
+        let mut before = batches();
+        // On a slow link, the wait goes on for as long as the log advances.
+        while let Err(error) = self.wait_for_log(|log| log.has_passed(end), Some(connection.deadline())).await
+        {
+            if std::mem::replace(&mut before, batches()) == before {
+                return Err(error);
+            }
+        }
+        self.state.write().losses.tell_sync(inode, mark)
+    }
+
+    /// Returns when the log takes another change.
+    pub(crate) async fn wait_for_room(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
+        self.wait_for_log(Log::has_room, deadline).await
+    }
+
+    /// Returns when all steps that are in the log now are durable, or lost.
+    pub(crate) async fn flush_log(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
+        let end = self.state.write().log.hurry();
+        self.wait_for_log(|log| log.has_passed(end), deadline).await
+    }
+
+    async fn wait_for_log(
+        &self,
+        is_ready: impl Fn(&Log) -> bool,
+        deadline: Option<Instant>,
+    ) -> Result<(), ClientError> {
+        let began = runtime::now();
+        loop {
+            // Register for the notification before checking the log, so that no wake-up is lost.
+            let mut progress = pin!(self.progress.notified());
+            progress.as_mut().enable();
+            if is_ready(&self.state.read().log) {
+                return Ok(());
+            }
+            self.work.notify_one();
+            match deadline {
+                None => progress.await,
+                Some(deadline) => runtime::timeout_at(deadline, progress).await.map_err(|_| {
+                    put_off("earlier changes are not written back yet".into(), began, Applied::No)
+                })?,
+            }
+        }
+    }
+
+    pub(crate) fn sync_mark(&self) -> SyncMark {
+        self.state.read().losses.mark()
+    }
+
+    /// True if a file may lack lost writes, and no call has reported that yet.
+    pub(crate) fn has_incomplete(&self) -> bool {
+        self.state.read().losses.has_incomplete()
+    }
+
+    /// Call this before an update gives a new name to the inode `named`. Fails once if it is incomplete.
+    pub(crate) fn tell_change(&self, named: Option<InodeId>) -> Result<(), ClientError> {
+        self.state.write().losses.tell_change(named)
+    }
+
+    /// Fails if changes of `inode` were lost since `mark`.
+    pub(crate) fn remind_of_loss(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
+        self.state.read().losses.tell_close(inode, mark)
+    }
+
+    /// True if any changes were lost since `mark`.
+    pub(crate) fn has_lost_since(&self, mark: &SyncMark) -> bool {
+        self.state.read().losses.is_any_since(mark)
+    }
+
+    /// Writes everything back and ends the grant. If steps remain, the sender reports them as lost.
+    pub(crate) async fn end_write_back(&self, deadline: Instant) {
+        self.state.write().end();
+        if let Err(error) = self.flush_log(Some(deadline)).await {
+            logs::warn!(%error, "the client ends before all its changes are written back");
+        }
+    }
+}

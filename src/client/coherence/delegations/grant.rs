@@ -1,0 +1,269 @@
+//! One grant of this client: its records, its clock, and which of its inodes a kernel may have cached.
+//!
+//! Holds: a method that changes the records also logs that change before it returns. [`Grant::end`] logs the
+//! last step.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::super::leases::shown::{Calm, SLACK};
+use super::log::{BATCH_LEN_MAX, Entry, Log};
+use super::packs::{Packs, inline_len};
+use crate::connection::metadata::session::Session;
+use crate::namespace::Owned;
+use crate::runtime::{self, Instant};
+use crate::types::{
+    Claim, Cred, Epoch, Extent, ExtentSource, FsResult, INLINE_LEN_MAX, InodeId, Logged, Name, Query,
+    QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
+};
+
+/// A grant ends after this time without a change, so that no other client has to wait if an idle mount dies.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+/// A grant ends when its records take more bytes than this. Inodes that are still in use are then taken
+/// again.
+const MEMORY_MAX: usize = 64 << 20;
+
+#[derive(Debug)]
+pub(crate) struct Grant {
+    pub(crate) records: Owned,
+    pub(super) session: Arc<Session>,
+    pub(super) number: u64,
+    pub(super) packs: Packs,
+    /// The grant keeps records that describe the groups of data servers. This is the epoch of the cluster map
+    /// from which they come; `None` until they have arrived.
+    pub(super) epoch: Option<Epoch>,
+    /// How many inode ids the grant asked for in its last reservation.
+    pub(super) id_count: u16,
+    pub(super) recalls: u32,
+    pub(super) is_ending: bool,
+    /// Inodes whose release is in the log.
+    pub(super) leaving: BTreeSet<InodeId>,
+    /// The directory and the name that changes of this grant have last given to an inode, for reports.
+    pub(super) names: BTreeMap<InodeId, (InodeId, Name)>,
+    /// The cluster's time, and the local instant at which it was estimated.
+    clock: (Timestamp, Instant),
+    /// When the last change was made: in the cluster's time, and as a local instant.
+    changed: (Timestamp, Instant),
+    /// For each inode: until when a kernel may cache an answer about it.
+    shown: Mutex<BTreeMap<InodeId, Instant>>,
+    calm: Mutex<Calm>,
+}
+
+fn later(time: Timestamp, since: Instant) -> Timestamp {
+    Timestamp(time.0.saturating_add(i64::try_from(since.elapsed().as_nanos()).unwrap_or(i64::MAX)))
+}
+
+impl Grant {
+    pub(super) fn new(session: Arc<Session>, number: u64) -> Self {
+        let start = (Timestamp(0), runtime::now());
+        Self {
+            records: Owned::new(session.id(), number),
+            session,
+            number,
+            packs: Packs::default(),
+            epoch: None,
+            id_count: 0,
+            recalls: 0,
+            is_ending: false,
+            leaving: BTreeSet::new(),
+            names: BTreeMap::new(),
+            clock: start,
+            changed: start,
+            shown: Mutex::default(),
+            calm: Mutex::default(),
+        }
+    }
+
+    /// True if the records are certainly current: no other client can have changed them.
+    pub(super) fn is_usable(&self) -> bool {
+        self.epoch.is_some() && !self.is_ending && !self.session.is_gone() && self.session.surely_lives()
+    }
+
+    pub(super) fn is_recalled_by(&self, claim: Claim) -> bool {
+        claim == Claim::of_grant(self.session.id(), self.number, claim.inode)
+    }
+
+    /// True if the grant is idle or too large, or if its records belong to a cluster map older than `epoch`.
+    pub(super) fn should_end(&self, epoch: Epoch) -> bool {
+        self.changed.1.elapsed() > IDLE_MAX
+            || self.records.memory() + self.packs.memory() > MEMORY_MAX
+            || self.epoch.is_some_and(|own| own < epoch)
+    }
+
+    /// Sets the grant's clock from a reply. The cluster's time was `at` at some moment between `sent` and
+    /// now, which gives a lower and an upper bound for the cluster's current time. The grant's clock is the
+    /// local wall clock, clamped to these bounds.
+    pub(super) fn set_clock(&mut self, at: Timestamp, sent: Instant) {
+        // The instant is read first, so that the grant's clock is not behind the time of a write.
+        let now = runtime::now();
+        self.clock = (runtime::wall_clock().clamp(at, later(at, sent)), now);
+    }
+
+    /// Applies an update to the grant's records, and logs it. A publish may contain up to `packed_max` bytes
+    /// of file contents, which are stored later in the shared block of its batch. Returns `None` if the grant
+    /// does not cover the update.
+    pub(super) fn change(
+        &mut self,
+        cred: &Cred,
+        update: &Update,
+        packed_max: usize,
+        log: &mut Log,
+    ) -> Option<UpdateResult> {
+        let first = self.packs.count();
+        let Update::Publish(publish) = update else { return self.run(cred, update, (first, 0), log) };
+        // A publish that refers to a block is not logged. The log outlives its session, but an unpublished
+        // block does not.
+        let is_block = |extent: &Extent| matches!(extent.source, ExtentSource::Block { .. });
+        match inline_len(publish) {
+            _ if publish.extents.iter().any(is_block) => None,
+            ..=INLINE_LEN_MAX => self.run(cred, update, (first, 0), log),
+            len if len > packed_max => None,
+            len => {
+                let mut publish = publish.clone();
+                self.packs.add(&mut publish.extents);
+                let result = self.run(cred, &Update::Publish(publish), (first, len), log);
+                if !matches!(result, Some(Ok(_))) {
+                    self.packs.truncate(first);
+                }
+                result
+            }
+        }
+    }
+
+    fn run(
+        &mut self,
+        cred: &Cred,
+        update: &Update,
+        (first_packed, packed_len): (usize, usize),
+        log: &mut Log,
+    ) -> Option<UpdateResult> {
+        let mut basis = self.records.basis(update)?;
+        let encoded = codec::encode(update).ok().filter(|encoded| encoded.len() <= BATCH_LEN_MAX / 4)?;
+        let at = later(self.clock.0, self.clock.1).max(Timestamp(self.changed.0.0.saturating_add(1)));
+        let result = self.records.change(at, cred, update)?;
+        basis.ctime = at;
+        match &result {
+            Err(_) => return Some(result),
+            Ok(UpdateReply::Made { attr, created: true }) => basis.expected.made = Some(attr.inode),
+            Ok(UpdateReply::Attr(attr)) => basis.ctime = attr.ctime,
+            Ok(UpdateReply::Removed(Some(attr))) if attr.nlink == 0 => {
+                self.shown.get_mut().remove(&attr.inode);
+                self.names.remove(&attr.inode);
+            }
+            Ok(_) => {}
+        }
+        match (update, basis.expected.made, &basis.expected.targets[..]) {
+            (Update::Make(make) | Update::MakeClaimed { make, .. }, Some(made), _) => {
+                self.names.insert(made, (make.parent, make.name.clone()));
+            }
+            (Update::Rename(rename), _, [Some((moved, _)), _]) => {
+                self.names.insert(*moved, (rename.to_parent, rename.to_name.clone()));
+            }
+            _ => {}
+        }
+        self.changed = (at, runtime::now());
+        self.calm.get_mut().changed();
+        let step = Logged::Change { at, cred: cred.clone(), update: encoded.into() };
+        let packed = first_packed..self.packs.count();
+        let contents = self.packs.bytes(&Vec::from_iter(packed.clone()));
+        log.push(Entry { basis, packed, packed_len, contents, ..step.into() });
+        Some(result)
+    }
+
+    /// Answers a query from the owned records. `None` if the query needs other records too.
+    pub(crate) fn answer(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+        let mut answer = self.records.answer(cred, query)?;
+        if let (Ok(QueryReply::Extents { extents, .. }), Query::Extents { offset, len, .. }) =
+            (&mut answer, query)
+        {
+            self.packs.resolve(extents);
+            extents.retain(|extent| extent.end() > *offset && extent.offset < offset.saturating_add(*len));
+        }
+        Some(answer)
+    }
+
+    /// Notes that a kernel is about to get an answer. Returns how long the kernel may keep it.
+    pub(crate) fn show(&self, query: &Query, reply: &QueryReply) -> Duration {
+        let now = runtime::now();
+        let ttl = self.session.surely_lives_until().and_then(|valid| self.calm.lock().ttl(valid, now));
+        let Some(ttl) = ttl else { return Duration::ZERO };
+        let (until, mut shown) = (now + ttl + SLACK, self.shown.lock());
+        let inodes = reply.attrs().into_iter().map(|attr| attr.inode).chain(query.subject());
+        for inode in inodes.filter(|inode| self.records.has(*inode)) {
+            // Never shorten the noted time: an earlier answer may have had a longer time to live.
+            shown.entry(inode).and_modify(|earlier| *earlier = until.max(*earlier)).or_insert(until);
+        }
+        ttl
+    }
+
+    pub(super) fn is_shown(&self, inode: InodeId) -> bool {
+        self.shown.lock().get(&inode).is_some_and(|until| runtime::now() < *until)
+    }
+
+    pub(super) fn release(&mut self, inode: InodeId, log: &mut Log) {
+        if !self.is_ending && self.leaving.insert(inode) {
+            self.records.release(inode);
+            self.calm.get_mut().recalled(runtime::now());
+            let at = self.shown.get_mut().remove(&inode).into_iter().fold(runtime::now(), Instant::max);
+            log.push(Entry { at, ..Logged::Release(inode).into() });
+        }
+    }
+
+    pub(super) fn end(&mut self, log: &mut Log) {
+        if !std::mem::replace(&mut self.is_ending, true) {
+            self.records = Owned::new(self.session.id(), self.number);
+            let at = self.shown.get_mut().values().copied().fold(runtime::now(), Instant::max);
+            log.push(Entry { at, ..Logged::End.into() });
+            log.hurry();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::super::packs::put_back;
+    use super::*;
+    use crate::testing::Fake;
+    use crate::types::{BlockId, BlockRef, Checksum, GroupId, OwnerUpdate, Publish};
+    use crate::{PutOptions, namespace};
+
+    /// Blocks end with their session, so the log could not be sent again if it relied on one.
+    #[tokio::test]
+    async fn the_log_has_all_bytes_that_it_publishes() {
+        let fake = Fake::start(1, 1).await;
+        fake.raise_level();
+        let (client, root) = (fake.client().await, Cred::root());
+        let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
+        let take = OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 };
+        client.core.update(&root, Update::Owner(take)).await.unwrap();
+        let mut grant = Grant::new(client.core.connection.live_session().unwrap(), 1);
+        let (session, mut log) = (grant.session.id(), Log::default());
+        let records = namespace::owned_records(&fake.world.view(), session, &[inode], true).unwrap();
+        grant.records.learn(records, |_| true);
+        let publish = |source| {
+            let extents = vec![Extent { offset: 0, len: 9000, source }];
+            Update::Publish(Publish { inode, extents, grow_to: None, append: false, mtime: None })
+        };
+        let block =
+            |group| BlockRef { id: BlockId { session, index: 1 }, group, len: 9000, checksum: Checksum(0) };
+        // The second group is newer than the records of the grant.
+        for group in [1, 9999].map(GroupId) {
+            let update = publish(ExtentSource::Block { block: block(group), block_offset: 0 });
+            assert_eq!(grant.change(&root, &update, 9000, &mut log), None, "{group:?}");
+        }
+
+        let bytes = ExtentSource::Inline(Bytes::from(vec![7; 9000]));
+        grant.change(&root, &publish(bytes.clone()), 9000, &mut log).unwrap().unwrap();
+        grant.packs.stored(&[0], block(GroupId(1)));
+        let entry = log.entries().next().unwrap();
+        let Logged::Change { update, .. } = &entry.step else { panic!("{entry:?}") };
+        let Ok(Update::Publish(mut logged)) = codec::decode(update) else { panic!("{entry:?}") };
+        put_back(&mut logged.extents, &entry.contents);
+        assert_eq!(logged.extents[0].source, bytes);
+    }
+}

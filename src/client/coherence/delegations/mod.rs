@@ -1,0 +1,296 @@
+//! The write-back mode: this client owns inodes, changes them without asking, and sends its log later.
+//!
+//! ```text
+//!   update ──> all of it owned? ── yes ──> runs on the owned records ──> log ──> batches (`sender`)
+//!                    └── no ──> take the missing inodes, if that seems to pay (`habits`); or else
+//!                               release the owned ones, wait for the log, and send the update as usual
+//! ```
+//!
+//! Holds: changes reach the cluster in the order in which they were done. Owned records are used only while
+//! the session is certainly alive. The client removes an inode from its owned records before it logs the
+//! release of that inode. The log outlives its session. (Decisions 0031 and 0036.)
+//!
+//! Reading order: `packs`, `log`, `grant`, `habits`, `lost_log`, this file, `calls`, `sender`, `resend`.
+
+mod calls;
+mod grant;
+mod habits;
+mod log;
+mod lost_log;
+mod packs;
+mod resend;
+pub(crate) mod sender;
+mod unstored;
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
+use tokio::sync::{Notify, oneshot};
+
+use self::grant::Grant;
+use self::habits::Habits;
+use self::log::Log;
+use self::lost_log::Losses;
+pub use self::lost_log::SyncMark;
+pub use self::unstored::Unstored;
+use crate::prefetch::Trail;
+use crate::runtime;
+use crate::types::{Claim, InodeId, Logged, Update};
+
+/// After this many recalls the whole grant ends, because another client is probably walking through all
+/// inodes of the grant. Recalls of inodes that were worth owning do not count.
+const RECALLS_MAX: u32 = 16;
+
+/// Statistics of a client's write-back mode.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WriteBackUse {
+    /// Inodes that the client owns now.
+    pub owned: u64,
+    /// Changes that were done without asking.
+    pub changes: u64,
+    /// Batches that the cluster has committed.
+    pub batches: u64,
+    /// Inodes that the cluster has recalled.
+    pub recalled: u64,
+    /// Changes that are not durable yet.
+    pub unsent: u64,
+    /// Size in bytes of the changes that are not durable yet, including the file contents that they carry.
+    pub unsent_len: u64,
+    /// Changes that did not reach their place: they conflicted after an outage, or the client dropped them
+    /// before the cluster had confirmed them.
+    pub lost: u64,
+}
+
+/// The state of a client's write-back mode.
+#[derive(Debug, Default)]
+pub(crate) struct Ownership {
+    is_on: AtomicBool,
+    state: RwLock<State>,
+    /// Decides which inodes are taken ahead.
+    pub(crate) trail: Trail,
+    /// Wakes the sender.
+    work: Notify,
+    /// Notified when steps have left the log.
+    progress: Notify,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    grant: Option<Grant>,
+    last_number: u64,
+    /// The number of the last grant that this client has lost. The cluster may still keep that grant, or an
+    /// earlier one.
+    lost_number: Option<u64>,
+    /// The steps of `grant` that are not durable yet.
+    log: Log,
+    /// How often the client has begun to send a log again.
+    resends: u64,
+    habits: Habits,
+    losses: Losses,
+    /// The inodes that waiting calls have asked the sender task to take. A call wakes up when the
+    /// `oneshot::Sender` of its entry is dropped.
+    wishes: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
+    counts: WriteBackUse,
+}
+
+impl State {
+    /// Gives an inode up, and does not take it again for a while.
+    fn release(&mut self, inode: InodeId) {
+        self.habits.avoid(inode, runtime::now());
+        if let Some(grant) = &mut self.grant {
+            grant.release(inode, &mut self.log);
+        }
+    }
+
+    /// Gives up the inodes that an update of this client needs.
+    fn release_for(&mut self, update: &Update) {
+        let Some(grant) = &mut self.grant else { return };
+        for inode in BTreeSet::from_iter(grant.records.needed_by(update)) {
+            self.habits.gave_up(inode, runtime::now());
+            grant.release(inode, &mut self.log);
+        }
+    }
+
+    /// Gives all inodes up.
+    fn end(&mut self) {
+        if let Some(grant) = &mut self.grant {
+            grant.end(&mut self.log);
+        }
+    }
+
+    /// Drops the grant and its log, because the cluster does not accept the log any more.
+    fn lose(&mut self, reason: &dyn std::fmt::Display) {
+        let changes = self.log.change_count();
+        if changes > 0 {
+            logs::error!(changes, %reason, "changes that were not written back may be lost");
+            self.counts.lost += changes;
+            let bases = || self.log.entries().map(|entry| &entry.basis);
+            let subjects = bases().filter_map(|basis| basis.expected.subject).map(|(inode, _)| inode);
+            self.losses.add(bases().flat_map(|basis| basis.inodes().chain([basis.home])), subjects);
+        }
+        self.drop_grant();
+    }
+
+    /// True if the log has steps that the grant may no longer protect. The cluster then answers queries as if
+    /// these steps did not exist.
+    fn is_adrift(&self) -> bool {
+        let may_have_ended = |grant: &Grant| grant.session.is_gone() || !grant.session.surely_lives();
+        !self.log.is_empty() && self.grant.as_ref().is_some_and(may_have_ended)
+    }
+
+    fn drop_grant(&mut self) {
+        self.log.remove(usize::MAX);
+        self.lost_number = self.grant.take().map(|grant| grant.number);
+    }
+}
+
+impl Ownership {
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_on(&self, is_on: bool) {
+        self.is_on.store(is_on, Ordering::Relaxed);
+    }
+
+    /// The number of the latest grant. `None` while the client owns inodes, asks for some, or has a log.
+    pub(crate) fn last_ended_grant(&self) -> Option<u64> {
+        let state = self.state.read();
+        let owns = state.grant.as_ref().is_some_and(|grant| grant.records.inode_count() > 0);
+        (!owns && state.log.is_empty() && state.wishes.is_empty()).then_some(state.last_number)
+    }
+
+    /// Skips the numbers that another client has used in the same session. Its grants count as lost, so that
+    /// a recall ends one that the cluster still keeps.
+    pub(crate) fn continue_after(&self, last_number: u64) {
+        let state = &mut *self.state.write();
+        (state.last_number, state.lost_number) = (last_number, Some(last_number));
+    }
+
+    pub(crate) fn is_log_empty(&self) -> bool {
+        self.state.read().log.is_empty()
+    }
+
+    /// True if the write-back mode is on, and the next update does not have to report a loss of changes.
+    pub(crate) fn has_no_loss(&self) -> bool {
+        self.is_on() && !self.has_incomplete()
+    }
+
+    /// See [`State::is_adrift`].
+    pub(crate) fn is_adrift(&self) -> bool {
+        self.is_on() && self.state.read().is_adrift()
+    }
+
+    /// The number of resends so far, and the inodes of the log if it is adrift.
+    pub(crate) fn adrift(&self) -> (u64, BTreeSet<InodeId>) {
+        let state = self.state.read();
+        (state.resends, if state.is_adrift() { state.log.inodes() } else { BTreeSet::new() })
+    }
+
+    /// The grant, if its records are certain to be current. The records do not change while the guard exists.
+    pub(crate) fn usable(&self) -> Option<MappedRwLockReadGuard<'_, Grant>> {
+        let state = self.is_on().then(|| self.state.read())?;
+        RwLockReadGuard::try_map(state, |state| state.grant.as_ref().filter(|grant| grant.is_usable())).ok()
+    }
+
+    /// True if the inode is owned.
+    pub(crate) fn has(&self, inode: InodeId) -> bool {
+        self.usable().is_some_and(|grant| grant.records.has(inode))
+    }
+
+    /// An inode that the cluster knows, and that has the same policy as `inode`.
+    pub(crate) fn policy_source(&self, inode: InodeId) -> InodeId {
+        self.usable().map_or(inode, |grant| grant.records.policy_source(inode))
+    }
+
+    /// Releases each of `inodes` that this client owns.
+    pub(crate) fn release(&self, inodes: impl Iterator<Item = InodeId>) {
+        for inode in inodes.filter(|inode| self.has(*inode)) {
+            self.state.write().release(inode);
+        }
+    }
+
+    /// True if a kernel may be keeping attributes of an owned inode.
+    pub(crate) fn is_shown(&self, inode: InodeId) -> bool {
+        self.is_on() && self.state.read().grant.as_ref().is_some_and(|grant| grant.is_shown(inode))
+    }
+
+    /// Carries out a recall. Returns false if the recall is for a grant that this client may have lost. The
+    /// caller must then ask the cluster to end that grant.
+    fn recall(&self, recalled: Claim) -> bool {
+        let state = &mut *self.state.write();
+        let Some(grant) = state.grant.as_mut().filter(|grant| grant.is_recalled_by(recalled)) else {
+            return state.lost_number < Some(recalled.number & !Claim::GRANT);
+        };
+        let is_new = grant.records.has(recalled.inode);
+        if is_new {
+            grant.recalls += u32::from(!state.habits.recalled(recalled.inode, runtime::now()));
+            self.trail.disturbed(recalled.inode, runtime::now());
+        } else if !state.habits.has_given_up(recalled.inode, runtime::now()) {
+            state.habits.avoid(recalled.inode, runtime::now());
+        }
+        state.counts.recalled += u64::from(is_new);
+        // The recalled id may be one that the grant has reserved for a future inode. The only way to release
+        // such an id is to end the whole grant.
+        let is_whole = recalled.inode == Claim::ALL_INODES || grant.records.reserves(recalled.inode);
+        if is_whole || grant.recalls >= RECALLS_MAX {
+            state.habits.pause(runtime::now());
+            grant.end(&mut state.log);
+        }
+        grant.release(recalled.inode, &mut state.log);
+        state.log.hurry();
+        self.work.notify_one();
+        true
+    }
+
+    /// Ends each of `claims` that is on an owned file, by adding a step to the log. A direct request would
+    /// not do, because the cluster may not know such a claim yet. Returns the other claims.
+    pub(crate) fn end_claims(&self, mut claims: Vec<Claim>) -> Vec<Claim> {
+        if let State { grant: Some(grant), log, .. } = &mut *self.state.write() {
+            let is_owned =
+                |claim: &mut Claim| claim.session == grant.session.id() && grant.records.has(claim.inode);
+            for claim in claims.extract_if(.., is_owned) {
+                log.push(Logged::EndClaim(claim.inode, claim.number).into());
+            }
+        }
+        claims
+    }
+
+    pub(crate) fn usage(&self) -> WriteBackUse {
+        let state = self.state.read();
+        WriteBackUse {
+            owned: state.grant.as_ref().map_or(0, |grant| grant.records.inode_count() as u64),
+            unsent: state.log.change_count(),
+            unsent_len: state.log.memory() as u64,
+            ..state.counts
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::connection::metadata::session::Session;
+    use crate::types::SessionId;
+
+    /// The client loses two grants in a row. The cluster may have refused the request that began the second
+    /// grant. Then the cluster still has the first grant, and may recall it.
+    #[test]
+    fn the_recall_of_an_earlier_lost_grant_is_not_ignored() {
+        let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(10), None));
+        let owner = Ownership::default();
+        for number in [1, 2] {
+            let mut state = owner.state.write();
+            state.grant = Some(Grant::new(session.clone(), number));
+            state.lose(&"refused");
+        }
+        let is_done = |number| owner.recall(Claim::of_grant(session.id(), number, InodeId(9)));
+        assert_eq!([1, 2, 3].map(is_done), [false, false, true]);
+    }
+}

@@ -1,0 +1,388 @@
+//! The sender task: it takes inodes and sends the owner's log, one request at a time.
+//!
+//! Holds: the task repeats a batch until the cluster answers or the session is gone, even if no call waits
+//! for the batch. The block with the file contents of a batch is durable before the batch is sent. Only this
+//! task begins grants, drops grants, and removes steps from the log.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::super::claims::Claims;
+use super::super::leases::KeptRecords;
+use super::super::leases::shown::KEPT_MAX;
+use super::grant::Grant;
+use super::log::{Entry, GATHER};
+use super::packs::{Packs, UPLOAD_PATIENCE};
+use super::resend::resend_log;
+use super::{Ownership, State};
+use crate::ClientError;
+use crate::blocks::transfers::Transfers;
+use crate::blocks::upload::BlockIds;
+use crate::connection::metadata::retry::Patience;
+use crate::connection::metadata::session::Session;
+use crate::connection::{Connection, unexpected};
+use crate::runtime::{self, StopSignal};
+use crate::types::{
+    BlockRef, Claim, Cred, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
+    UpdateReply, codec,
+};
+use crate::updates::Updates;
+use crate::wire::Applied;
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::owners::{OwnerReply, OwnerRequest};
+use crate::{namespace, placement};
+
+/// A grant first reserves this many ids for new inodes. Each later reservation is four times the previous
+/// one, up to `ID_COUNT_MAX`. The first reservation is small, because reserved ids that a grant does not use
+/// may be lost. So large reservations would make inode ids grow fast, and 32-bit programs need small ids.
+const ID_COUNT_MIN: u16 = 64;
+const ID_COUNT_MAX: u16 = 4096;
+/// File contents are packed only if some group has this many free bytes, which is more than the log can hold.
+const ROOM_MIN: u64 = 64 << 20;
+/// If no server has accepted a request, it is sent again after this pause.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The parts of a client that the sender task uses.
+pub(crate) struct Sender {
+    pub(crate) owner: Arc<Ownership>,
+    pub(crate) claims: Arc<Claims>,
+    pub(crate) updates: Arc<Updates>,
+    pub(crate) records: Arc<KeptRecords>,
+    pub(crate) transfers: Arc<Transfers>,
+    pub(crate) connection: Arc<Connection>,
+}
+
+/// Sends the log until the stop signal.
+pub(crate) async fn serve(sender: Sender, stop: StopSignal) {
+    let work = async {
+        loop {
+            sender.next_work().await;
+            sender.send_due_batch().await;
+            sender.take_wished().await;
+        }
+    };
+    // `Client::close` has already waited for the log. Steps that remain at the stop signal are lost.
+    tokio::select! {
+        biased;
+        () = stop.stopped() => sender.lose_grant(&ClientError::Closed),
+        _ = work => {}
+    }
+}
+
+impl Sender {
+    /// Waits until a batch is due, or a call asks this task to take inodes. While waiting, ends the grant if
+    /// its session is gone or [`Grant::should_end`] says so.
+    async fn next_work(&self) {
+        loop {
+            let next_look =
+                {
+                    let (mut state, now) = (self.owner.state.write(), runtime::now());
+                    if state.grant.as_ref().is_some_and(|grant| {
+                        grant.session.is_gone() || grant.should_end(self.connection.epoch())
+                    }) {
+                        state.end();
+                    }
+                    if !state.wishes.is_empty() || state.log.due().is_some_and(|due| due <= now) {
+                        return;
+                    }
+                    state.grant.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER))
+                };
+            match next_look {
+                // The result does not matter: the loop checks again after a wake-up and after a timeout.
+                Some(until) => drop(runtime::timeout_at(until, self.owner.work.notified()).await),
+                None => self.owner.work.notified().await,
+            }
+        }
+    }
+
+    fn lose_grant(&self, reason: &ClientError) {
+        self.owner.state.write().lose(reason);
+        self.owner.progress.notify_waiters();
+    }
+
+    fn with_grant<R>(&self, f: impl FnOnce(&mut Grant) -> R) -> R {
+        f(self.owner.state.write().grant.as_mut().expect("only the sender drops a grant"))
+    }
+
+    async fn send_due_batch(&self) {
+        let due = self.owner.state.read().log.due();
+        if due.is_some_and(|due| due <= runtime::now())
+            && let Err(error) = self.send_batch().await
+        {
+            self.lose_grant(&error);
+        }
+    }
+
+    /// Sends all steps that are in the log now.
+    async fn send_log(&self) {
+        let end = self.owner.state.write().log.hurry();
+        while !self.owner.state.read().log.has_passed(end) {
+            if let Err(error) = self.send_batch().await {
+                self.lose_grant(&error);
+            }
+        }
+    }
+
+    async fn send_batch(&self) -> Result<(), ClientError> {
+        let (session, number) = self.with_grant(|grant| (grant.session.clone(), grant.number));
+        let (entries, block) = self.store_contents(&session).await;
+        let steps: Result<Vec<Logged>, _> =
+            self.with_grant(|grant| entries.iter().map(|entry| resolved(entry, &grant.packs)).collect());
+        let steps = steps.map_err(|e| ClientError::Protocol(e.to_string()))?;
+        if let Some(at) = entries.iter().map(|entry| entry.at).max().filter(|at| *at > runtime::now()) {
+            runtime::sleep_until(at).await;
+        }
+        let sent = self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }).await;
+        if let Err(ClientError::SessionExpired { applied, .. }) = sent {
+            let unanswered = if applied == Applied::No { 0 } else { entries.len() };
+            Box::pin(resend_log(&self.owner, &self.updates, &self.transfers, unanswered)).await?;
+            self.owner.state.write().drop_grant();
+            self.owner.progress.notify_waiters();
+            return Ok(());
+        }
+        sent?;
+        let state = &mut *self.owner.state.write();
+        state.log.remove(entries.len());
+        state.counts.batches += 1;
+        for entry in &entries {
+            match (&entry.step, &mut state.grant) {
+                (Logged::Release(inode), Some(grant)) => {
+                    grant.leaving.remove(inode);
+                    state.habits.released(*inode, runtime::now());
+                }
+                (Logged::End, grant) => *grant = None,
+                _ => {}
+            }
+        }
+        self.owner.progress.notify_waiters();
+        Ok(())
+    }
+
+    /// Picks the steps of the next batch, and stores their file contents in a block. Returns the steps and
+    /// the block. If no block can be stored, the contents travel inside the batch and stay in the metadata.
+    /// The contents must not be dropped, because `close` has already reported them as written.
+    async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
+        let entries =
+            self.owner.state.read().log.batch(Some(self.connection.map().layout.block_len as usize));
+        let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
+        if packed.is_empty() {
+            return (entries, None);
+        }
+        if self.owner.state.read().habits.may_pack(runtime::now()) {
+            let bytes = Bytes::from(self.with_grant(|grant| grant.packs.bytes(&packed)).concat());
+            let deadline = runtime::now() + UPLOAD_PATIENCE;
+            match self.transfers.upload(session, bytes.clone(), &BlockIds::default(), deadline).await {
+                Ok(block) => {
+                    // Cache the block, because programs often read the small files that they have just
+                    // written.
+                    self.transfers.sectors.put_block(&block, &bytes);
+                    self.with_grant(|grant| grant.packs.stored(&packed, block));
+                    return (entries, Some(block));
+                }
+                // The session is gone, so sending the batch will fail, and `resend` takes over.
+                Err(_) if session.is_gone() => {}
+                Err(error) => {
+                    logs::warn!(%error, "cannot store closed files in a block: their bytes go to the metadata servers");
+                    self.owner.state.write().habits.stop_packing(runtime::now());
+                }
+            }
+        }
+        let mut state = self.owner.state.write();
+        // No block was stored, so the grant would have to keep these file contents in memory. End the grant
+        // to free them.
+        state.end();
+        (state.log.batch(None), None)
+    }
+
+    /// Sends an `OwnerUpdate`, and repeats it until the cluster answers. Returns the ids that the owner may
+    /// still give to new inodes.
+    async fn send_as_owner(
+        &self,
+        session: &Arc<Session>,
+        update: OwnerUpdate,
+    ) -> Result<std::ops::Range<u64>, ClientError> {
+        let sent = runtime::now();
+        loop {
+            match self.updates.send_for_sure(session, &Cred::root(), Update::Owner(update.clone())).await {
+                Ok(UpdateReply::Owner(OwnerOutcome::Done { at, ids })) => {
+                    self.with_grant(|grant| grant.set_clock(at, sent));
+                    return Ok(ids);
+                }
+                Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))) => return Err(error.into()),
+                Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to an owner"))),
+                // The update had no effect, so it may be sent again under another request id.
+                Err(ClientError::Rpc { last, .. }) if last.retry() != RetryClass::Never => {
+                    runtime::sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Takes the inodes that waiting calls have asked for. Serves as many of these calls as fit into one
+    /// update.
+    async fn take_wished(&self) {
+        let (mut inodes, mut waiting) = (Vec::new(), Vec::new());
+        let must_send = {
+            let state = &mut *self.owner.state.write();
+            while state
+                .wishes
+                .front()
+                .is_some_and(|(more, _)| inodes.len() + more.len() <= OwnerUpdate::TAKE_MAX)
+                && let Some((more, waker)) = state.wishes.pop_front()
+            {
+                inodes.extend(more);
+                waiting.push(waker);
+            }
+            state.grant.as_ref().is_some_and(|grant| grant.is_ending)
+        };
+        if waiting.is_empty() {
+            return;
+        }
+        if must_send {
+            self.send_log().await;
+        }
+        if let Err(error) = self.take(inodes).await {
+            logs::debug!(%error, "cannot take inodes: changes are sent one by one");
+            let mut state = self.owner.state.write();
+            state.habits.pause(runtime::now());
+            state.end();
+        }
+    }
+
+    /// Begins a grant if there is none. True if the grant needs ids for new inodes.
+    fn begin_grant(&self, session: Arc<Session>) -> bool {
+        let State { grant, last_number, habits, .. } = &mut *self.owner.state.write();
+        let grant = grant.get_or_insert_with(|| {
+            if placement::choose(&self.connection.map(), ROOM_MIN, 0, &[]).is_none() {
+                habits.stop_packing(runtime::now());
+            }
+            *last_number += 1;
+            Grant::new(session, *last_number)
+        });
+        self.claims.listen();
+        !grant.records.has_ids()
+    }
+
+    async fn take(&self, mut inodes: Vec<InodeId>) -> Result<(), ClientError> {
+        let Some(session) = self.connection.live_session() else { return Ok(()) };
+        let needs_ids = self.begin_grant(session);
+        if needs_ids {
+            // The `Take` update below reserves new inode ids, which replace the old reservation. Send the log
+            // first, because its steps may still use ids from the old reservation.
+            self.send_log().await;
+        }
+        let (session, take, with_cluster) = {
+            let mut state = self.owner.state.write();
+            let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
+            let mut seen = BTreeSet::new();
+            inodes.retain(|inode| !grant.records.has(*inode) && seen.insert(*inode));
+            if needs_ids {
+                grant.id_count = (grant.id_count * 4).clamp(ID_COUNT_MIN, ID_COUNT_MAX);
+            } else if inodes.is_empty() {
+                return Ok(());
+            }
+            let id_count = if needs_ids { grant.id_count } else { 0 };
+            let take = OwnerUpdate::Take { grant: grant.number, inodes: inodes.clone(), id_count };
+            (grant.session.clone(), take, grant.epoch.is_none())
+        };
+        let ids = self.send_as_owner(&session, take).await?;
+        self.records.forget(&inodes);
+        let request = OwnerRequest::Records { session: session.id(), inodes: inodes.clone(), with_cluster };
+        let (records, epoch) = match self
+            .connection
+            .request(&MetaRequest::Owner(request), Patience::Short, self.connection.deadline())
+            .await?
+        {
+            MetaReply::Owner(OwnerReply::Records(records, epoch)) => (records, epoch),
+            other => return Err(unexpected(&other)),
+        };
+        let state = &mut *self.owner.state.write();
+        let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
+        // Skip the inodes that appear in the log. This client has released or removed them, but has not sent
+        // those steps yet. So the cluster's records of these inodes are outdated.
+        let logged = state.log.inodes();
+        grant.records.learn(records, |inode| !logged.contains(&inode));
+        if !namespace::level(&grant.records).is_ok_and(|(level, _)| level <= Level::NEWEST) {
+            return Err(ClientError::Protocol("the cluster works at a newer format level".into()));
+        }
+        grant.epoch.get_or_insert(epoch);
+        if needs_ids {
+            grant.records.set_ids(ids);
+        }
+        inodes.retain(|inode| !grant.records.has(*inode));
+        inodes.into_iter().for_each(|inode| state.release(inode));
+        Ok(())
+    }
+}
+
+/// Carries out the recall of an owned inode.
+pub(crate) async fn give_back(owner: &Ownership, updates: &Updates, recalled: Claim) {
+    if owner.recall(recalled) {
+        return;
+    }
+    // This client has lost the grant, but the cluster still counts the grant as valid. That happens when
+    // the cluster refuses a batch without ending the grant. The kernel may still cache answers from that
+    // grant, so wait for them to expire before ending the grant.
+    runtime::sleep(KEPT_MAX).await;
+    let end = OwnerUpdate::Batch {
+        grant: recalled.number & !Claim::GRANT,
+        block: None,
+        steps: vec![Logged::Abandon],
+    };
+    if let Some(session) =
+        updates.connection.live_session().filter(|session| session.id() == recalled.session)
+        && let Err(error) = updates.send_for_sure(&session, &Cred::root(), Update::Owner(end)).await
+    {
+        logs::debug!(%error, "cannot end a lost grant");
+    }
+}
+
+/// Returns a step in the form in which it is sent. Its stand-ins (placeholders for a block, see `packs.rs`)
+/// are replaced by stored blocks or inline bytes.
+fn resolved(entry: &Entry, packs: &Packs) -> Result<Logged, codec::CodecError> {
+    let mut step = entry.step.clone();
+    if let Logged::Change { update, .. } = &mut step
+        && !entry.packed.is_empty()
+        && let Update::Publish(mut publish) = codec::decode(update)?
+    {
+        packs.resolve(&mut publish.extents);
+        *update = codec::encode(&Update::Publish(publish))?.into();
+    }
+    Ok(step)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::log::Log;
+    use super::*;
+    use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
+    use crate::wire::message::META_REQUEST_LEN_MAX;
+
+    /// An extent grows when its stand-in (see `packs.rs`) is replaced by the stored block. The batch must
+    /// still fit into a request after that. Otherwise the whole log would be lost.
+    #[test]
+    fn a_batch_of_scattered_writes_fits_into_a_request() {
+        let (mut log, mut packs) = (Log::default(), Packs::default());
+        for inode in (2..100).map(InodeId) {
+            let source = ExtentSource::Inline(Bytes::from_static(b"eight by"));
+            let mut extents: Vec<_> =
+                (0..999).map(|n| Extent { offset: n * 16, len: 8, source: source.clone() }).collect();
+            let first = packs.count();
+            packs.add(&mut extents);
+            let publish = Publish { inode, extents, grow_to: None, append: false, mtime: None };
+            let update = codec::encode(&Update::Publish(publish)).unwrap().into();
+            let step = Logged::Change { at: Timestamp(0), cred: Cred::root(), update };
+            log.push(Entry { packed: first..packs.count(), packed_len: 999 * 8, ..step.into() });
+        }
+        let entries = log.batch(Some(4 << 20));
+        let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
+        let id = BlockId { session: SessionId(70_000), index: 70_000 };
+        packs.stored(&packed, BlockRef { id, group: GroupId(1), len: 4 << 20, checksum: Checksum(u32::MAX) });
+        let len: usize = entries.iter().map(|entry| resolved(entry, &packs).unwrap().weight()).sum();
+        assert!(len < META_REQUEST_LEN_MAX as usize, "{len} bytes");
+    }
+}

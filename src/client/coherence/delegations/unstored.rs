@@ -1,0 +1,51 @@
+//! Tells what the owner's log has not stored yet, for a mount that is asked to end.
+//!
+//! Holds: the answers need no server.
+
+use std::collections::BTreeSet;
+
+use super::super::leases::KeptRecords;
+use super::Ownership;
+use crate::types::{InodeId, ROOT_INODE};
+
+/// Maximum number of names in a reported path. Names from different moments may form a circle.
+pub(super) const DEPTH_MAX: usize = 64;
+
+/// The changes of the write-back mode that are not durable yet.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Unstored {
+    pub changes: u64,
+    /// Their bytes, with the file contents that they carry.
+    pub len: u64,
+    /// Grows whenever the log advances.
+    pub progress: u64,
+}
+
+/// The path that leads from `top` along `below`, which is empty or begins with a slash.
+pub(super) fn path_from(top: InodeId, below: &str) -> String {
+    if top == ROOT_INODE { below.to_owned() } else { format!("<inode {top}>{below}") }
+}
+
+impl Ownership {
+    /// See [`Client::unstored_paths`](crate::Client::unstored_paths).
+    pub(crate) fn unstored_paths(&self, records: &KeptRecords, max: usize) -> Vec<String> {
+        let cached = records.names();
+        let state = self.state.read();
+        let Some(grant) = &state.grant else { return Vec::new() };
+        let path = |mut inode| {
+            let mut below = String::new();
+            for _ in 0..DEPTH_MAX {
+                let Some((dir, name)) = grant.names.get(&inode).or_else(|| cached.get(&inode)) else { break };
+                (inode, below) = (*dir, format!("/{name}{below}"));
+            }
+            path_from(inode, &below)
+        };
+        let changed = state.log.entries().filter_map(|entry| {
+            let named = entry.basis.inodes().filter(|inode| grant.names.contains_key(inode)).last();
+            entry.basis.expected.subject.map(|(inode, _)| inode).or(named).or(entry.basis.inodes().next())
+        });
+        BTreeSet::from_iter(changed).into_iter().take(max).map(path).collect()
+    }
+}

@@ -1,0 +1,510 @@
+//! Cached records under a lease. The client answers queries from them without asking the cluster.
+//!
+//! ```text
+//!   query ──> are its records cached and leased? ── yes ──> answer from the cache
+//!                        └── no ──> fetch records and a lease from a server ──> cache them
+//!   another client's update ──> the leader recalls the lease first ──> forget the records, confirm
+//!   own update ──> queries about the touched records go to the cluster, until the reply brings new records
+//! ```
+//!
+//! Holds: a lease ends at the client before it ends at the leader. The client starts counting the lease's
+//! time before it sends the request, and subtracts the possible clock drift. While a request is in flight,
+//! the leader may recall a record, or this client may change it. The copy of that record in the reply is then
+//! not cached.
+//! Not here: the leader's side, which decides how long a lease lasts (`meta::recalls`). (Decision 0026.)
+
+mod ahead;
+mod ask;
+pub(crate) mod kernel;
+mod own_updates;
+pub(crate) mod shown;
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+
+use crate::namespace::{self, Keeps, Lacking, Owned, Partial};
+use crate::runtime::{self, Instant};
+use crate::types::{ClusterMap, Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update};
+use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateRequest};
+
+pub(crate) use self::ask::watch;
+use self::own_updates::{OwnUpdates, Touching};
+use self::shown::Shown;
+use crate::connection::Observer;
+use crate::connection::metadata::sources::Sources;
+
+/// Maximum memory for records, in bytes. Beyond that, all records are forgotten, and those in use are fetched
+/// again.
+const LEN_MAX: usize = 64 << 20;
+/// The client remembers the last change of each inode, to decide whether a reply that is still in flight may
+/// be cached. It does so for at most this many inodes. Beyond that, it treats all inodes as changed.
+const CHANGES_MAX: usize = 16_384;
+/// After the client has unlinked, renamed or taken this many inodes, it forgets its records and picks a new
+/// client id. The reason: no update ever recalls the lease on a removed inode, so the leader keeps such a
+/// lease for as long as the client id is in use. With a new id, the leader can drop the old leases, and its
+/// table stays small.
+const REMOVED_MAX: usize = 32_768;
+/// The maximum clock drift: one clock may run faster than another by the fraction `1 / DRIFT`.
+const DRIFT: u32 = 64;
+
+/// The cached records, and the updates and recalls in flight that concern them.
+#[derive(Debug)]
+pub(crate) struct KeptRecords {
+    state: RwLock<State>,
+    pub(crate) sources: Sources,
+    /// Notified when records are used: [`watch`] then prolongs their leases.
+    wanted: Notify,
+    /// Number of queries answered from the cache; `misses` counts those that went to the leader.
+    hits: AtomicU64,
+    misses: AtomicU64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    part: Partial,
+    /// The client's newest session. A cached record is not used for answers if another session has claimed
+    /// its file.
+    session: SessionId,
+    /// Some cached records describe groups of data servers. This is the epoch of the cluster map from which
+    /// they come.
+    epoch: Epoch,
+    /// True if the last reply was of no use without such a record. A query about a new file lacks its inode
+    /// first, so it would never ask for the groups.
+    lacks_groups: bool,
+    holder: Holder,
+    /// When the leases end.
+    until: Option<Instant>,
+    /// Until this moment, the leader is not asked for records.
+    pause: Option<Instant>,
+    /// The number of the last event. This logical clock tells which of two events came first.
+    clock: u64,
+    /// By inode: the last event in which the leader recalled its records, or this client changed them.
+    changed: HashMap<InodeId, u64>,
+    /// By directory: the last event in which this client changed a name in it.
+    renamed: HashMap<InodeId, u64>,
+    /// The number of an event (see `clock`). If a request was sent before that event, no record in its reply
+    /// is cached, as if every inode had changed meanwhile.
+    all_changed: u64,
+    own: OwnUpdates,
+    /// See [`REMOVED_MAX`].
+    removed: usize,
+    /// The answers that kernels may still cache.
+    shown: Mutex<Shown>,
+    /// Recalls that the client cannot confirm yet, because a kernel may still cache their records. Each entry
+    /// is the number of the recall, and the moment at which that cached copy has expired.
+    late: VecDeque<(u64, Instant)>,
+    /// See [`RecordUse::recalled`].
+    recalled: u64,
+    kernel: Option<Arc<dyn kernel::Kernel>>,
+}
+
+/// Statistics of a client's cached records.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecordUse {
+    /// Approximate memory that the cached records take, in bytes.
+    pub len: u64,
+    /// Queries that were answered without the cluster.
+    pub answered: u64,
+    /// Queries for which the client asked the leader for records.
+    pub asked: u64,
+    /// Inodes whose leases were recalled, because other clients were about to change their records.
+    pub recalled: u64,
+}
+
+/// The moment before a request was sent, and this client's state at that moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Asked {
+    at: Instant,
+    /// True if the leases held at that moment.
+    is_leased: bool,
+    clock: u64,
+    holder: Holder,
+    epoch: Epoch,
+}
+
+/// The result of looking up a query in the cached records.
+#[derive(Debug)]
+pub(crate) enum Local {
+    /// The answer, and how long a kernel may keep it.
+    Answer(FsResult<QueryReply>, Duration),
+    /// Ask the leader for records.
+    Ask(Asked),
+    /// Bypass the cache: send the query to the cluster in the ordinary way.
+    Other,
+}
+
+impl State {
+    fn forget_all(&mut self) {
+        self.give_up(None);
+        self.part = Partial::default();
+        (self.epoch, self.until) = (Epoch(0), None);
+        self.clock += 1;
+        self.all_changed = self.clock;
+        self.changed.clear();
+        self.renamed.clear();
+    }
+
+    /// Forgets everything, and takes a new client id.
+    fn begin(&mut self) {
+        self.removed = 0;
+        self.forget_all();
+        self.holder = Holder { client: runtime::random_u64(), level: Level::NEWEST, ..Holder::default() };
+    }
+
+    fn asked(&self) -> Asked {
+        let at = runtime::now();
+        let waiting = self.late.iter().find(|(_, over)| *over > at);
+        let seen = waiting.map_or(self.holder.told, |(number, _)| number - 1);
+        let is_leased = self.until.is_some_and(|until| at < until);
+        Asked { at, is_leased, clock: self.clock, holder: Holder { seen, ..self.holder }, epoch: self.epoch }
+    }
+
+    fn note(&mut self, inode: InodeId, only_names: bool) {
+        self.clock += 1;
+        let changes = if only_names { &mut self.renamed } else { &mut self.changed };
+        changes.insert(inode, self.clock);
+        if self.changed.len() + self.renamed.len() > CHANGES_MAX {
+            self.changed.clear();
+            self.renamed.clear();
+            self.all_changed = self.clock;
+        }
+    }
+
+    /// Applies the lease terms and recalls in a reply of the leader. False if the reply is about leases that
+    /// this client no longer has.
+    fn take_terms(&mut self, asked: &Asked, terms: &Terms) -> bool {
+        if asked.holder.client != self.holder.client {
+            return false;
+        }
+        if terms.life != self.holder.life {
+            if asked.holder.life != self.holder.life {
+                return false;
+            }
+            // The leader has changed, or has forgotten this client: all leases are void.
+            self.forget_all();
+            (self.holder.life, self.holder.told) = (terms.life, 0);
+            self.late.clear();
+        }
+        let now = runtime::now();
+        self.late.retain(|(_, over)| *over > now);
+        for recall in &terms.recalls {
+            if recall.number > self.holder.told {
+                self.give_up(Some(recall.inode));
+                self.part.forget(recall.inode);
+                self.note(recall.inode, false);
+                self.holder.told = recall.number;
+                let over = self.shown.get_mut().recall(recall.inode, now);
+                self.late.extend(over.map(|over| (recall.number, over)));
+                self.recalled += 1;
+            }
+        }
+        let span = Duration::from_millis(terms.span_ms.into());
+        if !span.is_zero() {
+            self.until = self.until.max(Some(asked.at + (span - span / DRIFT)));
+        }
+        true
+    }
+
+    /// For each inode in a reply: which of its records may be cached.
+    fn keeps(&self, asked: &Asked, brought: &RecordsReply) -> HashMap<InodeId, Keeps> {
+        let since = |changes: &HashMap<InodeId, u64>, inode: &InodeId| {
+            changes.get(inode).is_some_and(|at| *at > asked.clock)
+        };
+        let of = |inode: &InodeId| {
+            let is_changed = asked.clock < self.all_changed || since(&self.changed, inode);
+            if is_changed || self.own.touch(*inode) || brought.refused.contains(inode) {
+                Keeps::Nothing
+            } else if since(&self.renamed, inode) || self.own.touch_names(*inode) {
+                Keeps::Single
+            } else {
+                Keeps::All
+            }
+        };
+        namespace::subjects(&brought.records).map(|inode| (inode, of(&inode))).collect()
+    }
+
+    fn follow_map(&mut self, epoch: Epoch) {
+        if epoch > self.epoch {
+            self.part.forget_groups();
+            self.epoch = epoch;
+        }
+    }
+
+    fn learn(&mut self, brought: RecordsReply, keeps: &HashMap<InodeId, Keeps>) {
+        self.follow_map(brought.epoch);
+        let keeps = |inode| keeps.get(&inode).copied().unwrap_or(Keeps::Nothing);
+        self.part.learn(brought.records, brought.as_of, keeps);
+        if self.part.len() > LEN_MAX || self.removed > REMOVED_MAX {
+            self.begin();
+        }
+    }
+}
+
+impl Default for KeptRecords {
+    fn default() -> Self {
+        let mut state = State::default();
+        state.begin();
+        Self {
+            state: RwLock::new(state),
+            sources: Sources::default(),
+            wanted: Notify::new(),
+            hits: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
+        }
+    }
+}
+
+impl KeptRecords {
+    /// Answers a query from the cached records, if possible. `shows` is true if the answer is for a kernel,
+    /// which may cache it for a moment.
+    pub(crate) fn answer(&self, owned: Option<&Owned>, cred: &Cred, query: &Query, shows: bool) -> Local {
+        if !is_about_records(query) {
+            return Local::Other;
+        }
+        let state = self.state.read();
+        let mut asked = state.asked();
+        if state.until.is_some_and(|until| asked.at < until) {
+            match state.part.answer_with(owned, cred, query) {
+                // The cached record says that another session has claimed a file in the reply. That claim may
+                // have ended, so fetch the record again.
+                Ok((reply, _)) if state.part.meets_claim(owned, &reply, state.session) => {}
+                Ok((reply, footprint)) if state.own.are_in_the_way(&footprint, &reply) => {
+                    return Local::Other;
+                }
+                Ok((reply, _)) => {
+                    // Read the clock again: if this process was suspended meanwhile, its leases may have
+                    // ended.
+                    let now = runtime::now();
+                    if let Some(until) = state.until.filter(|until| now < *until) {
+                        let ttl = match &reply {
+                            Ok(reply) if shows => state.shown.lock().show(query, reply, until, now),
+                            _ => Duration::ZERO,
+                        };
+                        drop(state);
+                        self.hits.fetch_add(1, Ordering::Relaxed);
+                        return Local::Answer(reply, ttl);
+                    }
+                }
+                Err(Lacking::Inode) if !state.lacks_groups => {}
+                // A record that describes the whole cluster is missing. Ask with epoch 0: the leader then
+                // sends all such records that the answer needs.
+                Err(_) => asked.epoch = Epoch(0),
+            }
+        }
+        if state.pause.is_some_and(|until| asked.at < until) {
+            return Local::Other;
+        }
+        Local::Ask(asked)
+    }
+
+    /// Answers the query from the records in a reply, and caches those records that `State::keeps` allows.
+    pub(crate) fn take(
+        &self,
+        owned: Option<&Owned>,
+        asked: &Asked,
+        brought: RecordsReply,
+        cred: &Cred,
+        query: &Query,
+    ) -> Option<FsResult<QueryReply>> {
+        let mut state = self.state.write();
+        // Compute the answer directly from the records in the reply. They are right for this query even when
+        // they must not be cached.
+        let alone = Partial::for_one_answer(brought.records.clone(), &state.part);
+        if state.take_terms(asked, &brought.terms) {
+            let keeps = state.keeps(asked, &brought);
+            state.learn(brought, &keeps);
+        }
+        let session = state.session;
+        state.lacks_groups = false;
+        drop(state);
+        self.wanted.notify_one();
+        let answer = alone.answer_with(owned, cred, query);
+        if matches!(answer, Err(Lacking::Cluster)) {
+            self.state.write().lacks_groups = true;
+        }
+        answer.ok().map(|(reply, _)| reply).filter(|reply| !alone.meets_claim(owned, reply, session))
+    }
+
+    /// Drops the cached records of inodes that this client now owns. No recall reports the changes of an
+    /// owned inode, so these records would become stale.
+    pub(crate) fn forget(&self, inodes: &[InodeId]) {
+        let mut state = self.state.write();
+        for inode in inodes {
+            state.part.forget(*inode);
+            state.note(*inode, false);
+        }
+        state.removed += inodes.len();
+    }
+
+    /// Stops asking the leader for records until `so_long` has passed.
+    pub(crate) fn pause(&self, so_long: Duration) {
+        let pause = &mut self.state.write().pause;
+        *pause = (*pause).max(Some(runtime::now() + so_long));
+    }
+
+    /// Call this before an update of this client is sent. Until the update has ended, the cache answers no
+    /// query about the records that the update touches. Returns `None` if there are no leases, or if the
+    /// cache cannot tell which records the update touches. In that case the update is sent as a plain
+    /// request, as if this client had no cache.
+    pub(crate) fn updating(self: &Arc<Self>, update: &Update) -> Option<Updating> {
+        let mut state = self.state.write();
+        state.give_up_released(update);
+        let is_leased = state.until.is_some_and(|until| runtime::now() < until);
+        if !is_leased {
+            return None;
+        }
+        let touching = Touching::by(update, &state.part)?;
+        state.own.begin(&touching);
+        let asked = state.asked();
+        drop(state);
+        Some(Updating { kept: self.clone(), asked, touching, is_over: false })
+    }
+
+    /// Returns what a watch request needs: this client's current state, and how long the request may wait at
+    /// the leader. `None` while there are no leases.
+    fn leased(&self) -> Option<(Asked, Duration)> {
+        let state = self.state.read();
+        let asked = state.asked();
+        let wait = state
+            .late
+            .iter()
+            .map(|(_, over)| over.saturating_duration_since(asked.at))
+            .filter(|w| !w.is_zero())
+            .min();
+        state.until.is_some_and(|until| asked.at < until).then_some((asked, wait.unwrap_or(Duration::MAX)))
+    }
+
+    /// True if a kernel may be keeping attributes of an inode.
+    pub(crate) fn is_shown(&self, inode: InodeId) -> bool {
+        self.state.read().shown.lock().is_kept(inode, runtime::now())
+    }
+
+    /// Applies the leader's reply to a watch request.
+    fn told(&self, asked: &Asked, terms: &Terms) {
+        self.state.write().take_terms(asked, terms);
+    }
+
+    /// The number of inodes whose leases hold now.
+    pub(crate) fn lease_count(&self) -> u64 {
+        let state = self.state.read();
+        let holds = state.until.is_some_and(|until| runtime::now() < until);
+        if holds { state.part.inode_count() as u64 } else { 0 }
+    }
+
+    /// The last known name and directory of inodes, for messages. They may be outdated.
+    pub(crate) fn names(&self) -> HashMap<InodeId, (InodeId, crate::types::Name)> {
+        self.state.read().part.names().collect()
+    }
+
+    /// Statistics of the cache.
+    pub(crate) fn usage(&self) -> RecordUse {
+        let state = self.state.read();
+        RecordUse {
+            len: state.part.len() as u64,
+            answered: self.hits.load(Ordering::Relaxed),
+            asked: self.misses.load(Ordering::Relaxed),
+            recalled: state.recalled,
+        }
+    }
+}
+
+impl Observer for KeptRecords {
+    /// Forgets the cached records about groups if they come from an older map. A group may have been split
+    /// since then.
+    fn follow_map(&self, map: &ClusterMap) {
+        self.state.write().follow_map(map.epoch);
+    }
+
+    fn follow_session(&self, session: SessionId) {
+        self.state.write().session = session;
+    }
+}
+
+/// An update of this client that is in flight.
+#[derive(Debug)]
+pub(crate) struct Updating {
+    kept: Arc<KeptRecords>,
+    asked: Asked,
+    touching: Touching,
+    is_over: bool,
+}
+
+impl Updating {
+    /// Wraps the update in the request that is sent to the cluster.
+    pub(crate) fn request(&self, update: UpdateRequest) -> ChangeRequest {
+        let (own, then) = (self.touching.own(), self.touching.then.clone());
+        ChangeRequest { update, holder: self.asked.holder, own, then }
+    }
+
+    /// Notes that the cluster refused the update: nothing has changed.
+    pub(crate) fn refused(mut self) {
+        self.is_over = true;
+        self.kept.state.write().own.end(&self.touching);
+    }
+
+    /// Notes that the update took effect. `brought` has the new records from its reply.
+    pub(crate) fn done(mut self, brought: RecordsReply) {
+        self.end(Some(brought));
+    }
+
+    fn end(&mut self, brought: Option<RecordsReply>) {
+        self.is_over = true;
+        let mut state = self.kept.state.write();
+        state.own.end(&self.touching);
+        // First decide which of the new records may be cached. The order matters: the code below notes this
+        // update as a change, and after that none of its records would be accepted for the cache.
+        let keeps = brought.filter(|brought| state.take_terms(&self.asked, &brought.terms)).map(|brought| {
+            let keeps = state.keeps(&self.asked, &brought);
+            (brought, keeps)
+        });
+        let forget = if self.touching.only_attrs { Partial::forget_attrs } else { Partial::forget_but_names };
+        for inode in &self.touching.inodes {
+            forget(&mut state.part, *inode);
+            state.note(*inode, false);
+        }
+        for (dir, _) in &self.touching.slots {
+            let is_brought =
+                keeps.as_ref().is_some_and(|(_, keeps)| keeps.get(dir).is_some_and(|k| *k != Keeps::Nothing));
+            if !is_brought {
+                state.part.forget(*dir);
+            }
+            state.note(*dir, is_brought);
+        }
+        if !self.touching.slots.is_empty() {
+            state.removed += self.touching.inodes.len();
+        }
+        if let Some((brought, keeps)) = keeps {
+            state.learn(brought, &keeps);
+            // The reply may have renewed leases that had ended. Wake `watch`, so that it keeps them alive.
+            self.kept.wanted.notify_one();
+        }
+    }
+}
+
+impl Drop for Updating {
+    fn drop(&mut self) {
+        if !self.is_over {
+            self.end(None);
+        }
+    }
+}
+
+/// True for queries that the records of inodes can answer. Queries about locks always go to the cluster.
+const fn is_about_records(query: &Query) -> bool {
+    !matches!(
+        query,
+        Query::StatFs
+            | Query::Map { .. }
+            | Query::TestLock { .. }
+            | Query::LockWaits { .. }
+            | Query::Cuts { .. }
+            | Query::Object(..)
+            | Query::AccessKeys
+    )
+}

@@ -1,0 +1,14 @@
+//! Requests to the metadata servers: which server is asked, when the next one is asked, and the session in
+//! which updates are sent.
+//!
+//! `connection` sends everything through here. Reading order: `servers`, `liveness`, `retry`,
+//! `majority_read`, `lockers`, `session`, `sources`.
+//! Not here: what a request means (`names`, `file`).
+
+pub(crate) mod liveness;
+pub(crate) mod lockers;
+pub(crate) mod majority_read;
+pub(crate) mod retry;
+pub(crate) mod servers;
+pub(crate) mod session;
+pub(crate) mod sources;

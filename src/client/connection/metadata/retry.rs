@@ -1,0 +1,303 @@
+//! Sends one request to the metadata servers until one answers: attempts, failover, backoff, deadline.
+//!
+//! `connection` (updates and queries) calls [`exchange`] with a request that may be sent any number of times:
+//! a query changes nothing, and an update carries its request id.
+//! Holds: no attempt and no pause goes beyond the deadline. A failure says `Applied::Maybe` exactly when an
+//! attempt may have taken effect.
+//! Not here: what the answer means.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::runtime::{self, Instant};
+use crate::types::{RetryClass, codec};
+use crate::wire::message::{META_REQUEST_LEN_MAX, MetaReply, kind};
+use crate::wire::{Applied, RpcError};
+
+use super::liveness::unless_silent;
+use super::servers::MetaServers;
+use crate::error::ClientError;
+
+/// Timeout of an attempt in the first round, in which each server is asked once. It is long enough for most
+/// elections, and for a busy disk to fsync new entries of the raft log. If the server is silent, `liveness`
+/// ends the attempt earlier.
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Longest timeout of an attempt. The timeout doubles from round to round: an overloaded server needs more
+/// time, and more attempts would only multiply its load.
+const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
+/// Timeout of an attempt if the server holds back its answer until some event happens. If the event does not
+/// happen, the server answers after half of this time.
+const WAITING_TIMEOUT: Duration = Duration::from_secs(4);
+/// First pause, once all servers have been tried; doubled in each round.
+const BACKOFF: Duration = Duration::from_millis(10);
+/// Longest pause: an election takes about this long.
+const BACKOFF_MAX: Duration = Duration::from_millis(400);
+
+/// How long an attempt may take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Patience {
+    /// Short attempts: if the server does not answer soon, the next server is asked.
+    Short,
+    /// An attempt may take all the time until the deadline. This is for requests on which the server computes
+    /// for long, such as `check`.
+    Whole,
+}
+
+/// Why an exchange failed.
+#[derive(Debug)]
+pub(crate) struct Failure {
+    /// The last error.
+    pub(super) last: RpcError,
+    /// Attempts made.
+    pub(super) attempts: u32,
+    /// Time since the exchange began.
+    pub(super) after: Duration,
+    /// Whether any attempt may have taken effect.
+    pub(super) applied: Applied,
+}
+
+impl Failure {
+    /// True if the request failed because the client's key does not permit it.
+    pub(crate) fn is_denial(&self) -> bool {
+        self.last.denial().is_some()
+    }
+}
+
+impl From<Failure> for ClientError {
+    fn from(f: Failure) -> Self {
+        Self::Rpc { last: Box::new(f.last), attempts: f.attempts, after: f.after, applied: f.applied }
+    }
+}
+
+/// What to do after a failed attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    GiveUp,
+    /// Ask the next server after this pause.
+    Again(Duration),
+}
+
+/// Decides whether to try again, and after which pause. `attempts` counts the attempts so far (at least 1).
+/// `strangers` counts the latest attempts in a row that reached a server of another cluster or another
+/// service. `jitter` is a random number from 0 to 1023.
+fn next(error: &RpcError, attempts: u32, strangers: u32, server_count: u32, jitter: u32) -> Step {
+    // One address may lead to another cluster or another service. That is no reason to give up: the other
+    // addresses may still be right.
+    let may_be_known_elsewhere = error.is_by_stranger() && strangers < server_count;
+    if error.retry() == RetryClass::Never && !may_be_known_elsewhere {
+        return Step::GiveUp;
+    }
+    let round = attempts / server_count.max(1);
+    if round == 0 && !error.is_busy() {
+        return Step::Again(Duration::ZERO);
+    }
+    let full = BACKOFF.saturating_mul(1 << round.min(8)).min(BACKOFF_MAX);
+    // Half of the pause is fixed and half is random, so that callers that failed together do not return
+    // together.
+    Step::Again(full / 2 + full / 2 * jitter / 1024)
+}
+
+fn attempt_timeout(attempt: u32, server_count: u32, patience: Patience, left: Duration) -> Duration {
+    match patience {
+        Patience::Whole => left,
+        Patience::Short => {
+            let round = (attempt / server_count.max(1)).min(3);
+            ATTEMPT_TIMEOUT.saturating_mul(1 << round).min(ATTEMPT_TIMEOUT_MAX).min(left)
+        }
+    }
+}
+
+/// The request of an [`exchange`]. The exchange tells this object about each attempt. So the object knows
+/// whether the request may have taken effect, even if the call is dropped.
+pub(crate) trait Watch {
+    /// The request, encoded for this attempt.
+    ///
+    /// # Errors
+    /// If the request is too long.
+    fn encode(&self) -> Result<Vec<u8>, codec::CodecError>;
+    /// True for a request whose answer waits for an event.
+    fn waits(&self) -> bool {
+        false
+    }
+    /// True for a request that changes the namespace.
+    fn is_update(&self) -> bool {
+        false
+    }
+    /// An attempt is about to be sent: from now on the request may take effect.
+    fn sending(&mut self) {}
+    /// An attempt failed, and certainly had no effect.
+    fn not_applied(&mut self) {}
+}
+
+/// Asks until a server answers or `deadline` comes. Calls `suspected` whenever a server fails that was not
+/// suspect before.
+///
+/// # Errors
+/// [`Failure`] with the last error.
+pub(crate) async fn exchange(
+    servers: &MetaServers,
+    deadline: Instant,
+    patience: Patience,
+    suspected: impl Fn(),
+    watch: &mut impl Watch,
+) -> Result<MetaReply, Failure> {
+    let began = runtime::now();
+    let start = if watch.is_update() { servers.start_of_update() } else { servers.start() };
+    let mut attempts: u32 = 0;
+    let mut strangers: u32 = 0;
+    let mut bad_key = None;
+    let mut applied = Applied::No;
+    loop {
+        let now = runtime::now();
+        let server = servers.pick(start, attempts as usize);
+        let server_count = u32::try_from(servers.list().len()).unwrap_or(u32::MAX);
+        let left = deadline.saturating_duration_since(now);
+        let timeout = if watch.waits() {
+            left.min(WAITING_TIMEOUT)
+        } else {
+            attempt_timeout(attempts, server_count, patience, left)
+        };
+        let error = match watch.encode().and_then(|meta| servers.tokens.attach(meta)) {
+            Err(e) => RpcError::Refused { reason: e.to_string() },
+            Ok(meta) if meta.len() > META_REQUEST_LEN_MAX as usize => {
+                let reason = format!(
+                    "the request has {} bytes; at most {META_REQUEST_LEN_MAX} are allowed",
+                    meta.len()
+                );
+                RpcError::Refused { reason }
+            }
+            Ok(meta) => {
+                watch.sending();
+                let channel = server.channel();
+                let answer = if watch.waits() {
+                    channel.call_waiting(kind::META, meta, timeout).await
+                } else {
+                    let call = channel.call(kind::META, meta, Bytes::new(), timeout);
+                    if attempts < server_count {
+                        unless_silent(servers, &server, &suspected, call).await
+                    } else {
+                        // After the first round, wait for the whole timeout, and do not check whether the
+                        // server is silent. An overloaded server would be slow to answer even that check.
+                        call.await
+                    }
+                };
+                match answer {
+                    Ok(reply) => match servers.tokens.learn(&reply.payload).and(codec::decode(&reply.meta)) {
+                        Ok(reply) => {
+                            server.answered();
+                            if watch.is_update() {
+                                servers.note_update();
+                            }
+                            return Ok(reply);
+                        }
+                        Err(e) => {
+                            RpcError::BadFrame { peer: server.address().clone(), reason: e.to_string() }
+                        }
+                    },
+                    Err(e) => e,
+                }
+            }
+        };
+        attempts += 1;
+        strangers = if error.is_by_stranger() { strangers + 1 } else { 0 };
+        match error.applied() {
+            Applied::No if applied == Applied::No => watch.not_applied(),
+            Applied::No => {}
+            Applied::Maybe => applied = Applied::Maybe,
+        }
+        if blames_server(&error) {
+            if server.failed(&error) {
+                suspected();
+            }
+            servers.leave(start);
+        }
+        let jitter = u32::try_from(runtime::random_below(1024)).unwrap_or(0);
+        let failure = |last| Failure { last, attempts, after: began.elapsed(), applied };
+        let Step::Again(pause) = next(&error, attempts, strangers, server_count, jitter) else {
+            return Err(failure(error));
+        };
+        if runtime::now() + pause >= deadline {
+            servers.tried_in_vain(began.elapsed());
+            // If one server refused the key and the server of the last attempt is down, report the refusal:
+            // it is the more useful error.
+            let is_down = matches!(error, RpcError::Unreachable { .. });
+            return Err(failure(bad_key.filter(|_| is_down).unwrap_or(error)));
+        }
+        if error.is_bad_key() {
+            bad_key = Some(error);
+        }
+        // Each server was asked, none has ever let this client in, and one demands a key that the client
+        // lacks. The servers that are down would demand it too.
+        if attempts >= server_count
+            && servers.key.is_none()
+            && let Some(refusal) = bad_key.take_if(|_| servers.list().iter().all(|s| s.node().is_none()))
+        {
+            return Err(failure(refusal));
+        }
+        if !pause.is_zero() {
+            runtime::sleep(pause).await;
+        }
+    }
+}
+
+/// True if calls should avoid this server for a while.
+pub(super) fn blames_server(error: &RpcError) -> bool {
+    !error.is_busy()
+        && error.denial().is_none()
+        && !matches!(error, RpcError::LeaderLost | RpcError::Refused { .. } | RpcError::LevelTooLow { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::ClusterId;
+
+    #[test]
+    fn other_servers_are_asked_at_once_and_then_with_growing_pauses() {
+        let error = RpcError::NoLeader;
+        assert_eq!(next(&error, 1, 0, 3, 0), Step::Again(Duration::ZERO));
+        assert_eq!(next(&error, 2, 0, 3, 0), Step::Again(Duration::ZERO));
+        let pauses: Vec<_> = (1..20)
+            .map(|round| match next(&error, round * 3, 0, 3, 1023) {
+                Step::Again(pause) => pause,
+                Step::GiveUp => panic!("gave up"),
+            })
+            .collect();
+        assert!(pauses.is_sorted(), "{pauses:?}");
+        assert!(pauses[0] >= BACKOFF && *pauses.last().unwrap() <= BACKOFF_MAX);
+    }
+
+    #[test]
+    fn a_request_is_not_resent_after_a_lasting_error() {
+        let error = RpcError::Refused { reason: String::new() };
+        assert_eq!(next(&error, 1, 0, 3, 0), Step::GiveUp);
+    }
+
+    #[test]
+    fn servers_of_another_cluster_are_skipped_and_the_call_fails_if_none_is_left() {
+        let error = RpcError::WrongCluster { caller: ClusterId(1), server: ClusterId(2) };
+        assert_eq!(next(&error, 1, 1, 3, 0), Step::Again(Duration::ZERO));
+        assert!(matches!(next(&error, 9, 1, 3, 0), Step::Again(_)), "the others have no leader yet");
+        assert_eq!(next(&error, 3, 3, 3, 0), Step::GiveUp);
+        assert_eq!(next(&error, 1, 1, 1, 0), Step::GiveUp);
+        // If the only address leads to another kind of service, the call fails at once, not at its deadline.
+        let error = RpcError::wrong_service(&Default::default(), "an HTTP server");
+        assert_eq!(
+            (next(&error, 1, 1, 1, 0), next(&error, 1, 1, 2, 0)),
+            (Step::GiveUp, Step::Again(Duration::ZERO))
+        );
+    }
+
+    #[test]
+    fn attempts_are_short_first_and_never_outlast_the_deadline() {
+        let long = Duration::from_secs(30);
+        assert_eq!(attempt_timeout(0, 3, Patience::Short, long), ATTEMPT_TIMEOUT);
+        assert_eq!(attempt_timeout(2, 3, Patience::Short, long), ATTEMPT_TIMEOUT);
+        assert!(attempt_timeout(3, 3, Patience::Short, long) > ATTEMPT_TIMEOUT);
+        assert_eq!(attempt_timeout(300, 3, Patience::Short, long), ATTEMPT_TIMEOUT_MAX);
+        let short = Duration::from_millis(5);
+        assert_eq!(attempt_timeout(0, 3, Patience::Short, short), short);
+        assert_eq!(attempt_timeout(0, 3, Patience::Whole, long), long);
+    }
+}

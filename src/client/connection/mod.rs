@@ -1,0 +1,470 @@
+//! The first layer of a client: the metadata servers, the session, the tokens and the cluster map.
+//!
+//! `blocks` and `core` send their requests to metadata servers through here.
+//! Holds: no answer comes from a cache, and no request waits for a higher layer. After a session is gone, the
+//! next call opens a new one for all callers.
+//! Not here: updates (`updates`), the background workers (`workers`), what the calls mean (`names`).
+
+pub(crate) mod metadata;
+pub(crate) mod tokens;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::Notify;
+
+use crate::runtime::{self, Handle, Instant, Tasks};
+use crate::types::{
+    BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, OpenSession, Query, QueryReply, RequestId,
+    SessionId, Token, Update, UpdateReply, codec,
+};
+use crate::wire::claims::{ClaimsRequest, Peek};
+use crate::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest};
+use crate::wire::needs::Need;
+use crate::wire::rights::RightsRequest;
+use crate::wire::{Applied, RpcError};
+
+use super::connection::metadata::majority_read::{Answer, MajorityReads, Question};
+use super::connection::metadata::retry::{Patience, Watch, exchange};
+use super::connection::metadata::servers::MetaServers;
+use super::connection::metadata::session::Session;
+use super::connection::tokens::Tokens;
+use super::error::ClientError;
+use super::options::ClientOptions;
+
+/// Pause between two requests for the map of a new cluster. The first leader needs a few fsyncs to found the
+/// cluster.
+const FOUNDING_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long the client avoids [`Query::Here`] after an older server refused it. Servers are upgraded one
+/// after the other, within minutes.
+const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
+
+/// The future of a call that waits for a server. Its code is compiled once, whereas that of an `async fn` is
+/// compiled again in every crate that awaits it.
+pub(super) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
+
+/// A cache whose contents depend on the map or the session. It hears of a new one before the call that has
+/// brought it returns. The connection may hold a lock meanwhile, so no method may wait or use the connection.
+pub(super) trait Observer: Send + Sync {
+    fn follow_map(&self, map: &ClusterMap);
+
+    fn follow_session(&self, _session: SessionId) {}
+}
+
+/// A client's connection to the metadata servers.
+pub(super) struct Connection {
+    pub(super) options: ClientOptions,
+    /// The runtime that the client was made in; calls may come from other runtimes.
+    pub(super) home: Handle,
+    pub(super) servers: MetaServers,
+    majority_reads: MajorityReads,
+    pub(super) tokens: Arc<Tokens>,
+    observers: Vec<Arc<dyn Observer>>,
+    pub(super) tasks: Tasks,
+    /// Wakes the worker that fetches the map: an answer showed a newer epoch.
+    pub(super) map_wanted: Notify,
+    /// Wakes the probing worker: a metadata server failed.
+    pub(super) probe_wanted: Notify,
+    map: RwLock<Arc<ClusterMap>>,
+    epoch: AtomicU64,
+    /// See [`Connection::newest_epoch`].
+    seen_epoch: AtomicU64,
+    session: RwLock<Option<Arc<Session>>>,
+    renewing: tokio::sync::Mutex<()>,
+    closed: AtomicBool,
+    /// The client avoids [`Query::Here`] until this moment, because an older server refused that query.
+    here_unknown: Mutex<Option<Instant>>,
+}
+
+/// A request without an id. It may be sent any number of times, because it changes nothing or repeats
+/// harmlessly.
+struct Plain<'r>(&'r MetaRequest);
+
+impl Watch for Plain<'_> {
+    fn encode(&self) -> Result<Vec<u8>, codec::CodecError> {
+        codec::encode(self.0)
+    }
+
+    fn waits(&self) -> bool {
+        matches!(
+            self.0,
+            MetaRequest::Query { query: Query::LockWaits { .. }, .. }
+                | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
+                | MetaRequest::Flush(_)
+                | MetaRequest::Peek(Peek::Ask(_))
+        )
+    }
+}
+
+impl Connection {
+    /// Makes a connection that has no session and no map yet.
+    pub(super) fn new(
+        servers: MetaServers,
+        options: ClientOptions,
+        observers: Vec<Arc<dyn Observer>>,
+    ) -> Self {
+        Self {
+            options,
+            home: Handle::current(),
+            tokens: servers.tokens.clone(),
+            servers,
+            majority_reads: MajorityReads::default(),
+            observers,
+            tasks: Tasks::new(),
+            map_wanted: Notify::new(),
+            probe_wanted: Notify::new(),
+            map: RwLock::new(Arc::new(ClusterMap::default())),
+            epoch: AtomicU64::new(0),
+            seen_epoch: AtomicU64::new(0),
+            session: RwLock::new(None),
+            renewing: tokio::sync::Mutex::new(()),
+            closed: AtomicBool::new(false),
+            here_unknown: Mutex::default(),
+        }
+    }
+
+    /// The deadline of a call that begins now.
+    pub(crate) fn deadline(&self) -> Instant {
+        runtime::now() + self.servers.patience()
+    }
+
+    /// The newest map that this client has.
+    pub(super) fn map(&self) -> Arc<ClusterMap> {
+        self.map.read().clone()
+    }
+
+    /// The epoch of the newest map.
+    pub(super) fn epoch(&self) -> Epoch {
+        Epoch(self.epoch.load(Ordering::Relaxed))
+    }
+
+    /// The newest epoch that an answer has shown. The client may not have fetched that map yet.
+    pub(super) fn newest_epoch(&self) -> Epoch {
+        Epoch(self.seen_epoch.load(Ordering::Relaxed)).max(self.epoch())
+    }
+
+    pub(super) fn saw_epoch(&self, epoch: Epoch) {
+        if epoch > self.epoch() {
+            self.seen_epoch.fetch_max(epoch.0, Ordering::Relaxed);
+            self.map_wanted.notify_one();
+        }
+    }
+
+    /// Marks the client as closed, so that new calls fail.
+    pub(super) fn set_closed(&self) {
+        self.closed.store(true, Ordering::Relaxed);
+    }
+
+    /// True if an older server refused [`Query::Here`] lately.
+    pub(super) fn is_here_unknown(&self) -> bool {
+        self.here_unknown.lock().is_some_and(|until| runtime::now() < until)
+    }
+
+    /// Notes that a server refused [`Query::Here`].
+    pub(super) fn note_here_unknown(&self) {
+        *self.here_unknown.lock() = Some(runtime::now() + UNKNOWN_PAUSE);
+    }
+
+    /// Fails if the client is closed, or its key does not allow `query`.
+    pub(super) fn may_ask(&self, query: &Query) -> Result<(), ClientError> {
+        self.check_open()?;
+        self.require(Need::of_query(query))
+    }
+
+    pub(super) fn check_open(&self) -> Result<(), ClientError> {
+        if self.closed.load(Ordering::Relaxed) { Err(ClientError::Closed) } else { Ok(()) }
+    }
+
+    /// Sends a request that may be sent any number of times, until a server answers.
+    ///
+    /// # Errors
+    /// When no server answers before `deadline`.
+    pub(super) fn request<'a>(
+        &'a self,
+        request: &'a MetaRequest,
+        patience: Patience,
+        deadline: Instant,
+    ) -> Boxed<'a, Result<MetaReply, ClientError>> {
+        Box::pin(async move {
+            self.check_open()?;
+            Ok(self.exchange(deadline, patience, &mut Plain(request)).await?)
+        })
+    }
+
+    pub(super) async fn exchange(
+        &self,
+        deadline: Instant,
+        patience: Patience,
+        watch: &mut impl Watch,
+    ) -> Result<MetaReply, super::connection::metadata::retry::Failure> {
+        Box::pin(exchange(&self.servers, deadline, patience, || self.probe_wanted.notify_one(), watch)).await
+    }
+
+    /// Sends a query to the servers. The answer includes the updates up to the log index `since`, or all
+    /// updates. It lacks what clients have not published or sent yet, and names their claims and grants.
+    ///
+    /// # Errors
+    /// When there was no answer before the deadline.
+    pub(super) async fn query(
+        &self,
+        cred: &Cred,
+        query: &Query,
+        since: Option<LogIndex>,
+        deadline: Instant,
+    ) -> Result<Answer, ClientError> {
+        self.may_ask(query)?;
+        let mut question = Question { cred, query: query.clone(), epoch: self.epoch(), since };
+        // Use a majority read, with two exceptions. `LockWaits` is answered only after an event, long after
+        // the witnesses have answered, so comparing their log ends would prove nothing. And for a confined
+        // key, the server itself proves that its state is current.
+        while !matches!(question.query, Query::LockWaits { .. }) && !self.tokens.is_confined() {
+            let beside = self.majority_reads.ask(&self.servers, deadline, &question).await;
+            if beside.suspects {
+                self.probe_wanted.notify_one();
+            }
+            if let Some(answer) = beside.answer {
+                self.saw_epoch(answer.epoch);
+                return Ok(answer);
+            }
+            // The server lags behind `since`, or runs an older version: ask again without `since`.
+            if question.since.take().is_none() {
+                break;
+            }
+        }
+        let request = question.request(Reading::Exact);
+        let reply = self.request(&request, Patience::Short, deadline).await?;
+        let answer = Answer::of(reply).map_err(|other| unexpected(&other))?;
+        self.saw_epoch(answer.epoch);
+        Ok(answer)
+    }
+
+    /// The session; opens a new one if the last one is gone.
+    ///
+    /// # Errors
+    /// When none can be opened before `deadline`.
+    pub(super) async fn session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
+        match self.live_session() {
+            Some(session) => Ok(session),
+            None => self.open_session(deadline).await,
+        }
+    }
+
+    fn open_session(&self, deadline: Instant) -> Boxed<'_, Result<Arc<Session>, ClientError>> {
+        Box::pin(async move {
+            let _one_at_a_time = self.renewing.lock().await;
+            if let Some(session) = self.live_session() {
+                return Ok(session);
+            }
+            self.check_open()?;
+            let ttl_ms = u32::try_from(self.options.session_ttl.as_millis()).unwrap_or(u32::MAX);
+            let open = OpenSession { ttl_ms, label: label(&self.options.label) };
+            // If the reply is lost and the request is sent again, the cluster opens a second session. The
+            // first one gets no keep-alives and expires.
+            let request = MetaRequest::Update(UpdateRequest {
+                session: SessionId(0),
+                request: RequestId(0),
+                lowest_unanswered: RequestId(0),
+                cred: Cred::root(),
+                update: Update::OpenSession(open),
+            });
+            let sent = runtime::now();
+            match self.request(&request, Patience::Short, deadline).await? {
+                MetaReply::Updated { result, epoch } => match result? {
+                    UpdateReply::Session { session, ttl_ms } => {
+                        let ttl = Duration::from_millis(u64::from(ttl_ms));
+                        logs::debug!(session = session.0, ?ttl, "session opened");
+                        let mut current = self.session.write();
+                        let session = Arc::new(Session::new(session, ttl, current.as_ref()));
+                        session.confirm(sent);
+                        self.observers.iter().for_each(|observer| observer.follow_session(session.id()));
+                        *current = Some(session.clone());
+                        drop(current);
+                        self.saw_epoch(epoch);
+                        Ok(session)
+                    }
+                    other => Err(ClientError::Protocol(format!("{other:?} to OpenSession"))),
+                },
+                other => Err(unexpected(&other)),
+            }
+        })
+    }
+
+    /// Continues a session that another client has opened.
+    pub(super) async fn adopt(&self, session: Arc<Session>) {
+        let _one_at_a_time = self.renewing.lock().await;
+        let mut current = self.session.write();
+        self.observers.iter().for_each(|observer| observer.follow_session(session.id()));
+        *current = Some(session);
+    }
+
+    /// The session, unless it is gone or was never opened.
+    pub(crate) fn live_session(&self) -> Option<Arc<Session>> {
+        self.session.read().as_ref().filter(|s| !s.is_gone()).cloned()
+    }
+
+    /// True if `session` is the live session of this client.
+    pub(super) fn is_own(&self, session: SessionId) -> bool {
+        self.live_session().is_some_and(|own| own.id() == session)
+    }
+
+    /// True if files are open but the client has no session. Without a session, the cluster cannot ask the
+    /// client which files it has open.
+    pub(crate) fn lacks_session(&self) -> bool {
+        self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
+    }
+
+    /// Checks that this client's key has the rights in `need`. If not, returns the error that a server would
+    /// give.
+    pub(super) fn require(&self, need: Need) -> Result<(), ClientError> {
+        let (attempts, after, applied) = (1, Duration::ZERO, Applied::No);
+        self.tokens.check(need).map_err(|last| ClientError::Rpc {
+            last: last.into(),
+            attempts,
+            after,
+            applied,
+        })
+    }
+
+    /// Makes sure that data servers will take blocks of `session`.
+    pub(super) async fn may_store(&self, session: &Session, deadline: Instant) -> Result<(), ClientError> {
+        self.require(Need::Write)?;
+        if self.tokens.lacks(session.id()) {
+            Box::pin(self.ask_tokens(session, deadline)).await
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Call this after a read of `block` has failed. If the block belongs to this client's session and the
+    /// session's token is missing, asks for the token. True if that request succeeded, so that another read
+    /// may work.
+    pub(super) async fn has_new_token(&self, block: BlockId, deadline: Instant) -> bool {
+        match self.live_session().filter(|own| own.id() == block.session && self.tokens.lacks(own.id())) {
+            // If the request for the token fails, drop its error: the caller reports the error of the read.
+            Some(own) => Box::pin(self.ask_tokens(&own, deadline)).await.is_ok(),
+            None => false,
+        }
+    }
+
+    async fn ask_tokens(&self, session: &Session, deadline: Instant) -> Result<(), ClientError> {
+        let request = MetaRequest::Rights(RightsRequest::Tokens(session.id()));
+        match self.request(&request, Patience::Short, deadline).await {
+            Ok(MetaReply::Done) => {}
+            Ok(MetaReply::SessionGone) => {
+                session.set_gone();
+                return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
+            }
+            Ok(other) => return Err(unexpected(&other)),
+            Err(error) if error.is_unknown_to_servers() => {}
+            Err(error) => return Err(error),
+        }
+        self.tokens.asked(session.id());
+        Ok(())
+    }
+
+    pub(super) async fn renew_tokens(&self) -> Result<(), ClientError> {
+        let _one_at_a_time = self.tokens.renewal.lock().await;
+        let session = self.session(self.deadline()).await?;
+        self.ask_tokens(&session, self.deadline()).await?;
+        for due in self.tokens.tidy(|inode| session.holds(inode)).chunks(Token::BATCH_MAX) {
+            self.tokens.set_renewing(due);
+            let asked = self.ask_tokens(&session, self.deadline()).await;
+            self.tokens.set_renewing(&[]);
+            asked?;
+        }
+        Ok(())
+    }
+
+    /// Fetches the first map. A new cluster has no map until its first leader has founded it. Until then the
+    /// servers answer ESTALE, and this call waits.
+    ///
+    /// # Errors
+    /// When no server has a map before `deadline`.
+    pub(super) async fn first_map(&self, deadline: Instant) -> Result<(), ClientError> {
+        let (began, mut attempts) = (runtime::now(), 0);
+        loop {
+            match self.refresh_map(deadline).await {
+                Err(ClientError::Fs(FsError::Stale)) => attempts += 1,
+                fetched => return fetched.map(drop),
+            }
+            if runtime::now() + FOUNDING_PAUSE >= deadline {
+                let last = Box::new(RpcError::NotReady { reason: "the cluster is being founded".into() });
+                return Err(ClientError::Rpc {
+                    last,
+                    attempts,
+                    after: began.elapsed(),
+                    applied: Applied::No,
+                });
+            }
+            runtime::sleep(FOUNDING_PAUSE).await;
+        }
+    }
+
+    /// Fetches the map if the cluster has a newer one.
+    ///
+    /// # Errors
+    /// When no server answers before `deadline`.
+    pub(super) fn refresh_map(&self, deadline: Instant) -> Boxed<'_, Result<Arc<ClusterMap>, ClientError>> {
+        Box::pin(self.fetch_map(self.epoch(), deadline))
+    }
+
+    /// Fetches the map even if its epoch is the same: the free space in the map changes without a new epoch.
+    ///
+    /// # Errors
+    /// As [`Connection::refresh_map`].
+    pub(super) fn fetch_room(&self, deadline: Instant) -> Boxed<'_, Result<Arc<ClusterMap>, ClientError>> {
+        Box::pin(self.fetch_map(Epoch(0), deadline))
+    }
+
+    async fn fetch_map(&self, newer_than: Epoch, deadline: Instant) -> Result<Arc<ClusterMap>, ClientError> {
+        let query = Query::Map { newer_than };
+        match self.query(&Cred::root(), &query, None, deadline).await?.result? {
+            QueryReply::Map(Some(map)) => {
+                let map = Arc::<ClusterMap>::from(map);
+                {
+                    let mut known = self.map.write();
+                    if map.epoch < known.epoch {
+                        return Ok(known.clone());
+                    }
+                    *known = map.clone();
+                    self.epoch.store(map.epoch.0, Ordering::Relaxed);
+                }
+                let _home = self.home.enter();
+                self.servers.learn(&map);
+                self.observers.iter().for_each(|observer| observer.follow_map(&map));
+                // The probing worker contacts servers that are new in the map.
+                self.probe_wanted.notify_one();
+                logs::debug!(epoch = map.epoch.0, "got a new cluster map");
+                Ok(map)
+            }
+            QueryReply::Map(None) => Ok(self.map()),
+            other => Err(ClientError::Protocol(format!("{other:?} to Map"))),
+        }
+    }
+}
+
+/// Shortens `text` to at most 128 bytes, without cutting a character.
+fn label(text: &str) -> String {
+    let mut end = text.len().min(128);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    text[..end].to_owned()
+}
+
+/// The error of a call that the cluster kept deferring until the call's deadline.
+pub(super) fn put_off(reason: String, began: Instant, applied: Applied) -> ClientError {
+    let last = Box::new(RpcError::NotReady { reason });
+    ClientError::Rpc { last, attempts: 1, after: began.elapsed(), applied }
+}
+
+/// The error for an answer that does not match its request.
+pub(super) fn unexpected(reply: &dyn std::fmt::Debug) -> ClientError {
+    let mut text = format!("{reply:?}");
+    text.truncate(text.char_indices().nth(200).map_or(text.len(), |(i, _)| i));
+    ClientError::Protocol(text)
+}

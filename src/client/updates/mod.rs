@@ -1,0 +1,152 @@
+//! Sends updates to the cluster, each until it is answered.
+//!
+//! `core` sends the updates of calls through here, and `owner` its log.
+//! Holds: an update keeps its request id, however often it is sent. The cached records that it touches answer
+//! no query meanwhile.
+//! Not here: updates that enter the owner's log (`core/updates`).
+
+pub(crate) mod ticket;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+
+use super::coherence::leases::KeptRecords;
+use super::connection::metadata::retry::{Patience, Watch};
+use super::connection::metadata::session::Session;
+use super::connection::{Connection, put_off, unexpected};
+use super::error::ClientError;
+use super::updates::ticket::Ticket;
+use crate::runtime::{self, Instant};
+use crate::types::{Cred, FsError, Update, UpdateReply};
+use crate::wire::message::MetaReply;
+use crate::wire::{Applied, RpcError};
+
+/// Pause before the client resends an update that the cluster has deferred ([`FsError::TooManyInFlight`]).
+const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
+
+/// An update without a deadline is sent in rounds, each as long as an ordinary call. This is the pause
+/// between two rounds.
+const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
+
+/// The way of a client's updates to the cluster.
+pub(super) struct Updates {
+    pub(super) connection: Arc<Connection>,
+    pub(super) records: Arc<KeptRecords>,
+    /// Takes the tickets of dropped calls to the settling worker.
+    pub(super) settle: mpsc::UnboundedSender<Ticket>,
+}
+
+impl Updates {
+    /// Sends an update in `session`. If a quota may refuse it, expect [`UpdateReply::RoomIsLent`].
+    ///
+    /// # Errors
+    /// When the namespace refuses the update; when the session is gone; when `deadline` has passed.
+    pub(super) async fn send(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: Update,
+        deadline: Instant,
+    ) -> Result<UpdateReply, ClientError> {
+        let began = runtime::now();
+        let taken = runtime::timeout_at(deadline, Ticket::take(session, cred, update, &self.settle)).await;
+        let Ok(mut ticket) = taken else {
+            // The update got no request id in time, because earlier updates of the session still wait for
+            // their answers.
+            let last = Box::new(RpcError::NoLeader);
+            return Err(ClientError::Rpc { last, attempts: 0, after: began.elapsed(), applied: Applied::No });
+        };
+        ticket.begin_updating(&self.records);
+        self.run(&mut ticket, deadline).await
+    }
+
+    /// As [`Updates::send`], without a deadline: returns only with an answer, or when the session is gone.
+    pub(super) async fn send_for_sure(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: Update,
+    ) -> Result<UpdateReply, ClientError> {
+        session.require_live()?;
+        let mut ticket = Ticket::take(session, cred, update, &self.settle).await;
+        ticket.begin_updating(&self.records);
+        loop {
+            match self.run(&mut ticket, self.connection.deadline()).await {
+                // An attempt of this round or an earlier one may have taken effect.
+                Err(ClientError::Rpc { applied, last, .. })
+                    if Applied::Maybe == applied || ticket.applied() == Applied::Maybe =>
+                {
+                    if session.is_gone() {
+                        let applied = Applied::Maybe;
+                        return Err(ClientError::SessionExpired { session: session.id(), applied });
+                    }
+                    logs::debug!(error = %last, "an update of a file has no answer yet");
+                    runtime::sleep(UNSETTLED_PAUSE).await;
+                }
+                settled => return settled,
+            }
+        }
+    }
+
+    /// Sends the request of a ticket until it is answered.
+    ///
+    /// # Errors
+    /// As [`Updates::send`].
+    pub(super) async fn run(
+        &self,
+        ticket: &mut Ticket,
+        deadline: Instant,
+    ) -> Result<UpdateReply, ClientError> {
+        let began = runtime::now();
+        loop {
+            let reply = self.connection.exchange(deadline, Patience::Short, ticket).await;
+            if reply.as_ref().is_err_and(|e| e.is_denial()) && ticket.is_refused_in_doubt(FsError::Denied) {
+                continue;
+            }
+            let (result, epoch, then) = match reply? {
+                MetaReply::Updated { result, epoch } => (result, epoch, None),
+                MetaReply::Changed { result, epoch, then } => (result, epoch, then),
+                MetaReply::SessionGone => (Err(FsError::SessionExpired), self.connection.epoch(), None),
+                other => return Err(unexpected(&other)),
+            };
+            match result {
+                Err(FsError::TooManyInFlight) => {
+                    // The cluster does not store this refusal as the reply for the request id. So the update
+                    // can be sent again under the same id, and may then succeed.
+                    ticket.not_applied();
+                    if runtime::now() + NO_ROOM_PAUSE >= deadline {
+                        let reason = FsError::TooManyInFlight.to_string();
+                        return Err(put_off(reason, began, ticket.applied()));
+                    }
+                    // Do not resend a claim under this request id; the caller asks again with a new id. A
+                    // claim may be deferred for a long time. An id that stayed unanswered for so long would
+                    // hold up the session's later updates.
+                    if ticket.is_claim() {
+                        return Err(FsError::TooManyInFlight.into());
+                    }
+                    runtime::sleep(NO_ROOM_PAUSE).await;
+                }
+                Err(FsError::SessionExpired) => {
+                    ticket.answered();
+                    ticket.session().set_gone();
+                    let (session, applied) = (ticket.session().id(), ticket.applied());
+                    return Err(ClientError::SessionExpired { session, applied });
+                }
+                Err(FsError::NoSpace) if ticket.is_refused_in_doubt(FsError::NoSpace) => {}
+                result => {
+                    ticket.answered();
+                    let is_refused = matches!(result, Ok(UpdateReply::RoomIsLent));
+                    let refusal = Err(FsError::Quota);
+                    ticket.learn(if is_refused { &refusal } else { &result }, then);
+                    self.connection.saw_epoch(epoch);
+                    let Some(result) = ticket.meaning(result) else {
+                        return Err(ClientError::GivenUp { after: began.elapsed() });
+                    };
+                    return Ok(result?);
+                }
+            }
+        }
+    }
+}

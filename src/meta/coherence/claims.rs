@@ -1,0 +1,280 @@
+//! Mediates between the client that has claimed a file and the clients that need the file.
+//!
+//! ```text
+//!   writer                leader                      reader
+//!   Watch ──────────────> (waits)     <────────────── Recall(claim)
+//!   publishes <────────── claim
+//!   End(claim) ─────────> commits the end ──────────> asks its question again
+//! ```
+//!
+//! Holds: correctness does not depend on this module; it only keeps clients from waiting for ever. The claims
+//! themselves are in the namespace, which refuses an update of a file that another session has claimed.
+//! Waiting clients repeat their requests, so a lost answer or a new leader only costs time. The end of a
+//! claim recalls no lease, because a client never answers from a record that shows another session's claim.
+//! (Decision 0028.)
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::pin::pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard, oneshot};
+
+use crate::namespace::{self, Op};
+use crate::reads::linearizer::Linearizer;
+use crate::reads::reader::StateReader;
+use crate::runtime::{self, Instant};
+use crate::types::snapshots::Flush;
+use crate::types::{Claim, InodeId, SessionId};
+use crate::updates::proposer::Proposer;
+use crate::wire::RpcError;
+use crate::wire::claims::{ClaimsRequest, Peek, Written};
+
+/// A recall is repeated after this time: it may have been lost, or the writer's session may have ended.
+const RECALL_PERIOD: Duration = Duration::from_millis(100);
+/// The number of wake-up signals. Sessions are spread over them, so that a recall wakes only a few of the
+/// watching writers.
+const SIGNALS: usize = 256;
+
+/// The leader's side of claims.
+pub(crate) struct Claims {
+    reader: Arc<StateReader>,
+    linearizer: Arc<Linearizer>,
+    proposer: Proposer,
+    /// The claims that requests wait for. A claim stays here until its writer is told of the recall.
+    wanted: Mutex<BTreeSet<Claim>>,
+    signals: Box<[Notify]>,
+    /// Notified when claims have ended.
+    ended: Notify,
+    /// The latest answers to flushes. One that is dropped here only makes its client flush again.
+    flushed: Mutex<VecDeque<Claim>>,
+    /// For each file, a queue of the updates that wait for the file. The updates run in order of arrival. So
+    /// a writer that claims the file again and again cannot keep the other updates waiting for ever.
+    queues: Mutex<BTreeMap<InodeId, Weak<Queue<()>>>>,
+    /// The questions to writers that readers wait for.
+    peeks: Mutex<BTreeMap<Claim, oneshot::Sender<Option<Written>>>>,
+}
+
+/// Removes claims from `wanted` when their request no longer waits.
+struct Wanting<'a>(&'a Claims, &'a [Claim]);
+
+impl Drop for Wanting<'_> {
+    fn drop(&mut self) {
+        let mut wanted = self.0.wanted.lock();
+        for claim in self.1 {
+            wanted.remove(claim);
+        }
+    }
+}
+
+impl Claims {
+    pub(crate) fn new(reader: Arc<StateReader>, linearizer: Arc<Linearizer>, proposer: Proposer) -> Self {
+        let signals = std::iter::repeat_with(Notify::new).take(SIGNALS).collect();
+        let (wanted, ended, flushed, queues, peeks) = Default::default();
+        Self { reader, linearizer, proposer, wanted, signals, ended, flushed, queues, peeks }
+    }
+
+    pub(crate) async fn answer(&self, request: ClaimsRequest) -> Result<Vec<Claim>, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        match request {
+            ClaimsRequest::Recall(claims) | ClaimsRequest::End(claims) if claims.len() > Claim::BATCH_MAX => {
+                Err(RpcError::Refused { reason: format!("more than {} claims", Claim::BATCH_MAX) })
+            }
+            ClaimsRequest::Watch(session) => Ok(self.watch(session, until).await),
+            ClaimsRequest::Recall(claims) => {
+                // Catch up first. Otherwise a claim that this server has not applied yet would count as
+                // ended.
+                self.linearizer.linearize(until).await?;
+                self.recall(claims, until).await
+            }
+            ClaimsRequest::End(claims) if claims.len() == 1 && claims[0].is_flush() => {
+                let mut flushed = self.flushed.lock();
+                flushed.push_front(claims[0]);
+                flushed.truncate(Claim::BATCH_MAX);
+                self.ended.notify_waiters();
+                Ok(Vec::new())
+            }
+            ClaimsRequest::End(claims) => self.end(self.standing(claims)?.0).await.map(|()| Vec::new()),
+        }
+    }
+
+    /// Passes a question to a writer, or its answer to the reader. Each question has a number of its own, so
+    /// an answer is never older than its question.
+    pub(crate) async fn peek(&self, peek: Peek) -> Option<Written> {
+        let question = match peek {
+            Peek::Ask(claim) => [Claim { number: Peek::BIT | runtime::random_below(Peek::BIT), ..claim }],
+            Peek::Tell(question, written) => {
+                // The reader may have stopped waiting.
+                let _ = self.peeks.lock().remove(&question)?.send(written);
+                return None;
+            }
+        };
+        let (tell, told) = oneshot::channel();
+        self.peeks.lock().retain(|_, tell| !tell.is_closed());
+        self.peeks.lock().insert(question[0], tell);
+        let _wanting = Wanting(self, &question);
+        self.tell(question[0]);
+        runtime::timeout(ClaimsRequest::WAIT_MAX, told).await.ok()?.ok()?
+    }
+
+    /// Asks the writers to store their changes, and waits a moment for their answers.
+    pub(crate) async fn flush(&self, mut flush: Flush) -> Result<Flush, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        self.linearizer.linearize(until).await?;
+        let (mut writers, round) = (self.reader.read(|view, _| namespace::writers(view))?, flush.round);
+        if flush.wait_count == 0 {
+            let sessions = self.reader.read(|view, _| namespace::sessions(view))?.into_iter();
+            flush.failed = sessions
+                .filter(|one| is_older_mount(&one.label))
+                .map(|one| (one.session, one.label))
+                .collect();
+            flush.waiting = writers.clone();
+            flush.waiting.retain(|session, _| !flush.failed.contains_key(session));
+        }
+        let all = Vec::from_iter(flush.waiting.keys().map(|session| Claim::of_flush(*session, round)));
+        let (_wanting, mut next_recall) = (Wanting(self, &all), runtime::now());
+        loop {
+            let mut ended = pin!(self.ended.notified());
+            ended.as_mut().enable();
+            for answer in
+                self.flushed.lock().iter().filter(|a| a.number == Claim::of_flush(a.session, round).number)
+            {
+                flush.failed.extend(
+                    flush.waiting.remove_entry(&answer.session).filter(|_| answer.inode != Claim::FLUSHED),
+                );
+            }
+            // A session that ends at once was being closed. One that ends after a silence has expired.
+            let gone = flush.waiting.extract_if(.., |session, _| !writers.contains_key(session));
+            flush.failed.extend(gone.filter(|_| flush.wait_count > 0));
+            let now = runtime::now();
+            if flush.waiting.is_empty() || now >= until {
+                return Ok(Flush { wait_count: flush.wait_count.saturating_add(1), ..flush });
+            }
+            if now >= next_recall {
+                next_recall = now + RECALL_PERIOD;
+                flush.waiting.keys().for_each(|session| self.tell(Claim::of_flush(*session, round)));
+            }
+            if runtime::timeout_at(until.min(next_recall), ended).await.is_err() {
+                writers = self.reader.read(|view, _| namespace::writers(view))?;
+            }
+        }
+    }
+
+    /// The claim on a file, unless it belongs to the session `own`.
+    pub(crate) fn foreign(&self, inode: InodeId, own: SessionId) -> Result<Option<Claim>, RpcError> {
+        let claim = self.reader.read(|view, _| namespace::claim_on(view, inode))?;
+        Ok(claim.filter(|claim| claim.session != own))
+    }
+
+    /// Waits until no session except `own` has a claim on the file. No other session can claim the file while
+    /// the returned guard exists. `None`: the wait took too long, and the client must send the update again.
+    pub(crate) async fn take_turn(
+        &self,
+        inode: InodeId,
+        own: SessionId,
+    ) -> Result<Option<OwnedMutexGuard<()>>, RpcError> {
+        let until = runtime::now() + ClaimsRequest::WAIT_MAX;
+        let queue = {
+            let mut queues = self.queues.lock();
+            queues.retain(|_, queue| queue.strong_count() > 0);
+            let queue = queues.get(&inode).and_then(Weak::upgrade).unwrap_or_default();
+            queues.insert(inode, Arc::downgrade(&queue));
+            queue
+        };
+        let Ok(turn) = runtime::timeout_at(until, queue.lock_owned()).await else { return Ok(None) };
+        let standing = self.recall(self.foreign(inode, own)?.into_iter().collect(), until).await?;
+        Ok(standing.is_empty().then_some(turn))
+    }
+
+    /// Recalls a claim without waiting for its end.
+    pub(crate) fn tell(&self, claim: Claim) {
+        self.wanted.lock().insert(claim);
+        self.signal(claim.session).notify_waiters();
+    }
+
+    /// Makes waiting recalls check their claims again. Call this after an owner's batch, because the batch
+    /// may have released inodes.
+    pub(crate) fn look_again(&self) {
+        self.ended.notify_waiters();
+    }
+
+    fn signal(&self, session: SessionId) -> &Notify {
+        &self.signals[usize::try_from(session.0 % SIGNALS as u64).unwrap_or(0)]
+    }
+
+    async fn watch(&self, session: SessionId, until: Instant) -> Vec<Claim> {
+        let bound = |n| Claim { session, number: n, inode: InodeId(n) };
+        loop {
+            // Register for the signal before the check, so that no wake-up is lost.
+            let mut signal = pin!(self.signal(session).notified());
+            signal.as_mut().enable();
+            let of_session = bound(0)..=bound(u64::MAX);
+            let wanted: Vec<Claim> =
+                self.wanted.lock().extract_if(of_session, |_| true).take(Claim::BATCH_MAX).collect();
+            if !wanted.is_empty() || runtime::timeout_at(until, signal).await.is_err() {
+                return wanted;
+            }
+        }
+    }
+
+    /// Asks the writers to end their claims. Returns the claims that still stand at `until`.
+    pub(crate) async fn recall(
+        &self,
+        mut claims: Vec<Claim>,
+        until: Instant,
+    ) -> Result<Vec<Claim>, RpcError> {
+        let all = claims.clone();
+        let _wanting = Wanting(self, &all);
+        let mut next_recall = runtime::now();
+        loop {
+            let mut ended = pin!(self.ended.notified());
+            ended.as_mut().enable();
+            let (living, abandoned) = self.standing(claims)?;
+            claims = living;
+            self.end(abandoned).await?;
+            let now = runtime::now();
+            if claims.is_empty() || now >= until {
+                return Ok(claims);
+            }
+            if now >= next_recall {
+                next_recall = now + RECALL_PERIOD;
+                self.wanted.lock().extend(&claims);
+                claims.iter().for_each(|claim| self.signal(claim.session).notify_waiters());
+            }
+            // Wait until a claim ends or the time is up. In both cases, the loop looks at the claims again.
+            let _ = runtime::timeout_at(until.min(next_recall), ended).await;
+        }
+    }
+
+    /// The `claims` that still stand, in two lists: those of living sessions, and those of ended sessions.
+    fn standing(&self, claims: Vec<Claim>) -> Result<(Vec<Claim>, Vec<Claim>), RpcError> {
+        self.reader.read(|view, _| {
+            let (mut living, mut abandoned) = (Vec::new(), Vec::new());
+            for claim in claims {
+                let on = if claim.is_grant() { namespace::grant_on } else { namespace::claim_on };
+                if on(view, claim.inode)? == Some(claim) {
+                    let is_alive = namespace::session_alive(view, claim.session)?;
+                    if is_alive { &mut living } else { &mut abandoned }.push(claim);
+                }
+            }
+            Ok((living, abandoned))
+        })
+    }
+
+    async fn end(&self, claims: Vec<Claim>) -> Result<(), RpcError> {
+        if !claims.is_empty() {
+            let ended = self.proposer.submit(Op::EndClaims(claims)).await?;
+            ended.map_err(|error| RpcError::NotReady { reason: error.to_string() })?;
+            self.ended.notify_waiters();
+        }
+        Ok(())
+    }
+}
+
+/// The mounts of the first release keep writes without a claim, so only their labels give them away.
+fn is_older_mount(label: &str) -> bool {
+    let after_key = label.strip_prefix("key ").and_then(|rest| rest.split_once(": "));
+    let stated = after_key.map_or(label, |(_, stated)| stated);
+    stated.starts_with("mount ") && !stated.starts_with(Flush::MOUNT)
+}

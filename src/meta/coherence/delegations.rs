@@ -1,0 +1,147 @@
+//! The metadata server's side of grants: the server recalls owned inodes for other clients, and gives owners
+//! the records of their inodes.
+//!
+//! A grant is recalled like a claim (`claims`). If a query reads an owned inode, most clients recall the
+//! grant themselves. The server does the recalls for all updates, and for the queries of older clients and of
+//! confined keys.
+//! Holds: an answer that rests on an owned inode names the grant, and comes without a lease.
+//! (Decision 0031.)
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::claims::Claims;
+use super::leases::Turn;
+use crate::namespace;
+use crate::net::{PeerInfo, Proof};
+use crate::pulse::Pulses;
+use crate::reads::linearizer::Linearizer;
+use crate::reads::reader::StateReader;
+use crate::runtime::{self, Instant};
+use crate::types::{Claim, Level, NodeAddress, OwnerUpdate, Update};
+use crate::wire::RpcError;
+use crate::wire::claims::ClaimsRequest;
+use crate::wire::message::UpdateRequest;
+use crate::wire::owners::{OwnerReply, OwnerRequest};
+
+/// True if the caller itself recalls the grant when one of its queries reads an owned inode. A caller with a
+/// confined key cannot do that. The owned inode may be a directory above the key's directory, or a file for
+/// which the key has no token yet, and the key may not name such an inode in a recall.
+pub(crate) fn recalls_by_itself(caller: &PeerInfo) -> bool {
+    let is_confined = matches!(&caller.proof, Proof::Key(key) if key.is_confined());
+    caller.program.levels.has(Level::OWNERS) && !is_confined
+}
+
+/// The configuration that [`Owners`] needs.
+pub(crate) struct Settings {
+    /// The address of this server.
+    pub(crate) address: NodeAddress,
+    /// Whether mounts write back unless their options say otherwise.
+    pub(crate) write_back: bool,
+    /// Longest wait until the state is new enough for an answer.
+    pub(crate) wait_max: Duration,
+}
+
+/// Answers the requests of owners, and finds the grants that are in the way of updates by other clients.
+pub(crate) struct Owners {
+    settings: Settings,
+    reader: Arc<StateReader>,
+    linearizer: Arc<Linearizer>,
+    claims: Arc<Claims>,
+    pulses: Arc<Pulses>,
+    /// False until this server meets an owner. While it is false, updates enter the log without a search for
+    /// grants.
+    has_owners: AtomicBool,
+}
+
+impl Owners {
+    pub(crate) const fn new(
+        settings: Settings,
+        reader: Arc<StateReader>,
+        linearizer: Arc<Linearizer>,
+        claims: Arc<Claims>,
+        pulses: Arc<Pulses>,
+    ) -> Self {
+        Self { settings, reader, linearizer, claims, pulses, has_owners: AtomicBool::new(false) }
+    }
+
+    /// Notes that the cluster may have grants. From now on, each update is checked against them.
+    pub(crate) fn expect_grants(&self) {
+        self.has_owners.store(true, Ordering::SeqCst);
+    }
+
+    pub(crate) async fn answer(&self, request: OwnerRequest) -> Result<OwnerReply, RpcError> {
+        match request {
+            OwnerRequest::WritesBack => Ok(OwnerReply::WritesBack(self.settings.write_back)),
+            OwnerRequest::Records { inodes, .. } if inodes.len() > OwnerUpdate::TAKE_MAX => Err(too_much()),
+            OwnerRequest::Records { session, inodes, with_cluster } => {
+                // Catch up first: a deposed leader may lack the newest batches.
+                self.linearizer.linearize(runtime::now() + self.settings.wait_max).await?;
+                self.reader.read(|view, epoch| {
+                    Ok(OwnerReply::Records(
+                        namespace::owned_records(view, session, &inodes, with_cluster)?,
+                        epoch,
+                    ))
+                })
+            }
+        }
+    }
+
+    /// Call this first for each update. Returns true if the update comes from an owner.
+    pub(crate) fn admit(&self, request: &UpdateRequest) -> bool {
+        let Update::Owner(update) = &request.update else { return false };
+        self.expect_grants();
+        // If the disks are full, do not refuse the batch: the owner has already told programs that these
+        // changes are done. Accept the batch, and recall the whole grant so that the owner stops making
+        // changes by itself.
+        if let OwnerUpdate::Batch { grant, .. } = update
+            && self.pulses.is_full()
+        {
+            self.claims.tell(Claim::of_grant(request.session, *grant, Claim::ALL_INODES));
+        }
+        true
+    }
+
+    /// Finds the grants that keep an update from running. Call this right before the update is proposed. If
+    /// the result is `Some`, the caller must recall these grants, and begin the update again. An empty list
+    /// means that no grant is in the way, but the update must begin again anyway: its names now lead to other
+    /// inodes, and `turn` has not recalled the leases on those inodes.
+    pub(crate) fn grants_in_the_way(
+        &self,
+        update: &Update,
+        turn: Option<&Turn>,
+    ) -> Result<Option<Vec<Claim>>, RpcError> {
+        if !self.has_owners.load(Ordering::SeqCst) {
+            return Ok(None);
+        }
+        let needed = namespace::needed_by(update);
+        self.reader.read(|view, _| {
+            let targets = needed.find_targets(view)?;
+            let grants = needed.inodes.iter().chain(&targets).map(|inode| namespace::grant_on(view, *inode));
+            let grants: Vec<Claim> = grants.filter_map(Result::transpose).collect::<Result<_, _>>()?;
+            let is_recalled =
+                turn.is_some_and(|turn| turn.covers(&targets)) || !namespace::Touched::by(update).targets;
+            Ok((!grants.is_empty() || !is_recalled).then_some(grants))
+        })
+    }
+
+    /// Builds the request for one more round of recalls. Fails with `Busy` if `until` has passed, and the
+    /// client then sends its request again. If the client had to wait any longer, it would conclude that this
+    /// server has failed.
+    pub(crate) fn recall_before(
+        &self,
+        until: Instant,
+        mut grants: Vec<Claim>,
+    ) -> Result<ClaimsRequest, RpcError> {
+        if runtime::now() >= until {
+            return Err(RpcError::Busy { peer: self.settings.address.clone() });
+        }
+        grants.truncate(Claim::BATCH_MAX);
+        Ok(ClaimsRequest::Recall(grants))
+    }
+}
+
+fn too_much() -> RpcError {
+    RpcError::Refused { reason: "a request of an owner names too many inodes or steps".into() }
+}

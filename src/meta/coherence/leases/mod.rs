@@ -1,0 +1,323 @@
+//! Leases on records: clients answer queries from records that they keep, and the leader recalls the records
+//! that are about to change.
+//!
+//! ```text
+//!   client A              leader                                client B
+//!   Records(stat f) ────> notes A/f, reads f
+//!   keeps f <──────────── records, "for 300 ms"
+//!   Watch ──────────────> (waits)
+//!                         marks f: no new lease on it  <─────── chmod f
+//!   forgets f <────────── "recall f"
+//!   Watch(seen) ────────> proposes, applies, unmarks f ───────> done
+//! ```
+//!
+//! Holds: an update is proposed only when no other client relies on a record that it touches: each such
+//! client has confirmed the recall, or its leases have ended. A lease ends before another server can lead
+//! ([`Consensus::leads_until`]), so a new leader begins without leases; `raft/promises` sets the longest
+//! time. A lease is noted before the records are read. All leases are in memory only. (Decision 0026.)
+//! Followers give leases too, on inodes that the leader has lent them (`loans` and `lender`, `book` and
+//! `borrower`). An update first collects these leases. (Decision 0043.)
+//! Not here: which client has which lease (`table`), what a client does with records
+//! (`client/coherence/leases`).
+
+mod book;
+mod borrower;
+mod lender;
+mod loans;
+mod table;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use self::borrower::Borrowing;
+use self::lender::Lender;
+pub(crate) use self::table::Own;
+use self::table::{Marks, Table};
+use crate::division::{Borrower, Lent, Range, Season};
+use crate::namespace::{self, Recorder, Touched};
+use crate::peers::Peers;
+use crate::raft::Consensus;
+use crate::reads::linearizer::Linearizer;
+use crate::reads::reader::StateReader;
+use crate::runtime::{self, Instant};
+use crate::types::{Cred, Epoch, InodeId, LogIndex, Query, Records, Update};
+use crate::wire::RpcError;
+use crate::wire::message::{Holder, MetaReply, RecordsReply, Terms};
+
+/// Time between two searches for clients that have fallen silent.
+const FORGET_PERIOD: Duration = Duration::from_secs(5);
+
+/// The leases on records, and the updates on their way that touch leased records.
+pub(crate) struct Recalls {
+    consensus: Consensus,
+    reader: Arc<StateReader>,
+    linearizer: Arc<Linearizer>,
+    /// Longest wait until the state is new enough for an answer.
+    wait_max: Duration,
+    table: Arc<Mutex<Table>>,
+    lender: Lender,
+    pub(crate) borrowing: Borrowing,
+    /// Notified when a client has carried out recalls.
+    seen: Notify,
+    /// Notified when an update has ended: another update may now change the same names.
+    freed: Notify,
+}
+
+/// An update in flight. While this value exists, no other client gets a lease on the records that the update
+/// touches.
+pub(crate) struct Turn {
+    recalls: Arc<Recalls>,
+    marks: Marks,
+}
+
+impl Turn {
+    /// True if the leases on all these inodes were recalled.
+    pub(crate) fn covers(&self, inodes: &[InodeId]) -> bool {
+        inodes.iter().all(|inode| self.marks.inodes.contains(inode))
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if self.recalls.table.lock().unmark(&mut self.marks) {
+            self.recalls.freed.notify_waiters();
+        }
+    }
+}
+
+impl Recalls {
+    pub(crate) fn new(
+        consensus: Consensus,
+        peers: Arc<Peers>,
+        reader: Arc<StateReader>,
+        linearizer: Arc<Linearizer>,
+        wait_max: Duration,
+    ) -> Self {
+        let (table, seen, freed) = Default::default();
+        let lender = Lender::new(Arc::clone(&table), peers.clone());
+        let borrowing = Borrowing::new(consensus.clone(), peers);
+        Self { consensus, reader, linearizer, wait_max, table, lender, borrowing, seen, freed }
+    }
+
+    /// Waits until no other update changes the same names, and marks what this one touches.
+    async fn take_turn(self: &Arc<Self>, touched: &Touched, own: Own<'_>) -> Turn {
+        loop {
+            // Register for the signal before the check, so that no wake-up is lost.
+            let freed = self.freed.notified();
+            tokio::pin!(freed);
+            freed.as_mut().enable();
+            if let Some(marks) = self.table.lock().mark(touched, own) {
+                return Turn { recalls: self.clone(), marks };
+            }
+            freed.await;
+        }
+    }
+
+    /// Notes the state that a client reports. Returns the `life` of the client: the random id of its set of
+    /// leases (see `table`).
+    fn heard(&self, holder: &Holder, term: u64, now: Instant) -> u64 {
+        let mut table = self.table.lock();
+        let season = table.season(term, now);
+        let (life, has_seen) = table.heard(holder, season.life(runtime::random_u64()), season, now);
+        drop(table);
+        if has_seen {
+            self.seen.notify_waiters();
+        }
+        life
+    }
+
+    /// The raft term of the current leader; 0 while there is none.
+    fn term(&self) -> u64 {
+        self.consensus.leader().map_or(0, |leader| leader.term)
+    }
+
+    /// Prolongs the leases of a client so that they end [`Consensus::promise_max`] from now, if no other
+    /// server can lead before that time. Otherwise the end of the leases stays as it is.
+    fn terms(&self, client: u64, life: u64, began: Instant) -> Terms {
+        let until = runtime::now() + self.consensus.promise_max();
+        let (leads, term) = (self.consensus.leads_until(until), self.term());
+        let mut table = self.table.lock();
+        let season = table.season(term, began);
+        let is_sure = leads && table.is_current(client, life, season);
+        let span = if is_sure { until.saturating_duration_since(began) } else { Duration::ZERO };
+        let recalls = table.prolong(client, is_sure.then_some(until));
+        Terms { life, span_ms: u32::try_from(span.as_millis()).unwrap_or(0), recalls }
+    }
+
+    /// Waits until the leader's state shows all that anybody has seen before `began`.
+    async fn catch_up(&self, began: Instant) -> Result<(), RpcError> {
+        let deadline = began + self.wait_max;
+        if self.consensus.leads_until(began) {
+            // No other server leads, so this server has applied every acknowledged update. But a follower may
+            // have applied a newer entry before this server, and shown the result to another reader. So wait
+            // until this server has applied every entry that it announced to followers as committed.
+            self.consensus.wait_applied(self.consensus.announced(), deadline).await?;
+        } else {
+            self.linearizer.linearize(deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// The records from which `queries` are answered, with the index and the epoch of their state.
+    pub(crate) fn read(
+        &self,
+        cred: &Cred,
+        queries: &[Query],
+    ) -> Result<(LogIndex, Epoch, Records), RpcError> {
+        self.reader.read_at(|at, view, now| {
+            let finder = namespace::GrantFinder::new(view);
+            let recorder = Recorder::new(&finder);
+            for query in queries {
+                // Only the records are sent, not the answer: the client computes the answer from them.
+                let _ = namespace::query(&recorder, cred, query)?;
+            }
+            let mut records = recorder.finish();
+            namespace::leave_out_owned(&mut records, &finder.finish());
+            Ok((at, now, records))
+        })
+    }
+
+    /// Lends a follower those of `ranges` that are at rest.
+    pub(crate) async fn lend_ranges(
+        &self,
+        to: Borrower,
+        season: Season,
+        ranges: &[Range],
+    ) -> Result<Lent, RpcError> {
+        self.catch_up(runtime::now()).await?;
+        let (term, now) = (self.term(), runtime::now());
+        let mut table = self.table.lock();
+        if table.season(term, now) != season {
+            return Err(RpcError::NotReady { reason: "the leases of this season are over".into() });
+        }
+        let inodes = ranges.iter().filter_map(|range| Some((*range, table.lend(to, *range, now)?))).collect();
+        let has_room = table.has_room();
+        drop(table);
+        // Read the index last: an update that was no longer marked above has been applied.
+        Ok(Lent { inodes, has_room, index: self.reader.read_at(|at, _, _| Ok(at))? })
+    }
+
+    /// Ends the loans of marked inodes. If a follower's leases are lost, returns the moment when they end.
+    async fn collect(&self, inodes: &[InodeId]) -> Option<Instant> {
+        if !self.table.lock().loans.borrowers(inodes).is_empty() {
+            // Half a lease is more than the longest round trip that the timers allow between voters.
+            let deadline = runtime::now() + self.consensus.promise_max() / 2;
+            self.lender.collect(inodes, self.term(), deadline).await;
+        }
+        self.table.lock().loans.void_until(inodes).filter(|until| runtime::now() < *until)
+    }
+
+    /// Reads the records from which `queries` are answered, and notes that the client relies on them.
+    pub(crate) async fn lend(
+        self: &Arc<Self>,
+        holder: &Holder,
+        cred: &Cred,
+        queries: &[Query],
+        epoch: Epoch,
+    ) -> Result<RecordsReply, RpcError> {
+        let began = runtime::now();
+        self.catch_up(began).await?;
+        let life = self.heard(holder, self.term(), began);
+        let read = || self.read(cred, queries);
+        let (mut at, mut now, mut records) = read()?;
+        let inodes: BTreeSet<InodeId> = namespace::subjects(&records).collect();
+        let mut refused = self.table.lock().grant(holder.client, inodes.iter().copied(), runtime::now());
+        // The leases must be noted before the records are read, or an update could miss them. Here they were
+        // noted afterwards. That is just as safe if no log entry was applied in between.
+        if self.reader.read_at(|now, _, _| Ok(now))? != at {
+            (at, now, records) = read()?;
+            refused.extend(BTreeSet::from_iter(namespace::subjects(&records)).difference(&inodes));
+        }
+        if now == epoch {
+            namespace::leave_out_groups(&mut records);
+        }
+        let terms = self.terms(holder.client, life, began);
+        Ok(RecordsReply { terms, records, refused, as_of: at, epoch: now })
+    }
+
+    /// Answers as soon as there is a recall for the client. If none comes, answers after `wait`.
+    pub(crate) async fn watch(
+        &self,
+        holder: Holder,
+        wait: Duration,
+        prolongs: bool,
+    ) -> Result<MetaReply, RpcError> {
+        let began = runtime::now();
+        let life = self.heard(&holder, self.term(), began);
+        let news = if life == holder.life { self.table.lock().news(&holder) } else { None };
+        if let Some(news) = news {
+            // If the wait ends first, nothing is lost: recalls stay in a queue.
+            let _ = runtime::timeout_at(began + wait, news.notified()).await;
+        }
+        if prolongs {
+            return Ok(MetaReply::Watched(self.terms(holder.client, life, began)));
+        }
+        let recalls = self.table.lock().prolong(holder.client, None);
+        Ok(MetaReply::Watched(Terms { life, span_ms: 0, recalls }))
+    }
+
+    /// Call this before an update is proposed. Waits until no client except `own` relies on the records that
+    /// the update touches. No other client gets a lease on them while the returned turn exists.
+    pub(crate) async fn recall(
+        self: &Arc<Self>,
+        update: &Update,
+        own: Own<'_>,
+    ) -> Result<Option<Turn>, RpcError> {
+        self.recall_touched(Touched::by(update), own).await
+    }
+
+    /// As [`Recalls::recall`], for any command.
+    pub(crate) async fn recall_touched(
+        self: &Arc<Self>,
+        touched: Touched,
+        own: Own<'_>,
+    ) -> Result<Option<Turn>, RpcError> {
+        if touched == Touched::default() {
+            return Ok(None);
+        }
+        // This server may have given leases before it was restarted. It no longer knows them, so wait until
+        // they have ended.
+        self.consensus.old_promises_over().await;
+        let mut turn = self.take_turn(&touched, own).await;
+        if touched.targets {
+            let targets = self.reader.read(|view, _| touched.find_targets(view))?;
+            self.table.lock().mark_more(&mut turn.marks, targets, own);
+        }
+        let void_until = self.collect(&turn.marks.inodes).await;
+        let mut waits = self.table.lock().recall(&turn.marks, own, runtime::now());
+        while let Some(longest) = waits.iter().map(|wait| wait.until).max() {
+            let seen = self.seen.notified();
+            tokio::pin!(seen);
+            seen.as_mut().enable();
+            let now = runtime::now();
+            {
+                let table = self.table.lock();
+                waits.retain(|wait| !table.is_over(wait, now));
+            }
+            if !waits.is_empty() {
+                // After a timeout, the loop checks the remaining clients again.
+                let _ = runtime::timeout_at(longest, seen).await;
+            }
+        }
+        if let Some(until) = void_until {
+            runtime::sleep_until(until).await;
+        }
+        Ok(Some(turn))
+    }
+}
+
+/// Forgets clients that have fallen silent, and collects old loans.
+pub(crate) async fn forget_silent(recalls: Arc<Recalls>, stop: runtime::StopSignal) {
+    loop {
+        tokio::select! {
+            () = stop.stopped() => return,
+            () = runtime::sleep(FORGET_PERIOD) => {}
+        }
+        recalls.table.lock().forget_silent(runtime::now());
+        recalls.lender.collect_old(recalls.term());
+    }
+}

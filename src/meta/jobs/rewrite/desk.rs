@@ -1,0 +1,104 @@
+//! What the leader does for the rewriter, on whichever server that runs: it gives out the job, recalls, and
+//! commits.
+//!
+//! Holds: when a commit returns, the rewriter's own server has applied it, so the next scan sees the step.
+//! Not here: who gets the job (`post`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+
+use super::post::{Post, SILENCE_MAX};
+use crate::coherence::claims::Claims;
+use crate::coherence::leases::Recalls;
+use crate::division::{Assigned, Division, Errand};
+use crate::failover::while_leading;
+use crate::jobs::upkeep::Upkeep;
+use crate::namespace::{Op, Touched};
+use crate::peers::Peers;
+use crate::raft::Consensus;
+use crate::reads::reader::StateReader;
+use crate::runtime;
+use crate::types::{Level, NodeId, RewriteStep, UpdateResult};
+use crate::updates::proposer::Proposer;
+use crate::wire::RpcError;
+
+/// Longest wait for the leader, which may have to wait for leases to end.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// Both ends of the rewriter's errands.
+#[derive(Clone)]
+pub(crate) struct Desk {
+    pub(crate) consensus: Consensus,
+    pub(crate) peers: Arc<Peers>,
+    pub(crate) reader: Arc<StateReader>,
+    pub(crate) proposer: Proposer,
+    pub(crate) recalls: Arc<Recalls>,
+    pub(crate) claims: Arc<Claims>,
+    pub(crate) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
+    pub(crate) post: Arc<Mutex<Post>>,
+}
+
+impl Desk {
+    pub(super) async fn commit(&self, step: RewriteStep) -> Result<UpdateResult, RpcError> {
+        let Assigned { result, index, .. } = self.ask(Errand::Commit(step)).await?;
+        self.consensus.wait_applied(index, runtime::now() + SILENCE_MAX).await?;
+        result.ok_or_else(|| RpcError::NotReady { reason: "another server rewrites now".into() })
+    }
+
+    /// Takes an errand to the leader, which may be this server.
+    pub(super) async fn ask(&self, errand: Errand) -> Result<Assigned, RpcError> {
+        let (own, leader) = (self.consensus.node(), self.consensus.leader().ok_or(RpcError::NoLeader)?);
+        if leader.node == own {
+            return while_leading(&self.consensus, leader, Box::pin(self.answer(own, errand))).await;
+        }
+        if !self.may_followers_rewrite()? || !self.consensus.agrees_with(leader.node) {
+            return Ok(Assigned { has_job: false, result: None, index: self.consensus.applied() });
+        }
+        let request = Division::Rewrite(own, errand);
+        while_leading(&self.consensus, leader, self.peers.divide(leader.node, &request, PATIENCE)).await
+    }
+
+    /// Below this level, the leader may run a program that always rewrites by itself.
+    fn may_followers_rewrite(&self) -> Result<bool, RpcError> {
+        Ok(self.reader.level()? >= Level::SAFEGUARDS)
+    }
+
+    /// On the leader: does an errand for `node`.
+    pub(crate) async fn answer(&self, node: NodeId, errand: Errand) -> Result<Assigned, RpcError> {
+        let leader = self.consensus.leader().filter(|leader| leader.node == self.consensus.node());
+        let (leader, upkeep) = leader.zip(self.upkeep.read().clone()).ok_or(RpcError::NoLeader)?;
+        if matches!(errand, Errand::Offer(_)) {
+            let is_alone = self.peers.ids().is_empty() || !self.may_followers_rewrite()?;
+            self.post.lock().offer(node, leader.node, leader.term, is_alone, runtime::now());
+        }
+        let has_job = self.post.lock().holder == Some(node);
+        let mut result = None;
+        match errand {
+            _ if !has_job => {}
+            Errand::Offer(None) => {}
+            Errand::Offer(Some(line)) => upkeep.show_rewrite(
+                serde_json::from_str(&line).map_err(|e| RpcError::Refused { reason: e.to_string() })?,
+            ),
+            Errand::Commit(step) => result = Some(self.propose(step).await?),
+            Errand::Recall(grants) => grants.into_iter().for_each(|grant| self.claims.tell(grant)),
+        }
+        Ok(Assigned { has_job, result, index: self.reader.read_at(|at, _, _| Ok(at))? })
+    }
+
+    async fn propose(&self, step: RewriteStep) -> Result<UpdateResult, RpcError> {
+        let mut touched = Touched::default();
+        match &step {
+            RewriteStep::Swap { pieces, .. } => touched.inodes.extend(pieces.iter().map(|piece| piece.inode)),
+            // An adoption changes nothing that a client uses to answer queries.
+            RewriteStep::Adopt(_) => {}
+            RewriteStep::Order(_) | RewriteStep::Release(_) => {
+                return Err(RpcError::Refused { reason: "a rewriter only swaps and adopts".into() });
+            }
+        }
+        touched.inodes.dedup();
+        let turn = self.recalls.recall_touched(touched, None).await?;
+        self.proposer.submit_in_turn(Op::Rewrite(step), turn).await
+    }
+}

@@ -1,0 +1,297 @@
+//! Finds the rewrites: scans the files that have changed, and now and then all files.
+//!
+//! Holds: the state is locked for one page at a time, and for at most a fifth of the time; the queues are
+//! bounded. Not here: the rules (`namespace/rewrite`), and copying (`copier`).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::agenda::Agenda;
+use super::desk::Desk;
+use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Rewrite, SharedBlocks};
+use crate::namespace::{View, ViewError};
+use crate::reads::reader::StateReader;
+use crate::runtime;
+use crate::types::{BlockId, Cookie, InodeId, RewriteStep};
+use crate::wire::RpcError;
+
+/// After reading for this long, the finder pauses. The pause is [`PAUSE_FACTOR`] times as long as the
+/// reading.
+const SLICE: Duration = Duration::from_millis(2);
+const PAUSE_FACTOR: u32 = 4;
+/// Maximum length of each of the two queues of work: the queue of files, and the queue of ranges in blocks
+/// that several files share. A full queue takes about 10 MiB.
+const QUEUED_MAX: usize = 100_000;
+/// Maximum number of references to shared blocks that a crawl keeps: about 100 MiB.
+const SHARED_MAX: usize = 250_000;
+/// Maximum number of blocks of a batch, so that a large file does not hold up the others.
+const BATCH_BLOCKS: usize = 256;
+/// Maximum number of file ranges in one batch of rewrites. If all these ranges are inline, they hold up to 64
+/// MiB.
+const BATCH_PARTS: usize = 16_384;
+/// The number of pages that a crawl reads between two batches of rewrites.
+const CRAWL_PAGES: usize = 64;
+
+/// An amount of work.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Amount {
+    pub(super) block_count: u64,
+    pub(super) len: u64,
+}
+
+impl Amount {
+    pub(super) fn add(&mut self, len: u32) {
+        self.block_count += 1;
+        self.len += u64::from(len);
+    }
+}
+
+/// A pass over all files.
+struct Crawl {
+    /// How far the crawl has read the dentries. A crawl reads dentries only if some files may need a
+    /// directory to adopt them. It then reads all dentries before it scans files.
+    after_dentry: Option<(InodeId, Cookie)>,
+    after_inode: InodeId,
+    shared: SharedBlocks,
+    /// A policy has changed, so the crawl includes files that are still changing.
+    is_urgent: bool,
+    busy: Duration,
+}
+
+pub(super) struct Finder {
+    reader: Arc<StateReader>,
+    desk: Desk,
+    pub(super) agenda: Agenda,
+    crawl: Option<Crawl>,
+    /// Crawls that have begun.
+    pub(super) crawl_count: u64,
+    /// If the last crawl had no room for all blocks that several files share, the next crawl goes on at this
+    /// block.
+    shared_from: Option<BlockId>,
+    /// Some file waits for a directory to adopt it.
+    has_unadopted: bool,
+    /// Files with several names that may follow the policy of the wrong directory. `None` stands for all
+    /// files with several names.
+    doubtful: Option<BTreeSet<InodeId>>,
+    /// Files with work: the offset at which the work goes on, and how much is left.
+    files: BTreeMap<InodeId, (u64, Amount)>,
+    /// Files take turns: the next batch begins with this one.
+    turn: InodeId,
+    shared: VecDeque<Rewrite>,
+    /// Time spent reading since the last pause. The next field, `busy`, is the total time spent reading.
+    slice: Duration,
+    busy: Duration,
+}
+
+impl Finder {
+    pub(super) fn new(reader: Arc<StateReader>, desk: Desk, delay: Duration) -> Self {
+        Self {
+            reader,
+            desk,
+            agenda: Agenda::begin(delay, runtime::now()),
+            crawl: None,
+            crawl_count: 0,
+            shared_from: None,
+            has_unadopted: false,
+            doubtful: None,
+            files: BTreeMap::new(),
+            turn: InodeId(0),
+            shared: VecDeque::new(),
+            slice: Duration::ZERO,
+            busy: Duration::ZERO,
+        }
+    }
+
+    /// True while a crawl can go on.
+    pub(super) fn is_crawling(&self) -> bool {
+        let parts = || self.shared.iter().map(|rewrite| rewrite.parts.len()).sum::<usize>();
+        self.crawl.is_some() && self.files.len().max(parts()) < QUEUED_MAX
+    }
+
+    /// The work in the queues.
+    pub(super) fn left(&self) -> Amount {
+        let block_count = self.files.values().map(|(_, amount)| amount.block_count).sum();
+        let mut left = Amount { block_count, len: self.files.values().map(|(_, amount)| amount.len).sum() };
+        self.shared.iter().for_each(|rewrite| left.add(rewrite.len));
+        left
+    }
+
+    /// Asks for a crawl that checks anew which directory's policy each file follows.
+    pub(super) fn doubt_all(&mut self) {
+        self.doubtful = None;
+        self.agenda.want_crawl(runtime::now());
+    }
+
+    /// Notes the changes in `changed`, and scans the files that are due.
+    pub(super) async fn search(&mut self, changed: Changed) -> Result<(), RpcError> {
+        let now = runtime::now();
+        changed.files.iter().for_each(|file| self.agenda.note_change(*file, now));
+        let mut is_in_doubt = changed.has_new_policy || changed.is_incomplete;
+        for (from, to) in changed.moves {
+            is_in_doubt = is_in_doubt || !self.read(|view| rewrite::have_same_policy(view, from, to)).await?;
+        }
+        if let Some(doubtful) = &mut self.doubtful {
+            doubtful.extend(changed.relinked);
+            is_in_doubt |= doubtful.len() > QUEUED_MAX;
+        }
+        if is_in_doubt {
+            self.doubt_all();
+        } else if changed.is_thinned {
+            self.agenda.want_crawl(now);
+        }
+        if changed.has_new_policy {
+            self.shared.clear();
+            self.shared_from = None;
+        }
+        let is_done = self.crawl.is_none() && self.shared.is_empty();
+        if changed.has_new_policy || (is_done && self.agenda.begins_crawl(now)) {
+            self.begin_crawl(changed.has_new_policy);
+        }
+        for file in self.agenda.due_files(QUEUED_MAX.saturating_sub(self.files.len()), now) {
+            self.examine(file, None).await?;
+        }
+        for _ in 0..CRAWL_PAGES {
+            if self.is_crawling() {
+                self.crawl_page().await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_crawl(&mut self, is_urgent: bool) {
+        let adopts = std::mem::take(&mut self.has_unadopted) || self.doubtful.is_none();
+        if adopts {
+            self.doubtful = Some(BTreeSet::new());
+        }
+        self.crawl_count += 1;
+        self.crawl = Some(Crawl {
+            after_dentry: adopts.then_some((InodeId(0), Cookie(0))),
+            after_inode: InodeId(0),
+            shared: SharedBlocks::new(self.shared_from.take(), SHARED_MAX),
+            is_urgent,
+            busy: Duration::ZERO,
+        });
+    }
+
+    async fn crawl_page(&mut self) -> Result<(), RpcError> {
+        let Some(mut crawl) = self.crawl.take() else { return Ok(()) };
+        let busy = self.busy;
+        if let Some(after) = crawl.after_dentry {
+            let (step, next) = self.read(|view| rewrite::adoptions(view, after)).await?;
+            self.commit(step).await?;
+            crawl.after_dentry = next;
+        } else {
+            let after = crawl.after_inode;
+            let (files, next) = self.read(|view| rewrite::files_after(view, after)).await?;
+            for file in files {
+                self.examine(file, Some(&mut crawl)).await?;
+            }
+            let Some(next) = next else {
+                self.agenda.crawled(crawl.busy + (self.busy - busy), runtime::now());
+                self.shared_from = crawl.shared.rest;
+                // If this crawl had to leave out some shared blocks, another crawl follows for them.
+                if crawl.shared.rest.is_some() {
+                    self.agenda.want_crawl(runtime::now());
+                }
+                return Ok(());
+            };
+            crawl.after_inode = next;
+        }
+        crawl.busy += self.busy - busy;
+        self.crawl = Some(crawl);
+        Ok(())
+    }
+
+    async fn commit(&self, step: Option<RewriteStep>) -> Result<(), RpcError> {
+        let Some(step) = step else { return Ok(()) };
+        let refused =
+            |error| RpcError::Internal { reason: format!("the namespace refuses the step: {error}") };
+        self.desk.commit(step).await?.map(drop).map_err(refused)
+    }
+
+    /// Scans a file, and queues it if it has work.
+    async fn examine(&mut self, file: InodeId, mut crawl: Option<&mut Crawl>) -> Result<(), RpcError> {
+        let Some(mut scan) = self.begin_scan(file).await? else { return Ok(()) };
+        let mut amount = Amount::default();
+        while let Some(window) = self.read(|view| scan.step(view)).await? {
+            window.rewrite.iter().for_each(|rewrite| amount.add(rewrite.len));
+            for found in window.shared {
+                match &mut crawl {
+                    Some(crawl) => self.shared.extend(crawl.shared.add(found)),
+                    None if found.is_suspect => self.agenda.want_crawl(runtime::now()),
+                    None => {}
+                }
+            }
+        }
+        let can_wait = crawl.is_some_and(|crawl| !crawl.is_urgent) && self.agenda.is_changing(file);
+        if amount.block_count > 0 && !can_wait {
+            self.files.entry(file).or_default().1 = amount;
+        }
+        Ok(())
+    }
+
+    /// Begins the scan of a file. None if the file needs nothing, or if its policy is not certain yet.
+    async fn begin_scan(&mut self, file: InodeId) -> Result<Option<FileScan>, RpcError> {
+        let clock = runtime::wall_clock();
+        let looked = self.read(|view| FileScan::begin(view, file, clock)).await?;
+        let is_adopting = self.crawl.as_ref().is_some_and(|crawl| crawl.after_dentry.is_some());
+        let is_doubtful = is_adopting || self.doubtful.as_ref().is_none_or(|files| files.contains(&file));
+        match looked {
+            Looked::File(scan) if !(scan.is_linked && is_doubtful) => {
+                if let Some(cold_at) = scan.cold_at() {
+                    let wait = Duration::from_nanos(cold_at.0.abs_diff(clock.0));
+                    self.agenda.want_crawl(runtime::now() + wait);
+                }
+                return Ok(Some(scan));
+            }
+            // Before this file can be scanned, a directory must adopt it, and only a crawl does that. So ask
+            // for a crawl. That is not needed if a crawl is adopting files now, because that crawl scans this
+            // file afterwards.
+            Looked::File(_) | Looked::Unadopted if !is_adopting => {
+                self.has_unadopted = true;
+                self.agenda.want_crawl(runtime::now());
+            }
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    /// The next blocks to write. Blocks that belong to a single file are planned anew, from the current
+    /// state.
+    pub(super) async fn batch(&mut self) -> Result<Vec<Rewrite>, RpcError> {
+        let mut batch: Vec<Rewrite> = self.shared.drain(..self.shared.len().min(BATCH_BLOCKS / 2)).collect();
+        let mut part_count = 0;
+        while let Some((&file, &(offset, mut left))) =
+            self.files.range(self.turn..).next().or(self.files.first_key_value())
+        {
+            self.files.remove(&file);
+            self.turn = file.next();
+            let Some(mut scan) = self.begin_scan(file).await? else { continue };
+            scan.offset = offset;
+            while let Some(window) = self.read(|view| scan.step(view)).await? {
+                let Some(rewrite) = window.rewrite else { continue };
+                left.block_count = left.block_count.saturating_sub(1);
+                left.len = left.len.saturating_sub(rewrite.len.into());
+                part_count += rewrite.parts.len();
+                batch.push(rewrite);
+                if batch.len() >= BATCH_BLOCKS || part_count >= BATCH_PARTS {
+                    self.files.insert(file, (scan.offset, left));
+                    return Ok(batch);
+                }
+            }
+        }
+        Ok(batch)
+    }
+
+    async fn read<R>(&mut self, page: impl FnOnce(&dyn View) -> Result<R, ViewError>) -> Result<R, RpcError> {
+        if self.slice >= SLICE {
+            runtime::sleep(std::mem::take(&mut self.slice) * PAUSE_FACTOR).await;
+        }
+        let began = runtime::now();
+        let read = self.reader.read(|view, _| page(view));
+        let took = began.elapsed();
+        (self.slice, self.busy) = (self.slice + took, self.busy + took);
+        read
+    }
+}

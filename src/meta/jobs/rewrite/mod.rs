@@ -1,0 +1,272 @@
+//! The rewriter: the job that moves ranges of files into new blocks, to compact the files and to
+//! carry out their policies (decision 0032).
+//!
+//! Every server offers to run it, and the leader picks one (`post`, `desk`). `agenda` says when files are
+//! scanned, `finder` scans them, and `copier` writes the new blocks. Holds: the rewriter may be dropped at
+//! any moment; blocks that it has not swapped in are reclaimed after its session ends.
+
+mod agenda;
+mod copier;
+mod desk;
+mod finder;
+mod post;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+pub(crate) use self::copier::Tools;
+use self::copier::{Copier, Outcome};
+pub(crate) use self::desk::Desk;
+use self::finder::{Amount, Finder};
+pub(crate) use self::post::Post;
+use self::post::SILENCE_MAX;
+use crate::client::{Client, ClientOptions};
+use crate::division::Errand;
+use crate::namespace;
+use crate::namespace::rewrite::{Changed, Rewrite};
+use crate::runtime::{self, Failures, Instant, StopSignal, Task};
+use crate::types::{Epoch, InodeId, Job, Level, LogIndex, MetaNode, Policy, ROOT_INODE, StorageClass};
+use crate::wire::RpcError;
+use crate::wire::status::WorkStatus;
+
+/// Pause between two rounds without work.
+const TICK: Duration = Duration::from_millis(250);
+/// Blocks that are copied at a time: reading, writing and swapping overlap.
+const IN_FLIGHT: usize = 4;
+/// A transfer is given up if it makes no progress for this long.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The line of a rewriter that has found no work yet.
+pub(crate) fn idle_line() -> WorkStatus {
+    WorkStatus { name: Job::Rewrite.name().into(), state: "idle".into(), ..WorkStatus::default() }
+}
+
+/// Keeps offering this server to the leader, and runs a rewriter while the server has the job. `delay` is how
+/// long a file must be unchanged before it is rewritten.
+pub(crate) async fn offer(tools: Tools, own: MetaNode, delay: Duration, stop: StopSignal) {
+    let (shown, mut line) = watch::channel(idle_line());
+    let (mut running, mut needed, mut until) = (None::<Task<()>>, LogIndex(0), None);
+    while !stop.is_stopping() {
+        let is_running = running.is_some();
+        let offered = runtime::timeout(SILENCE_MAX, async {
+            // A new state of the job is reported at once, its figures with the next tick.
+            let _ = runtime::timeout(TICK, line.changed()).await;
+            // A server that lags makes no offer, and so loses the job.
+            tools.desk.consensus.wait_applied(needed, runtime::now() + SILENCE_MAX).await?;
+            let json = is_running.then(|| serde_json::to_string(&*line.borrow())).transpose();
+            tools
+                .desk
+                .ask(Errand::Offer(json.map_err(|e| RpcError::Internal { reason: e.to_string() })?))
+                .await
+        });
+        // A dropped offer is harmless: the leader gives the job away when no other follows.
+        tokio::select! {
+            () = stop.stopped() => until = None,
+            answer = offered => match answer {
+                Ok(Ok(told)) => {
+                    needed = told.index;
+                    until = told.has_job.then(|| runtime::now() + SILENCE_MAX);
+                }
+                failed => logs::debug!(?failed, "the offer to rewrite has no answer"),
+            },
+        }
+        let has_job = !stop.is_stopping() && until.is_some_and(|until| runtime::now() < until);
+        if has_job && !is_running {
+            logs::info!("this server now rewrites files");
+            *tools.state.changed() = Some(Changed::default());
+            let rewriter = Rewriter::new(tools.clone(), own.clone(), shown.clone(), delay);
+            running = Some(runtime::spawn("rewriter", Box::pin(rewriter.run())));
+        } else if let Some(mut rewriter) = running.take_if(|_| !has_job) {
+            rewriter.cancel().await;
+            *tools.state.changed() = None;
+            logs::info!("this server no longer rewrites files");
+        }
+    }
+}
+
+/// The rewriter, while this server has the job.
+struct Rewriter {
+    tools: Tools,
+    own: MetaNode,
+    finder: Finder,
+    /// Connected only while there is work.
+    client: Option<Client>,
+    /// The moment from which the rate limit allows the next block. Each [`Copier`] borrows this field and
+    /// `refusing`.
+    next_at: Mutex<Instant>,
+    refusing: Mutex<BTreeMap<StorageClass, String>>,
+    /// The count of crawls and the epoch of the map, both as of the last round. When either changes,
+    /// `refusing` is cleared.
+    seen: (u64, Epoch),
+    progress: Progress,
+}
+
+/// The job's line in the table of background work.
+struct Progress {
+    shown: watch::Sender<WorkStatus>,
+    line: WorkStatus,
+    /// The work that has failed or waits. The next crawl finds it again.
+    stuck: Amount,
+    failures: Failures,
+}
+
+impl Progress {
+    fn failed(&mut self, error: String) {
+        if let Some(failures) = self.failures.failed(&error) {
+            logs::warn!(%error, failures, "a rewrite failed and is tried again later");
+        }
+        self.line.error_count += 1;
+        self.line.last_error = error;
+    }
+
+    fn show(&mut self, left: Amount, is_running: bool) {
+        let line = &mut self.line;
+        let resting = if line.waits_for.is_empty() { "idle" } else { "waiting" };
+        line.state = if is_running { "running" } else { resting }.into();
+        (line.blocks_left, line.bytes_left) =
+            (left.block_count + self.stuck.block_count, left.len + self.stuck.len);
+        line.seconds_left = line.bytes_left.checked_div(line.rate);
+        self.shown.send_if_modified(|shown| std::mem::replace(shown, line.clone()).state != line.state);
+    }
+}
+
+impl Rewriter {
+    fn new(tools: Tools, own: MetaNode, shown: watch::Sender<WorkStatus>, delay: Duration) -> Self {
+        Self {
+            finder: Finder::new(tools.reader.clone(), tools.desk.clone(), delay),
+            tools,
+            own,
+            client: None,
+            next_at: Mutex::new(runtime::now()),
+            refusing: Mutex::default(),
+            seen: (0, Epoch(0)),
+            progress: Progress {
+                shown,
+                line: idle_line(),
+                stuck: Amount::default(),
+                failures: Failures::new(),
+            },
+        }
+    }
+
+    /// Runs rounds until the future is dropped.
+    async fn run(mut self) {
+        self.progress.show(Amount::default(), false);
+        loop {
+            match self.round().await {
+                Ok(true) => {
+                    runtime::yield_now().await;
+                    continue;
+                }
+                Ok(false) => {}
+                Err(error) => {
+                    // The failed round may have lost changes or work, so crawl everything.
+                    self.finder.doubt_all();
+                    // A restore, or a change of leader or rewriter, is no failure of the job.
+                    if !matches!(error, RpcError::NotReady { .. } | RpcError::NoLeader | RpcError::LeaderLost)
+                    {
+                        self.progress.failed(error.to_string());
+                    }
+                }
+            }
+            self.progress.line.rate = 0;
+            self.progress.show(self.finder.left(), false);
+            if let Some(client) = self.client.take() {
+                client.close().await;
+            }
+            runtime::sleep(TICK).await;
+        }
+    }
+
+    /// Runs one round. Returns true if the next round may find more work at once.
+    async fn round(&mut self) -> Result<bool, RpcError> {
+        if self.tools.reader.level()? < Level::POLICIES {
+            return Ok(false);
+        }
+        let (epoch, orders, root) = self.tools.reader.read(|view, epoch| {
+            Ok((epoch, namespace::orders(view)?, namespace::policy_of(view, ROOT_INODE)?))
+        })?;
+        let has_policies = !root.is_uniform || root.own != Policy::default();
+        let changed = self.tools.state.changed().as_mut().map(|changed| {
+            let has_policies = has_policies || changed.has_new_policy;
+            std::mem::replace(changed, Changed { has_policies, ..Changed::default() })
+        });
+        self.finder.search(changed.unwrap_or_default()).await?;
+        let seen = std::mem::replace(&mut self.seen, (self.finder.crawl_count, epoch));
+        if seen != self.seen {
+            self.refusing.lock().clear();
+        }
+        if seen.0 != self.seen.0 {
+            (self.progress.stuck, self.progress.line.waits_for) = Default::default();
+        } else if seen != self.seen && self.progress.stuck.block_count > 0 {
+            // Allow the next crawl at once: the server that the work waits for may be back.
+            self.finder.agenda.crawled(Duration::ZERO, runtime::now());
+        }
+        let batch =
+            if orders.paused.contains(&Job::Rewrite) { Vec::new() } else { self.finder.batch().await? };
+        if batch.is_empty() {
+            self.progress.show(self.finder.left(), self.finder.is_crawling());
+            return Ok(self.finder.is_crawling());
+        }
+        self.copy(batch).await.map(|()| true)
+    }
+
+    async fn connect(&self) -> Result<Client, RpcError> {
+        let label = format!("rewriter of {}", self.own.node);
+        let options = ClientOptions { label, call_timeout: CALL_TIMEOUT, ..ClientOptions::default() };
+        let (servers, key) = (std::slice::from_ref(&self.own.address), self.tools.desk.peers.key().cloned());
+        let connected = Box::pin(Client::connect_with_key(servers, options, key)).await;
+        connected
+            .map_err(|error| RpcError::Internal { reason: format!("the rewriter cannot connect: {error}") })
+    }
+
+    async fn copy(&mut self, batch: Vec<Rewrite>) -> Result<(), RpcError> {
+        let mut left = self.finder.left();
+        batch.iter().for_each(|rewrite| left.add(rewrite.len));
+        let client = match self.client.take() {
+            Some(client) => client,
+            None => self.connect().await?,
+        };
+        let Self { tools, finder, next_at, refusing, progress, .. } = self;
+        let map = tools.reader.read(|view, _| namespace::map(view))?;
+        let copier = &Copier { tools, client: self.client.insert(client), map, next_at, refusing };
+        let carry_out = |rewrite: Rewrite| async move {
+            let files: BTreeSet<InodeId> = rewrite.parts.iter().map(|part| part.inode).collect();
+            (files, rewrite.len, copier.carry_out(rewrite).await)
+        };
+        let mut outcomes = stream::iter(batch).map(carry_out).buffer_unordered(IN_FLIGHT);
+        let (began, mut done_len) = (runtime::now(), 0);
+        progress.show(left, true);
+        while let Some((files, len, outcome)) = outcomes.next().await {
+            (left.block_count, left.len) = (left.block_count - 1, left.len - u64::from(len));
+            let waits_for = match outcome? {
+                Outcome::Done => {
+                    done_len += u128::from(len);
+                    None
+                }
+                Outcome::Outdated => None,
+                Outcome::Waits(needed) => Some(needed),
+                Outcome::Failed(error) => {
+                    progress.failed(error);
+                    Some("another attempt, because a rewrite has failed: see the last error".into())
+                }
+            };
+            if let Some(waits_for) = waits_for {
+                progress.stuck.add(len);
+                progress.line.waits_for = waits_for;
+                finder.agenda.want_crawl(runtime::now());
+            } else {
+                // Check these files again later, because the swap may have skipped some or all ranges.
+                files.into_iter().for_each(|file| finder.agenda.note_change(file, runtime::now()));
+            }
+            let rate = done_len * 1000 / began.elapsed().as_millis().max(1);
+            progress.line.rate = u64::try_from(rate).unwrap_or(u64::MAX);
+            progress.show(left, true);
+        }
+        Ok(())
+    }
+}

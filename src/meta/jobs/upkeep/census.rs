@@ -1,0 +1,86 @@
+//! A census: the sizes of all groups, and how much of each is retained only for dumps.
+//!
+//! Holds: a census only guides choices and messages, so updates may go on while it is taken.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use indicatif::HumanBytes;
+
+use crate::namespace::{self, rewrite};
+use crate::placement::Size;
+use crate::reads::reader::StateReader;
+use crate::runtime::{self, Instant};
+use crate::types::{BlockRef, ClusterMap, GroupId, LogIndex, StorageClass};
+use crate::wire::RpcError;
+
+/// Blocks that are counted in one read of the state.
+const PAGE: usize = 1024;
+/// A census stays valid for its own duration multiplied by this factor, but at least for [`TTL_MIN`].
+const REST: u32 = 50;
+const TTL_MIN: Duration = Duration::from_secs(1);
+
+pub(super) struct Census {
+    /// All blocks.
+    pub(super) sizes: BTreeMap<GroupId, Size>,
+    /// The blocks that files refer to.
+    pub(super) of_files: BTreeMap<GroupId, Size>,
+    /// The other blocks.
+    retained: BTreeMap<GroupId, Size>,
+    good_until: Instant,
+    /// The log index at which the count began.
+    pub(super) index: LogIndex,
+}
+
+impl Census {
+    pub(super) async fn take(reader: &StateReader) -> Result<Self, RpcError> {
+        let (began, index) = (runtime::now(), reader.read_at(|index, _, _| Ok(index))?);
+        let (mut sizes, mut of_files, mut retained, mut after) = Default::default();
+        loop {
+            after = reader.read(|view, _| {
+                let (page, retains) = (namespace::blocks(view, after, PAGE)?, rewrite::retains_blocks(view)?);
+                for block in &page {
+                    let is_retained = retains && namespace::is_only_retained(view, block.id)?;
+                    add(&mut sizes, block);
+                    add(if is_retained { &mut retained } else { &mut of_files }, block);
+                }
+                Ok(page.get(PAGE - 1).map(|block| block.id))
+            })?;
+            if after.is_none() {
+                let good_until = runtime::now() + (began.elapsed() * REST).max(TTL_MIN);
+                return Ok(Self { sizes, of_files, retained, good_until, index });
+            }
+            runtime::yield_now().await;
+        }
+    }
+
+    /// True if the census was taken lately, or nothing has changed since.
+    pub(super) fn is_good(&self, reader: &StateReader) -> bool {
+        runtime::now() < self.good_until
+            || reader.read_at(|index, _, _| Ok(index == self.index)).unwrap_or(false)
+    }
+
+    /// True if a file has a block of `class`.
+    pub(super) fn is_used(&self, class: StorageClass) -> bool {
+        self.of_files.range(class.group_ids()).next().is_some()
+    }
+
+    /// Says how much is retained only for dumps, and how to free it; `None` if nothing is.
+    pub(super) fn retained_note(&self, map: &ClusterMap) -> Option<String> {
+        let count: u64 = self.retained.values().map(|size| size.block_count).sum();
+        let stored = self.retained.iter().map(|(group, size)| size.len * map.width(group.class()) as u64);
+        (count > 0).then(|| {
+            format!(
+                "old blocks of rewritten files are retained for dumps ({count} in all, {}): they are freed \
+                 after two more runs of `pohmelfs dump FILE`, or after eight days",
+                HumanBytes(stored.sum())
+            )
+        })
+    }
+}
+
+fn add(sizes: &mut BTreeMap<GroupId, Size>, block: &BlockRef) {
+    let size = sizes.entry(block.group).or_default();
+    size.block_count += 1;
+    size.len += u64::from(block.stored_len());
+}

@@ -1,0 +1,305 @@
+//! The leader's part of the upkeep: it begins and ends moves of groups, and removes drained servers.
+//!
+//! `leading` runs [`Upkeep::run`] while this server leads; `service` passes on reports and orders. `table`
+//! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status,
+//! `census` counts the blocks, `settled` says when a round would only repeat the last one.
+//! Holds: everything that must outlive this leader is in the map and in the orders; no decision here deletes
+//! a replica (decision 0027).
+//! Not here: the choice of moves (`placement`), and copying (`data`).
+
+mod census;
+mod orders;
+mod policies;
+mod progress;
+mod settled;
+mod table;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use self::census::Census;
+use self::settled::{Inputs, Settled};
+pub(crate) use self::table::Patience;
+use self::table::Table;
+use crate::namespace::{self, Op};
+use crate::placement::{self, Facts, Plan};
+use crate::reads::reader::StateReader;
+use crate::runtime::{self, Failures};
+use crate::types::{ClusterMap, Epoch, FsError, Group, GroupId, Level, Orders, StorageClass, UpkeepStep};
+use crate::updates::proposer::Proposer;
+use crate::wire::RpcError;
+use crate::wire::status::{UpkeepStatus, WorkStatus};
+use crate::wire::upkeep::{Duties, Order, Ordered, Report};
+
+/// Pause between two rounds: about as long as between two reports of a server.
+const ROUND_PAUSE: Duration = Duration::from_millis(300);
+/// After each round comes an extra pause: the duration of the round, multiplied by this factor. The pause
+/// matters in large clusters, where a round takes long.
+const ROUND_REST: u32 = 10;
+/// Maximum number of groups in one command. Such a command takes a few tens of KiB.
+const GROUPS_MAX: usize = 1024;
+
+/// The upkeep during one term of a leader.
+pub(crate) struct Upkeep {
+    reader: Arc<StateReader>,
+    proposer: Proposer,
+    table: Mutex<Table>,
+    census: Mutex<Option<Arc<Census>>>,
+    /// True if an operator's order waits for a census.
+    wants_census: AtomicBool,
+    /// Held from reading the map until the steps that follow from it are committed.
+    deciding: tokio::sync::Mutex<()>,
+    /// The status of the moves, as of the last round.
+    moves: Mutex<Vec<WorkStatus>>,
+    /// The storage classes that the last round found to be used by no file.
+    unused: Mutex<Vec<StorageClass>>,
+    /// The status of the rewriter.
+    rewrite: Mutex<Option<WorkStatus>>,
+}
+
+impl Upkeep {
+    pub(crate) fn new(reader: Arc<StateReader>, proposer: Proposer, patience: Patience) -> Self {
+        Self {
+            reader,
+            proposer,
+            table: Mutex::new(Table::begin(runtime::now(), patience)),
+            census: Mutex::default(),
+            wants_census: AtomicBool::new(false),
+            deciding: tokio::sync::Mutex::default(),
+            moves: Mutex::default(),
+            unused: Mutex::default(),
+            rewrite: Mutex::default(),
+        }
+    }
+
+    /// Runs rounds until the future is dropped.
+    pub(crate) async fn run(&self) {
+        let (failures, mut settled) = (Failures::new(), None);
+        loop {
+            runtime::sleep(ROUND_PAUSE).await;
+            match self.round(&mut settled).await {
+                Ok(took) => runtime::sleep(took * ROUND_REST).await,
+                // The cluster is being restored.
+                Err(RpcError::NotReady { .. }) => {}
+                Err(error) => {
+                    if let Some(failures) = failures.failed(&error) {
+                        logs::warn!(%error, failures, "an upkeep step failed: the leader will plan again");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Notes the report of a data server, and tells it what to do.
+    pub(crate) fn report(&self, report: Report) -> Result<Duties, RpcError> {
+        let (map, orders) = self.state()?;
+        let mut table = self.table.lock();
+        let compare_at = table.compare_at(report.node);
+        if map.data.contains_key(&report.node) {
+            table.heard(report, runtime::now());
+        }
+        Ok(Duties { compare_at, rate_max: orders.rate_max, paused: orders.paused.clone() })
+    }
+
+    /// Commits the order of an operator, or says why not.
+    pub(crate) async fn order(&self, order: Order) -> Result<Ordered, RpcError> {
+        let _deciding = self.deciding.lock().await;
+        let (map, mut facts) = self.facts()?;
+        let census = self.census().filter(|_| self.table.lock().knows_all(&map, runtime::now()));
+        if let Some(census) = &census {
+            facts.sizes = census.sizes.clone();
+        } else if matches!(order, Order::Drain(..) | Order::Policy { .. } | Order::Class(_)) {
+            self.wants_census.store(true, Relaxed);
+            return Ok(Ordered::Later);
+        }
+        let (groups, step) = match orders::judge(order, &map, facts.clone()) {
+            Ok(Some(steps)) => steps,
+            Ok(None) => return Ok(Ordered::Already),
+            Err(_) if self.table.lock().awaits_servers(&map, runtime::now()) => return Ok(Ordered::Later),
+            Err(reason) => {
+                return Ok(Ordered::Refused(match census {
+                    Some(census) => orders::explain(reason, order, &map, facts, &census),
+                    None => reason,
+                }));
+            }
+        };
+        if !(self.regroup(map.epoch, &groups).await? && self.commit(step).await?) {
+            return Ok(Ordered::Later);
+        }
+        logs::info!(?order, "an operator's order is committed");
+        Ok(Ordered::Done)
+    }
+
+    /// Sets the line of the rewriter in the status.
+    pub(crate) fn show_rewrite(&self, line: WorkStatus) {
+        *self.rewrite.lock() = Some(line);
+    }
+
+    /// The status of the cluster's policy and of all background work. `None` while the state cannot be read.
+    pub(crate) fn status(&self) -> Option<UpkeepStatus> {
+        let (map, orders) = self.state().ok()?;
+        let mut work = self.moves.lock().clone();
+        work.extend(self.rewrite.lock().clone());
+        work.extend(progress::of_workers(&map, &self.table.lock()));
+        progress::mark_paused(&mut work, &orders.paused);
+        Some(UpkeepStatus {
+            replicas: map.layout.replica_count,
+            write_rule: map.layout.durable_min,
+            rate_max: orders.rate_max,
+            unused_classes: self.unused.lock().iter().map(ToString::to_string).collect(),
+            draining: orders.drains.keys().map(|node| node.0).collect(),
+            work,
+        })
+    }
+
+    /// Says how much is retained for dumps; `None` if nothing is, or while the state cannot be read.
+    pub(crate) fn retained_note(&self) -> Option<String> {
+        let (census, map) = (self.census.lock().clone()?, self.reader.map().ok()?);
+        census.retained_note(&map).filter(|_| self.retains().unwrap_or(false))
+    }
+
+    fn retains(&self) -> Result<bool, RpcError> {
+        self.reader.read(|view, _| namespace::rewrite::retains_blocks(view))
+    }
+
+    /// Ends the moves that are complete, and begins the next ones. Returns the time that it took to decide.
+    async fn round(&self, settled: &mut Option<Settled>) -> Result<Duration, RpcError> {
+        if self.reader.level()? < Level::UPKEEP {
+            *self.moves.lock() = progress::before_upgrade();
+            return Ok(Duration::ZERO);
+        }
+        let (map, facts) = self.facts()?;
+        let inputs = self.inputs(&map, &facts)?;
+        let is_same =
+            settled.as_ref().is_some_and(|last| last.holds(&inputs, self.census().map(|c| c.index)));
+        if is_same && !self.wants_census.load(Relaxed) {
+            return Ok(Duration::ZERO);
+        }
+        *settled = None;
+        let has_work = self.has_work(&map, &facts);
+        // The status needs a census too: for retained blocks, and to know whether files use an exposed code.
+        let is_exposed = |class| placement::exposure(&map, class).is_some();
+        let counts = has_work || inputs.retains || map.classes().into_iter().any(is_exposed);
+        let is_wanted = self.wants_census.swap(false, Relaxed);
+        let census = match self.census() {
+            None if is_wanted || counts => Some(self.count().await?),
+            census => census,
+        };
+        let _deciding = self.deciding.lock().await;
+        let began = runtime::now();
+        let (map, mut facts) = self.facts()?;
+        let used = self.inputs(&map, &facts)?;
+        let knows_all = used.knows_all;
+        let may_plan = has_work && knows_all;
+        let counted = map.classes().into_iter().filter(|class| counts && *class != StorageClass::DEFAULT);
+        facts.sizes = census.as_ref().map(|census| census.sizes.clone()).unwrap_or_default();
+        *self.unused.lock() =
+            counted.filter(|class| census.as_ref().is_some_and(|c| !c.is_used(*class))).collect();
+        let mut plan = if may_plan { placement::plan(&map, &facts) } else { Plan::default() };
+        let (ended, drained) = {
+            let mut table = self.table.lock();
+            *self.moves.lock() = progress::of_moves(&map, &facts, &plan, &table);
+            table.expect(&plan.moves);
+            (table.ended(&map), table.drained(&map, &facts))
+        };
+        // The groups of the default class are not formed here but in the module `leader`, because data
+        // servers of older releases may join them.
+        let classes = map.classes().into_iter().filter(|class| knows_all && *class != StorageClass::DEFAULT);
+        let formed: Vec<_> = classes.flat_map(|class| orders::new_groups(&map, &facts, class)).collect();
+        let took = began.elapsed();
+        if let Some(node) = drained {
+            if self.commit(UpkeepStep::Remove { epoch: map.epoch, node }).await? {
+                logs::info!(%node, "a drained data server is removed");
+            }
+            return Ok(took);
+        }
+        let step_count = ended.len() + plan.moves.len() + plan.splits.len() + formed.len();
+        if used == inputs && step_count == 0 {
+            *settled = Some(Settled { inputs, has_work, census: census.filter(|_| counts).map(|c| c.index) });
+        }
+        // Only an empty group may lose members. The last count of blocks may be minutes old, so count again.
+        let shrinks = |new: &Group| new.members.len() < map.members(new.group).count();
+        if plan.moves.iter().any(shrinks) {
+            let census = self.count().await?;
+            plan.moves.retain(|moved| !(shrinks(moved) && census.sizes.contains_key(&moved.group)));
+        }
+        plan.moves.retain(|moved| !ended.iter().any(|group| group.group == moved.group));
+        self.regroup(map.epoch, &[ended, plan.moves, formed].concat()).await?;
+        for (group, part_count) in plan.splits {
+            *self.census.lock() = None;
+            self.commit(UpkeepStep::Split { group, part_count }).await?;
+            logs::info!(%group, part_count, "a group is split");
+        }
+        Ok(took)
+    }
+
+    fn has_work(&self, map: &ClusterMap, facts: &Facts) -> bool {
+        // A group with too few running members is a problem only if it has blocks. A census is needed to find
+        // out whether it has any.
+        let is_short = |group: &GroupId| {
+            let running = || map.members(*group).filter(|member| member.state.answers()).count();
+            group.class().width().is_some_and(|width| running() < width.into())
+        };
+        facts.is_uneven()
+            || map.groups.keys().any(is_short)
+            || self.table.lock().has_moves()
+            || !facts.jobs(map).is_empty()
+    }
+
+    fn inputs(&self, map: &ClusterMap, facts: &Facts) -> Result<Inputs, RpcError> {
+        let retains = self.retains()?;
+        Ok(Inputs::of(map, facts, &self.table.lock(), retains, runtime::now()))
+    }
+
+    fn state(&self) -> Result<(Arc<ClusterMap>, Orders), RpcError> {
+        self.reader.read(|view, epoch| Ok((self.reader.map_of(view, epoch)?, namespace::orders(view)?)))
+    }
+
+    /// The cluster map, and the [`Facts`] for planning. The sizes of the groups are not filled in.
+    fn facts(&self) -> Result<(Arc<ClusterMap>, Facts), RpcError> {
+        let (map, orders) = self.state()?;
+        let facts = self.table.lock().observe(&map, orders, runtime::now(), runtime::wall_clock());
+        Ok((map, facts))
+    }
+
+    /// The last census, if it is still good.
+    fn census(&self) -> Option<Arc<Census>> {
+        let census = self.census.lock().clone();
+        census.filter(|census| census.is_good(&self.reader))
+    }
+
+    /// Takes a new census.
+    async fn count(&self) -> Result<Arc<Census>, RpcError> {
+        let census = Arc::new(Census::take(&self.reader).await?);
+        *self.census.lock() = Some(census.clone());
+        Ok(census)
+    }
+
+    /// Commits new members of groups. False if something else has changed the map since `epoch`.
+    async fn regroup(&self, mut epoch: Epoch, groups: &[Group]) -> Result<bool, RpcError> {
+        for groups in groups.chunks(GROUPS_MAX) {
+            if !self.commit(UpkeepStep::Regroup { epoch, groups: groups.to_vec() }).await? {
+                return Ok(false);
+            }
+            for Group { group, members } in groups {
+                logs::info!(%group, ?members, "the members of a group changed");
+            }
+            epoch = epoch.next();
+        }
+        Ok(true)
+    }
+
+    /// Commits a step. Returns false if the step was decided on an older map.
+    async fn commit(&self, step: UpkeepStep) -> Result<bool, RpcError> {
+        match self.proposer.submit(Op::Upkeep(step)).await? {
+            Ok(_) => Ok(true),
+            Err(FsError::Busy) => Ok(false),
+            Err(error) => {
+                Err(RpcError::Internal { reason: format!("the namespace refuses the step: {error}") })
+            }
+        }
+    }
+}

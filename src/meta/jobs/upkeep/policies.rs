@@ -1,0 +1,130 @@
+//! Judges and commits the policies of directories.
+//!
+//! Holds: a policy is committed only after its classes have groups. Not here: converting the files
+//! (`meta/jobs/rewrite`).
+
+use std::time::Duration;
+
+use indicatif::HumanBytes;
+
+use super::Upkeep;
+use crate::namespace::{self, Op};
+use crate::runtime;
+use crate::types::{
+    Cookie, Cred, Erasure, FileKind, FilesOrder, FsError, INLINE_LEN_MAX, InodeId, Policy, Query, QueryReply,
+    ROOT_INODE, RewriteStep,
+};
+use crate::wire::RpcError;
+use crate::wire::upkeep::{Order, Ordered};
+
+/// The longest time for adding up the sizes of the files below a directory. If the walk ends early and its
+/// sum is too low, the policy may be accepted without enough room; the rewriter then waits for room.
+const WALK_MAX: Duration = Duration::from_millis(500);
+/// Entries that are read under one lock.
+const PAGE: u32 = 128;
+
+impl Upkeep {
+    /// Commits an operator's order about files or about groups, or returns the reason for refusing it.
+    pub(crate) async fn take_order(&self, order: Order) -> Result<Ordered, RpcError> {
+        let Order::Files(order) = order else { return self.order(order).await };
+        if let FilesOrder::Policy { dir, new, .. } = order
+            && let Some(answer) = self.prepare(dir, new).await?
+        {
+            return Ok(answer);
+        }
+        Ok(match self.proposer.submit(Op::Rewrite(RewriteStep::Order(order))).await? {
+            Ok(_) => {
+                logs::info!(?order, "an operator's order is committed");
+                Ordered::Done
+            }
+            Err(FsError::Busy) => {
+                Ordered::Refused("the policy has just been changed: repeat the command".into())
+            }
+            Err(error) => Ordered::Refused(format!("the directory cannot get a policy: {error}")),
+        })
+    }
+
+    /// Forms the groups that the policy needs. Returns `None` if the policy may be committed now, and
+    /// otherwise the answer for the operator.
+    async fn prepare(&self, dir: InodeId, new: Policy) -> Result<Option<Ordered>, RpcError> {
+        let refused = |reason| Ok(Some(Ordered::Refused(reason)));
+        let (old, map) =
+            self.reader.read(|view, _| Ok((namespace::policy_of(view, dir)?, namespace::map(view)?)))?;
+        if old.own == new {
+            return Ok(Some(Ordered::Already));
+        }
+        if let Err(reason) = new.check() {
+            return refused(reason);
+        }
+        if dir == ROOT_INODE && new.replica_count.or(new.durable_min).is_some() {
+            return refused(
+                "the root directory takes its replicas and write rule from the cluster: change the \
+                 cluster's policy"
+                    .into(),
+            );
+        }
+        let [had, count] = [old.own, new].map(|own| own.or(old.inherited).layout(map.layout).replica_count);
+        if let Some(rule) =
+            new.durable_min.filter(|rule| *rule > count && new.durable_min != old.own.durable_min)
+        {
+            return refused(format!(
+                "a write rule of {rule} is not possible with {count} replicas: choose 1 to {count}"
+            ));
+        }
+        if count > had {
+            let spaces = || {
+                map.data.values().filter(|server| server.state.takes_blocks()).map(|server| server.capacity)
+            };
+            let free = spaces().map(|space| space.free).fold(0, u64::saturating_add);
+            let total = spaces().map(|space| space.total).fold(0, u64::saturating_add);
+            // Clones and reserved ranges count as used, but take no space. So limit the sum to what the data
+            // servers really hold.
+            let used = self.used_below(dir).await?.min(total.saturating_sub(free) / u64::from(had.max(1)));
+            let more = used.saturating_mul((count - had).into());
+            if more > free {
+                let [used, more, free] = [used, more, free].map(HumanBytes);
+                let retained =
+                    self.retained_note().map_or_else(String::new, |note| format!(". Also, {note}"));
+                return refused(format!(
+                    "keeping {count} replicas of {used} needs another {more}, but the data servers have \
+                     only {free} free. Add a data server, or remove files{retained}"
+                ));
+            }
+        }
+        let coded = match new.erasure {
+            Some(Erasure::On { class, .. }) if new.erasure != old.own.erasure => Some(class),
+            _ => None,
+        };
+        for class in coded.into_iter().chain((new.class() != old.own.class()).then_some(new.class())) {
+            if let answer @ (Ordered::Later | Ordered::Refused(_)) = self.order(Order::Class(class)).await? {
+                return Ok(Some(answer));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Adds up the bytes of the files that inherit their number of replicas from the directory `top`. The
+    /// walk through the tree stops after [`WALK_MAX`], so the sum may be too low.
+    async fn used_below(&self, top: InodeId) -> Result<u64, RpcError> {
+        let (began, mut used, mut pending) = (runtime::now(), 0_u64, vec![(top, Cookie(0))]);
+        while let Some((inode, after)) = pending.pop().filter(|_| began.elapsed() < WALK_MAX) {
+            let listed = self.reader.read(|view, _| {
+                if inode != top && namespace::policy_of(view, inode)?.own.replica_count.is_some() {
+                    return Ok(None);
+                }
+                Ok(namespace::query(view, &Cred::root(), &Query::List { inode, after, limit: PAGE })?.ok())
+            })?;
+            let Some(QueryReply::Listed { entries, end }) = listed else { continue };
+            pending.extend(entries.last().filter(|_| !end).map(|last| (inode, last.cookie)));
+            for attr in entries.iter().map(|entry| &entry.seen.attr) {
+                if attr.kind == FileKind::Dir {
+                    pending.push((attr.inode, Cookie(0)));
+                } else if attr.used > INLINE_LEN_MAX as u64 {
+                    used = used.saturating_add(attr.used / u64::from(attr.nlink.max(1)));
+                }
+            }
+            runtime::yield_now().await;
+        }
+        Ok(used)
+    }
+}

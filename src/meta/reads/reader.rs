@@ -1,0 +1,145 @@
+//! Reads the applied state for all parts of the server that answer requests.
+//!
+//! Holds: nothing is answered from a partly restored state; the cluster map is decoded once for each epoch.
+//! Not here: whether the state is new enough for an answer (`linearizer`).
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::RwLock;
+
+use crate::namespace::{self, View, ViewError};
+use crate::state::State;
+use crate::types::{ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, Query};
+use crate::wire::RpcError;
+use crate::wire::message::MetaReply;
+use crate::wire::owners::OwnerReply;
+
+/// The reason that a server gives when it refuses a request during a restore.
+pub(crate) const RESTORING: &str = "the cluster is being restored from a dump: wait until `pohmelfs restore` has ended; if it was interrupted, run it again with the same file";
+
+/// The applied state, as the parts of the server read it.
+pub struct StateReader {
+    state: State,
+    /// The newest map that was decoded.
+    map: RwLock<Arc<ClusterMap>>,
+    /// The id of the cluster. It is set as soon as it is known, and never changes.
+    cluster: OnceLock<ClusterId>,
+}
+
+impl StateReader {
+    /// A reader of `state`.
+    pub(crate) fn new(state: State) -> Self {
+        Self { state, map: RwLock::default(), cluster: OnceLock::new() }
+    }
+
+    /// The cluster map as of now. The map is decoded only once for each epoch, so its figures of capacity may
+    /// be older than those in the namespace.
+    ///
+    /// # Errors
+    /// The state cannot be read.
+    pub(crate) fn map(&self) -> Result<Arc<ClusterMap>, RpcError> {
+        self.read(|view, epoch| self.map_of(view, epoch))
+    }
+
+    /// The cluster map of `view`, whose epoch is `epoch`.
+    pub(crate) fn map_of(&self, view: &dyn View, epoch: Epoch) -> Result<Arc<ClusterMap>, ViewError> {
+        let cached = self.map.read().clone();
+        if cached.epoch == epoch {
+            return Ok(cached);
+        }
+        let map = Arc::new(namespace::map(view)?);
+        *self.map.write() = map.clone();
+        Ok(map)
+    }
+
+    /// The cluster this server belongs to, once known.
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
+        let known = self.cluster.get().copied();
+        known.or_else(|| {
+            let found = self.state.read(|view| namespace::superblock(view).ok().flatten())?.cluster;
+            Some(*self.cluster.get_or_init(|| found))
+        })
+    }
+
+    /// The format level at which the cluster works, as far as this server has applied the log. It is known
+    /// even while the state is being restored from a dump.
+    pub(crate) fn level(&self) -> Result<Level, RpcError> {
+        let level = self.state.read(|view| namespace::level(view).map(|(level, _)| level));
+        level.map_err(|e| RpcError::StoreFailed { reason: e.to_string() })
+    }
+
+    /// Like [`StateReader::read_at`], for callers that do not need the position.
+    pub(crate) fn read<R>(
+        &self,
+        f: impl FnOnce(&dyn View, Epoch) -> Result<R, ViewError>,
+    ) -> Result<R, RpcError> {
+        self.read_at(|_, view, epoch| f(view, epoch))
+    }
+
+    /// Calls `f` with the applied log index, the state at that index, and the epoch of the cluster map.
+    /// Refuses while a restore is in progress. This one check is enough to hide a partly restored state,
+    /// because every answer that anybody acts on is read through this function.
+    pub(crate) fn read_at<R>(
+        &self,
+        f: impl FnOnce(LogIndex, &dyn View, Epoch) -> Result<R, ViewError>,
+    ) -> Result<R, RpcError> {
+        let whole = |at, view: &dyn View| {
+            let superblock = namespace::superblock(view)?;
+            if superblock.is_some_and(|s| s.restoring.is_some()) {
+                return Ok(None);
+            }
+            f(at, view, superblock.map_or(Epoch(0), |s| s.epoch)).map(Some)
+        };
+        match self.state.read_at(whole) {
+            Ok(Some(answer)) => Ok(answer),
+            Ok(None) => Err(RpcError::NotReady { reason: RESTORING.into() }),
+            Err(e) => Err(RpcError::StoreFailed { reason: e.to_string() }),
+        }
+    }
+
+    /// Answers a query. `epoch` is the epoch of the map that the client knows. `as_of` turns the applied log
+    /// index into the index that the answer reports. If `with_claims` is true, the answer also lists the
+    /// claims on the files that it mentions.
+    pub(crate) fn answer(
+        &self,
+        cred: &Cred,
+        query: &Query,
+        epoch: Epoch,
+        with_claims: bool,
+        as_of: impl FnOnce(LogIndex) -> Option<LogIndex>,
+    ) -> Result<MetaReply, RpcError> {
+        self.read_at(|at, view, now| {
+            let finder = namespace::GrantFinder::new(view);
+            let result = match query {
+                Query::AccessKeys => Ok(namespace::access_keys(view)?),
+                _ => namespace::query(&finder, cred, query)?,
+            };
+            let mut claims = finder.finish();
+            if !claims.is_empty() {
+                if let (true, Ok(reply)) = (with_claims, &result) {
+                    claims.extend(namespace::claims_in(view, reply)?);
+                }
+                return Ok(MetaReply::Owner(OwnerReply::Met {
+                    result,
+                    claims,
+                    epoch: now,
+                    as_of: as_of(at),
+                }));
+            }
+            if let (true, Ok(reply)) = (with_claims, &result) {
+                let claims = namespace::claims_in(view, reply)?;
+                if !claims.is_empty() {
+                    return Ok(MetaReply::Claimed {
+                        reply: reply.clone(),
+                        claims,
+                        epoch: now,
+                        as_of: as_of(at),
+                    });
+                }
+            }
+            let map = self.map_of(view, now)?;
+            let addresses = if map.epoch == epoch { Vec::new() } else { map.addresses_in(&result) };
+            Ok(MetaReply::Answered { result, epoch: map.epoch, addresses, as_of: as_of(at) })
+        })
+    }
+}

@@ -1,0 +1,311 @@
+//! Decides whether the caller's key may make a request, and signs the tokens that go with the answer.
+//!
+//! The server that a client asks decides, before it answers or forwards the request. Only a server's key may
+//! forward, so the leader does not decide again. Holds: every decision follows from the key, the tokens and
+//! the replicated state, so a failover changes no decision. (Decision 0030.)
+//! Not here: the rules themselves (`wire/needs`, `namespace/bounds`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::membership::execute::Membership;
+use crate::namespace::{self, Opener, Verdict};
+use crate::net::Proof;
+use crate::reads::linearizer::Linearizer;
+use crate::reads::reader::StateReader;
+use crate::runtime::Instant;
+use crate::types::past::PastAnswer;
+use crate::types::{
+    ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Query, QueryReply, Scope,
+    SessionId, Signing, Token, Update,
+};
+use crate::wire::RpcError;
+use crate::wire::claims::ClaimsRequest;
+use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading, UpdateRequest};
+use crate::wire::needs::{Need, sessions_of, uses_of};
+use crate::wire::owners::OwnerReply;
+use crate::wire::rights::{Denial, RightsRequest};
+
+/// Decides about the requests of callers with keys.
+pub(crate) struct Guard {
+    reader: Arc<StateReader>,
+    linearizer: Arc<Linearizer>,
+    membership: Arc<Membership>,
+}
+
+/// How the server goes on with a request that the guard has admitted.
+pub(crate) enum Admitted {
+    /// The request is carried out unchanged.
+    AsItIs,
+    /// The guard has changed the request.
+    Changed,
+    /// The guard has changed the request, and the answer must go through [`Guard::sign`].
+    Confined(Box<Pass>),
+    /// The guard has answered the request itself.
+    Answered(Box<MetaReply>, Vec<Token>),
+}
+
+impl Admitted {
+    fn answered(reply: MetaReply) -> Self {
+        Self::Answered(Box::new(reply), Vec::new())
+    }
+}
+
+/// The data with which the guard later checks and signs the answer for a caller with a confined key.
+pub(crate) struct Pass {
+    key: Arc<KeyInfo>,
+    signing: Signing,
+    reached: BTreeSet<InodeId>,
+    query: Option<Query>,
+}
+
+impl Guard {
+    pub(crate) const fn new(
+        reader: Arc<StateReader>,
+        linearizer: Arc<Linearizer>,
+        membership: Arc<Membership>,
+    ) -> Self {
+        Self { reader, linearizer, membership }
+    }
+
+    pub(crate) async fn admit(
+        &self,
+        proof: &Proof,
+        request: &mut MetaRequest,
+        tokens: &[Token],
+        deadline: Instant,
+    ) -> Result<Admitted, RpcError> {
+        let key = match proof {
+            Proof::Keyless => return Ok(Admitted::AsItIs),
+            Proof::LocalRoot => return Ok(mark_opener(request, KeySerial::default())),
+            Proof::Key(key) => key,
+        };
+        Need::of_meta(request).check(key)?;
+        if key.role != KeyRole::Client {
+            return Ok(mark_opener(request, key.serial));
+        }
+        let sessions = sessions_of(request);
+        if !self.are_own(key, &sessions)? {
+            // This server does not know one of the sessions. It may lag, so catch up and look again. If the
+            // session is still unknown, answer here and do not forward the request: before the request
+            // reaches the leader, another key may open a session with that id.
+            self.linearizer.linearize(deadline).await?;
+            // Anybody may end the claims of a session that has ended.
+            if !self.are_own(key, &sessions)?
+                && !matches!(request, MetaRequest::Claims(ClaimsRequest::End(_)))
+            {
+                return Ok(Admitted::answered(MetaReply::SessionGone));
+            }
+        }
+        if let MetaRequest::Rights(RightsRequest::Tokens(session)) = request {
+            return Box::pin(self.renew(key, *session, tokens, deadline)).await;
+        }
+        match mark_opener(request, key.serial) {
+            Admitted::AsItIs if key.is_confined() => {
+                Box::pin(self.confine(key, request, tokens, deadline)).await
+            }
+            admitted => Ok(admitted),
+        }
+    }
+
+    /// True if `key` may use all `sessions`. False if one of them is not open; an error if one of them was
+    /// opened by another key.
+    fn are_own(&self, key: &KeyInfo, sessions: &[SessionId]) -> Result<bool, RpcError> {
+        let mut are_open = true;
+        for session in sessions.chunk_by(PartialEq::eq).map(|run| run[0]) {
+            match self.reader.read(|view, _| Opener::of(view, session))? {
+                None => are_open = false,
+                Some(Opener::Key(serial)) if serial == key.serial => {}
+                // While a cluster moves over to keys, a client with a key may open its session at a keyless
+                // server. So any key that is not bound may use a session that was opened without a key.
+                Some(Opener::Keyless) if !key.is_bound() => {}
+                Some(_) => return Err(Denial::Forbidden.of(key, format!("has not opened session {session}"))),
+            }
+        }
+        Ok(are_open)
+    }
+
+    /// The newest signing keys. A revoked key gets no token, even before its connection is closed.
+    async fn signing_for(&self, key: &KeyInfo, deadline: Instant) -> Result<Option<Signing>, RpcError> {
+        self.linearizer.linearize(deadline).await?;
+        if self.reader.read(|view, _| namespace::is_revoked(view, key.serial))? {
+            return Err(Denial::Forbidden.of(key, "is revoked: ask an admin for a new one"));
+        }
+        self.reader.read(|view, _| namespace::signing(view))
+    }
+
+    async fn renew(
+        &self,
+        key: &KeyInfo,
+        session: SessionId,
+        tokens: &[Token],
+        deadline: Instant,
+    ) -> Result<Admitted, RpcError> {
+        let renewed = self.signing_for(key, deadline).await?.map(|signing| {
+            let files = reached(&signing, key, tokens).into_iter().map(Scope::File);
+            signing.sign(key.serial, files.chain([Scope::Session(session)]))
+        });
+        Ok(Admitted::Answered(Box::new(MetaReply::Done), renewed.unwrap_or_default()))
+    }
+
+    async fn confine(
+        &self,
+        key: &Arc<KeyInfo>,
+        request: &mut MetaRequest,
+        tokens: &[Token],
+        deadline: Instant,
+    ) -> Result<Admitted, RpcError> {
+        match request {
+            MetaRequest::Space { cred, .. } | MetaRequest::Query { cred, .. } => *cred = key.users.map(cred),
+            MetaRequest::Update(update) => update.cred = key.users.map(&update.cred),
+            _ => {}
+        }
+        let uses = uses_of(request).ok_or_else(|| Denial::Forbidden.of(key, "may not make this request"))?;
+        if uses.is_empty() {
+            return Ok(Admitted::Changed);
+        }
+        let Some(signing) = self.signing_for(key, deadline).await? else {
+            self.membership.allowed(Level::RIGHTS)?;
+            return Err(RpcError::NotReady {
+                reason: "no leader with a key has made a signing key yet".into(),
+            });
+        };
+        if let MetaRequest::Update(update) = &*request {
+            require_readable_blocks(&signing, key, update, tokens)?;
+        }
+        let mut pass =
+            Pass { key: key.clone(), reached: reached(&signing, key, tokens), signing, query: None };
+        let (verdict, grants) = self.reader.read(|view, _| {
+            let verdict = namespace::judge(view, key, &uses, &pass.reached)?;
+            let is_missing = verdict == Verdict::NoDirectory;
+            Ok((verdict, if is_missing { namespace::grants_on_the_way(view, key)? } else { Vec::new() }))
+        })?;
+        if verdict != Verdict::Allowed && !self.is_answered(request)? {
+            let epoch = self.reader.map()?.epoch;
+            return match (verdict, request) {
+                (Verdict::Gone, MetaRequest::Update(_)) => {
+                    Ok(Admitted::answered(MetaReply::Updated { result: Err(FsError::Stale), epoch }))
+                }
+                (Verdict::Gone, MetaRequest::Query { .. }) => self.stale().map(Admitted::answered),
+                // The key's directory was not found, but an owner has a grant on the path to it, so the
+                // directory may exist at the owner. The client recalls these grants and asks again.
+                (_, MetaRequest::Query { .. }) if !grants.is_empty() => {
+                    let met =
+                        OwnerReply::Met { result: Err(FsError::Denied), claims: grants, epoch, as_of: None };
+                    Ok(Admitted::answered(MetaReply::Owner(met)))
+                }
+                _ => Err(objection(key, verdict)),
+            };
+        }
+        if let MetaRequest::Query { query, reading, .. } = request {
+            // `signing_for` has just made sure that the state is up to date, so a stale read is enough for
+            // the query.
+            (*reading, pass.query) = (Reading::Stale, Some(query.clone()));
+        }
+        Ok(Admitted::Confined(Box::new(pass)))
+    }
+
+    /// True if `request` is an update that was answered before. Applying such an update again only repeats
+    /// the answer.
+    fn is_answered(&self, request: &MetaRequest) -> Result<bool, RpcError> {
+        let MetaRequest::Update(update) = request else { return Ok(false) };
+        self.reader.read(|view, _| Ok(namespace::remembered(view, update.session, update.request)?.is_some()))
+    }
+
+    fn stale(&self) -> Result<MetaReply, RpcError> {
+        let epoch = self.reader.map()?.epoch;
+        Ok(MetaReply::Answered { result: Err(FsError::Stale), epoch, addresses: Vec::new(), as_of: None })
+    }
+
+    /// Returns the answer for a confined key, with tokens for the scopes that the answer names.
+    pub(crate) fn sign(
+        &self,
+        pass: &Pass,
+        mut reply: MetaReply,
+    ) -> Result<(MetaReply, Vec<Token>), RpcError> {
+        // Judge again: the answer may come from a later state than the first verdict, and a directory may
+        // have moved meanwhile.
+        if let Some(used) = pass.query.as_ref().and_then(Query::uses) {
+            match self.reader.read(|view, _| namespace::judge(view, &pass.key, &[used], &pass.reached))? {
+                Verdict::Allowed => {}
+                Verdict::Gone => return Ok((self.stale()?, Vec::new())),
+                verdict => return Err(objection(&pass.key, verdict)),
+            }
+        }
+        if let MetaReply::Flush(flush) = &mut reply {
+            // Labels name the hosts and the keys of others.
+            flush.waiting.values_mut().chain(flush.failed.values_mut()).for_each(String::clear);
+        }
+        let scopes = match &reply {
+            MetaReply::Answered { result: Ok(reply), .. }
+            | MetaReply::Claimed { reply, .. }
+            | MetaReply::Owner(OwnerReply::Met { result: Ok(reply), .. }) => namespace::told_by_answer(reply),
+            // A token for a file of the past would open the live file too.
+            MetaReply::Past { result: Ok(PastAnswer::At(reply @ QueryReply::Extents { .. })), .. } => {
+                namespace::told_by_answer(reply)
+            }
+            MetaReply::Updated { result: Ok(reply), .. } => Vec::from_iter(namespace::told_by_update(reply)),
+            _ => Vec::new(),
+        };
+        Ok((reply, pass.signing.sign(pass.key.serial, scopes)))
+    }
+}
+
+/// If the request opens a session, writes the serial of the caller's key into the request.
+fn mark_opener(request: &mut MetaRequest, serial: KeySerial) -> Admitted {
+    if let MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) = request
+        && let Update::OpenSession(open) = &mut request.update
+    {
+        open.label = Opener::label(serial, &open.label);
+        return Admitted::Changed;
+    }
+    Admitted::AsItIs
+}
+
+/// The files for which `tokens` contains a valid token of `key`.
+fn reached(signing: &Signing, key: &KeyInfo, tokens: &[Token]) -> BTreeSet<InodeId> {
+    let file = |token: &Token| if let Scope::File(inode) = token.scope { Some(inode) } else { None };
+    tokens.iter().filter(|token| signing.verifies(key.serial, token)).filter_map(file).collect()
+}
+
+/// Refuses to publish bytes of another session's block, unless a token lets the caller read them already. If
+/// they became part of the caller's own file, the caller would get such a token by reading that file.
+fn require_readable_blocks(
+    signing: &Signing,
+    key: &KeyInfo,
+    request: &UpdateRequest,
+    tokens: &[Token],
+) -> Result<(), RpcError> {
+    // Each such extent has its own token, in the same order. So the work is linear.
+    let mut tokens = tokens.iter().filter(|token| matches!(token.scope, Scope::Bytes { .. }));
+    for extent in request.update.describe().payload.extents() {
+        if let ExtentSource::Block { block, block_offset } = &extent.source
+            && block.id.session != request.session
+            && !tokens.next().zip(u32::try_from(extent.len).ok()).is_some_and(|(token, len)| {
+                token.scope.lets_read(block, *block_offset, len) && signing.verifies(key.serial, token)
+            })
+        {
+            return Err(
+                Denial::Forbidden.of(key, format!("has not stored block {} in this session", block.id))
+            );
+        }
+    }
+    Ok(())
+}
+
+fn objection(key: &KeyInfo, verdict: Verdict) -> RpcError {
+    let path = key.path.as_deref().unwrap_or("/");
+    let users = match key.users {
+        KeyUsers::Any => String::new(),
+        KeyUsers::SquashRoot => " for all users but root".to_owned(),
+        KeyUsers::Only { uid, .. } => format!(" for user {uid}"),
+    };
+    let why = match verdict {
+        Verdict::NoDirectory => "but there is no such directory: make the directory with another key",
+        Verdict::NoPermission => "and the permissions of this file forbid it",
+        Verdict::Outside | Verdict::Gone | Verdict::Allowed => {
+            "and has not reached this file or directory from there"
+        }
+    };
+    Denial::Forbidden.of(key, format!("is bound to {path}{users}, {why} (EACCES)"))
+}

@@ -1,0 +1,258 @@
+//! The leader's queue of operations on their way into the log.
+//!
+//! `service` and `leading` submit operations. One task turns all queued operations into one entry when
+//! `batch_timing` says so, and keeps several entries in flight. So many callers share one fsync. Holds:
+//! operations enter the log in the order in which they were submitted, and none is above the cluster's format
+//! level.
+//! Not here: finding the leader (`service`), resending (clients do, with the same request id).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::sync::{mpsc, oneshot};
+
+use super::batch_timing::{ENTRY_OPS_MAX, Next, Pace};
+use super::prepare::Prepare;
+use crate::coherence::leases::Turn;
+use crate::namespace::{self, Command, Op, Reply, View};
+use crate::raft::{Consensus, ConsensusError};
+use crate::runtime::{self, Instant, Tasks};
+use crate::state::State;
+use crate::types::{Level, NodeAddress, Timestamp, codec};
+use crate::wire::RpcError;
+
+/// Maximum number of operations that wait for a place in an entry: more than all clients of a busy cluster
+/// have in flight. Beyond that the answer is Busy, and clients slow down.
+const QUEUE_MAX: usize = 8192;
+/// The approximate maximum number of bytes in one entry: followers must fsync the entry within a heartbeat or
+/// two.
+const ENTRY_BYTES_MAX: usize = 512 << 10;
+
+struct Item {
+    op: Op,
+    waiter: Waiter,
+}
+
+/// A caller that waits for the answer to an operation.
+struct Waiter {
+    reply: oneshot::Sender<Result<Reply, RpcError>>,
+    /// Keeps other clients from getting leases on what the operation touches. It is released when the outcome
+    /// is known, even if the caller has gone away.
+    turn: Option<Turn>,
+}
+
+impl Waiter {
+    fn answer(self, reply: Result<Reply, RpcError>) {
+        // Release `turn` before replying, because the caller may rely on its change as soon as it has the
+        // reply.
+        drop(self.turn);
+        // If the caller has gone away (its connection broke), it asks another server under the same request
+        // id.
+        let _ = self.reply.send(reply);
+    }
+}
+
+/// The queue. Cheap to clone.
+#[derive(Clone)]
+pub struct Proposer {
+    queue: mpsc::Sender<Item>,
+    own_address: NodeAddress,
+    counts: Arc<Counts>,
+    state: State,
+}
+
+/// What this server has proposed since its start.
+#[derive(Default)]
+pub struct Counts {
+    /// Operations proposed.
+    pub ops: AtomicU64,
+    /// Log entries proposed. One entry holds one or more operations.
+    pub entries: AtomicU64,
+}
+
+impl Proposer {
+    /// Starts the task behind the queue.
+    #[must_use]
+    pub fn start(consensus: Consensus, state: State, own_address: NodeAddress, tasks: &Tasks) -> Self {
+        let (queue, items) = mpsc::channel(QUEUE_MAX);
+        let counts = Arc::new(Counts::default());
+        let stop = tasks.stopping();
+        let task = run(consensus, state.clone(), items, counts.clone());
+        tasks.spawn("proposer", async move {
+            // When the server stops, `task` is cancelled. Entries in flight may still commit; their callers
+            // ask another server again.
+            tokio::select! {
+                () = task => {}
+                () = stop.stopped() => {}
+            }
+        });
+        Self { queue, own_address, counts, state }
+    }
+
+    /// Proposes `op` and awaits the reply of the namespace. When the reply comes, a majority has the
+    /// operation on disk.
+    ///
+    /// # Errors
+    /// This server does not lead (any more), or too much is queued. The error says whether the operation may
+    /// have been applied.
+    pub async fn submit(&self, op: Op) -> Result<Reply, RpcError> {
+        self.submit_in_turn(op, None).await
+    }
+
+    /// As [`Proposer::submit`], and keeps `turn` until the outcome of `op` is known.
+    pub(crate) async fn submit_in_turn(&self, op: Op, turn: Option<Turn>) -> Result<Reply, RpcError> {
+        self.state.read(|view| check_level(view, &op))?;
+        let (reply, answered) = oneshot::channel();
+        self.queue.try_send(Item { op, waiter: Waiter { reply, turn } }).map_err(|e| match e {
+            mpsc::error::TrySendError::Full(_) => RpcError::Busy { peer: self.own_address.clone() },
+            mpsc::error::TrySendError::Closed(_) => RpcError::Stopping,
+        })?;
+        answered.await.unwrap_or(Err(RpcError::LeaderLost))
+    }
+
+    /// What this server has proposed since its start.
+    #[must_use]
+    pub fn counts(&self) -> &Counts {
+        &self.counts
+    }
+}
+
+/// Refuses an operation above the cluster's format level: it would stop every member with an older program.
+fn check_level(view: &dyn View, op: &Op) -> Result<(), RpcError> {
+    let needed = op.level();
+    if needed == Level::FIRST || matches!(op, Op::RaiseLevel(_)) {
+        return Ok(());
+    }
+    let (active, _) = namespace::level(view).map_err(|e| RpcError::StoreFailed { reason: e.to_string() })?;
+    if needed <= active {
+        return Ok(());
+    }
+    Err(RpcError::LevelTooLow { active, needed, reason: "`pohmelfs cluster upgrade` raises it".into() })
+}
+
+type Waiters = Vec<Waiter>;
+
+async fn run(consensus: Consensus, state: State, mut items: mpsc::Receiver<Item>, counts: Arc<Counts>) {
+    let mut prepare = Prepare::default();
+    let mut in_flight = FuturesUnordered::new();
+    let mut pace = Pace::default();
+    let mut next = Next::Stays;
+    let mut queued: Vec<Item> = Vec::with_capacity(ENTRY_OPS_MAX);
+    loop {
+        let room = ENTRY_OPS_MAX - queued.len();
+        tokio::select! {
+            biased;
+            // Cancelling a branch loses nothing: a received item goes into `queued` at once, and an
+            // unfinished proposal stays in `in_flight`.
+            Some((outcome, waiters, left)) = in_flight.next(), if !in_flight.is_empty() => {
+                let waiters: Waiters = waiters;
+                pace.done(waiters.len(), runtime::now() - left);
+                answer_waiters(outcome, waiters);
+            }
+            count = items.recv_many(&mut queued, room), if room > 0 => {
+                if count == 0 {
+                    return;
+                }
+            }
+            () = moment(next) => {}
+        }
+        loop {
+            next = pace.next(queued.len(), runtime::now());
+            if next != Next::Leaves {
+                break;
+            }
+            prepare.begin(runtime::wall_clock(), newest(&state), runtime::now());
+            let (commands, waiters) = fill(&mut prepare, &mut queued);
+            counts.ops.fetch_add(waiters.len() as u64, Ordering::Relaxed);
+            counts.entries.fetch_add(1, Ordering::Relaxed);
+            match codec::encode(&commands) {
+                Ok(bytes) => {
+                    pace.left(waiters.len());
+                    in_flight.push(propose(consensus.clone(), Bytes::from(bytes), waiters));
+                }
+                Err(e) => refuse(waiters, &e),
+            }
+        }
+    }
+}
+
+/// Sleeps until the time limit in `next`. If `next` has no time limit, this never returns.
+async fn moment(next: Next) {
+    match next {
+        Next::StaysUntil(until) => runtime::sleep_until(until).await,
+        Next::Leaves | Next::Stays => std::future::pending().await,
+    }
+}
+
+/// Takes operations from the front until an entry is full.
+fn fill(prepare: &mut Prepare, queued: &mut Vec<Item>) -> (Vec<Command>, Waiters) {
+    let mut bytes = 0;
+    let fit = queued.iter().take_while(|item| {
+        let fits = bytes < ENTRY_BYTES_MAX;
+        bytes += item.op.weight();
+        fits
+    });
+    let count = fit.count();
+    queued.drain(..count).map(|Item { op, waiter }| (prepare.command(op), waiter)).unzip()
+}
+
+/// The newest time that the namespace has given out. A read error is ignored here: the same error stops this
+/// server anyway when the next entry is applied.
+fn newest(state: &State) -> Timestamp {
+    state.read(namespace::superblock).ok().flatten().map_or(Timestamp(0), |superblock| superblock.newest)
+}
+
+async fn propose(
+    consensus: Consensus,
+    commands: Bytes,
+    waiters: Waiters,
+) -> (Result<Vec<Reply>, ConsensusError>, Waiters, Instant) {
+    let left = runtime::now();
+    (consensus.propose(commands).await, waiters, left)
+}
+
+fn answer_waiters(outcome: Result<Vec<Reply>, ConsensusError>, waiters: Waiters) {
+    match outcome {
+        // A reply is lost if the client's connection has broken. The client then asks another server under
+        // the same request id.
+        Ok(replies) if replies.len() == waiters.len() => {
+            for (reply, waiter) in replies.into_iter().zip(waiters) {
+                waiter.answer(Ok(reply));
+            }
+        }
+        Ok(replies) => {
+            let reason = format!("{} replies to {} commands", replies.len(), waiters.len());
+            logs::error!(%reason, "a log entry did not get one reply for each command");
+            answer_all(waiters, &RpcError::Internal { reason });
+        }
+        Err(e) => answer_all(waiters, &e.into()),
+    }
+}
+
+fn refuse(waiters: Waiters, error: &codec::CodecError) {
+    answer_all(waiters, &RpcError::Refused { reason: error.to_string() });
+}
+
+fn answer_all(waiters: Waiters, error: &RpcError) {
+    for waiter in waiters {
+        waiter.answer(Err(error.clone()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::MemoryView;
+
+    #[test]
+    fn only_a_raise_may_be_above_the_level_of_the_cluster() {
+        let first = MemoryView::default();
+        assert!(check_level(&first, &Op::FreeOrphans(Vec::new())).is_ok());
+        assert!(check_level(&first, &Op::RaiseLevel(Level::NEWEST)).is_ok());
+        let refused = check_level(&first, &Op::EndClaims(Vec::new()));
+        assert!(matches!(refused, Err(RpcError::LevelTooLow { active: Level(1), needed: Level(3), .. })));
+    }
+}
