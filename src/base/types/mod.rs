@@ -11,6 +11,8 @@ mod claim;
 mod class;
 mod cluster;
 pub mod codec;
+#[doc(hidden)]
+pub mod copies;
 mod cred;
 mod description;
 mod dump;
