@@ -8,7 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::types::{BlockId, FsError, NodeAddress, NodeId, SessionId};
+use crate::types::{BlockId, FsError, NodeAddress, NodeId, RetryClass, SessionId};
 use crate::wire::rights::Denial;
 use crate::wire::{Applied, RpcError};
 
@@ -207,6 +207,21 @@ impl ClientError {
         match self {
             Self::Rpc { last, .. } => last.is_about_key(),
             Self::At { source, .. } | Self::Partial { source, .. } => source.is_about_key(),
+            _ => false,
+        }
+    }
+
+    /// True if the call may succeed once servers are back or can be reached again.
+    pub(crate) fn is_outage(&self) -> bool {
+        match self {
+            Self::Rpc { last, .. } => last.retry() != RetryClass::Never && !last.is_about_key(),
+            Self::Fs(error) => error.retry() != RetryClass::Never,
+            Self::SessionExpired { .. }
+            | Self::NotDurable { .. }
+            | Self::Unsettled { .. }
+            | Self::GivenUp { .. }
+            | Self::BlockLost { .. } => true,
+            Self::At { source, .. } | Self::Partial { source, .. } => source.is_outage(),
             _ => false,
         }
     }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::connection::metadata::retry::Patience;
 use super::connection::metadata::session::{HandedSession, Making, Session};
 use super::connection::unexpected;
+use super::core::losses::LostWrites;
 pub use super::file::lost_writes::{HandedTold, Losses};
 use super::{CLOSE_TIMEOUT, Client, ClientError};
 use crate::runtime;
@@ -28,6 +29,8 @@ pub struct HandedClient {
     last_grant: u64,
     loans: (u64, BTreeSet<u64>),
     tokens: Vec<Token>,
+    #[serde(default, skip_serializing_if = "LostWrites::is_empty")]
+    lost_writes: LostWrites,
 }
 
 /// While this value exists, no update of the session is in flight, and none begins.
@@ -47,6 +50,7 @@ impl Frozen {
             last_grant: core.owner.last_ended_grant()?,
             loans: core.loans.handed(),
             tokens: core.connection.tokens.all(),
+            lost_writes: *core.lost_writes.lock(),
         })
     }
 
@@ -116,6 +120,7 @@ impl Client {
         core.claims.continue_after(handed.last_claim);
         core.owner.continue_after(handed.last_grant);
         core.connection.tokens.keep(handed.tokens);
+        *core.lost_writes.lock() = handed.lost_writes;
         Ok(Inherited { _holds_all: session.making(), session, loans: handed.loans })
     }
 

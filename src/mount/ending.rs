@@ -55,7 +55,7 @@ const REPORT_LEN_MAX: u64 = 4 << 20;
 pub enum NotStored {
     /// The program still has these writes. `more` counts the names that are left out.
     Unsent { backlog: Backlog, reason: String, names: Vec<String>, more: usize },
-    /// So many changes have left the log without reaching their place.
+    /// So many changes or writes were dropped without reaching their place.
     Lost(u64),
     /// The program did not say.
     Unknown(String),
@@ -152,7 +152,7 @@ impl Ending {
             logs::warn!(files, "waiting for the cluster to store {}", self.fs.backlog());
             is_named = true;
         }
-        match self.fs.client().write_back_use().lost.saturating_sub(told) {
+        match self.fs.client().lost_count().saturating_sub(told) {
             0 => Ok(()),
             lost => Err(NotStored::Lost(lost)),
         }

@@ -619,7 +619,7 @@ impl Status {
             batches: written.batches,
             unsent_changes: written.unsent,
             unsent_bytes: written.unsent_len,
-            lost_changes: written.lost,
+            lost_changes: client.lost_count(),
             memory_max: self.memory_max,
             resident_bytes: runtime::resident_bytes(),
             ops: stats.ops.iter().map(op).collect(),

@@ -132,7 +132,8 @@ pub struct MountStatus {
     /// Bytes of the changes that are not durable yet.
     #[serde(default)]
     pub unsent_bytes: u64,
-    /// Changes that may be lost, because the cluster never confirmed their write-back.
+    /// Changes that may be lost, because the cluster never confirmed their write-back, and losses of
+    /// written bytes.
     #[serde(default)]
     pub lost_changes: u64,
     /// The option `memory` in bytes: the limit for the buffers of the client. Calls in progress need more.

@@ -224,7 +224,7 @@ fn write_back_metrics(s: &MountStatus) -> [(&'static str, &'static str, &'static
 
 fn write_back_line(s: &MountStatus) -> String {
     if s.settings.get("writeback").is_none_or(|is_on| is_on != "yes") {
-        return "off".into();
+        return if s.lost_changes == 0 { "off".into() } else { format!("off, {} lost", s.lost_changes) };
     }
     format!(
         "{} inodes owned, {} recalls, {} changes in {} batches, {} not durable yet ({}), {} lost",

@@ -37,29 +37,28 @@ pub(crate) fn try_take(budget: &Arc<Semaphore>, len: usize) -> Option<OwnedSemap
     budget.clone().try_acquire_many_owned(units).ok()
 }
 
-/// Total bytes of the blocks that a client holds because they could not be stored. These bytes do not count
-/// against any budget.
+/// A total of bytes that a client holds outside any budget.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FailedLen(Arc<AtomicUsize>);
+pub(crate) struct Tally(Arc<AtomicUsize>);
 
-impl FailedLen {
+impl Tally {
     /// The total in bytes.
     pub(crate) fn len(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// The bytes of a block that could not be stored. They count in [`FailedLen`] until this value is dropped.
+/// The bytes of a block. They count in a [`Tally`] until this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Failed {
+pub(crate) struct Counted {
     bytes: Bytes,
-    len: FailedLen,
+    tally: Tally,
 }
 
-impl Failed {
-    pub(crate) fn new(bytes: Bytes, len: &FailedLen) -> Self {
-        len.0.fetch_add(bytes.len(), Ordering::Relaxed);
-        Self { bytes, len: len.clone() }
+impl Counted {
+    pub(crate) fn new(bytes: Bytes, tally: &Tally) -> Self {
+        tally.0.fetch_add(bytes.len(), Ordering::Relaxed);
+        Self { bytes, tally: tally.clone() }
     }
 
     pub(crate) const fn bytes(&self) -> &Bytes {
@@ -67,8 +66,8 @@ impl Failed {
     }
 }
 
-impl Drop for Failed {
+impl Drop for Counted {
     fn drop(&mut self) {
-        self.len.0.fetch_sub(self.bytes.len(), Ordering::Relaxed);
+        self.tally.0.fetch_sub(self.bytes.len(), Ordering::Relaxed);
     }
 }

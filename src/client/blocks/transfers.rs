@@ -6,10 +6,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 
 use super::super::connection::Connection;
-use super::budget::{self, FailedLen};
+use super::budget::{self, Tally};
 use super::data_servers::DataServers;
 use super::known_policies::KnownPolicies;
 use super::local_cache::LocalCache;
@@ -29,7 +29,11 @@ pub(crate) struct Transfers {
     /// The dirty bytes of all files: programs wrote them, and their upload has not begun.
     dirty: AtomicUsize,
     /// The total size of the blocks that could not be stored, over all files.
-    pub(crate) failed: FailedLen,
+    pub(crate) failed: Tally,
+    /// The blocks that files keep in memory until they are published, to store them again after an outage.
+    pub(crate) kept: Tally,
+    /// Notified while a writer waits for `kept` to shrink.
+    pub(crate) memory_wanted: Notify,
     pub(super) connection: Arc<Connection>,
 }
 
@@ -44,7 +48,9 @@ impl Transfers {
             sectors: SectorCache::new(options.cache_max),
             local: OnceLock::new(),
             dirty: AtomicUsize::new(0),
-            failed: FailedLen::default(),
+            failed: Tally::default(),
+            kept: Tally::default(),
+            memory_wanted: Notify::new(),
             connection,
         }
     }
@@ -61,6 +67,12 @@ impl Transfers {
     /// Dirty bytes of all files.
     pub(crate) fn dirty_len(&self) -> usize {
         self.dirty.load(Ordering::Relaxed)
+    }
+
+    /// True if files keep more unpublished blocks than may be in flight, plus `dirty_max` bytes of them.
+    pub(crate) fn keeps_too_much(&self) -> bool {
+        let options = &self.connection.options;
+        self.kept.len() > options.memory_max.saturating_add(options.dirty_max)
     }
 
     /// True if all files together hold more dirty bytes than allowed.

@@ -85,6 +85,24 @@ impl Client {
         self.core.owner.usage()
     }
 
+    /// How many changes of the log did not reach their place, plus how often written bytes of files were
+    /// lost.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_count(&self) -> u64 {
+        let of_files = self.core.lost_writes.lock().count();
+        of_files + self.write_back_use().lost
+    }
+
+    /// Call this for the sync of a directory. `is_root` is true for the top directory of a mount.
+    ///
+    /// # Errors
+    /// After written bytes of any file were lost: once for the root, and once for any other directory.
+    #[doc(hidden)]
+    pub fn tell_lost_writes(&self, is_root: bool) -> Result<(), ClientError> {
+        self.core.lost_writes.lock().tell(is_root)
+    }
+
     /// How much the log has to store.
     #[doc(hidden)]
     #[must_use]

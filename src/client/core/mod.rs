@@ -7,6 +7,7 @@
 //! Not here: what the calls mean (`names`, `file`).
 
 mod ahead;
+pub(super) mod losses;
 mod queries;
 pub(super) mod quotas;
 pub(super) mod recalls;
@@ -14,6 +15,7 @@ mod updates;
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::blocks::data_servers::DataServers;
@@ -35,6 +37,7 @@ use crate::types::{InodeId, Policy};
 /// The parts that all clones of a client share. Each uses only parts that come after it.
 pub(super) struct Core {
     pub(super) ahead: ahead::Ahead,
+    pub(super) lost_writes: Mutex<losses::LostWrites>,
     pub(super) loans: Loans,
     pub(super) owner: Arc<Ownership>,
     pub(super) claims: Arc<Claims>,
@@ -57,6 +60,7 @@ impl Core {
         let connection = Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone()]));
         Self {
             ahead: ahead::Ahead::default(),
+            lost_writes: Mutex::default(),
             loans: Loans::default(),
             owner: Arc::default(),
             claims: Arc::default(),

@@ -12,7 +12,7 @@ use crate::namespace::rewrite::Rewrite;
 use crate::runtime::{self, Task};
 use crate::types::{BlockRef, InodeId, Layout, Policy, PolicyOf};
 
-use super::super::blocks::budget::{self, Permit};
+use super::super::blocks::budget::{self, Counted, Permit};
 use super::super::blocks::upload::BlockIds;
 use super::super::{Client, ClientError};
 use super::File;
@@ -48,8 +48,9 @@ impl File {
         if let Some(block) = state.dirty.take_block(self.full_len()) {
             let ids = BlockIds::default();
             let task = self.upload_task(block.bytes.clone(), ids.clone(), permit);
+            let copy = self.0.shared.then(|| Counted::new(block.bytes.clone(), &self.core().transfers.kept));
             let uploading = PendingState::Uploading(block.bytes, task);
-            state.pending.push_back(Pending { parts: block.parts, state: uploading, ids });
+            state.pending.push_back(Pending { parts: block.parts, state: uploading, ids, copy });
         }
         self.count(state);
     }
@@ -149,35 +150,14 @@ impl Client {
     pub async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
         self.core.transfers.copy_block(rewrite).await
     }
-
-    /// Frees the in-memory copies of blocks in `files` that are stored but not published yet, if the copies
-    /// exceed `dirty_max` in total. Otherwise many files that were written and are now idle would fill the
-    /// memory until they are flushed.
-    #[doc(hidden)]
-    pub async fn trim(&self, files: &[File]) {
-        let mut kept = 0;
-        for file in files {
-            // Skip a file whose state is locked: a write or flush is running, and frees the memory itself.
-            let Ok(mut state) = file.0.state.try_lock() else { continue };
-            for pending in &mut state.pending {
-                kept += pending.stored_len();
-                if pending.stored_len() > 0 && kept > self.core.connection.options.dirty_max {
-                    kept -= pending.stored_len();
-                    if let Err(error) = pending.finish(&self.core.transfers.failed).await {
-                        logs::debug!(inode = file.inode().0, %error, "cannot store a block: the next flush tries again");
-                    }
-                }
-            }
-        }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
 
+    use super::super::super::OpenOptions;
     use super::super::super::testing::{Fake, Fault};
-    use super::super::super::{ClientOptions, OpenOptions};
     use super::*;
     use crate::types::NodeId;
 
@@ -213,38 +193,5 @@ mod tests {
         }
         let state = file.0.state.lock().await;
         assert_eq!((state.pending.len(), state.dirty.len()), (1, 4096));
-    }
-
-    /// A file keeps copies of its stored but unpublished blocks in memory. The copies of all idle files
-    /// together are limited to `dirty_max` bytes.
-    #[tokio::test]
-    async fn idle_files_together_keep_at_most_dirty_max_bytes() {
-        let fake = Fake::start(1, 3).await;
-        let block_len = 64 << 10;
-        let client =
-            fake.connect(ClientOptions { dirty_max: 3 * block_len, ..ClientOptions::default() }).await;
-        let data = Bytes::from(vec![7; 2 * block_len]);
-        let mut files = Vec::new();
-        for path in ["/a", "/b", "/c"] {
-            let file = client.open(path, OpenOptions::writing()).await.unwrap();
-            file.write_at(0, data.clone()).await.unwrap();
-            files.push(file);
-        }
-        let stored = async || {
-            let mut len = 0;
-            for file in &files {
-                len += file.0.state.lock().await.pending.iter().map(Pending::stored_len).sum::<usize>();
-            }
-            len
-        };
-        while stored().await < 6 * block_len {
-            runtime::sleep(Duration::from_millis(5)).await;
-        }
-        client.trim(&files).await;
-        assert_eq!(stored().await, 3 * block_len);
-        for file in files {
-            assert_eq!(file.read_at(0, data.len()).await.unwrap(), data);
-            file.close().await.unwrap();
-        }
     }
 }

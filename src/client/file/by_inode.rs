@@ -212,7 +212,7 @@ impl Client {
     pub async fn make_shared(&self, make: MakeNode) -> Result<(Attr, Option<File>), ClientError> {
         let (attr, created, handle) = self.make_held(Update::Make(make)).await?;
         let is_new = created && attr.kind == FileKind::File;
-        let file = is_new.then(|| self.shared_file(handle, Some(attr.version)));
+        let file = is_new.then(|| self.shared_file(handle, Some(&attr)));
         Ok((attr, file))
     }
 
@@ -241,7 +241,7 @@ impl Client {
     #[doc(hidden)]
     pub async fn make_unnamed_shared(&self, make: MakeUnnamed) -> Result<(Attr, File), ClientError> {
         let (attr, _, handle) = self.make_held(Update::MakeUnnamed(make)).await?;
-        let file = self.shared_file(handle, Some(attr.version));
+        let file = self.shared_file(handle, Some(&attr));
         Ok((attr, file))
     }
 

@@ -56,7 +56,7 @@ impl Client {
         match self.make_held(Update::MakeClaimed { make: make.clone(), number: claim.number }).await {
             Ok((attr, true, handle)) if attr.kind == FileKind::File => {
                 claim.grant(handle.session().clone(), attr.inode);
-                let file = self.shared_file(handle, Some(attr.version));
+                let file = self.shared_file(handle, Some(&attr));
                 let mut state = file.0.state.lock().await;
                 state.claim.insert(claim).belongs_to(Arc::<Inner>::downgrade(&file.0));
                 drop(state);
@@ -134,7 +134,7 @@ impl File {
                 other => break attr_of(other?)?,
             }
         };
-        state.version = Some(attr.version);
+        state.builds_on(&attr);
         self.saw(&attr);
         // If this write was slow, it probably waited while a busy client kept its claim for a `TURN`. To get
         // an equally long turn, this client needs a claim too. So after a slow write, `unclaimed_writes`
@@ -174,7 +174,10 @@ impl File {
                 }
             };
             match claimed {
-                Ok(_) => state.claim.insert(claim).grant(session, inode),
+                Ok(_) => {
+                    state.claim.insert(claim).grant(session, inode);
+                    Box::pin(self.catch_up(state)).await?;
+                }
                 // The next round of the loop moves the file to a new session, or fails.
                 Err(ClientError::SessionExpired { .. }) => {}
                 Err(e) if e.is_unknown_to_servers() => core.claims.pause(&e),
@@ -217,7 +220,7 @@ impl File {
 
 impl Claimant for Inner {
     fn give_back(self: Arc<Self>, number: u64) -> BoxFuture<'static, ()> {
-        Box::pin(File(self, None).give_back_claim(number))
+        Box::pin(File(self, None, None).give_back_claim(number))
     }
 
     fn written(&self, inode: InodeId) -> Option<Written> {
@@ -225,7 +228,7 @@ impl Claimant for Inner {
     }
 
     fn store(self: Arc<Self>) -> BoxFuture<'static, bool> {
-        let file = File(self, None);
+        let file = File(self, None, None);
         Box::pin(async move {
             let mut state = file.0.state.lock().await;
             let loss_count = file.loss_count();

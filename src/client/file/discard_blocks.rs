@@ -94,7 +94,7 @@ mod tests {
             let file = client.share(inode).await.unwrap();
             let block_len = usize::try_from(file.block_len()).unwrap();
             file.write_at(0, Bytes::from(vec![7; block_len])).await.unwrap();
-            while !file.0.state.lock().await.pending.iter().all(|p| p.stored_len() > 0) {
+            while !file.0.state.lock().await.pending.iter().all(|p| p.has_ended()) {
                 crate::runtime::sleep(Duration::from_millis(5)).await;
             }
             fake.data.values().for_each(|server| server.set(Fault::Refuses));
@@ -107,7 +107,7 @@ mod tests {
                 drop(state);
                 file.give_back(cut).await;
             } else {
-                file.give_up(|| true).await;
+                file.give_up(|| true, true).await;
             }
             assert_eq!(queued(), before + 1, "the block is to be deleted");
             assert_eq!(client.stat("/f").await.unwrap().size, 0);

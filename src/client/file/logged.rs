@@ -23,7 +23,7 @@ impl File {
         let cred = state.writer.as_ref().unwrap_or_else(|| self.cred());
         let result = self.core().log_now(&self.session(), cred, update)?;
         if let Ok(UpdateReply::Attr(attr)) = &result {
-            state.version = Some(attr.version);
+            state.builds_on(attr);
             let note = if publishes { OwnChanges::published } else { OwnChanges::saw };
             note(&mut self.0.own_changes.lock(), attr.version);
         }

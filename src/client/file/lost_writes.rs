@@ -1,7 +1,7 @@
 //! Reports lost writes and locks to the openers of a file.
 //!
-//! Bytes that cannot be stored are kept and tried again. But blocks that were uploaded and not published are
-//! lost with their session, long after `write(2)` has returned.
+//! Bytes that cannot be stored are kept and tried again. But after an outage they may conflict with the work
+//! of another client (`next_session`), long after `write(2)` has returned.
 //! Holds: each opener gets the error once, from its own `fsync`. A close returns the error too, but does not
 //! count as a report. The close may come from a child process that inherited the descriptor and ignores the
 //! result. A loss that has not been reported to any opener is also reported to later openers, because
@@ -52,6 +52,9 @@ impl Losses {
     }
 }
 
+/// See [`Told::accepted`].
+const NO_CHANGE: u64 = u64::MAX;
+
 /// How many losses were reported to one opener.
 #[doc(hidden)]
 #[derive(Debug)]
@@ -59,6 +62,8 @@ pub struct Told {
     count: AtomicU64,
     /// How many losses happened before this opener opened the file. The opener's close does not report them.
     before: u64,
+    /// How many losses had happened at the opener's first change; [`NO_CHANGE`] before that change.
+    accepted: AtomicU64,
     /// How many losses of written-back changes this opener already knows about.
     mark: super::super::SyncMark,
 }
@@ -83,6 +88,7 @@ impl Told {
         Self {
             count: AtomicU64::new(self.count.load(Ordering::Relaxed)),
             before: self.before,
+            accepted: AtomicU64::new(self.accepted.load(Ordering::Relaxed)),
             mark: self.mark.clone(),
         }
     }
@@ -109,7 +115,7 @@ impl File {
     /// Like [`File::told`], for an opener that another process has served.
     #[doc(hidden)]
     pub fn inherit_told(&self, handed: HandedTold) -> Told {
-        Told { count: AtomicU64::new(handed.count), before: handed.before, mark: self.0.client.sync_mark() }
+        self.new_told(handed.count, handed.before)
     }
 
     /// How often locks on this file were lost with a session. A lock holder compares this number with the
@@ -127,17 +133,36 @@ impl File {
     #[doc(hidden)]
     #[must_use]
     pub fn on_lock(&self, lost: Option<u64>) -> Self {
-        Self(self.0.clone(), lost)
+        Self(self.0.clone(), lost, self.2)
     }
 
-    /// Fails if the caller relied on a lock that is lost.
-    pub(super) fn keeps_lock(&self) -> Result<(), ClientError> {
-        let Some(lost) = self.1 else { return Ok(()) };
+    /// Makes changes through this clone fail after a loss of bytes, until a sync has reported the loss to the
+    /// opener. Otherwise a program would write on behind the lost bytes, and leave zeros in their place.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn aware_of(self, told: &Told) -> Self {
+        // An opener that has not written yet has lost nothing of its own.
+        told.accepted.fetch_min(self.loss_count(), Ordering::Relaxed);
+        let known = told.count.load(Ordering::Relaxed).max(told.accepted.load(Ordering::Relaxed));
+        Self(self.0, self.1, Some(known))
+    }
+
+    /// Lets an opener write again although bytes were lost. Its next sync still reports them.
+    #[doc(hidden)]
+    pub fn begin_anew(&self, told: &Told) {
+        told.accepted.store(NO_CHANGE, Ordering::Relaxed);
+    }
+
+    /// Fails if the caller relied on a lock or on bytes that are lost.
+    pub(super) fn check_losses(&self) -> Result<(), ClientError> {
+        if self.1.is_none() && self.2.is_none() {
+            return Ok(());
+        }
         let losses = self.0.losses.lock();
+        let is_behind = self.1.is_some_and(|known| losses.locks != known)
+            || self.2.is_some_and(|known| losses.count > known);
         match losses.last {
-            Some(session) if losses.locks != lost => {
-                Err(ClientError::SessionExpired { session, applied: Applied::No })
-            }
+            Some(session) if is_behind => Err(ClientError::SessionExpired { session, applied: Applied::No }),
             _ => Ok(()),
         }
     }
@@ -147,11 +172,19 @@ impl File {
         self.0.losses.lock().count
     }
 
-    /// Records that `lost` unpublished bytes are lost, so that the openers get an error.
-    pub(super) fn note_loss(&self, lost: u64, session: SessionId) {
+    /// Drops the unpublished bytes as lost, so that the openers, syncs and the unmount get an error.
+    pub(super) fn lose(&self, state: &mut State, session: SessionId, reason: &str) {
+        let lost = self.forget(state);
         if lost > 0 {
-            logs::error!(inode = self.inode().0, session = session.0, lost, "unpublished bytes are lost");
+            logs::error!(
+                inode = self.inode().0,
+                session = session.0,
+                lost,
+                reason,
+                "unpublished bytes are lost"
+            );
             self.0.losses.lock().add(session);
+            self.core().lost_writes.lock().add();
         }
     }
 
@@ -160,7 +193,12 @@ impl File {
     #[must_use]
     pub fn told(&self) -> Told {
         let losses = self.0.losses.lock();
-        Told { count: AtomicU64::new(losses.told), before: losses.count, mark: self.0.client.sync_mark() }
+        self.new_told(losses.told, losses.count)
+    }
+
+    fn new_told(&self, count: u64, before: u64) -> Told {
+        let (count, accepted) = (AtomicU64::new(count), AtomicU64::new(NO_CHANGE));
+        Told { count, before, accepted, mark: self.0.client.sync_mark() }
     }
 
     /// Like [`File::sync`]. Also reports lost bytes, once to each opener. An opener also learns of a loss
@@ -185,11 +223,32 @@ impl File {
         self.core().owner.remind_of_loss(self.inode(), &told.mark)
     }
 
-    /// Drops the unpublished writes of a closed file and frees the space of their blocks. The next opener
-    /// gets an error for the loss, unless a sync has already failed for these writes. Does nothing if
-    /// `is_closed` returns false, which means that the file was opened again.
+    /// Notes that the last opener has closed the file before all writes were published.
     #[doc(hidden)]
-    pub async fn give_up(&self, is_closed: impl Fn() -> bool) {
+    pub fn note_closed(&self) {
+        self.0.overlay.lock().close();
+    }
+
+    /// Tries once to store the writes of a closed file. False if an outage is in the way: the writes are then
+    /// kept, and the caller must try again. Writes that the cluster refuses are given up, unless `is_closed`
+    /// returns false, which means that the file was opened again.
+    #[doc(hidden)]
+    pub async fn store_closed(&self, is_closed: impl Fn() -> bool) -> bool {
+        let Err(error) = self.flush().await else { return true };
+        let has_name = !self.0.client.getattr(self.inode()).await.is_ok_and(|attr| attr.nlink == 0);
+        if has_name && error.is_outage() {
+            return false;
+        }
+        if has_name {
+            logs::error!(inode = self.inode().0, %error, "written bytes are lost: the file is closed, and the cluster refuses them");
+        }
+        self.give_up(is_closed, has_name).await;
+        true
+    }
+
+    /// Drops the unpublished writes of a closed file and frees the space of their blocks. If that `is_loss`,
+    /// the next opener gets an error, unless a sync has already failed for these writes.
+    pub(super) async fn give_up(&self, is_closed: impl Fn() -> bool, is_loss: bool) {
         let blocks = {
             let mut state = self.0.state.lock().await;
             // A long flush may have held the mutex of the state until now. If a program opened the file
@@ -206,8 +265,9 @@ impl File {
                 }
             }
             let is_untold = self.overlay().is_untold();
-            if self.forget(&mut state) > 0 {
+            if self.forget(&mut state) > 0 && is_loss {
                 self.0.losses.lock().add_told(self.session().id(), !is_untold);
+                self.core().lost_writes.lock().add();
             }
             blocks
         };
@@ -280,13 +340,15 @@ mod tests {
             ..ClientOptions::default()
         };
         let client = fake.connect(options).await;
-        let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
-        let file = client.share(inode).await.unwrap();
+        let attr = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap();
+        let file = client.share(attr.inode).await.unwrap();
+        file.saw(&attr);
         let (one, two) = (file.told(), file.told());
         // The first block is stored when the second one begins.
         file.write_at(0, vec![7; 128 << 10].into()).await.unwrap();
         file.write_at(128 << 10, "x".into()).await.unwrap();
         fake.expire_sessions();
+        fake.client().await.put(&b"other"[..], "/f", PutOptions::default()).await.unwrap();
         let expired = |told: Result<(), ClientError>| matches!(told, Err(ClientError::SessionExpired { .. }));
         for _ in 0..2 {
             assert!(expired(file.flush_and_remind(&one).await), "a close does not count");

@@ -12,7 +12,8 @@
 //! of the writes, and none takes effect twice.
 //! Not here: writes that other clients see before a flush (`claimed`).
 //!
-//! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `changes`;
+//! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `kept`,
+//! `next_session`, `changes`;
 //! `by_inode` (open files by inode), `reader`; `contents`, `replace`, `put`, `get` (whole files).
 
 mod append;
@@ -26,8 +27,10 @@ pub(super) mod cursor;
 mod discard_blocks;
 pub(super) mod extents;
 mod get;
+mod kept;
 mod logged;
 pub(super) mod lost_writes;
+mod next_session;
 pub(super) mod objects;
 pub(super) mod overlay;
 mod own_changes;
@@ -131,6 +134,8 @@ pub struct File(
     /// For a caller that locked the file ([`File::on_lock`]): the value of [`File::locks_lost`] when the
     /// caller took its lock.
     Option<u64>,
+    /// For one opener ([`File::aware_of`]): how many losses of bytes that opener knows of.
+    Option<u64>,
 );
 
 impl std::fmt::Debug for File {
@@ -163,7 +168,7 @@ impl Client {
     /// Makes an open file from a handle. The caller has checked the permissions and has seen the file at
     /// `version`.
     pub(super) fn file(&self, handle: Handle, options: OpenOptions, version: Version) -> File {
-        self.new_file(handle, options, false, Some(version))
+        self.new_file(handle, options, false, State { version: Some(version), ..State::default() })
     }
 
     /// Opens a file for several openers at once. The caller checks the permissions of each opener; this
@@ -178,12 +183,17 @@ impl Client {
         Ok(self.shared_file(session.hold(inode), None))
     }
 
-    /// Like [`Client::share`], with an existing handle. `version` is `Some` if the file was just created.
-    pub(super) fn shared_file(&self, handle: Handle, version: Option<Version>) -> File {
-        self.new_file(handle, OpenOptions { create: false, ..OpenOptions::writing() }, true, version)
+    /// Like [`Client::share`], with an existing handle. `made` is `Some` if the file was just created.
+    pub(super) fn shared_file(&self, handle: Handle, made: Option<&Attr>) -> File {
+        let mut state = State::default();
+        if let Some(attr) = made {
+            state.builds_on(attr);
+        }
+        self.new_file(handle, OpenOptions { create: false, ..OpenOptions::writing() }, true, state)
     }
 
-    fn new_file(&self, handle: Handle, options: OpenOptions, shared: bool, version: Option<Version>) -> File {
+    fn new_file(&self, handle: Handle, options: OpenOptions, shared: bool, state: State) -> File {
+        let version = state.version;
         let block_len = AtomicUsize::new(self.core.transfers.block_len(Policy::default()));
         let inner = Inner {
             client: self.clone(),
@@ -193,7 +203,7 @@ impl Client {
             options,
             shared,
             block_len,
-            state: Mutex::new(State { version, ..State::default() }),
+            state: Mutex::new(state),
             overlay: Lock::new(Overlay::default()),
             losses: Lock::default(),
             sync_mark: self.sync_mark(),
@@ -204,7 +214,7 @@ impl Client {
         if let Some(version) = version {
             OwnChanges::saw(&mut inner.own_changes.lock(), version);
         }
-        File(Arc::new(inner), None)
+        File(Arc::new(inner), None, None)
     }
 }
 
@@ -256,8 +266,12 @@ impl File {
     pub fn saw(&self, attr: &Attr) {
         OwnChanges::saw(&mut self.0.own_changes.lock(), attr.version);
         // If the state is locked, a write or flush is running, and that call learns the version by itself.
-        if let Ok(mut state) = self.0.state.try_lock() {
-            state.version = state.version.max(Some(attr.version));
+        // Unpublished writes keep their version, so that a change by another client is noticed.
+        if let Ok(mut state) = self.0.state.try_lock()
+            && state.is_published()
+            && state.version <= Some(attr.version)
+        {
+            state.builds_on(attr);
         }
     }
 
@@ -344,51 +358,6 @@ impl File {
         self.alive(state).await
     }
 
-    /// Makes sure that the file has a live session. Fails if the previous session held locks on this file
-    /// when it ended. A caller that held one of these locks gets the error on every later call too.
-    ///
-    /// Call this right before each change. An earlier check is not enough: a file lock may be lost while the
-    /// caller flushes or waits for the mutex of the state.
-    async fn alive(&self, state: &mut State) -> Result<(), ClientError> {
-        let session = self.session();
-        if !session.is_gone() {
-            return self.keeps_lock();
-        }
-        if !self.0.shared {
-            return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
-        }
-        let core = self.core();
-        let new = core.connection.session(core.deadline()).await?;
-        // Wait for the outcome of an update in flight before counting any bytes as lost. That update may have
-        // published them before the session ended.
-        self.settle_earlier(state).await?;
-        *self.0.handle.lock() = new.hold(self.inode());
-        let had_locks = session.has_lockers(self.inode());
-        // Bytes that were written under a lost lock are dropped: published now, they would overwrite what the
-        // next holder of the lock has written.
-        let lost = if had_locks { self.forget(state) } else { state.leave_session(&core.transfers.failed) };
-        self.count(state);
-        self.note_loss(lost, session.id());
-        if had_locks {
-            self.0.losses.lock().add_locks(session.id());
-            return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });
-        }
-        self.keeps_lock()
-    }
-
-    /// Moves the file to the current session if the file's own session has ended. Call this after taking a
-    /// file lock, because the current session holds that lock. ([`File::flush_and_report`] and
-    /// [`File::locks_lost`] report the bytes and locks that were lost with the old session.)
-    #[doc(hidden)]
-    pub async fn renew(&self) {
-        if self.session().is_gone() {
-            let mut state = self.0.state.lock().await;
-            if let Err(error) = self.alive(&mut state).await {
-                logs::debug!(inode = self.inode().0, %error, "the session of an open file has ended");
-            }
-        }
-    }
-
     /// Writes `data` at `offset`. Other clients see it after a flush. Waits while too many blocks are in
     /// flight.
     ///
@@ -427,7 +396,7 @@ impl File {
         // Write in parts, so that at most one block is dirty, however long `data` is.
         let (mut at, mut rest) = (offset, data);
         while !rest.is_empty() {
-            self.wait_for_oldest_blocks(state).await?;
+            self.make_room(state).await?;
             let room = self.full_len().saturating_sub(state.dirty.len()).max(1);
             let part = rest.split_to(room.min(rest.len()));
             state.wrote_as(cred);
@@ -441,6 +410,9 @@ impl File {
                 || (state.dirty.len() >= EARLY_LEN_MIN && self.core().transfers.is_dirty_full())
             {
                 self.start_upload(state).await;
+                if self.0.shared {
+                    Box::pin(self.publish_early(state)).await;
+                }
             }
         }
         Ok(())
@@ -472,8 +444,7 @@ impl File {
 
     async fn flush_locked(&self, state: &mut State) -> Result<(), ClientError> {
         match self.flush_once(state).await {
-            // Flush again in a new session: blocks of the expired session that are still in memory are
-            // uploaded anew.
+            // Flush again in a new session, which gets the blocks anew.
             Err(ClientError::SessionExpired { .. }) if self.0.shared => self.flush_once(state).await,
             other => other,
         }
@@ -497,8 +468,8 @@ impl File {
         // Turn the remaining bytes into inline parts only after the uploads have succeeded. Otherwise each
         // failed flush would add another small pending part.
         while let Some(small) = state.dirty.take_block(INLINE_LEN_MAX) {
-            let inline = PendingState::Inline(small.bytes);
-            state.pending.push_back(Pending { parts: small.parts, state: inline, ids: BlockIds::default() });
+            let (inline, ids) = (PendingState::Inline(small.bytes), BlockIds::default());
+            state.pending.push_back(Pending { parts: small.parts, state: inline, ids, copy: None });
             self.count(state);
         }
         // Publish the oldest parts first: published parts leave the front of the queue, and the rest stays in
@@ -545,8 +516,7 @@ impl File {
             // The file no longer exists, so drop the bytes. If they were kept, every flush would store them
             // again, together with later writes.
             state.is_freed = true;
-            let lost = self.forget(state);
-            self.note_loss(lost, self.session().id());
+            self.lose(state, self.session().id(), "the file no longer exists");
         }
         published
     }
@@ -590,6 +560,12 @@ impl File {
         if let Some(result) = self.log(state, &update, pending_count > 0) {
             return Ok(result.inspect(|_| drop(state.pending.drain(..pending_count)))?);
         }
+        self.begin_update(state, update, pending_count);
+        self.settle(state).await?.ok_or(ClientError::Closed)
+    }
+
+    /// Sends an update without waiting for its answer. No other update may be in flight.
+    fn begin_update(&self, state: &mut State, update: Update, pending_count: usize) {
         let core = self.core().clone();
         // Use the file's session, which owns the blocks: they are reclaimed when that session ends.
         let session = self.session();
@@ -606,10 +582,6 @@ impl File {
             })
         };
         state.outstanding = Some(Outstanding { pending_count, task });
-        match self.settle(state).await? {
-            Some(reply) => Ok(reply),
-            None => Err(ClientError::Closed),
-        }
     }
 
     /// Waits for the answer to the update in flight, if there is one.
@@ -638,17 +610,12 @@ impl File {
         state.outstanding = None;
         // `None`: the runtime of the task is shutting down.
         let answer = answer.unwrap_or(Err(ClientError::Closed));
-        if let Err(ClientError::SessionExpired { session, applied: Applied::Maybe }) = &answer
-            && self.0.shared
-        {
-            // The client cannot tell whether the bytes were published. Publishing them again in the next
-            // session could undo later writes of other clients.
-            let lost = state.forget_oldest(pending_count);
-            self.note_loss(lost, *session);
+        if matches!(answer, Err(ClientError::SessionExpired { applied: Applied::Maybe, .. })) {
+            state.in_doubt = pending_count;
         }
         let reply = answer?;
         if let UpdateReply::Attr(attr) | UpdateReply::Cloned { attr, .. } = &reply {
-            state.version = Some(attr.version);
+            state.builds_on(attr);
             let note = if pending_count > 0 { OwnChanges::published } else { OwnChanges::saw };
             note(&mut self.0.own_changes.lock(), attr.version);
         }

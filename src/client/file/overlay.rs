@@ -26,6 +26,8 @@ pub struct Overlay {
     unprivileged: bool,
     /// True if a sync of the file has returned an error for these bytes.
     told: bool,
+    /// True if the last opener has closed the file since the last write.
+    is_closed: bool,
 }
 
 impl Overlay {
@@ -37,7 +39,7 @@ impl Overlay {
         self.written_at = Some(runtime::wall_clock());
         self.since.get_or_insert_with(runtime::now);
         self.unprivileged |= unprivileged;
-        self.told = false;
+        (self.told, self.is_closed) = (false, false);
     }
 
     /// The writes, as another client is told of them.
@@ -58,6 +60,16 @@ impl Overlay {
     /// Records that a sync returned an error for these writes.
     pub(super) fn was_told(&mut self) {
         self.told = !self.is_empty();
+    }
+
+    /// Records that the last opener has closed the file.
+    pub(super) const fn close(&mut self) {
+        self.is_closed = !self.is_empty();
+    }
+
+    /// True if the writer has closed the file, and left these writes behind.
+    pub(super) const fn is_closed(&self) -> bool {
+        self.is_closed
     }
 
     /// True if there are unpublished writes and no sync has returned an error for them.

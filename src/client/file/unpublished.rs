@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use crate::runtime::Task;
-use crate::types::{BlockRef, Cred, Extent, ExtentSource, Timestamp, UpdateReply, Version};
+use crate::runtime::{self, Instant, Task};
+use crate::types::{Attr, BlockRef, Cred, Extent, ExtentSource, Timestamp, UpdateReply, Version};
 
 use super::super::ClientError;
-use super::super::blocks::budget::{Failed, FailedLen};
+use super::super::blocks::budget::{Counted, Tally};
 use super::super::blocks::upload::BlockIds;
 use super::extents::{Piece, Source};
 use super::write_buffer::Dirty;
@@ -30,6 +30,9 @@ pub(super) struct Pending {
     pub(super) state: PendingState,
     /// The block ids of all attempts to store these bytes.
     pub(super) ids: BlockIds,
+    /// The bytes of the block, if the file outlives its session. A block that is not published ends with its
+    /// session, and is then stored again from here.
+    pub(super) copy: Option<Counted>,
 }
 
 #[derive(Debug)]
@@ -37,7 +40,7 @@ pub(super) enum PendingState {
     /// A few bytes, which travel inside the publish.
     Inline(Bytes),
     Uploading(Bytes, Task<Result<BlockRef, ClientError>>),
-    Failed(Failed),
+    Failed(Counted),
     Durable(BlockRef),
 }
 
@@ -48,6 +51,14 @@ pub(super) struct Outstanding {
     /// How many of the oldest pending parts this update publishes.
     pub(super) pending_count: usize,
     pub(super) task: Task<Result<UpdateReply, ClientError>>,
+}
+
+/// What tells whether the contents of a file have changed. The version also grows with its names and rights.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Seen {
+    pub(super) size: u64,
+    pub(super) mtime: Timestamp,
+    pub(super) at: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -63,8 +74,12 @@ pub(crate) struct State {
     /// The pending parts, the oldest first.
     pub(super) pending: VecDeque<Pending>,
     pub(super) outstanding: Option<Outstanding>,
-    /// The newest version of the file that the cluster has returned.
+    /// How many of the oldest pending parts were in a publish whose session ended before its answer.
+    pub(super) in_doubt: usize,
+    /// The version of the file on which the unpublished writes build.
     pub(super) version: Option<Version>,
+    /// The contents at that version.
+    pub(super) seen: Option<Seen>,
     /// The cluster has answered that the file no longer exists.
     pub(super) is_freed: bool,
     /// The claim on the file. While there is one, other clients make this client publish before they use the
@@ -84,6 +99,12 @@ impl State {
         if self.writer.as_ref() != Some(cred) && (!unprivileged || !cred.is_root()) {
             self.writer = Some(cred.clone());
         }
+    }
+
+    /// Notes the attributes on which the unpublished writes and later ones build.
+    pub(super) fn builds_on(&mut self, attr: &Attr) {
+        self.version = Some(attr.version);
+        self.seen = Some(Seen { size: attr.size, mtime: attr.mtime, at: runtime::now() });
     }
 
     /// True if no write is waiting to be published.
@@ -116,28 +137,20 @@ impl State {
         }
     }
 
-    /// Gives up the blocks that were stored but not published, because they are gone with their session.
-    /// Bytes still in memory are marked for another upload. Returns how many bytes were lost. No update may
-    /// be in flight.
-    pub(super) fn leave_session(&mut self, failed: &FailedLen) -> u64 {
+    /// Marks all blocks for another upload, because those that were stored are gone with their session. No
+    /// update may be in flight.
+    pub(super) fn leave_session(&mut self, failed: &Tally) {
         assert!(self.outstanding.is_none(), "an update in flight may have published these bytes already");
-        let mut lost = 0;
-        self.pending.retain_mut(|pending| {
-            if let PendingState::Uploading(bytes, _) = &mut pending.state {
-                pending.state = PendingState::Failed(Failed::new(std::mem::take(bytes), failed));
+        for pending in &mut self.pending {
+            if let Some(copy) = &pending.copy {
+                pending.state = PendingState::Failed(Counted::new(copy.bytes().clone(), failed));
             }
-            let kept = !matches!(pending.state, PendingState::Durable(_));
-            if !kept {
-                lost += pending.written_len();
-            }
-            kept
-        });
-        lost
+        }
     }
 
-    /// Drops the oldest pending parts and returns how many bytes they have.
-    pub(super) fn forget_oldest(&mut self, count: usize) -> u64 {
-        self.pending.drain(..count).map(|pending| pending.written_len()).sum()
+    /// The bytes in the oldest pending parts that could be published now.
+    pub(super) fn stored_len(&self) -> u64 {
+        self.pending.iter().take_while(|pending| !pending.is_to_be_stored()).map(Pending::written_len).sum()
     }
 
     /// Bytes that were written but not published.
@@ -147,7 +160,7 @@ impl State {
 
     /// Drops everything that was written but not published, and returns how many bytes that was.
     pub(super) fn forget(&mut self) -> u64 {
-        self.outstanding = None;
+        (self.outstanding, self.in_doubt) = (None, 0);
         let lost = self.written_len();
         self.pending.clear();
         self.dirty.cut(0);
@@ -167,14 +180,10 @@ impl State {
                 let skip = u32::try_from(first - offset).unwrap_or(u32::MAX);
                 let part_len = u32::try_from(last - first).unwrap_or(u32::MAX);
                 let at = block_offset + skip;
-                let source = match &pending.state {
-                    PendingState::Inline(bytes) | PendingState::Uploading(bytes, _) => {
-                        Source::Here(bytes.slice(at as usize..(at + part_len) as usize))
-                    }
-                    PendingState::Failed(failed) => {
-                        Source::Here(failed.bytes().slice(at as usize..(at + part_len) as usize))
-                    }
-                    PendingState::Durable(block) => Source::Block(*block, at),
+                let source = match (pending.bytes(), pending.block()) {
+                    (Some(bytes), _) => Source::Here(bytes.slice(at as usize..(at + part_len) as usize)),
+                    (None, Some(block)) => Source::Block(block, at),
+                    (None, None) => unreachable!("bytes stay in memory until they are durable"),
                 };
                 pieces.push(Piece { offset: first, len: last - first, source });
             }
@@ -185,11 +194,12 @@ impl State {
         (self.end(), pieces)
     }
 
-    /// The extents for one publish, and how many of the oldest pending parts they cover.
+    /// The extents for one publish, and how many of the oldest pending parts they cover. They end before the
+    /// first part that is not stored.
     pub(super) fn next_publish(&self) -> (Vec<Extent>, usize) {
         let mut extents = Vec::new();
         let (mut count, mut len) = (0, 0);
-        for pending in &self.pending {
+        for pending in self.pending.iter().take_while(|pending| !pending.is_to_be_stored()) {
             let more = pending.extents();
             if let PendingState::Inline(bytes) = &pending.state {
                 len += bytes.len();
@@ -229,17 +239,22 @@ impl Pending {
         matches!(self.state, PendingState::Uploading(..) | PendingState::Failed(_))
     }
 
-    /// The length of the in-memory copy of a block whose upload has ended. The copy no longer counts against
-    /// a memory budget. It is kept only to upload the block again if the session ends before the publish.
-    pub(super) fn stored_len(&self) -> usize {
+    /// The bytes, if they are in memory.
+    pub(super) fn bytes(&self) -> Option<&Bytes> {
         match &self.state {
-            PendingState::Uploading(bytes, task) if task.is_finished() => bytes.len(),
-            _ => 0,
+            PendingState::Inline(bytes) | PendingState::Uploading(bytes, _) => Some(bytes),
+            PendingState::Failed(failed) => Some(failed.bytes()),
+            PendingState::Durable(_) => self.copy.as_ref().map(Counted::bytes),
         }
     }
 
+    /// True if [`Pending::finish`] would not wait.
+    pub(super) fn has_ended(&self) -> bool {
+        !matches!(&self.state, PendingState::Uploading(_, task) if !task.is_finished())
+    }
+
     /// Waits until the upload has succeeded or failed.
-    pub(super) async fn finish(&mut self, failed: &FailedLen) -> Result<(), ClientError> {
+    pub(super) async fn finish(&mut self, failed: &Tally) -> Result<(), ClientError> {
         let PendingState::Uploading(bytes, task) = &mut self.state else { return Ok(()) };
         // `None`: the runtime of the task is shutting down.
         let result = task.await.unwrap_or(Err(ClientError::Closed));
@@ -250,7 +265,7 @@ impl Pending {
                 Ok(())
             }
             Err(e) => {
-                self.state = PendingState::Failed(Failed::new(bytes, failed));
+                self.state = PendingState::Failed(Counted::new(bytes, failed));
                 Err(e)
             }
         }
@@ -262,8 +277,7 @@ impl Pending {
             PendingState::Inline(bytes) => {
                 Some(ExtentSource::Inline(bytes.slice(from as usize..(from + len) as usize)))
             }
-            // These bytes are not durable, so they cannot be published. A flush never gets here, because it
-            // calls `finish_uploads` first.
+            // These bytes are not durable, so they cannot be published. `next_publish` stops before them.
             PendingState::Uploading(..) | PendingState::Failed(_) => None,
         };
         let extent = |&(offset, from, len): &(u64, u32, u32)| {

@@ -133,13 +133,16 @@ async fn every_flush_of_a_cursor_reports_bytes_that_were_lost_with_the_session()
     let fake = Fake::start(1, 3).await;
     let client = fake.connect(ClientOptions { blocks_in_flight: 1, ..ClientOptions::default() }).await;
     client.write("/f", b"").await.unwrap();
-    let file = client.share(client.stat("/f").await.unwrap().inode).await.unwrap();
+    let attr = client.stat("/f").await.unwrap();
+    let file = client.share(attr.inode).await.unwrap();
+    file.saw(&attr);
     let mut cursor = file.clone().into_cursor();
     cursor.write_all(&pattern(300_000, 0)).await.unwrap();
     // Asking for the position waits until the cursor has passed the write on to the file. By then the first
     // blocks are stored.
     cursor.stream_position().await.unwrap();
     fake.expire_sessions();
+    fake.client().await.write("/f", b"of another client").await.unwrap();
     file.flush().await.unwrap();
     cursor.flush().await.unwrap_err();
     cursor.close().await.unwrap_err();

@@ -24,9 +24,11 @@ impl MountFs {
         let mut due = VecDeque::new();
         let period = (self.shared.options.flush_age / 2).clamp(LOOK_PERIOD / 4, LOOK_PERIOD);
         let mut next_look = runtime::now() + period;
+        let mut freeing = Box::pin(self.shared.client.free_memory(|| self.shared.inodes.unpublished()));
         loop {
             tokio::select! {
                 () = stop.stopped() => break,
+                () = &mut freeing => break,
                 Some(inode) = running.next() => {
                     busy.remove(&inode);
                 }
@@ -34,7 +36,6 @@ impl MountFs {
                 () = runtime::sleep_until(next_look) => {
                     next_look = runtime::now() + period;
                     self.shared.files.all().iter().for_each(|open| open.reader.rest());
-                    self.shared.client.trim(&self.shared.inodes.unpublished()).await;
                     // Look for new due files only after all files from the previous check have begun their
                     // flush. Otherwise some files would never be flushed.
                     if due.is_empty() {
@@ -53,7 +54,7 @@ impl MountFs {
                 }
             }
         }
-        drop(running);
+        drop((running, freeing));
         let files = self.shared.inodes.unpublished();
         stream::iter(files).for_each_concurrent(AT_A_TIME, async |file| file.flush_behind().await).await;
     }

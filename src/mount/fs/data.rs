@@ -60,7 +60,7 @@ impl OpenFile {
         if !self.keeps_locks() {
             return Err(Errno::IO);
         }
-        Ok(self.file.on_lock(*self.locked.lock()))
+        Ok(self.file.on_lock(*self.locked.lock()).aware_of(&self.told))
     }
 }
 

@@ -168,7 +168,7 @@ async fn read_page(
 impl MountFs {
     pub(super) async fn fsyncdir(&self, handle: u64) -> Result<Answer, Errno> {
         let dir = self.shared.dirs.get(handle).ok_or(Errno::BADF)?;
-        self.shared.client.sync_changes(dir.inode, &dir.sync_mark).await.map_err(|e| errno(&e))?;
+        self.sync_closed(dir.inode, &dir.sync_mark).await.map_err(|e| errno(&e))?;
         Ok(Answer::Done)
     }
 

@@ -120,11 +120,13 @@ impl OpenFile {
     pub(super) async fn note_locked(&self) {
         self.file.renew().await;
         *self.locked.lock() = Some(self.file.locks_lost());
+        self.file.begin_anew(&self.told);
     }
 
     /// Notes that nothing is locked through this opener any more.
     pub(super) fn note_unlocked(&self) {
         *self.locked.lock() = None;
+        self.file.begin_anew(&self.told);
     }
 
     /// False once a lock that was taken through this opener is lost. The opener's writes then fail, because
@@ -215,6 +217,7 @@ impl OpenInodes {
         }
         if !slot.file.overlay().is_empty() {
             slot.releases += 1;
+            slot.file.note_closed();
             return Some(slot.file.clone());
         }
         // If a flush after a close is still running, `forget_if_closed` removes the slot later.
@@ -242,7 +245,8 @@ impl OpenInodes {
 
     /// Notes that a flush after a close has ended. After the last such flush, forgets the file, unless a
     /// program has opened it again. If the file still has bytes that could not be stored, it is returned and
-    /// not forgotten. The caller must then [give the bytes up](File::give_up) and call this function again.
+    /// not forgotten. The caller must then [try to store them](File::store_closed) and call this function
+    /// again.
     #[must_use]
     pub(super) fn forget_if_closed(&self, inode: InodeId) -> Option<File> {
         let mut inodes = self.slots.lock();
@@ -303,6 +307,13 @@ impl OpenInodes {
     /// The file of an open inode, if this mount has written to it.
     pub(super) fn written(&self, inode: InodeId) -> Option<File> {
         self.slots.lock().get(&inode).filter(|slot| slot.written).map(|slot| slot.file.clone())
+    }
+
+    /// The files with unpublished writes that no program has open.
+    pub(super) fn left_behind(&self) -> Vec<File> {
+        let inodes = self.slots.lock();
+        let closed = inodes.values().filter(|slot| slot.opens == 0).map(|slot| &slot.file);
+        closed.filter(|file| !file.overlay().is_empty()).cloned().collect()
     }
 
     /// All files with unpublished writes.

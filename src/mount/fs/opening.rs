@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 
 use super::super::fuse::{Answer, Caller, Errno, OpenFlags, Opened};
 use super::convert::errno;
+use super::locks::late_unlocks::TRY_AGAIN;
 use super::names::node;
 use super::open_files::OpenFile;
 use super::{MountFs, caller, locks};
@@ -249,10 +250,9 @@ impl MountFs {
         if let Some(file) = self.shared.inodes.close(inode) {
             let fs = self.clone();
             let _home = self.shared.home.enter();
-            // The task cannot run forever, because the flush has a deadline.
             runtime::spawn("mount-release", async move {
                 if let Err(error) = file.flush().await {
-                    logs::warn!(inode = inode.0, %error, "a closed file cannot be stored");
+                    logs::warn!(inode = inode.0, %error, "a closed file cannot be stored yet");
                 }
                 fs.finish_close(inode).await;
             })
@@ -260,16 +260,13 @@ impl MountFs {
         }
     }
 
-    /// Called when a task that ran after a close has ended. If nobody has the file open now, the mount gives
-    /// up the bytes that could not be stored. The next program that opens the file and syncs it gets the
-    /// error.
+    /// Called when a task that ran after a close has ended. While nobody has the file open, goes on trying to
+    /// store its bytes, however long an outage lasts.
     pub(super) async fn finish_close(&self, inode: InodeId) {
         while let Some(file) = self.shared.inodes.forget_if_closed(inode) {
-            logs::error!(
-                inode = inode.0,
-                "written bytes are lost: the file is closed, and they could not be stored"
-            );
-            file.give_up(|| !self.shared.inodes.is_open(inode)).await;
+            if !file.store_closed(|| !self.shared.inodes.is_open(inode)).await {
+                runtime::sleep(TRY_AGAIN).await;
+            }
         }
     }
 

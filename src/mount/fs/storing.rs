@@ -16,9 +16,9 @@ use serde::{Deserialize, Serialize};
 use super::super::fuse::{Answer, Caller, Errno};
 use super::MountFs;
 use super::convert::errno;
-use crate::client::ClientError;
+use crate::client::{ClientError, File, SyncMark};
 use crate::runtime;
-use crate::types::ROOT_INODE;
+use crate::types::{InodeId, ROOT_INODE};
 
 /// Pause between two looks at the progress.
 const LOOK_PERIOD: Duration = Duration::from_millis(250);
@@ -33,7 +33,7 @@ pub struct Backlog {
     changes: u64,
     /// Bytes of these changes, with the contents of their files.
     len: u64,
-    /// Open files with unpublished writes.
+    /// Files with unpublished writes.
     open_files: usize,
 }
 
@@ -68,6 +68,12 @@ pub(crate) enum StoreError {
 pub(super) fn is_umount(caller: &Caller) -> bool {
     caller.uid == 0
         && std::fs::read(format!("/proc/{}/comm", caller.pid)).is_ok_and(|name| name == b"umount\n")
+}
+
+/// Flushes every file, also after one has failed.
+async fn flush_all(files: Vec<File>) -> Result<(), ClientError> {
+    let flushes = stream::iter(files).map(|file| async move { file.flush().await });
+    flushes.buffer_unordered(AT_A_TIME).collect::<Vec<_>>().await.into_iter().collect()
 }
 
 impl MountFs {
@@ -115,22 +121,29 @@ impl MountFs {
                 StoreError::Pages(errno) => errno,
             }
         })?;
+        let told = client.tell_lost_writes(true);
         if client.write_back_use().lost > 0 {
             client.sync_changes(ROOT_INODE, &mark).await.map_err(|e| errno(&e))?;
         }
-        Ok(Answer::Done)
+        told.map(|()| Answer::Done).map_err(|e| errno(&e))
+    }
+
+    /// The fsync of a directory: stores the log and what closed files have left behind, and reports losses.
+    pub(super) async fn sync_closed(&self, dir: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
+        let client = &self.shared.client;
+        flush_all(self.shared.inodes.left_behind()).await?;
+        let synced = client.sync_changes(dir, mark).await;
+        synced.and_then(|()| client.tell_lost_writes(dir == self.shared.options.root))
     }
 
     /// Stores what the mount has received. Files come first, because their flushes may add to the log.
     pub(super) async fn store_received(&self) -> Result<(), StoreError> {
-        let files = stream::iter(self.shared.inodes.unpublished());
-        let flushes = files.map(|file| async move { file.flush().await }).buffer_unordered(AT_A_TIME);
-        let flushed: Vec<_> = flushes.collect().await;
+        let flushed = flush_all(self.shared.inodes.unpublished()).await;
         // A log without changes may still have steps that give inodes back. They are not worth a wait.
         if self.shared.client.unstored().changes > 0 {
             self.shared.client.store_changes().await;
         }
-        flushed.into_iter().collect::<Result<(), _>>().map_err(StoreError::Flush)
+        flushed.map_err(StoreError::Flush)
     }
 
     async fn while_progressing(
@@ -158,12 +171,70 @@ impl MountFs {
 mod tests {
     use super::super::tests::mounted;
     use super::*;
-    use crate::client::testing::Fake;
+    use crate::client::testing::{Fake, Fault};
+    use crate::fs::FsOptions;
+    use crate::fuse::Notifier;
+
+    const READ_WRITE: u32 = 2;
+    const LEN: usize = 10_000;
+
+    /// Writes `/a` and closes it while the data servers are away. The session ends before they are back.
+    async fn closed_in_an_outage(fake: &Fake) -> (MountFs, InodeId) {
+        let options = FsOptions::clone(&mounted(fake).await.shared.options);
+        let fs = MountFs::new(fake.client_within(Duration::from_secs(1)).await, options, Notifier::default());
+        let made = fs.create(Caller::default(), ROOT_INODE, "a".into(), 0o100_644, 0, READ_WRITE).await;
+        let Ok(Answer::Create(entry, opened)) = made else { panic!("not made: {made:?}") };
+        let inode = InodeId(entry.inode);
+        fs.shared.inodes.get(inode).unwrap().write_at(0, vec![7; LEN].into()).await.unwrap();
+        fake.data.values().for_each(|server| server.set(Fault::Refuses));
+        fs.flush(opened.handle, 1).await.unwrap_err();
+        fs.release(opened.handle, None).await.unwrap();
+        for _ in 0..3 {
+            fs.sync_closed(ROOT_INODE, &fs.client().sync_mark()).await.unwrap_err();
+        }
+        fake.expire_sessions();
+        (fs, inode)
+    }
+
+    async fn until_forgotten(fs: &MountFs, inode: InodeId) {
+        while fs.shared.inodes.get(inode).is_some() {
+            runtime::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_closed_file_is_stored_after_an_outage_of_any_length() {
+        let fake = Fake::start(1, 3).await;
+        let (fs, inode) = closed_in_an_outage(&fake).await;
+        fake.data.values().for_each(|server| server.set(Fault::None));
+        until_forgotten(&fs, inode).await;
+        assert!(fake.client().await.read("/a").await.unwrap() == [7; LEN]);
+        assert_eq!(fs.syncfs().await, Ok(Answer::Done));
+    }
+
+    #[tokio::test]
+    async fn a_closed_file_that_another_client_has_rewritten_is_a_loss_that_syncs_report() {
+        let fake = Fake::start(1, 3).await;
+        let (fs, inode) = closed_in_an_outage(&fake).await;
+        let other = fake.client().await;
+        other.write("/a", b"other").await.unwrap();
+        until_forgotten(&fs, inode).await;
+        assert_eq!((other.read("/a").await.unwrap(), fs.client().lost_count()), (b"other".into(), 1));
+        assert_eq!((fs.syncfs().await, fs.syncfs().await), (Err(Errno::IO), Ok(Answer::Done)));
+    }
+
+    #[tokio::test]
+    async fn a_closed_file_that_is_removed_is_dropped_without_a_loss() {
+        let fake = Fake::start(1, 3).await;
+        let (fs, inode) = closed_in_an_outage(&fake).await;
+        fake.client().await.unlink("/a").await.unwrap();
+        until_forgotten(&fs, inode).await;
+        assert_eq!(fs.syncfs().await, Ok(Answer::Done));
+    }
 
     /// Few kernels send this request, so no test with a real mount covers it.
     #[tokio::test]
     async fn syncfs_stores_the_writes_to_open_files() {
-        const READ_WRITE: u32 = 2;
         let fake = Fake::start(1, 0).await;
         let fs = mounted(&fake).await;
         let made = fs.create(Caller::default(), ROOT_INODE, "a".into(), 0o100_644, 0, READ_WRITE).await;

@@ -358,10 +358,11 @@ async fn unstorable() -> (Fake, MountFs, InodeId, u64) {
     (fake, fs, inode, handle)
 }
 
-/// Makes a file whose bytes cannot be stored (`unstorable`). An `fsync` or a `close` reports the error. Then
-/// closes the file, waits until the mount has given its bytes up, and opens the file again.
+/// Makes a file whose bytes full data servers refuse. An `fsync` or a `close` reports the error. Then closes
+/// the file, waits until the mount has given its bytes up, and opens the file again.
 async fn written_in_vain(is_synced: bool) -> (Fake, MountFs, u64) {
     let (fake, fs, inode, handle) = unstorable().await;
+    fake.data.values().for_each(|server| server.set(Fault::Full));
     let told = if is_synced { fs.fsync(handle).await } else { fs.flush(handle, 1).await };
     told.unwrap_err();
     fs.release(handle, None).await.unwrap();

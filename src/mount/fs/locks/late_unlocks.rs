@@ -73,7 +73,7 @@ impl LateUnlocks {
 
 impl MountFs {
     /// Gives a lock back as soon as its file has no bytes left to store: either the bytes are stored, or the
-    /// file is closed and the bytes are given up. Until then old and new openers share one `File`, so that
+    /// file is closed and the cluster refuses them. Until then old and new openers share one `File`, so that
     /// late bytes cannot overwrite newer ones. `closed_by` is the kernel's number of an owner that has closed
     /// the file.
     pub(in crate::fs) async fn unlock_later(
@@ -100,8 +100,7 @@ impl MountFs {
         let is_kept = self.shared.inodes.keep(inode);
         let fs = self.clone();
         let _home = self.shared.home.enter();
-        // This task ends when no late unlock is left. At the latest, that is when the flush that follows the
-        // last close of the file has ended.
+        // This task ends when no late unlock is left.
         runtime::spawn("mount-unlock", async move {
             while fs.give_back_late(&open).await {}
             if is_kept {
@@ -120,17 +119,13 @@ impl MountFs {
         if is_written && self.fetch_mapped_writes(open).await.is_err() {
             return true;
         }
-        if !due.is_empty() && open.file.flush().await.is_err() {
-            // While the file is open, keep trying and do not give the bytes up: they may belong to another
-            // opener.
-            if self.shared.inodes.is_open(inode) {
-                return true;
-            }
-            logs::error!(
-                inode = inode.0,
-                "bytes written under a lock are lost: they could not be stored before the unlock"
-            );
-            open.file.give_up(|| !self.shared.inodes.is_open(inode)).await;
+        // While the file is open, the bytes are never given up: they may belong to another opener.
+        let is_closed = || !self.shared.inodes.is_open(inode);
+        if !due.is_empty()
+            && open.file.flush().await.is_err()
+            && !(is_closed() && open.file.store_closed(is_closed).await && is_closed())
+        {
+            return true;
         }
         let mut owed = open.owed.0.write().await;
         for unlock in due {

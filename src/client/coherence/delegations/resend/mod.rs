@@ -32,8 +32,7 @@ use crate::connection::metadata::session::Session;
 use crate::namespace::Touched;
 use crate::runtime::{self, Failures, Instant};
 use crate::types::{
-    Attr, Cred, Expected, FsError, InodeId, Query, QueryReply, Resend, Resent, RetryClass, Update,
-    UpdateReply, codec,
+    Attr, Cred, Expected, FsError, InodeId, Query, QueryReply, Resend, Resent, Update, UpdateReply, codec,
 };
 use crate::updates::Updates;
 use crate::wire::Applied;
@@ -71,13 +70,7 @@ struct Resender<'c> {
 
 /// True if the error ends when the servers are back or have room.
 fn passes(error: &ClientError) -> bool {
-    match error {
-        ClientError::Rpc { last, .. } => last.retry() != RetryClass::Never && !last.is_about_key(),
-        ClientError::Fs(FsError::NoSpace | FsError::Quota) => true,
-        ClientError::Fs(error) => error.retry() != RetryClass::Never,
-        ClientError::SessionExpired { .. } | ClientError::NotDurable { .. } => true,
-        _ => false,
-    }
+    error.is_outage() || matches!(error, ClientError::Fs(FsError::NoSpace | FsError::Quota))
 }
 
 fn unfit(error: &codec::CodecError) -> ClientError {

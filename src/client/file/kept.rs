@@ -1,0 +1,162 @@
+//! Bounds the memory of the blocks that a mount's files keep until they are published.
+//!
+//! Holds: a copy is freed only by the answer to its publish, or by a reported loss. So a writer publishes as
+//! it goes, and while the memory is full it waits or fails.
+//! Not here: storing the copies again (`next_session`).
+
+use std::time::Duration;
+
+use futures::{StreamExt, stream};
+
+use super::super::{Client, ClientError};
+use super::File;
+use super::unpublished::State;
+use crate::runtime;
+use crate::types::Update;
+
+/// Pause between two looks of a writer that waits for the memory of other files.
+const LOOK_PERIOD: Duration = Duration::from_millis(2);
+/// Maximum number of files that are flushed at a time to free memory.
+const AT_A_TIME: usize = 64;
+
+impl File {
+    /// Begins to publish the stored blocks once they fill half of `dirty_max`. Waits for no server, so that a
+    /// long stream keeps its pace. The next flush repeats whatever fails here, and reports the error.
+    pub(super) async fn publish_early(&self, state: &mut State) {
+        if let Some(outstanding) = &state.outstanding
+            && (!outstanding.task.is_finished() || self.settle_earlier(state).await.is_err())
+        {
+            return;
+        }
+        for pending in state.pending.iter_mut().take_while(|pending| pending.has_ended()) {
+            if let Err(error) = pending.finish(&self.core().transfers.failed).await {
+                logs::debug!(inode = self.inode().0, %error, "cannot store a block yet");
+            }
+        }
+        let enough = self.core().connection.options.dirty_max as u64 / 2;
+        if state.stored_len() > enough && !self.session().is_gone() {
+            let (extents, pending_count) = state.next_publish();
+            let publish = self.stamped(state, extents, false);
+            self.begin_update(state, Update::Publish(publish), pending_count);
+        }
+    }
+
+    /// Waits until the file may take more bytes. If its session ends meanwhile, it goes on in the next one.
+    pub(super) async fn make_room(&self, state: &mut State) -> Result<(), ClientError> {
+        while let Err(error) = self.wait_for_oldest_blocks(state).await {
+            if !self.0.shared || !self.session().is_gone() {
+                return Err(error);
+            }
+            self.alive(state).await?;
+        }
+        if self.0.shared && self.core().transfers.keeps_too_much() {
+            Box::pin(self.wait_for_memory(state)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns when the client may keep another block. Publishes this file's blocks, or else waits for those
+    /// of other files as long as they advance.
+    async fn wait_for_memory(&self, state: &mut State) -> Result<(), ClientError> {
+        let (transfers, began) = (&self.core().transfers, runtime::now());
+        self.settle_earlier(state).await?;
+        if transfers.keeps_too_much() && !state.pending.is_empty() {
+            self.flush_locked(state).await?;
+        }
+        let (mut kept, mut deadline) = (transfers.kept.len(), self.core().deadline());
+        while transfers.keeps_too_much() {
+            if runtime::now() >= deadline {
+                let last = "the memory is full of earlier writes that are not stored yet".into();
+                return Err(ClientError::NotDurable { after: began.elapsed(), last });
+            }
+            transfers.memory_wanted.notify_one();
+            runtime::sleep(LOOK_PERIOD).await;
+            if std::mem::replace(&mut kept, transfers.kept.len()) > kept || transfers.data.is_moving() {
+                deadline = self.core().deadline();
+            }
+        }
+        // The session may have ended during the wait.
+        self.writable(state).await
+    }
+
+    /// Flushes, unless the file keeps no block or is in use. A running write or flush frees the memory
+    /// itself.
+    async fn flush_if_idle(self) {
+        if let Ok(mut state) = self.0.state.try_lock()
+            && !state.pending.is_empty()
+            && let Err(error) = self.flush_locked(&mut state).await
+        {
+            logs::debug!(inode = self.inode().0, %error, "cannot free the memory of a file yet");
+        }
+    }
+}
+
+impl Client {
+    /// Publishes the blocks of idle `files` whenever a writer waits for their memory. Never returns.
+    #[doc(hidden)]
+    pub async fn free_memory(&self, files: impl Fn() -> Vec<File>) {
+        loop {
+            self.core.transfers.memory_wanted.notified().await;
+            stream::iter(files()).for_each_concurrent(AT_A_TIME, File::flush_if_idle).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::ClientOptions;
+    use crate::testing::{Fake, Fault};
+
+    const BLOCK_LEN: usize = 64 << 10;
+    const KEPT_MAX: usize = 6 * BLOCK_LEN;
+
+    async fn connect(fake: &Fake, call_timeout: Duration) -> Client {
+        let (memory_max, dirty_max) = (KEPT_MAX / 2, KEPT_MAX / 2);
+        fake.connect(ClientOptions { memory_max, dirty_max, call_timeout, ..ClientOptions::default() }).await
+    }
+
+    async fn create(client: &Client, path: &str) -> File {
+        client.write(path, b"").await.unwrap();
+        client.share(client.stat(path).await.unwrap().inode).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_long_stream_is_published_as_it_goes_and_outlives_its_sessions() {
+        let fake = Fake::start(1, 3).await;
+        let client = connect(&fake, Duration::from_secs(20)).await;
+        let file = create(&client, "/f").await;
+        let data = Bytes::from_iter((1..=40).flat_map(|byte| [byte; BLOCK_LEN]));
+        for (index, part) in data.chunks(BLOCK_LEN).enumerate() {
+            if index % 13 == 5 {
+                fake.expire_sessions();
+            }
+            file.write_at((index * BLOCK_LEN) as u64, data.slice_ref(part)).await.unwrap();
+            assert!(client.core.transfers.kept.len() <= KEPT_MAX + BLOCK_LEN);
+        }
+        file.flush().await.unwrap();
+        assert!(client.read("/f").await.unwrap() == data);
+        assert_eq!((client.lost_count(), client.core.transfers.kept.len()), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn while_the_memory_is_full_a_writer_fails_or_waits_for_idle_files() {
+        let fake = Fake::start(1, 3).await;
+        let client = connect(&fake, Duration::from_secs(2)).await;
+        let (idle, busy) = (create(&client, "/idle").await, create(&client, "/busy").await);
+        fake.data.values().for_each(|server| server.set(Fault::Refuses));
+        let data = Bytes::from(vec![7; KEPT_MAX + BLOCK_LEN]);
+        idle.write_at(0, data.clone()).await.unwrap();
+        assert!(matches!(busy.write_at(0, "text".into()).await, Err(ClientError::NotDurable { .. })));
+        assert!(busy.overlay().is_empty(), "the failed write has left nothing");
+
+        fake.data.values().for_each(|server| server.set(Fault::None));
+        tokio::select! {
+            () = client.free_memory(|| vec![idle.clone(), busy.clone()]) => unreachable!(),
+            written = busy.write_at(0, "text".into()) => written.unwrap(),
+        }
+        assert!(client.read("/idle").await.unwrap() == data);
+    }
+}

@@ -1,0 +1,253 @@
+//! Moves a file whose session has ended to the next session, with its unpublished writes.
+//!
+//! ```text
+//! it had locks ── yes ──────────────────────────────────────────────────────> the writes are lost
+//! its contents are as before ── yes ────────────────────────────────────────> they are stored again
+//! a publish has no answer ── yes ──> the file has its bytes ── yes ─────────> the rest is stored again
+//!                                                           └─ no ──────────> the writes are lost
+//! they would land on bytes of the other client, or behind its truncate ─────> the writes are lost
+//! ```
+//!
+//! Holds: the writes are kept or lost together, so none is published behind a gap. If the cluster cannot be
+//! asked, nothing changes, and the next call asks again.
+//! Not here: reporting a loss (`lost_writes`).
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::super::ClientError;
+use super::File;
+use super::extents::{Piece, Source};
+use super::unpublished::State;
+use super::write_buffer::Dirty;
+use crate::types::{BLOCK_LEN_MAX, FsError};
+use crate::wire::Applied;
+
+/// A writer that takes a claim looks at the file again if its last look is older than this. Writers that take
+/// turns more quickly would pay a query for each turn.
+const SEEN_MAX: Duration = Duration::from_secs(1);
+
+impl File {
+    /// Makes sure that the file has a live session. Fails if the previous session held locks on this file
+    /// when it ended. A caller that held one of these locks gets the error on every later call too.
+    ///
+    /// Call this right before each change. An earlier check is not enough: a file lock may be lost while the
+    /// caller flushes or waits for the mutex of the state.
+    pub(super) async fn alive(&self, state: &mut State) -> Result<(), ClientError> {
+        if self.session().is_gone() {
+            Box::pin(self.move_on(state)).await?;
+        }
+        self.check_losses()
+    }
+
+    async fn move_on(&self, state: &mut State) -> Result<(), ClientError> {
+        let (core, old) = (self.core(), self.session());
+        let expired = ClientError::SessionExpired { session: old.id(), applied: Applied::No };
+        if !self.0.shared {
+            return Err(expired);
+        }
+        let new = core.connection.session(core.deadline()).await?;
+        // An update in flight may have published bytes before the session ended.
+        self.settle_earlier(state).await?;
+        let had_locks = old.has_lockers(self.inode());
+        if had_locks {
+            // Published now, the bytes would overwrite what the next holder of the lock has written.
+            self.lose(state, old.id(), "they were written under a lock that has ended with its session");
+            self.0.losses.lock().add_locks(old.id());
+        } else if !state.is_published() && self.conflicts(state).await? {
+            self.lose(state, old.id(), "another client has changed the file during an outage");
+        }
+        state.in_doubt = 0;
+        state.leave_session(&core.transfers.failed);
+        *self.0.handle.lock() = new.hold(self.inode());
+        if had_locks { Err(expired) } else { Ok(()) }
+    }
+
+    /// Moves the file to the current session if the file's own session has ended. Call this after taking a
+    /// file lock, because the current session holds that lock. ([`File::flush_and_report`] and
+    /// [`File::locks_lost`] report the bytes and locks that were lost with the old session.)
+    #[doc(hidden)]
+    pub async fn renew(&self) {
+        if self.session().is_gone() {
+            let mut state = self.0.state.lock().await;
+            if let Err(error) = self.alive(&mut state).await {
+                logs::debug!(inode = self.inode().0, %error, "the session of an open file has ended");
+            }
+        }
+    }
+
+    /// Call this after taking a claim. What other clients have written until now is no conflict later.
+    pub(super) async fn catch_up(&self, state: &mut State) -> Result<(), ClientError> {
+        if self.0.shared && state.is_published() && state.seen.is_none_or(|seen| seen.at.elapsed() > SEEN_MAX)
+        {
+            state.builds_on(&self.0.client.getattr(self.inode()).await?);
+        }
+        Ok(())
+    }
+
+    /// True if the unpublished writes must give way to a change by another client. Drops the writes that turn
+    /// out to be published.
+    async fn conflicts(&self, state: &mut State) -> Result<bool, ClientError> {
+        // The clock of a machine that sleeps stands still, so its leases may seem to hold.
+        self.core().records.forget(&[self.inode()]);
+        let attr = match self.0.client.getattr(self.inode()).await {
+            // The next publish finds that out too, and reports it.
+            Err(error) if error.fs() == Some(FsError::Stale) => return Ok(false),
+            other => other?,
+        };
+        let is_as_before = state.version == Some(attr.version)
+            || state.seen.is_some_and(|seen| (seen.size, seen.mtime) == (attr.size, attr.mtime));
+        if !is_as_before && state.in_doubt > 0 {
+            // The publish may have happened, and repeating it could undo what others have written since.
+            if !self.has_bytes_in_doubt(state).await? {
+                return Ok(true);
+            }
+            state.pending.drain(..state.in_doubt);
+        } else if !is_as_before
+            && let Some(seen) = state.seen
+            // Writes that have only been buffered in an open file count as if they were made now.
+            && (self.overlay().is_closed() || state.pending.iter().any(|pending| pending.copy.is_some()))
+            && (attr.size < seen.size || self.meets_data(state).await?)
+        {
+            return Ok(true);
+        }
+        state.builds_on(&attr);
+        Ok(false)
+    }
+
+    /// True if the file has all bytes of the publish that got no answer.
+    async fn has_bytes_in_doubt(&self, state: &State) -> Result<bool, ClientError> {
+        let mut sent = Dirty::default();
+        for pending in state.pending.iter().take(state.in_doubt) {
+            let Some(bytes) = pending.bytes() else { return Ok(false) };
+            for &(offset, from, len) in &pending.parts {
+                sent.write(offset, &bytes[from as usize..][..len as usize]);
+            }
+        }
+        while let Some(block) = sent.take_block(BLOCK_LEN_MAX as usize) {
+            for (offset, from, len) in block.parts {
+                let (_, found) =
+                    self.core().read_range(self.cred(), self.inode(), offset, len.into()).await?;
+                if found[..] != block.bytes[from as usize..][..len as usize] {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// True if the file has bytes, not holes, where an unpublished write belongs.
+    async fn meets_data(&self, state: &State) -> Result<bool, ClientError> {
+        let range = |piece: &Piece| piece.offset..piece.offset + piece.len;
+        let (end, own) = state.layers(0, u64::MAX);
+        let own: Vec<Range<u64>> = own.iter().map(range).collect();
+        let mut next = own.iter().map(|own| own.start).min();
+        while let Some(offset) = next {
+            let page = self.core().plan_page(self.cred(), self.inode(), offset, end).await?;
+            let mut data = page.pieces.iter().filter(|piece| piece.source != Source::Zeros).map(range);
+            if data.any(|data| own.iter().any(|own| own.start < data.end && data.start < own.end)) {
+                return Ok(true);
+            }
+            next = page.next;
+        }
+        Ok(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::testing::{Fake, Fault};
+    use crate::{Client, ClientOptions, OpenOptions};
+
+    const LEN: usize = 200_000;
+
+    /// A file with `LEN` unpublished bytes, most of them in stored blocks.
+    async fn written(fake: &Fake) -> (Client, File) {
+        let call_timeout = Duration::from_secs(3);
+        let client = fake
+            .connect(ClientOptions { blocks_in_flight: 1, call_timeout, ..ClientOptions::default() })
+            .await;
+        client.write("/f", b"").await.unwrap();
+        let attr = client.stat("/f").await.unwrap();
+        let file = client.share(attr.inode).await.unwrap();
+        file.saw(&attr);
+        file.write_at(0, vec![7; LEN].into()).await.unwrap();
+        (client, file)
+    }
+
+    /// Ends the sessions. Data servers then delete the blocks that no file refers to.
+    fn end_sessions(fake: &Fake) {
+        fake.expire_sessions();
+        let used = crate::namespace::blocks(&fake.world.view(), None, usize::MAX).unwrap();
+        for server in fake.data.values() {
+            server.blocks.lock().retain(|id, _| used.iter().any(|block| block.id == *id));
+        }
+    }
+
+    #[tokio::test]
+    async fn stored_blocks_are_stored_again_after_their_session() {
+        let fake = Fake::start(1, 3).await;
+        let (client, file) = written(&fake).await;
+        end_sessions(&fake);
+        assert!(file.read_at(0, LEN).await.unwrap() == vec![7; LEN]);
+        file.flush_and_report(&file.told()).await.unwrap();
+        assert!(client.read("/f").await.unwrap() == vec![7; LEN]);
+        assert_eq!(client.lost_count(), 0);
+    }
+
+    /// The version does not tell whether the publish has arrived, as after a rename of the file.
+    #[tokio::test]
+    async fn a_publish_without_an_answer_is_no_loss_whether_it_has_arrived_or_not() {
+        for first in [Fault::Forgetful, Fault::Silent] {
+            let fake = Fake::start(1, 3).await;
+            let (client, file) = written(&fake).await;
+            let mut first = Some(first);
+            *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(Fault::Refuses)));
+            assert!(matches!(file.flush().await, Err(ClientError::Unsettled { .. })));
+            file.write_at(LEN as u64, vec![7; 10].into()).await.unwrap();
+            fake.meta[0].set(Fault::Refuses);
+            end_sessions(&fake);
+            file.0.state.lock().await.version = None;
+            *fake.world.dice.lock() = None;
+            fake.meta[0].set(Fault::None);
+            while file.flush().await.is_err() {}
+            assert!(client.read("/f").await.unwrap() == vec![7; LEN + 10]);
+            assert_eq!(client.lost_count(), 0);
+        }
+    }
+
+    #[tokio::test]
+    async fn the_bytes_of_another_client_stay_and_the_writer_cannot_write_on_behind_the_gap() {
+        let fake = Fake::start(1, 3).await;
+        let (client, file) = written(&fake).await;
+        let told = file.told();
+        file.clone().aware_of(&told).write_at(0, "own".into()).await.unwrap();
+        end_sessions(&fake);
+        fake.client().await.write("/f", b"other").await.unwrap();
+        file.flush().await.unwrap();
+        let write_on = async || file.clone().aware_of(&told).write_at(5, "more".into()).await;
+        write_on().await.unwrap_err();
+        assert_eq!((client.read("/f").await.unwrap(), client.lost_count()), (b"other".into(), 1));
+        for is_root in [false, true] {
+            client.tell_lost_writes(is_root).unwrap_err();
+            client.tell_lost_writes(is_root).unwrap();
+        }
+        file.flush_and_report(&told).await.unwrap_err();
+        write_on().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_write_of_another_client_elsewhere_in_the_file_is_no_conflict() {
+        let fake = Fake::start(1, 3).await;
+        let (client, file) = written(&fake).await;
+        end_sessions(&fake);
+        let other = fake.client().await.open("/f", OpenOptions::writing()).await.unwrap();
+        other.write_at(LEN as u64, Bytes::from(vec![7; 10])).await.unwrap();
+        other.close().await.unwrap();
+        file.flush_and_report(&file.told()).await.unwrap();
+        assert!(client.read("/f").await.unwrap() == vec![7; LEN + 10]);
+    }
+}
