@@ -116,7 +116,7 @@ async fn answer(
         }
         DataRequest::AcceptState => DataReply::StateAccepted(Box::pin(history::accept(core)).await?),
         DataRequest::Status => {
-            let json = serde_json::to_string(&super::status::server_now(core).await);
+            let json = super::status::for_servers(core).await;
             DataReply::Status(json.map_err(|e| RpcError::Internal { reason: e.to_string() })?)
         }
     };

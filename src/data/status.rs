@@ -105,6 +105,19 @@ fn directory(core: &Core, usage: &DirectoryUsage) -> DirectoryStatus {
     DirectoryStatus { path, state, total, free, block_count }
 }
 
+/// The JSON that other servers get: the status, and the disks beside its keys.
+pub(super) async fn for_servers(core: &Core) -> serde_json::Result<String> {
+    #[derive(serde::Serialize)]
+    struct Both {
+        #[serde(flatten)]
+        status: ServerStatus,
+        #[serde(flatten)]
+        disks: crate::wire::status::Disks,
+    }
+    let disks = core.with_store("disks", |store| store.disks()).await;
+    serde_json::to_string(&Both { status: server_now(core).await, disks })
+}
+
 /// The server's status now.
 pub(super) async fn server_now(core: &Core) -> ServerStatus {
     let usage = core.with_store("usage", |store| store.usage()).await;

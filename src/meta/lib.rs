@@ -50,6 +50,7 @@ mod rights;
 pub mod salvage;
 mod server;
 mod service;
+mod shared_disks;
 pub mod state;
 mod status;
 mod tasks;

@@ -91,3 +91,23 @@ async fn a_cluster_with_a_full_disk_can_be_read_emptied_and_filled_again() {
         assert_eq!(node.ended(), None, "{}", node.name);
     }
 }
+
+/// Three replicas on one disk take its space three times.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disk_that_data_servers_share_counts_once() {
+    let turn = Turn::take().await;
+    let Some(disk) = SmallDisk::mount(1024) else { return };
+    let mut places = vec![Place { parent: Some(disk.path()), ..Place::default() }; 4];
+    places[0] = Place::default();
+    let shape = Shape { meta: 1, ..Shape::default() };
+    let mut cluster = Cluster::prepare_at(shape, tempfile::tempdir().unwrap(), turn, &places);
+    cluster.start_all();
+    cluster.ready().await;
+    let status = cluster.cluster_status().await.unwrap();
+    assert!(status.notes.concat().contains("data-1, data-2, data-3 share one disk"), "{:?}", status.notes);
+    let client = cluster.client().await;
+    for total in [status.totals.total, client.statfs().await.unwrap().total] {
+        assert!((status.data[0].total / 4..=status.data[0].total / 3).contains(&total), "{total}");
+    }
+    client.close().await;
+}

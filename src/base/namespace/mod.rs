@@ -73,6 +73,8 @@ pub use partial::{
 };
 pub use policies::policy_of;
 pub use query::query;
+#[doc(hidden)]
+pub use query::room_for_files;
 pub use recorder::Recorder;
 pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
 #[doc(hidden)]

@@ -242,19 +242,26 @@ fn read_dir(view: &dyn View, id: InodeId, after: Cookie, limit: u32, with_attrs:
 
 fn totals(view: &dyn View) -> Step<FsTotals> {
     let superblock = superblock(view)?;
-    let nodes: Vec<DataNode> =
-        nodes::data_nodes(view)?.into_iter().filter(|n| n.state == NodeState::Up).collect();
-    // If fewer data servers are up than the layout has replicas, new blocks get fewer replicas, but at least
-    // as many as the write rule asks.
-    let layout = &superblock.layout;
-    let (least, most) = (usize::from(layout.durable_min.max(1)), usize::from(layout.replica_count.max(1)));
-    let replicas = nodes.len().max(least).min(most);
+    let (total, free) = room_for_files(nodes::data_nodes(view)?, superblock.layout);
     Ok(FsTotals {
-        total: room(&nodes, |n| n.capacity.total, replicas),
-        free: room(&nodes, |n| n.capacity.free, replicas),
+        total,
+        free,
         used: u64::try_from(superblock.used).unwrap_or(u64::MAX),
         inode_count: superblock.inode_count,
     })
+}
+
+/// The bytes of files that fit on the data servers `nodes` in all, and now. A server without a working
+/// directory counts as one that is down.
+#[doc(hidden)]
+#[must_use]
+pub fn room_for_files(mut nodes: Vec<DataNode>, layout: crate::types::Layout) -> (u64, u64) {
+    nodes.retain(|node| node.state == NodeState::Up && node.capacity.total > 0);
+    // If fewer data servers are up than the layout has replicas, new blocks get fewer replicas, but at least
+    // as many as the write rule asks.
+    let (least, most) = (usize::from(layout.durable_min.max(1)), usize::from(layout.replica_count.max(1)));
+    let replicas = nodes.len().max(least).min(most);
+    (room(&nodes, |n| n.capacity.total, replicas), room(&nodes, |n| n.capacity.free, replicas))
 }
 
 /// How many bytes of files fit on the data servers `nodes`, if each byte is stored on `replicas` of them. The
@@ -361,6 +368,11 @@ mod tests {
         assert_eq!(free(&nodes, 3), 10);
         assert_eq!(free(&nodes, 2), 205);
         assert_eq!(free(&[node(1, "a", 10), node(2, "b", 1000), node(3, "c", 10)], 3), 10);
+
+        let failed = DataNode { capacity: Capacity::default(), ..node(3, "c", 0) };
+        let layout = crate::types::Layout { replica_count: 3, durable_min: 2, block_len: 1 << 22 };
+        let nodes = vec![node(1, "a", 900), node(2, "b", 900), failed];
+        assert_eq!(room_for_files(nodes, layout), (1000, 900), "a failed disk does not fill the cluster");
     }
 
     #[test]

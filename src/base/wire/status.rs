@@ -29,6 +29,8 @@ pub use reports::{
     Activity, EntryStatus, Files, History, HistoryPoint, LackingFile, ServerActivity, Share, Usage,
 };
 pub use source::{StatusError, StatusSource, report_in, report_reply};
+#[doc(hidden)]
+pub use space::Disks;
 pub use space::SpaceStatus;
 pub use upkeep::{UpkeepStatus, WorkStatus, WorkerStatus};
 

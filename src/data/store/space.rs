@@ -5,18 +5,20 @@
 
 use std::collections::BTreeMap;
 
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
 use super::format::file_len;
 use super::{BlockStore, DirectoryState, DirectoryUsage};
 use crate::types::{BLOCK_LEN_MAX, Capacity, Storage, fitting};
+use crate::wire::status::Disks;
 
 /// A filesystem that holds directories of the store.
 #[derive(Clone, Copy, Debug, Default)]
 struct Filesystem {
     total: u64,
     free: u64,
-    /// The number of the store's directories on this filesystem, and how many of them take writes.
+    /// The number of the store's directories on this filesystem.
     count: u64,
-    healthy_count: u64,
 }
 
 /// Tracks the bytes that were written since the watchdog of a directory last measured the free space. They
@@ -62,7 +64,7 @@ fn room(filesystems: impl Iterator<Item = (u64, u64)>, copies: u64) -> u64 {
 
 impl BlockStore {
     /// The total and the free space of the store, in bytes. Both count only room for whole blocks with all
-    /// their copies. A directory that takes no writes counts as full.
+    /// their copies. A directory that takes no writes counts in neither, because no removal gives it room.
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         let mut filesystems: BTreeMap<u64, Filesystem> = BTreeMap::new();
@@ -75,12 +77,11 @@ impl BlockStore {
                 continue;
             }
             let Ok((space, room)) = directory.space() else { continue };
-            let of = filesystems.entry(space.device).or_default();
-            of.total = of.total.max(space.total.saturating_sub(self.config.reserve_bytes));
-            of.count += 1;
             if directory.takes_writes() {
+                let of = filesystems.entry(space.device).or_default();
+                of.total = of.total.max(space.total.saturating_sub(self.config.reserve_bytes));
                 of.free = of.free.max(room);
-                of.healthy_count += 1;
+                of.count += 1;
             }
         }
         let copies = u64::from(self.config.mode.copy_count());
@@ -88,7 +89,7 @@ impl BlockStore {
         // A store that has reached `block_count_max` reports no free space, because writers choose a server
         // by its free space.
         let is_crowded = self.is_crowded(block_count);
-        let free = room(filesystems.values().map(|of| (of.free, of.healthy_count)), copies);
+        let free = room(filesystems.values().map(|of| (of.free, of.count)), copies);
         Capacity {
             total: room(filesystems.values().map(|of| (of.total, of.count)), copies),
             free: if is_crowded {
@@ -98,6 +99,22 @@ impl BlockStore {
             },
             block_count: block_count as u64,
         }
+    }
+
+    /// The filesystems that take blocks, with their sizes. Their names are equal for all servers of a
+    /// machine, and differ between machines.
+    pub(crate) fn disks(&self) -> Disks {
+        let boot = self.disk.boot_id();
+        let used = self.directories.iter().enumerate().filter(|(index, directory)| {
+            self.disk.is_the_systems()
+                && !boot.is_empty()
+                && directory.takes_writes()
+                && !self.is_leaving(*index)
+        });
+        let named = used.filter_map(|(_, directory)| directory.space().ok()).map(|(space, _)| {
+            (format!("{:016x}", xxh3_64_with_seed(boot.as_bytes(), space.device)), space.total)
+        });
+        Disks { disks: named.collect() }
     }
 
     /// The state and space of each directory; missing ones come last.

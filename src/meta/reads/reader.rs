@@ -8,8 +8,9 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::RwLock;
 
 use crate::namespace::{self, View, ViewError};
+use crate::shared_disks::SharedDisks;
 use crate::state::State;
-use crate::types::{ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, Query};
+use crate::types::{ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, Query, QueryReply};
 use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
 use crate::wire::owners::OwnerReply;
@@ -24,12 +25,14 @@ pub struct StateReader {
     map: RwLock<Arc<ClusterMap>>,
     /// The id of the cluster. It is set as soon as it is known, and never changes.
     cluster: OnceLock<ClusterId>,
+    /// Corrects the space that the state has.
+    pub(crate) disks: SharedDisks,
 }
 
 impl StateReader {
     /// A reader of `state`.
     pub(crate) fn new(state: State) -> Self {
-        Self { state, map: RwLock::default(), cluster: OnceLock::new() }
+        Self { state, map: RwLock::default(), cluster: OnceLock::new(), disks: SharedDisks::default() }
     }
 
     /// The cluster map as of now. The map is decoded only once for each epoch, so its figures of capacity may
@@ -110,10 +113,13 @@ impl StateReader {
     ) -> Result<MetaReply, RpcError> {
         self.read_at(|at, view, now| {
             let finder = namespace::GrantFinder::new(view);
-            let result = match query {
+            let mut result = match query {
                 Query::AccessKeys => Ok(namespace::access_keys(view)?),
                 _ => namespace::query(&finder, cred, query)?,
             };
+            if let Ok(QueryReply::Totals(totals)) = &mut result {
+                self.disks.count_once(view, self.map_of(view, now)?.layout, totals)?;
+            }
             let mut claims = finder.finish();
             if !claims.is_empty() {
                 if let (true, Ok(reply)) = (with_claims, &result) {

@@ -294,11 +294,14 @@ impl MetaStatusSource {
         let data = map.data.values().map(|n| data_line(n, heard.get(&n.node), programs.get(&n.node)));
         let mut data: Vec<_> = data.collect();
         figures::count_missing(&mut data, &map);
-        let totals = parts.state.read(|view| namespace::query(view, &Cred::root(), &Query::StatFs));
-        let totals = match totals {
-            Ok(Ok(QueryReply::Totals(t))) => t,
-            _ => crate::types::FsTotals::default(),
-        };
+        parts.reader.disks.learn(&map, &self.name, parts.peers.key()).await;
+        notes.extend(parts.reader.disks.notes(&map));
+        let totals = parts.state.read(|view| {
+            let answer = namespace::query(view, &Cred::root(), &Query::StatFs);
+            let Ok(Ok(QueryReply::Totals(mut totals))) = answer else { return None };
+            parts.reader.disks.count_once(view, map.layout, &mut totals).ok().map(|()| totals)
+        });
+        let totals = totals.unwrap_or_default();
         let in_use = upkeep::in_use(&map, leads.as_ref().and_then(|leader| leader.upkeep.as_ref()));
         let groups = group_totals(&in_use);
         let own_meta = own.meta.unwrap_or_default();

@@ -78,7 +78,13 @@ impl MetaStatusSource {
         loop {
             let span = last.replace(runtime::now()).map(|last| last.elapsed());
             self.sample(span).await;
-            runtime::sleep(STEP).await;
+            // `df` must not count the disk of a new data server twice for a whole step.
+            let next = runtime::now() + STEP;
+            while runtime::now() < next {
+                runtime::sleep_until(next.min(runtime::now() + STEP / 20)).await;
+                let reader = &self.parts.reader;
+                reader.disks.learn(&reader.map().unwrap_or_default(), &self.name, peers.key()).await;
+            }
         }
     }
 

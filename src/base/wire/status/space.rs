@@ -22,3 +22,12 @@ impl From<Capacity> for SpaceStatus {
         Self { total, free, block_count }
     }
 }
+
+/// The filesystems of a data server. It tells them to other servers along with its status.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Disks {
+    /// The size of each in bytes, by a name that is the same for all servers that use it.
+    pub disks: std::collections::BTreeMap<String, u64>,
+}

@@ -17,6 +17,8 @@ use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way, direct};
 
 /// The file in which the kernel gives the id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+/// The type of btrfs in `statfs(2)`.
+const BTRFS: u64 = 0x9123_683e;
 
 /// The disks of this machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -153,6 +155,10 @@ impl Disk for RealDisk {
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let vfs = rustix::fs::statvfs(path)?;
         let device = fs::metadata(path)?.dev();
+        // btrfs gives each subvolume a device number, but the space of the whole disk. The first half of the
+        // filesystem's id is the same for all of them (`btrfs_statfs`).
+        let is_btrfs = rustix::fs::statfs(path)?.f_type as u64 & 0xffff_ffff == BTRFS;
+        let device = if is_btrfs { (BTRFS << 32) | (vfs.f_fsid & 0xffff_ffff) } else { device };
         Ok(DiskSpace {
             total: vfs.f_blocks.saturating_mul(vfs.f_frsize),
             free: vfs.f_bavail.saturating_mul(vfs.f_frsize),
