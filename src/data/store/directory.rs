@@ -65,6 +65,9 @@ pub(super) struct Directory {
     taken: Mutex<Taken>,
     /// The lock of the directory, unless its watchdog holds it.
     lock: Mutex<Option<Box<dyn DiskLock>>>,
+    /// True while this process or its watchdog may have the lock. Nothing in the directory changes without
+    /// it.
+    is_locked: AtomicBool,
 }
 
 /// Whether a directory is in use.
@@ -136,6 +139,7 @@ impl Directory {
             given_bytes: AtomicU64::new(0),
             taken: Mutex::default(),
             lock: Mutex::new(None),
+            is_locked: AtomicBool::new(false),
         }
     }
 
@@ -158,6 +162,13 @@ impl Directory {
     /// `WouldBlock` if another process has the lock, `TimedOut` if the directory is silent; otherwise the
     /// error of the system.
     pub(super) fn lock(&self) -> io::Result<()> {
+        let locked = self.take_lock();
+        // A watchdog that is late may still get the lock.
+        self.is_locked.store(locked.as_ref().err().is_none_or(is_silence), Relaxed);
+        locked
+    }
+
+    fn take_lock(&self) -> io::Result<()> {
         if let Some(watchdog) = self.crew.watchdog() {
             return watchdog.lock();
         }
@@ -169,10 +180,38 @@ impl Directory {
         Ok(())
     }
 
+    /// Closes the lock file of a directory that is out of use, so that its disk can be unmounted and
+    /// repaired. Does nothing while a call runs or hangs. A watchdog is replaced by a new one of `program`.
+    pub(super) fn let_go(&self, program: Option<&Path>) {
+        if self.crew.is_silent() || self.running_count() > 0 || !self.is_locked.swap(false, Relaxed) {
+            return;
+        }
+        if let Some(program) = program.filter(|_| self.crew.watchdog().is_some()) {
+            self.is_locked.store(!self.renew_watchdog(program), Relaxed);
+        } else if let Some(lock) = self.take_held_lock() {
+            // Even a close may hang. The directory is out of use already, so its silence changes nothing.
+            let _ = self.call(BLOCK_PATIENCE, move |_, _| drop(lock));
+        }
+    }
+
+    fn take_held_lock(&self) -> Option<Box<dyn DiskLock>> {
+        self.lock.lock().take()
+    }
+
+    /// Ends the watchdog, and with it the lock. False if no new one starts; the old one then stays.
+    fn renew_watchdog(&self, program: &Path) -> bool {
+        let Some(watchdog) = start_watchdog(program, &self.path) else { return false };
+        // Keep it even if the directory is silent: it will report when the directory answers.
+        let _ = watchdog.first_look();
+        self.crew.set_watchdog(Some(watchdog));
+        *self.taken.lock() = Taken::default();
+        true
+    }
+
     /// Refuses all further calls to the disk, and releases the lock of the directory.
     pub(super) fn close(&self) {
         self.crew.close();
-        self.lock.lock().take();
+        self.take_held_lock();
     }
 
     /// Counts this directory's threads that are in a disk call. The process cannot end until they return.
@@ -357,15 +396,10 @@ impl Directory {
         if let Some(program) = program
             && self.crew.watchdog().is_some_and(|watchdog| watchdog.has_ended())
         {
-            // The old watchdog has ended, so it no longer holds the directory's lock. Keep the new watchdog
-            // even if the directory is still silent: the watchdog will report when the directory answers.
-            let Some(watchdog) = start_watchdog(program, &self.path) else { return false };
-            let is_seen = watchdog.first_look().is_some();
-            self.crew.set_watchdog(Some(watchdog));
-            *self.taken.lock() = Taken::default();
-            if !is_seen {
+            if !self.renew_watchdog(program) || self.crew.watchdog().and_then(|new| new.seen()).is_none() {
                 return false;
             }
+            self.is_locked.store(false, Relaxed);
         }
         self.crew.resume()
     }
@@ -375,6 +409,9 @@ impl Directory {
     /// # Errors
     /// As [`identity::write`].
     pub(super) fn write_identity(&self, record: &Record) -> Result<(), StoreError> {
+        if !self.is_locked.load(Relaxed) {
+            return Err(StoreError::Directory { dir: self.path.clone(), problem: "is out of use".into() });
+        }
         let record = record.clone();
         let written = self.call(BLOCK_PATIENCE, move |disk, path| identity::write(disk, path, &record));
         let written = written.unwrap_or_else(|Silent| {
@@ -470,8 +507,10 @@ impl Directory {
 
     /// As [`Directory::unlink`], for any file of `block`.
     pub(super) fn unlink_at(&self, path: PathBuf, block: StoredBlock) -> io::Result<()> {
-        // A directory that was read-only from the start is not locked, and so must not be changed.
-        if self.crew.is_silent() || self.state().0 == DirectoryState::ReadOnly {
+        if self.crew.is_silent()
+            || !self.is_locked.load(Relaxed)
+            || self.state().0 == DirectoryState::ReadOnly
+        {
             return Ok(());
         }
         match self.with_files(BLOCK_PATIENCE, move |files| files.unlink(&path, block)) {

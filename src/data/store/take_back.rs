@@ -2,10 +2,11 @@
 //! opened.
 //!
 //! The data server calls [`BlockStore::look_after`] every second, in a task for each directory.
-//! Holds: a directory is taken back only if it passes the same checks as when the server starts: it belongs
-//! to this server, this server gets its lock, and it takes writes. The store then lists the directory's
-//! blocks, makes them durable, and corrects the index to match. So the store need not remember the writes and
-//! deletes that timed out while the directory was silent: the listing shows which of them took effect.
+//! Holds: no file of a failed directory stays open, so its disk can be unmounted. It is taken back only if it
+//! passes the same checks as when the server starts: it belongs to this server, this server gets its lock,
+//! and it takes writes. The store then lists the directory's blocks, makes them durable, and corrects the
+//! index to match. So the store need not remember the writes and deletes that timed out while the directory
+//! was silent: the listing shows which of them took effect.
 //! Not here: creating directories (`open`). If the path of a directory is empty, it is most likely the mount
 //! point of a disk that is not mounted, so nothing is created there. Giving up a directory as lost for good
 //! (`forget_missing`) is possible only when the server starts.
@@ -15,7 +16,7 @@ use std::path::PathBuf;
 use super::directory::NO_ANSWER;
 use super::index::DirectorySet;
 use super::open::{self, Found};
-use super::{BlockStore, Identity, StoreError, StoredBlock};
+use super::{BlockStore, DirectoryState, Identity, StoreError, StoredBlock};
 use crate::types::BlockId;
 
 /// Number of index entries that `take_in` checks each time it locks the index.
@@ -39,6 +40,12 @@ impl BlockStore {
             self.delete_leftovers(directory_index);
             return false;
         }
+        if directory.state().0 == DirectoryState::Healthy {
+            // Its crew has found it silent, and this call notes that.
+            let _ = directory.space();
+            return false;
+        }
+        directory.let_go(self.config.watchdog.as_deref());
         if !directory.is_due() {
             return false;
         }
@@ -48,6 +55,7 @@ impl BlockStore {
                 true
             }
             Err(reason) => {
+                directory.let_go(self.config.watchdog.as_deref());
                 if directory.stay_away(&reason) {
                     logs::warn!(dir = %directory.path.display(), %reason, "data directory cannot be used yet");
                 }
@@ -62,6 +70,8 @@ impl BlockStore {
         if !directory.resume(self.config.watchdog.as_deref()) {
             return Err(NO_ANSWER.into());
         }
+        // The lock of a directory that was silent may lie on a filesystem that is no longer mounted there.
+        directory.let_go(self.config.watchdog.as_deref());
         let told = |error: StoreError| match error {
             StoreError::Directory { problem, .. } => problem,
             other => other.to_string(),

@@ -255,3 +255,33 @@ fn the_index_has_a_limit() {
     put(&store, id(1, 3), &bytes_of(id(1, 3), 10)).unwrap();
     assert!(store.capacity().free == 0);
 }
+
+/// An open lock file keeps a failed disk from being unmounted and repaired. Without the lock, the directory
+/// may be another server's, and its space is neither used nor free.
+#[test]
+fn a_failed_directory_is_let_go_and_locked_again_when_it_is_back() {
+    use crate::store::Disk;
+    let disk = Arc::new(MemoryDisk::new());
+    disk.set_threads(false);
+    disk.set_total(1 << 30);
+    let store = open(&disk, config(Spread::Spread, 1)).unwrap();
+    let (lock, total) = (Path::new("/a/pohmelfs-data.lock"), store.capacity().total);
+    put(&store, id(1, 1), &bytes_of(id(1, 1), 10)).unwrap();
+    disk.fail_call(0, Errno::IO);
+    put(&store, id(1, 2), &bytes_of(id(1, 2), 10)).unwrap_err();
+    assert!(total > 0 && store.capacity().total == 0, "a failed directory does not count as used space");
+    assert!(disk.lock(lock).is_err());
+
+    assert!(!store.look_after(0));
+    let other = disk.lock(lock).unwrap();
+    store.delete(id(1, 1)).unwrap();
+    assert!(store.adopt(crate::types::ClusterId(7)).is_err());
+    assert_eq!(disk.files_below(Path::new("/a/blocks")).len(), 1, "nothing changes without the lock");
+    store.directories[0].look_now();
+    assert!(!store.look_after(0), "another process has the lock");
+
+    drop(other);
+    store.directories[0].look_now();
+    assert!(store.look_after(0) && disk.lock(lock).is_err());
+    assert_eq!(store.capacity().total, total);
+}
