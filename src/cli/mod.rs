@@ -43,6 +43,7 @@ mod signals;
 mod snapshot;
 mod status;
 mod text;
+mod threads;
 mod top;
 mod trash;
 mod watchdog;
@@ -53,6 +54,7 @@ use std::process::ExitCode;
 use clap::{Args, Parser, Subcommand};
 use tokio::signal::unix::SignalKind;
 
+use self::threads::runtime;
 use crate::config;
 use crate::runtime;
 use crate::types::NodeAddress;
@@ -373,19 +375,6 @@ fn run_to_end<T>(runtime: tokio::runtime::Runtime, command: impl Future<Output =
     // failed command from ending.
     runtime.shutdown_background();
     result
-}
-
-fn runtime(global: &Global) -> Result<tokio::runtime::Runtime, Failure> {
-    // By default, use one thread per processor. More threads made lookups slower: waking the extra threads
-    // cost more time than they saved. But use at least two, so that one can work while another waits for the
-    // disk.
-    let threads = global.threads.map_or_else(|| crate::runtime::processor_count().max(2), usize::from);
-    tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads)
-        .on_thread_park(crate::runtime::trim_heap)
-        .enable_all()
-        .build()
-        .map_err(|e| Failure::new(format!("cannot start threads: {e}")))
 }
 
 #[cfg(test)]

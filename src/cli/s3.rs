@@ -39,9 +39,9 @@ pub(super) struct S3Args {
     /// Remove a multipart upload that has got no part for so long
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = expiry, hide_short_help = true)]
     upload_expiry: Duration,
-    /// Most memory for the bytes of objects on their way
-    #[arg(long, value_name = "SIZE", default_value = "1GiB", value_parser = memory, hide_short_help = true)]
-    memory: usize,
+    /// Most memory for the bytes of objects on their way [default: 1GiB, at most half of the memory]
+    #[arg(long, value_name = "SIZE", value_parser = memory, hide_short_help = true)]
+    memory: Option<usize>,
     /// The process id of the parent, set by `serve` and `try`. The gateway stops when the parent ends
     #[arg(long, env = "POHMELFS_PARENT", hide = true, value_name = "PID")]
     pub(super) parent: Option<i32>,
@@ -77,6 +77,7 @@ pub(super) fn run(global: &Global, args: &S3Args) -> Result<ExitCode, Failure> {
 
 async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
     let S3Args { listen, domain, tls_cert, tls_key, upload_expiry, memory, .. } = args;
+    let memory = memory.unwrap_or_else(|| crate::config::resources::share(1 << 30, 2).max(16 << 20));
     // Fewer blocks in flight than usual, because clients of S3 open several connections for one object.
     let options = ClientOptions { memory_max: memory, blocks_in_flight: 4, ..ClientOptions::default() };
     let client = connect(global, options).await?;

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use super::keys::own::of_server;
 use super::roles::{self, Role};
 use super::signals::Stop;
-use super::{Failure, Global, ServeArgs, logging, runtime, text};
+use super::{Failure, Global, ServeArgs, logging, text, threads};
 use crate::config::{self, Source};
 use crate::http::{HttpOptions, HttpServer};
 #[cfg(any(debug_assertions, feature = "simulation"))]
@@ -127,7 +127,7 @@ fn serve(
     let config: &Path = &args.config;
     let (role, name) = (identity.role, identity.name.clone());
     logs::info!(%role, %name, version = %identity.version, config = %config.display(), "server starts");
-    let runtime = runtime(global)?;
+    let runtime = threads::of_server(global)?;
     let ended = runtime.block_on(run(identity, http, start));
     // A thread may wait for a disk that does not answer. After `THREADS_END_MAX`, stop waiting for it.
     runtime.shutdown_timeout(THREADS_END_MAX);

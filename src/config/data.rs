@@ -123,7 +123,7 @@ pub struct DataLimits {
     pub connection_count: u32,
     /// The maximum number of requests at once over all connections. Further ones are answered with Busy, and
     /// the clients send them again. Each may hold a block in memory. The last quarter is reserved for
-    /// connections with few requests.
+    /// connections with few requests. 0: as many as a quarter of the memory holds, from 8 to 128.
     pub in_flight: u32,
     /// Requests per second that the clients of one address may begin on this server, on average. Further ones
     /// wait for their turn. 0: no limit.
@@ -135,7 +135,18 @@ pub struct DataLimits {
 
 impl Default for DataLimits {
     fn default() -> Self {
-        Self { connection_count: 4096, in_flight: 128, requests_per_second: 0, threads: 8 }
+        Self { connection_count: 4096, in_flight: 0, requests_per_second: 0, threads: 8 }
+    }
+}
+
+impl DataLimits {
+    /// These limits for a server with `memory` bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(&self, memory: u64) -> Self {
+        let blocks = u32::try_from(memory / 4 / u64::from(crate::types::BLOCK_LEN_MAX)).unwrap_or(u32::MAX);
+        let in_flight = if self.in_flight == 0 { blocks.clamp(8, 128) } else { self.in_flight };
+        Self { in_flight, ..self.clone() }
     }
 }
 
@@ -258,7 +269,9 @@ impl DataConfig {
             found.note(check_range("timers.scrub_ms", self.timers.scrub_ms, 1_000, 365 * 24 * 3_600_000));
         }
         found.note(check_range("limits.connection_count", self.limits.connection_count, 8, 1_000_000));
-        found.note(check_range("limits.in_flight", self.limits.in_flight, 4, 100_000));
+        if self.limits.in_flight != 0 {
+            found.note(check_range("limits.in_flight", self.limits.in_flight, 4, 100_000));
+        }
         found.note(check_rate(self.limits.requests_per_second));
         found.note(check_range("limits.threads", self.limits.threads, 1, 256));
     }
@@ -304,6 +317,14 @@ impl DataConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn requests_fit_the_memory_unless_their_number_is_set() {
+        let of = |in_flight, mib: u64| {
+            DataLimits { in_flight, ..DataLimits::default() }.within(mib << 20).in_flight
+        };
+        assert_eq!([of(0, 64), of(0, 512), of(0, 1 << 20), of(200, 512)], [8, 32, 128, 200]);
+    }
 
     fn refused_for(key: &str, change: impl FnOnce(&mut DataConfig)) {
         let mut config = DataConfig::example();
@@ -393,7 +414,7 @@ mod tests {
         refused_for("timers.request_ms", |c| c.timers.request_ms = 0);
         refused_for("timers.scrub_ms", |c| c.timers.scrub_ms = 1);
         refused_for("limits.threads", |c| c.limits.threads = 0);
-        refused_for("limits.in_flight", |c| c.limits.in_flight = 0);
+        refused_for("limits.in_flight", |c| c.limits.in_flight = 1);
         refused_for("limits.requests_per_second", |c| c.limits.requests_per_second = 9);
     }
 }

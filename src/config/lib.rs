@@ -14,12 +14,13 @@ mod founding;
 mod keys;
 mod load;
 mod machine;
-mod memory;
 mod meta;
 mod mistakes;
 mod parts;
 mod plan;
 mod read;
+#[doc(hidden)]
+pub mod resources;
 mod s3;
 #[doc(hidden)]
 pub mod units;

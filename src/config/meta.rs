@@ -17,6 +17,8 @@ use crate::wire::{Program, VersionRange};
 /// The maximum number of servers in `peers`. It leaves room for all members that a cluster may have, and for
 /// some former members.
 const PEERS_MAX: usize = 16;
+/// The memory of an idle server: its program, stacks and buffers.
+const PROGRAM_BYTES: u64 = 48 << 20;
 
 /// Configuration of a metadata server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -171,7 +173,8 @@ pub struct MetaLimits {
     /// The maximum number of requests at once over all connections. Further ones are answered with Busy, and
     /// the clients send them again. The last quarter is reserved for connections with few requests.
     pub in_flight: u32,
-    /// The maximum total size of the requests in flight, over all connections.
+    /// The maximum total size of the requests in flight, over all connections. 0: a sixteenth of the memory,
+    /// from 16 to 256 MiB.
     pub request_bytes: u64,
     /// Requests per second that the clients of one address may begin on this server, on average. Further ones
     /// wait for their turn. 0: no limit.
@@ -180,12 +183,12 @@ pub struct MetaLimits {
     /// library.
     pub sessions: u32,
     /// The maximum size of the changes in memory that the database does not hold yet. At this limit, new
-    /// changes slow down.
+    /// changes slow down. 0: a sixteenth of the memory, up to 512 MiB.
     pub overlay_bytes: u64,
     /// Size of the cache in front of the database. 0: an eighth of the memory of the machine, or of the
     /// limit of the server's control group.
     pub cache_bytes: u64,
-    /// Size of the database's own cache.
+    /// Size of the database's own cache. 0: a thirty-second of the memory, up to 64 MiB.
     pub sled_cache_bytes: u64,
     /// A snapshot is built each time this many log entries were added.
     pub snapshot_entries: u64,
@@ -204,12 +207,12 @@ impl Default for MetaLimits {
         Self {
             connection_count: 4096,
             in_flight: 8192,
-            request_bytes: 256 << 20,
+            request_bytes: 0,
             requests_per_second: 0,
             sessions: 65_536,
-            overlay_bytes: 512 << 20,
+            overlay_bytes: 0,
             cache_bytes: 0,
-            sled_cache_bytes: 64 << 20,
+            sled_cache_bytes: 0,
             snapshot_entries: 100_000,
             keep_entries: 20_000,
             log_bytes: 4 << 30,
@@ -451,27 +454,45 @@ impl MetaTimers {
 }
 
 impl MetaLimits {
-    /// The size of the cache on this machine. A machine that hides its memory counts as one of 1 GiB.
+    /// These limits for a server with `memory` bytes: each size of 0 becomes its part of the memory. The
+    /// parts leave half of it free, because a batch for the database copies the overlay twice.
     #[doc(hidden)]
     #[must_use]
-    pub fn cache_bytes_here(&self) -> u64 {
-        match self.cache_bytes {
-            0 => super::memory::available("/".as_ref()).unwrap_or(1 << 30) / 8,
-            bytes => bytes,
+    pub fn within(&self, memory: u64) -> Self {
+        let or = |given: u64, part: u64, least: u64, most: u64| match given {
+            0 => (memory / part).clamp(least, most),
+            given => given,
+        };
+        Self {
+            request_bytes: or(self.request_bytes, 16, 16 << 20, 256 << 20),
+            overlay_bytes: or(self.overlay_bytes, 16, 1 << 20, 512 << 20),
+            cache_bytes: or(self.cache_bytes, 8, 1 << 20, 1 << 40),
+            sled_cache_bytes: or(self.sled_cache_bytes, 32, 1 << 20, 64 << 20),
+            ..self.clone()
         }
+    }
+
+    /// The memory that a server with these limits may need for them, in bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn memory_needed(&self) -> u64 {
+        PROGRAM_BYTES + self.request_bytes + 3 * self.overlay_bytes + self.cache_bytes + self.sled_cache_bytes
     }
 
     fn check(&self, found: &mut Mistakes) {
         found.note(check_range("limits.connection_count", self.connection_count, 8, 1_000_000));
         found.note(check_range("limits.in_flight", self.in_flight, 8, 1_000_000));
-        found.note(check_range("limits.request_bytes", self.request_bytes, 16 << 20, 1 << 40));
         found.note(check_rate(self.requests_per_second));
         found.note(check_range("limits.sessions", self.sessions, 8, 1_000_000));
-        found.note(check_range("limits.overlay_bytes", self.overlay_bytes, 1 << 20, 1 << 40));
-        if self.cache_bytes != 0 {
-            found.note(check_range("limits.cache_bytes", self.cache_bytes, 1 << 20, 1 << 40));
+        let sizes = [
+            ("limits.request_bytes", self.request_bytes, 16 << 20),
+            ("limits.overlay_bytes", self.overlay_bytes, 1 << 20),
+            ("limits.cache_bytes", self.cache_bytes, 1 << 20),
+            ("limits.sled_cache_bytes", self.sled_cache_bytes, 1 << 20),
+        ];
+        for (key, size, least) in sizes.into_iter().filter(|(_, size, _)| *size != 0) {
+            found.note(check_range(key, size, least, 1 << 40));
         }
-        found.note(check_range("limits.sled_cache_bytes", self.sled_cache_bytes, 1 << 20, 1 << 40));
         found.note(check_range("limits.snapshot_entries", self.snapshot_entries, 100, 1_000_000_000));
         found.note(check_range("limits.keep_entries", self.keep_entries, 0, 1_000_000_000));
         found.note(check_range("limits.log_bytes", self.log_bytes, 256 << 20, 1 << 40));
@@ -611,6 +632,20 @@ mod tests {
         alone.advertise = String::new();
         alone.http_listen = "127.0.0.1:0".into();
         alone.validate().unwrap();
+    }
+
+    #[test]
+    fn sizes_that_are_not_set_fit_the_memory() {
+        for memory in [128 << 20, 512 << 20, 4 << 30, 1 << 40] {
+            assert!(MetaLimits::default().within(memory).memory_needed() < memory, "{memory}");
+        }
+        let large = MetaLimits::default().within(64 << 30);
+        assert_eq!(
+            [large.request_bytes, large.overlay_bytes, large.sled_cache_bytes],
+            [256, 512, 64].map(|n| n << 20)
+        );
+        let given = MetaLimits { overlay_bytes: 512 << 20, ..MetaLimits::default() }.within(512 << 20);
+        assert!(given.overlay_bytes == 512 << 20 && given.memory_needed() > 512 << 20);
     }
 
     #[test]

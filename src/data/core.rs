@@ -213,7 +213,7 @@ impl Core {
             store,
             server,
             threads: Arc::new(Semaphore::new(threads)),
-            gathers: Semaphore::new(GATHERS_MAX),
+            gathers: Semaphore::new(crate::config::resources::fit(GATHERS_MAX)),
             meta,
             map: RwLock::default(),
             standing: Mutex::default(),

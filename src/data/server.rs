@@ -12,11 +12,11 @@ use super::core::Core;
 use super::meta_servers::MetaChannels;
 use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
-use super::store::{BlockStore, Identity, StoreConfig, StoreError, Survey};
+use super::store::{BlockStore, INDEX_BYTES_PER_BLOCK, Identity, StoreConfig, StoreError, Survey};
 use super::{
     catch_up, directories, hand_over, history, membership, reclaim, report, scrub, shift, skipped, troubles,
 };
-use crate::config::DataConfig;
+use crate::config::{DataConfig, resources};
 use crate::net::{Key, KeyError, Limits, Server};
 use crate::runtime::disk::{Disk, RealDisk};
 use crate::runtime::{self, Tasks};
@@ -119,14 +119,18 @@ impl DataServer {
         watchdog: Option<PathBuf>,
         tasks: &Tasks,
     ) -> Result<Self, StartError> {
+        config.limits = config.limits.within(resources::memory());
+        let usual = StoreConfig::new(config.directories.clone());
         let store_config = StoreConfig {
+            // A full index refuses blocks. Without this bound the kernel would kill the server at each start.
+            block_count_max: resources::share(usual.block_count_max, INDEX_BYTES_PER_BLOCK as u64 * 3 / 2),
             mode: spread(&config),
             reserve_bytes: config.reserve_bytes,
             create: true,
             forget_missing: config.forget_missing,
             threads: config.limits.threads.into(),
             watchdog,
-            ..StoreConfig::new(config.directories.clone())
+            ..usual
         };
         let who = Identity { cluster: None, node: Some(config.node_id()), random: runtime::random_u128() };
         let (on, of) = (disk.clone(), store_config.clone());

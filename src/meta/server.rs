@@ -25,7 +25,7 @@ use super::status::MetaStatusSource;
 use super::tasks::start_tasks;
 use super::updates::proposer::Proposer;
 use super::{Machine, StoreError};
-use crate::config::MetaConfig;
+use crate::config::{MetaConfig, resources};
 use crate::net::{Key, Limits, Server, try_listen};
 use crate::runtime::disk::{Disk, RealDisk};
 use crate::runtime::{self, Failures, Tasks};
@@ -75,9 +75,18 @@ impl MetaServer {
     /// As [`MetaServer::start`].
     pub async fn start_with_key(
         disk: Arc<dyn Disk>,
-        config: MetaConfig,
+        mut config: MetaConfig,
         key: Option<Key>,
     ) -> Result<Self, StoreError> {
+        let memory = resources::memory();
+        config.limits = config.limits.within(memory);
+        if config.limits.memory_needed() > memory {
+            logs::warn!(
+                memory_mib = memory >> 20,
+                needed_mib = config.limits.memory_needed() >> 20,
+                "this server may be killed for lack of memory: give it more, or lower the sizes in `limits`"
+            );
+        }
         let tasks = Tasks::new();
         match Box::pin(Self::start_in(disk, config, key, &tasks)).await {
             Ok(server) => Ok(server),
@@ -281,7 +290,7 @@ fn of_peers(told: &[(NodeId, Result<String, RpcError>)]) -> impl Iterator<Item =
 fn state_config(config: &MetaConfig, disk: Arc<dyn Disk>) -> StateConfig {
     StateConfig {
         disk,
-        cache_bytes: config.limits.cache_bytes_here(),
+        cache_bytes: config.limits.cache_bytes,
         overlay_bytes_max: config.limits.overlay_bytes,
         sled_cache_bytes: config.limits.sled_cache_bytes,
         levels: config.program.levels,
@@ -301,6 +310,7 @@ fn raft_config(config: &MetaConfig, disk: Arc<dyn Disk>) -> RaftConfig {
         snapshot_every: config.limits.snapshot_entries,
         log_keep: config.limits.keep_entries,
         log_len_max: config.limits.log_bytes,
+        cache_len: resources::fit(RaftConfig::CACHE_LEN),
         disk,
         ..RaftConfig::new(config.node_id(), config.directory.join("log"))
     }

@@ -179,7 +179,7 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         subdir,
         timeout: timeout.unwrap_or(options::TIMEOUT),
         connect_timeout: given.connect_timeout.unwrap_or(options::CONNECT_TIMEOUT),
-        memory_max: memory.unwrap_or(options::MEMORY),
+        memory_max: memory.unwrap_or_else(options::memory),
         long_cookies: given.long_cookies,
         atime,
         write_back: if fuse.sync { Some(false) } else { given.write_back },

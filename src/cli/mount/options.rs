@@ -15,7 +15,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 /// prompt.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default limit for buffers of file data, in bytes.
-pub(super) const MEMORY: usize = 256 << 20;
+const MEMORY: usize = 256 << 20;
 /// The largest value that is accepted for `list_ttl` and `call_window`. Neither option has an effect.
 const MILLISECONDS_MAX: Duration = Duration::from_secs(600);
 
@@ -23,6 +23,11 @@ const MILLISECONDS_MAX: Duration = Duration::from_secs(600);
 const CACHE_SIZE: u64 = 10 << 30;
 /// The lowest memory limit. With less memory there would be no room for a block.
 const MEMORY_MIN: usize = 32 << 20;
+
+/// The default limit for buffers on this machine.
+pub(super) fn memory() -> usize {
+    crate::config::resources::share(MEMORY, 4).max(MEMORY_MIN)
+}
 
 /// The options given with `-o`.
 #[derive(Clone, Debug, Default)]

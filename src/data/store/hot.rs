@@ -7,10 +7,11 @@ use bytes::Bytes;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
+use crate::config::resources;
 use crate::types::{BlockId, Checksum, SECTOR_LEN};
 
 /// The memory for all parts.
-const LEN_MAX: u64 = 32 << 20;
+const LEN_MAX: usize = 32 << 20;
 /// The longest part: a small file may lie in two sectors.
 const PART_LEN_MAX: usize = 2 * SECTOR_LEN as usize;
 /// A part is kept at this read. Clients have caches, so it takes about as many clients.
@@ -42,7 +43,7 @@ impl Default for HotSectors {
     fn default() -> Self {
         Self {
             reads: Cache::new(COUNTED_MAX),
-            kept: Cache::with_weighter(COUNTED_MAX / 8, LEN_MAX, ByLength),
+            kept: Cache::with_weighter(COUNTED_MAX / 8, resources::fit(LEN_MAX) as u64, ByLength),
         }
     }
 }

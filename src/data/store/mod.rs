@@ -198,8 +198,14 @@ fn each_at_once<T: Sync, R: Send>(disk: &dyn Disk, items: &[T], work: impl Fn(&T
     }
     let work = &work;
     std::thread::scope(|scope| {
-        let threads: Vec<_> = items.iter().map(|item| scope.spawn(move || work(item))).collect();
-        threads.into_iter().map(|t| t.join().unwrap_or_else(|p| std::panic::resume_unwind(p))).collect()
+        let start = |item| (item, std::thread::Builder::new().spawn_scoped(scope, move || work(item)));
+        let threads: Vec<_> = items.iter().map(start).collect();
+        let results = threads.into_iter().map(|(item, thread)| match thread {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            // The process is at its limit of tasks.
+            Err(_) => work(item),
+        });
+        results.collect()
     })
 }
 

@@ -76,6 +76,9 @@ pub struct RaftConfig {
 }
 
 impl RaftConfig {
+    /// The default of `cache_len`.
+    pub(crate) const CACHE_LEN: usize = 64 << 20;
+
     /// Defaults for `node`, with its log in `dir` on this machine.
     #[must_use]
     pub fn new(node: NodeId, dir: impl Into<PathBuf>) -> Self {
@@ -89,7 +92,7 @@ impl RaftConfig {
             snapshot_every: 20_000,
             log_keep: 20_000,
             log_len_max: 4 << 30,
-            cache_len: 64 << 20,
+            cache_len: Self::CACHE_LEN,
             segment_len: 64 << 20,
         }
     }

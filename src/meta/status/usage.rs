@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::config::resources;
 use crate::namespace::ViewError;
 use crate::types::{
     Attr, ClusterMap, Cookie, ExtentSource, FileKind, FsResult, GroupId, InodeId, Listed, Query, QueryReply,
@@ -99,7 +100,7 @@ fn short_groups(map: &ClusterMap) -> BTreeMap<GroupId, u64> {
 impl Walk<'_> {
     /// None if the walk is over, or if the inode was removed meanwhile.
     fn query(&mut self, query: &Query) -> Result<Option<QueryReply>, ViewError> {
-        let answer = if self.memory < MEMORY_MAX { (self.ask)(query) } else { None };
+        let answer = if self.memory < resources::fit(MEMORY_MAX) { (self.ask)(query) } else { None };
         self.usage.complete &= answer.is_some();
         Ok(answer.transpose()?.and_then(Result::ok))
     }

@@ -32,7 +32,7 @@ pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM, free_idle_buffers};
 pub use failures::Failures;
 #[cfg(feature = "server")]
 pub use heap::trim_heap;
-pub use process::{cannot_listen, processor_count, resident_bytes, umask};
+pub use process::{cannot_listen, probe_threads, processor_count, resident_bytes, umask};
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;
 pub use task::{STOP_TIMEOUT, StopSignal, Task, Tasks, blocking, spawn, yield_now};

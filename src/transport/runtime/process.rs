@@ -33,6 +33,19 @@ pub fn processor_count() -> usize {
     std::thread::available_parallelism().map_or(1, std::num::NonZero::get)
 }
 
+/// Checks that this process can start `count` more threads.
+///
+/// # Errors
+/// That of the first thread that does not start.
+pub fn probe_threads(count: usize) -> io::Result<()> {
+    let gate = parking_lot::RwLock::new(());
+    std::thread::scope(|scope| {
+        let _closed = gate.write();
+        (0..count)
+            .try_for_each(|_| std::thread::Builder::new().spawn_scoped(scope, || drop(gate.read())).map(drop))
+    })
+}
+
 /// The umask of this process.
 #[must_use]
 pub fn umask() -> u32 {

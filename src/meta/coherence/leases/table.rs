@@ -15,6 +15,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use super::loans::Loans;
+use crate::config::resources;
 use crate::division::{Borrower, Leases, Mask, Range, Season};
 use crate::namespace::Touched;
 use crate::runtime::{self, Instant};
@@ -144,8 +145,8 @@ impl Table {
         self.loans.lend(to, range, busy, now)
     }
 
-    pub(super) const fn has_room(&self) -> bool {
-        self.lease_count < LEASES_MAX
+    pub(super) fn has_room(&self) -> bool {
+        self.lease_count < resources::fit(LEASES_MAX)
     }
 
     /// Adds leases that a follower has given. A client that is unknown here has no valid lease any more.
@@ -213,7 +214,9 @@ impl Table {
                 // The client already has this lease, and keeps it. If another client had updated the inode,
                 // the lease would have been recalled.
                 Some(holder) if holder.inodes.contains(&inode) => {}
-                Some(holder) if !is_cooling && !is_changing && self.lease_count < LEASES_MAX => {
+                Some(holder)
+                    if !is_cooling && !is_changing && self.lease_count < resources::fit(LEASES_MAX) =>
+                {
                     holder.inodes.insert(inode);
                     self.leases.entry(inode).or_default().push(client);
                     self.lease_count += 1;
@@ -354,7 +357,8 @@ impl Table {
         self.cooling.retain(|_, until| *until > now);
         self.name_changers.retain(|_, until| *until > now);
         self.unconfirmed.retain(|_, waits| waits.iter().any(|wait| wait.until > now));
-        let silence_max = if self.lease_count > LEASES_MAX / 2 { CROWDED_SILENCE_MAX } else { SILENCE_MAX };
+        let silence_max =
+            if self.lease_count > resources::fit(LEASES_MAX) / 2 { CROWDED_SILENCE_MAX } else { SILENCE_MAX };
         let is_gone = |holder: &Holder| {
             let is_silent = now.saturating_duration_since(holder.heard) > silence_max;
             holder.until <= now && (is_silent || holder.recalls.len() > RECALLS_MAX)
@@ -563,7 +567,7 @@ mod tests {
     fn a_crowded_table_soon_forgets_clients_whose_leases_have_ended() {
         let now = crate::runtime::now();
         let mut table = shared(now);
-        table.lease_count += LEASES_MAX / 2;
+        table.lease_count += resources::fit(LEASES_MAX) / 2;
         table.prolong(B, Some(now + SILENCE_MAX));
         table.forget_silent(now + 2 * CROWDED_SILENCE_MAX);
         assert_eq!(table.leases[&FILE], [B]);

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::config::resources;
 use crate::runtime::Instant;
 use crate::types::InodeId;
 
@@ -32,7 +33,7 @@ impl Agenda {
     }
 
     pub(super) fn note_change(&mut self, file: InodeId, now: Instant) {
-        if self.changed.len() < CHANGED_MAX {
+        if self.changed.len() < resources::fit(CHANGED_MAX) {
             self.changed.entry(file).or_insert((now, now)).1 = now;
         } else {
             self.want_crawl(now);

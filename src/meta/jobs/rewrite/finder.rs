@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::agenda::Agenda;
 use super::desk::Desk;
+use crate::config::resources;
 use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Rewrite, SharedBlocks};
 use crate::namespace::{View, ViewError};
 use crate::reads::reader::StateReader;
@@ -106,7 +107,7 @@ impl Finder {
     /// True while a crawl can go on.
     pub(super) fn is_crawling(&self) -> bool {
         let parts = || self.shared.iter().map(|rewrite| rewrite.parts.len()).sum::<usize>();
-        self.crawl.is_some() && self.files.len().max(parts()) < QUEUED_MAX
+        self.crawl.is_some() && self.files.len().max(parts()) < resources::fit(QUEUED_MAX)
     }
 
     /// The work in the queues.
@@ -133,7 +134,7 @@ impl Finder {
         }
         if let Some(doubtful) = &mut self.doubtful {
             doubtful.extend(changed.relinked);
-            is_in_doubt |= doubtful.len() > QUEUED_MAX;
+            is_in_doubt |= doubtful.len() > resources::fit(QUEUED_MAX);
         }
         if is_in_doubt {
             self.doubt_all();
@@ -148,7 +149,7 @@ impl Finder {
         if changed.has_new_policy || (is_done && self.agenda.begins_crawl(now)) {
             self.begin_crawl(changed.has_new_policy);
         }
-        for file in self.agenda.due_files(QUEUED_MAX.saturating_sub(self.files.len()), now) {
+        for file in self.agenda.due_files(resources::fit(QUEUED_MAX).saturating_sub(self.files.len()), now) {
             self.examine(file, None).await?;
         }
         for _ in 0..CRAWL_PAGES {
@@ -168,7 +169,7 @@ impl Finder {
         self.crawl = Some(Crawl {
             after_dentry: adopts.then_some((InodeId(0), Cookie(0))),
             after_inode: InodeId(0),
-            shared: SharedBlocks::new(self.shared_from.take(), SHARED_MAX),
+            shared: SharedBlocks::new(self.shared_from.take(), resources::fit(SHARED_MAX)),
             is_urgent,
             busy: Duration::ZERO,
         });
