@@ -20,3 +20,34 @@ pub(super) async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Resu
         _ = term.recv() => Err(Failure::by_signal(SignalKind::terminate())),
     }
 }
+
+/// Lets the usual signals end the first process of a container, as they end any other. The kernel drops its
+/// signals unless it has a handler. A copy would then take the death of its producer for the end of its
+/// input.
+#[allow(unsafe_code, reason = "rustix has no safe way to handle signals")]
+pub(super) fn obey_as_first_process() {
+    fn handler_of(signal: libc::c_int) -> libc::sighandler_t {
+        // SAFETY: zeros are a valid `sigaction`. The call only fills it in, and a handler may make it.
+        unsafe {
+            let mut action: libc::sigaction = std::mem::zeroed();
+            libc::sigaction(signal, std::ptr::null(), &raw mut action);
+            action.sa_sigaction
+        }
+    }
+    extern "C" fn end(signal: libc::c_int) {
+        // Once a command listens for the signal, tokio's handler has taken this one's place, but calls it.
+        if handler_of(signal) == end as extern "C" fn(libc::c_int) as libc::sighandler_t {
+            // SAFETY: a handler may call `_exit`.
+            unsafe { libc::_exit(128 + signal) }
+        }
+    }
+    if std::process::id() != 1 {
+        return;
+    }
+    for signal in [libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM] {
+        if handler_of(signal) == libc::SIG_DFL {
+            // SAFETY: `end` makes only calls that a handler may make.
+            unsafe { libc::signal(signal, end as extern "C" fn(libc::c_int) as libc::sighandler_t) };
+        }
+    }
+}

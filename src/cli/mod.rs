@@ -292,6 +292,7 @@ impl Global {
 /// Runs the command line of this process and gives its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
+    interrupt::obey_as_first_process();
     // mount(8) may start this program as its helper, under a name such as `mount.pohmelfs`. The arguments
     // then come in the order of mount(8), and must be translated.
     let cli = match mount::args_of_helper() {
