@@ -117,7 +117,9 @@ async fn a_missing_helper_is_named_and_the_helper_unmounts_idle_and_dead_mounts(
         "$P" mount -o writeback,log=log m 2>said; grep umount.fuse.pohmelfs said
         helpers; kill -KILL $(program_of m); await umount -l "$PWD/m"
         "$P" mount -o writeback,log=log m 2>said; test ! -s said
-        mkdir m/dir; exec 3>m/dir/open; fails umount m; grep busy said; exec 3>&-
+        mkdir m/dir; exec 3>m/dir/open; fails umount m; grep busy said
+        "$P" mount -o log=log n 3>&-; exec 4>n/other; umount -f "$PWD/n"; fails is_mounted n
+        echo "a forced unmount ends no other mount" >&3; exec 3>&- 4>&-
         sync m; kill -STOP $META; umount -c "$PWD/m"; fails is_mounted m"#;
     script(&cluster, text).await;
 }
@@ -170,4 +172,21 @@ async fn a_mount_without_a_key_does_not_wait_for_other_servers() {
         servers.join(",")
     );
     script(&keyed.cluster, &text).await;
+}
+
+/// The kernel drops signals to the first process of a container, unless it has a handler.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_first_process_of_a_container_obeys_signals() {
+    let Some(cluster) = small_cluster().await else { return };
+    let text = r#"
+        first() { exec unshare --pid --fork --kill-child "$P" "$@"; }
+        echo old | "$P" fs put - /backup; mkfifo input
+        first fs put - /backup <input &
+        exec 3>input; head -c 200000 /dev/zero >&3
+        kill -TERM $(cat /proc/$!/task/$!/children); exec 3>&-
+        fails wait $!; test "$("$P" fs cat /backup)" = old
+        # A command that listens for the signal still ends in its own way.
+        first mount --foreground -o separate m &
+        await is_mounted m; kill -TERM $(cat /proc/$!/task/$!/children); wait $!; fails is_mounted m"#;
+    script(&cluster, text).await;
 }

@@ -48,8 +48,11 @@ impl Way {
         let is_root = rustix::process::geteuid().is_root();
         let unmounted = match self {
             Self::Umount(flags) => {
+                // As in `force`: `-f` would end the other directories of the filesystem too.
+                let may_abort = is_last(mounted);
+                let flags = flags.iter().map(String::as_str).filter(|flag| *flag != "-f" || may_abort);
                 // `-c` keeps umount(8) from accessing the mount, which may hang. Only root may give it.
-                let flags = flags.iter().map(String::as_str).chain(is_root.then_some("-c"));
+                let flags = flags.chain(self.is_forced().then_some("-l")).chain(is_root.then_some("-c"));
                 return run("umount", flags, mounted).await;
             }
             _ if !is_root => return as_user(mounted, self.is_forced()).await,
