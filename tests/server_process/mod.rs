@@ -237,3 +237,59 @@ fn status_asks_the_cluster_and_reports_when_no_server_answers() {
     assert_eq!(nobody.wait().unwrap().code(), Some(1));
     assert!(told.contains("no metadata server answers"), "{told}");
 }
+
+/// RLIMIT_NPROC of a user without other processes stands for the limit of a container.
+#[test]
+fn a_server_fits_its_limit_of_tasks_or_ends_with_the_reason() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: another user runs the server, which needs root");
+    }
+    let (server, user) = (Server::new(), 3_000_000 + std::process::id());
+    std::os::unix::fs::chown(server.folder.path(), Some(user), None).unwrap();
+    let start = |tasks: u32| {
+        // The user may not reach the program's path.
+        let program = std::fs::File::open(pohmelfs_kit::node::program_path()).unwrap();
+        let mut command = Command::new("prlimit");
+        command.arg(format!("--nproc={tasks}")).args([
+            "setpriv",
+            "--reuid",
+            &user.to_string(),
+            "/proc/self/fd/0",
+        ]);
+        command.args(["meta", "--threads", "32", "--config", &server.config()]).stdin(program);
+        command.stderr(std::fs::File::create(server.folder.path().join("log")).unwrap()).spawn().unwrap()
+    };
+    assert_eq!(start(6).wait().unwrap().code(), Some(1));
+    assert!(server.log().contains("raise the limit of tasks"), "{}", server.log());
+    let mut child = start(32);
+    server.await_ready(&mut child);
+    signal(&child, Signal::TERM);
+    assert!(child.wait().unwrap().success());
+}
+
+/// systemd names the unit of a mount after its resolved path.
+#[test]
+fn the_generator_orders_a_mount_behind_a_symlink() {
+    if Command::new("systemd-escape").arg("x").output().is_err()
+        || !std::path::Path::new("/etc/fstab").exists()
+    {
+        return eprintln!("skipped: needs systemd-escape and an /etc/fstab");
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let root = temp.path();
+    std::os::unix::fs::symlink("real", root.join("link")).unwrap();
+    std::fs::write(root.join("fstab"), format!("a:/ {}/link/m pohmelfs _netdev 0 0\n", root.display()))
+        .unwrap();
+    let mut generator =
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/pohmelfs-mounts-generator"));
+    assert!(
+        generator
+            .arg(root.join("units"))
+            .env("LIBMOUNT_FSTAB", root.join("fstab"))
+            .status()
+            .unwrap()
+            .success()
+    );
+    let unit = std::fs::read_dir(root.join("units")).unwrap().next().unwrap().unwrap().file_name();
+    assert!(unit.to_str().unwrap().ends_with("-real-m.mount.d"), "{unit:?}");
+}

@@ -48,6 +48,9 @@ pub(crate) struct UmountArgs {
     /// Used by pohmelfs-mounts.service: end all mounts of this machine, by force if necessary
     #[arg(long, hide = true, conflicts_with = "dir")]
     shutdown: bool,
+    /// Used by pohmelfs-store.service, with --shutdown: only wait until everything is stored
+    #[arg(long, hide = true, requires = "shutdown")]
+    keep: bool,
     /// Used by the helper: let umount(8) unmount, with this flag
     #[arg(long, hide = true, value_name = "FLAG")]
     pass: Vec<String>,
@@ -59,7 +62,7 @@ pub(crate) struct UmountArgs {
 /// Runs `pohmelfs umount`.
 pub(crate) fn run(global: &Global, args: &UmountArgs) -> Result<ExitCode, Failure> {
     helper::enter(args.namespace.as_deref())?;
-    let Some(dir) = &args.dir else { return tool(global, shut_down()) };
+    let Some(dir) = &args.dir else { return tool(global, shut_down(args.keep)) };
     let shown = dir.display();
     let Some(mounted) = table::at(dir) else {
         return Err(Failure::new(match table::find(dir) {
@@ -80,19 +83,29 @@ pub(crate) fn run(global: &Global, args: &UmountArgs) -> Result<ExitCode, Failur
     })
 }
 
-/// Ends all mounts side by side, so that their timeouts do not add up.
-async fn shut_down() -> Result<ExitCode, Failure> {
+/// Ends all mounts side by side, so that their timeouts do not add up. With `keep`, they only store.
+async fn shut_down(keep: bool) -> Result<ExitCode, Failure> {
     let mounts = table::all();
-    let mut outcomes = join_all(mounts.iter().map(|mounted| unmount(mounted, &Way::Shutdown))).await;
-    let unlisted = ending::sockets_of_root().into_iter().map(|socket| async move {
-        // A killed program leaves its socket behind.
-        let Ok(mut program) = Program::connect(&socket).await else { return Ok(()) };
-        let name = "a detached mount";
-        program.store(show_progress(name)).await.map_err(|left| format!("{name}: {left}"))
-    });
+    let mut outcomes = join_all(mounts.iter().map(|mounted| end_one(mounted, keep))).await;
+    let is_listed =
+        |socket: &PathBuf| keep && mounts.iter().any(|mounted| ending::socket_of(mounted) == *socket);
+    let unlisted =
+        ending::sockets_of_root().into_iter().filter(|socket| !is_listed(socket)).map(|socket| async move {
+            // A killed program leaves its socket behind.
+            let Ok(mut program) = Program::connect(&socket).await else { return Ok(()) };
+            let name = "a detached mount";
+            program.store(show_progress(name)).await.map_err(|left| format!("{name}: {left}"))
+        });
     outcomes.extend(join_all(unlisted).await);
     let failures: Vec<String> = outcomes.into_iter().filter_map(Result::err).collect();
     if failures.is_empty() { Ok(ExitCode::SUCCESS) } else { Err(Failure::new(failures.join("\n"))) }
+}
+
+async fn end_one(mounted: &MountEntry, keep: bool) -> Result<(), String> {
+    if !keep {
+        return unmount(mounted, &Way::Shutdown).await;
+    }
+    store(mounted).await.1.map_err(|left| format!("{}: {left}", mounted.dir.display()))
 }
 
 async fn unmount(mounted: &MountEntry, way: &Way) -> Result<(), String> {
