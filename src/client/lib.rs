@@ -166,6 +166,13 @@ impl Client {
         self.core.connection.servers.key.as_ref()
     }
 
+    /// The addresses under which this client knows the metadata servers now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn meta_addresses(&self) -> Vec<NodeAddress> {
+        self.core.connection.servers.known_addresses()
+    }
+
     /// The same client with the rights of `cred`.
     #[must_use]
     pub fn with_cred(&self, cred: Cred) -> Self {

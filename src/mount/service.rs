@@ -8,6 +8,8 @@
 #[doc(hidden)]
 pub mod handover;
 #[doc(hidden)]
+pub mod inner;
+#[doc(hidden)]
 pub mod revival;
 
 use std::collections::BTreeMap;
@@ -70,8 +72,8 @@ pub enum Predecessor {
     None,
     /// A program that hands its mount over.
     Running(Link),
-    /// A mount whose program has died.
-    Dead(Served),
+    /// A mount whose program has died, and its supervisor, unless that is of release 0.3.
+    Dead(Served, Option<Link>),
 }
 
 /// What a start needs besides the [`MountOptions`].
@@ -147,7 +149,9 @@ impl Service {
         let mut started = match extras.predecessor {
             Predecessor::None => Self::mount(&client, dir, &options, snapshot, false).await,
             Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
-            Predecessor::Dead(dead) => Box::pin(Self::revive(&client, &options, snapshot, &dead)).await,
+            Predecessor::Dead(dead, link) => {
+                Box::pin(Self::revive(&client, &options, snapshot, &dead, link)).await
+            }
         };
         if let (Some(_), Ok(Self { behind: Behind::Other(joined), warnings, .. })) =
             (&extras.read_from, &mut started)
@@ -425,7 +429,8 @@ impl Server {
         if let Some(number) = snapshot {
             fs.show_snapshot(number);
         }
-        let fuse = fuse::Options { subdir: subdir.to_owned(), ..fuse_options(options) };
+        let top = if root == ROOT_INODE { Path::new("/") } else { &options.subdir };
+        let fuse = fuse_options(options).rooted_at(top, subdir);
         let mount = Mount::start(Arc::new(fs.clone()), notifier, dir, fuse).await?;
         Ok(Self::around(mount, fs, options))
     }
@@ -442,7 +447,7 @@ impl Server {
         tasks.spawn("mount-kernel", fs.clone().watch_kernel(tasks.stopping()));
         tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
         tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
-        let server = Self {
+        let mut server = Self {
             mount,
             ending: Ending::new(fs.clone()),
             fs,
@@ -451,6 +456,8 @@ impl Server {
             tasks,
             last_task: Tasks::new(),
         };
+        // These descriptors would keep the inner filesystems busy.
+        server.options.fuse.inner.clear();
         server.tell(options, server.root_dir());
         if server.fs.client().map().groups.is_empty() {
             logs::warn!(

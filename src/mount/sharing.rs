@@ -297,7 +297,7 @@ impl Other {
         let Ok(below) = wanted.strip_prefix(&root) else {
             return Err(format!("{} shows only {} of the cluster", first.dir.display(), root.display()));
         };
-        let fuse = fuse::Options { subdir: below.to_owned(), ..options.fuse.clone() };
+        let fuse = options.fuse.rooted_at(&root, below);
         let (socket, dir) = (device_socket(first), dir.to_owned());
         let joined = runtime::blocking("join a mount", move || {
             let ask = || -> io::Result<UnixStream> {

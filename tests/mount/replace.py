@@ -242,6 +242,57 @@ def crash() -> None:
     assert not os.path.ismount("m")
 
 
+def mount(*words: str) -> None:
+    subprocess.run(["mount", *words], check=True)
+
+
+def fails(action: Callable[[], object]) -> bool:
+    try:
+        action()
+    except OSError:
+        return True
+    return False
+
+
+def revival() -> None:
+    """The first server is gone, one home has moved and one is removed, and the mounts have others inside."""
+    for home in ["ann", "bob", "eve", "bob/local", "bob/memory", "bob/lost", "bob/ann"]:
+        pohmelfs("fs", "mkdir", f"/{home}")
+        os.makedirs(f"homes/{home}")
+    for home in ["ann", "bob", "eve"]:
+        pohmelfs("mount", "-o", f"log=log,subdir=/{home},cache={os.path.abspath('cache')}", f"homes/{home}")
+    Path("homes/ann/who").write_text("ann")
+    os.mkdir("local")
+    mount("--bind", "local", "homes/bob/local")
+    mount("--bind", "-o", "ro", "homes/ann", "homes/bob/ann")
+    mount("-t", "tmpfs", "none", "homes/bob/memory")
+    mount("-t", "devpts", "none", "homes/bob/lost")
+    Path("homes/bob/memory/secret").write_text("kept")
+
+    os.kill(int(os.environ["META"]), signal.SIGSTOP)
+    os.environ["POHMELFS_CLUSTER"] = os.environ["OTHERS"]
+    for words in ["mv /ann /ann.left", "mkdir /ann", "rm -r /eve"]:
+        pohmelfs("fs", *words.split())
+    pohmelfs("mount", "--replace", "homes/bob")
+    # Nothing shows that the new supervisor has read the table of mounts.
+    time.sleep(2)
+    os.kill(stats("homes/bob")["pid"], signal.SIGKILL)
+    # A lookup that fails makes the kernel detach an inner mount.
+    until(lambda: fails(lambda: os.statvfs("homes/bob")))
+    for inner in ["local", "ann", "memory", "lost"]:
+        os.path.exists(f"homes/bob/{inner}/any")
+    until(lambda: "mounted anew:" in Path("log").read_text())
+
+    assert Path("homes/ann/who").read_text() == Path("homes/bob/ann/who").read_text() == "ann"
+    assert Path("homes/bob/memory/secret").read_text() == "kept"
+    Path("homes/bob/local/private").touch()
+    assert os.listdir("local") == ["private"]
+    for closed in ["bob/ann", "bob/lost", "eve"]:
+        assert fails(Path(f"homes/{closed}/new").touch), closed
+    assert "seems to use it" not in Path("log").read_text()
+    subprocess.run("umount -ilc $PWD/homes/*", shell=True, check=True)
+
+
 try:
     globals()[sys.argv[1]](*sys.argv[2:])
 finally:

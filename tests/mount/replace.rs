@@ -32,3 +32,13 @@ async fn a_crashed_mount_comes_back_on_all_its_directories_and_names_its_losses(
 async fn snapshots_and_loans_pass_to_the_successor() {
     run("history").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mount_comes_back_as_it_was_and_not_as_it_began() {
+    if !pohmelfs_kit::mounts::possible() {
+        return;
+    }
+    let cluster = pohmelfs_kit::Cluster::start(3, 1).await;
+    let others = format!("{},{}", cluster.meta()[1].address, cluster.meta()[2].address);
+    script(&cluster, &format!(r#"OTHERS={others} python3 "$SOURCES/tests/mount/replace.py" revival"#)).await;
+}

@@ -141,7 +141,7 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
     let (atime, caches) = (given.atime(), given.caches(dir, args.memory).map_err(Failure::usage)?);
     let (subdir, snapshot) = what_to_show(args, &given)?;
     let log_file = args.log_file.clone().or_else(|| given.log_file.clone());
-    let cluster = global.servers()?;
+    let cluster = launch.servers(global.servers())?;
     if args.fake {
         return Ok(ExitCode::SUCCESS);
     }
@@ -263,7 +263,7 @@ impl Manner<'_> {
     fn predecessor(self) -> Result<Predecessor, Failure> {
         Ok(match &self.launch.role {
             Some(Role::Successor) => Predecessor::Running(role::parent().map_err(Failure::new)?),
-            Some(Role::Reviver(served)) => Predecessor::Dead(served.clone()),
+            Some(Role::Reviver(served)) => Predecessor::Dead(served.clone(), role::parent().ok()),
             _ => Predecessor::None,
         })
     }
@@ -300,7 +300,7 @@ async fn serve(
     manner: Manner<'_>,
     options: MountOptions,
     extras: Extras,
-    caches: Caches,
+    mut caches: Caches,
 ) -> Result<ExitCode, Failure> {
     let Manner { launch, tell, .. } = manner;
     // The rings of a successor may hold requests, so a signal must wait until it serves.
@@ -318,6 +318,7 @@ async fn serve(
         _ = term.recv(), if may_abort => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
         _ = int.recv(), if may_abort => return Err(Failure::new("a signal stopped the mount: nothing is mounted")),
     };
+    caches.is_inherited = !may_abort;
     service.start_caches(caches).await;
     service.close_spare_client().await;
     let requests = Requests::listen(&service);
@@ -329,6 +330,10 @@ async fn serve(
     loop {
         let signal = tokio::select! {
             () = service.gone() => {
+                if service.is_aborted().await {
+                    drop((requests, supervisor));
+                    return Err(end_aborted(service, manner).await);
+                }
                 logs::info!(dir = %dir.display(), "unmounted");
                 break;
             }
@@ -372,4 +377,13 @@ async fn serve(
     supervisor.dismiss().await;
     service.stop().await.map_err(Failure::new)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Ends a mount whose connection the kernel has aborted. Its supervisor takes that for a crash.
+async fn end_aborted(service: Service, manner: Manner<'_>) -> Failure {
+    let why =
+        "the kernel has ended the mount, because a call took too long: raise fs.fuse.max_request_timeout";
+    logs::error!("{why}");
+    let ended = if manner.is_supervised { service.abandon().await } else { service.stop().await };
+    Failure::new(ended.map_or_else(|error| format!("{why}\n{error}"), |()| why.to_owned()))
 }

@@ -164,7 +164,8 @@ impl Old<'_> {
         }
         if self.is_awaited {
             let role = Role::StandIn(Pid::from_child(&child).as_raw_nonzero().get());
-            let error = self.launch.command(&program, &role).map_or_else(|e| e, |mut command| command.exec());
+            let error =
+                self.launch.command(&program, &role, &[]).map_or_else(|e| e, |mut command| command.exec());
             logs::error!(%error, "cannot wait for the new program: it goes on in the background");
         }
         std::process::exit(i32::from(self.is_awaited))
@@ -172,7 +173,8 @@ impl Old<'_> {
 
     fn start(&self, program: &Path) -> io::Result<(Child, Link)> {
         let (ours, theirs) = UnixStream::pair()?;
-        let (link, mut command) = (Link::new(ours, None)?, self.launch.command(program, &Role::Successor)?);
+        let link = Link::new(ours, None)?;
+        let mut command = self.launch.command(program, &Role::Successor, &self.service.servers())?;
         if self.is_awaited {
             // All later successors stay in this group, and become children of this process.
             set_child_subreaper(Some(getpid()))?;

@@ -9,12 +9,16 @@ use std::{env, io};
 
 use serde::{Deserialize, Serialize};
 
+use super::super::Failure;
 use crate::mount::link::Link;
 use crate::mount::service::revival::Served;
+use crate::types::NodeAddress;
 
 const ROLE: &str = "POHMELFS_MOUNT_ROLE";
 /// The directory in which the user has run `pohmelfs mount`. Relative paths in the arguments begin there.
 const HOME: &str = "POHMELFS_MOUNT_HOME";
+/// The addresses of the metadata servers that the mount has learnt, separated by commas.
+const SERVERS: &str = "POHMELFS_MOUNT_SERVERS";
 
 /// Programs of other versions read this.
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,8 +58,28 @@ impl Launch {
         }
     }
 
-    pub(super) fn command(&self, program: &Path, role: &Role) -> io::Result<Command> {
+    /// The servers that the last program of the mount knew, and then the other `given` ones. Those of the
+    /// command line may be long gone.
+    pub(super) fn servers(
+        &self,
+        given: Result<Vec<NodeAddress>, Failure>,
+    ) -> Result<Vec<NodeAddress>, Failure> {
+        let Some(learnt) = env::var(SERVERS).ok().filter(|_| self.role.is_some()) else { return given };
+        let mut all: Vec<_> = learnt.split(',').map(|address| NodeAddress(address.to_owned())).collect();
+        for address in given.unwrap_or_default() {
+            if !all.contains(&address) {
+                all.push(address);
+            }
+        }
+        Ok(all)
+    }
+
+    /// Without `servers`, the command gets those that this process got.
+    pub(super) fn command(&self, program: &Path, role: &Role, servers: &[String]) -> io::Result<Command> {
         let mut command = Command::new(program);
+        if !servers.is_empty() {
+            command.env(SERVERS, servers.join(","));
+        }
         command.args(
             super::helper::args_of_helper()
                 .map_or_else(|| Vec::from_iter(env::args_os().skip(1)), Vec::from_iter),

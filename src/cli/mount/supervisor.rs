@@ -1,6 +1,7 @@
 //! The supervisor: a small process beside a mount in the background, which mounts anew after a crash.
 //!
-//! The program tells its supervisor each second what is at stake, and dismisses it before a planned end.
+//! The program tells its supervisor each second what is at stake and where the servers are, and dismisses it
+//! before a planned end.
 //! Holds: the supervisor has no descriptor of the device, so calls fail after a crash instead of hanging. It
 //! never mounts a directory that somebody has unmounted.
 
@@ -16,6 +17,7 @@ use super::daemon::Outcome;
 use super::role::{self, Launch, Role};
 use crate::mount::link::Link;
 use crate::mount::service::Service;
+use crate::mount::service::inner::InnerMounts;
 use crate::mount::service::revival::{AtStake, Served};
 use crate::runtime;
 
@@ -38,7 +40,8 @@ impl Supervisor {
         let Some(served) = service.served() else { return Self::default() };
         let start = || {
             let (ours, theirs) = UnixStream::pair()?;
-            let mut command = launch.command(&std::env::current_exe()?, &Role::Supervisor(served))?;
+            let mut command =
+                launch.command(&std::env::current_exe()?, &Role::Supervisor(served), &service.servers())?;
             command.arg0("pohmelfs-supervisor").stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).spawn()?;
             Link::new(ours, Some(REPORT_PERIOD))
         };
@@ -72,11 +75,14 @@ impl Supervisor {
 pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Failure> {
     // Ask now: after an upgrade, the answer would name a deleted file.
     let program = std::env::current_exe().map_err(Failure::new)?;
-    let (link, mut last) = (role::parent().map_err(Failure::new)?, AtStake::default());
-    while let Ok(report) = link.receive().await {
-        let Some(report) = report else { return Ok(ExitCode::SUCCESS) };
-        last = report;
-    }
+    let (link, inner) = (role::parent().map_err(Failure::new)?, served.inner_mounts());
+    let last = tokio::select! {
+        biased;
+        last = last_report(&link) => last,
+        never = inner.follow() => match never {},
+    };
+    let Some(last) = last else { return Ok(ExitCode::SUCCESS) };
+    inner.look(true).await;
     logs::error!(
         open_files = last.open_files,
         files = ?last.names,
@@ -91,25 +97,51 @@ pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Fa
             logs::warn!("the directory is unmounted, and is not mounted anew");
             return Ok(ExitCode::SUCCESS);
         }
-        let command = launch.command(&program, &Role::Reviver(served.clone()));
-        match runtime::blocking("mount anew", move || revive(command?)).await {
-            Ok(()) => break,
+        let command = launch.command(&program, &Role::Reviver(served.clone()), &last.servers);
+        match async { revive(command?, &inner).await }.await {
+            Ok(()) => {
+                logs::warn!("mounted anew: programs must open their files and enter their directories again")
+            }
             Err(error) => logs::error!(%error, "cannot mount anew yet"),
         }
+        if served.mounts().is_empty() {
+            return Ok(ExitCode::SUCCESS);
+        }
+        // Some directories are still dead. Let go of what the others had.
+        inner.look(true).await;
         pause = (pause * 2).min(PAUSE_MAX);
     }
-    logs::warn!("mounted anew: programs must open their files and enter their directories again");
-    Ok(ExitCode::SUCCESS)
 }
 
-fn revive(mut command: Command) -> io::Result<()> {
-    let (mut child, mut said) = (command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?, String::new());
-    if let Some(out) = child.stdout.take() {
-        BufReader::new(out).read_line(&mut said)?;
+/// Returns when the program has ended. `None` if it has dismissed its supervisor.
+async fn last_report(link: &Link) -> Option<AtStake> {
+    let mut last = AtStake::default();
+    while let Ok(report) = link.receive::<Option<AtStake>>().await {
+        last = report?;
     }
-    match serde_json::from_str(&said) {
-        Ok(Outcome { failure: None, .. }) => Ok(()),
-        // The child has logged its reason.
-        _ => Err(io::Error::other(child.wait()?.to_string())),
+    Some(last)
+}
+
+async fn revive(mut command: Command, inner: &InnerMounts) -> io::Result<()> {
+    let (ours, theirs) = UnixStream::pair()?;
+    let link = Link::new(ours, None)?;
+    let mut child = command.stdin(OwnedFd::from(theirs)).stdout(Stdio::piped()).spawn()?;
+    // The command has the child's end of the link, and would keep a send to a dead child waiting.
+    drop(command);
+    if let Err(error) = inner.send(&link).await {
+        logs::debug!(%error, "the new program has not taken the inner mounts");
     }
+    drop(link);
+    runtime::blocking("mount anew", move || {
+        let mut said = String::new();
+        if let Some(out) = child.stdout.take() {
+            BufReader::new(out).read_line(&mut said)?;
+        }
+        match serde_json::from_str(&said) {
+            Ok(Outcome { failure: None, .. }) => Ok(()),
+            // The child has logged its reason.
+            _ => Err(io::Error::other(child.wait()?.to_string())),
+        }
+    })
+    .await
 }

@@ -10,10 +10,15 @@ mod memory;
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use self::disk::DiskCache;
 use crate::client::Client;
-use crate::runtime::Tasks;
+use crate::runtime::{self, Tasks};
+
+/// How long, and how often, a new program asks for the disk cache while the old program ends.
+const HANDOVER_MAX: Duration = Duration::from_secs(10);
+const HANDOVER_PAUSE: Duration = Duration::from_millis(50);
 
 /// The entry in the `settings` of a mount's status with the present limit of its memory cache, in bytes.
 pub const MEMORY_LIMIT: &str = "cache_memory";
@@ -26,6 +31,8 @@ pub struct Caches {
     pub follows_memory: bool,
     /// A directory on a local disk, and the number of bytes to use there.
     pub disk: Option<(PathBuf, u64)>,
+    /// True if the program that this one replaces still has the directory.
+    pub is_inherited: bool,
 }
 
 impl Caches {
@@ -36,8 +43,26 @@ impl Caches {
         }
         let (dir, len_max) = self.disk?;
         let cache = Arc::new(DiskCache::new(dir.join(client.map().cluster.to_string()), len_max));
-        client.attach_local_cache(cache.clone());
-        let error = cache.open().await.err()?;
-        Some(format!("-o cache={}: {error}; the mount works without it, and keeps trying", dir.display()))
+        let warning = move |error| {
+            format!("-o cache={}: {error}; the mount works without it, and keeps trying", dir.display())
+        };
+        if !self.is_inherited {
+            client.attach_local_cache(cache.clone());
+            return cache.open().await.err().map(warning);
+        }
+        let (client, stop, deadline) = (client.clone(), tasks.stopping(), runtime::now() + HANDOVER_MAX);
+        tasks.spawn("mount-cache", async move {
+            while let Err(error) = cache.open().await {
+                if runtime::now() >= deadline {
+                    logs::warn!("{}", warning(error));
+                    break;
+                }
+                if runtime::timeout(HANDOVER_PAUSE, stop.stopped()).await.is_ok() {
+                    return;
+                }
+            }
+            client.attach_local_cache(cache);
+        });
+        None
     }
 }

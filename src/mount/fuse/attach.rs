@@ -11,7 +11,7 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::thread;
 
-use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags, lstat, open, statx};
 use rustix::mount::{
     FsMountFlags, FsOpenFlags, FsPickFlags, MountAttrFlags, MountFlags, MountPropagationFlags,
     MoveMountFlags, OpenTreeFlags, UnmountFlags, fsconfig_create, fsconfig_reconfigure, fsconfig_set_flag,
@@ -22,8 +22,10 @@ use super::device::Device;
 use super::error::{Errno, MountError};
 use super::mount_check::{FS_TYPE, SUBTYPE, check, find};
 use super::mountinfo::MountEntry;
-use super::options::Options;
+use super::options::{Inner, Options, Shows};
 use super::sys;
+
+const CLONE: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC);
 
 /// A filesystem, or a directory of one, that is not attached to any directory. Dropping it unmounts it.
 #[derive(Debug)]
@@ -60,22 +62,24 @@ impl Tree {
         statx(&self.0, "", flags, StatxFlags::empty()).map(|found| found.stx_dev_minor)
     }
 
-    /// Returns a mount tree whose root is the directory `subdir`. The filesystem must already answer
-    /// requests. `dir` is the absolute path of any directory; the root of the filesystem is mounted there for
-    /// a moment.
-    pub(super) fn below(self, subdir: &Path, dir: &Path) -> Result<Self, Errno> {
-        let (subdir, dir) = (Path::new("/").join(subdir), dir.to_owned());
+    /// Returns a mount tree whose root is `options.subdir`, with the inner mounts. The filesystem must
+    /// already answer requests. `dir` is the absolute path of any directory; the root of the filesystem is
+    /// mounted there for a moment.
+    pub(super) fn below(self, options: &Options, dir: &Path) -> Result<Self, Errno> {
+        let (subdir, inner, dir) =
+            (Path::new("/").join(&options.subdir), options.inner.clone(), dir.to_owned());
         let aside = move || {
             sys::own_mounts()?;
             // Make the mounts private. Otherwise the new mount would also appear in the namespace from which
             // this thread's namespace was copied.
             mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
             self.attach(&dir)?;
+            let null = open("/dev/null", OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
             // Make the mounted filesystem the root directory of this thread. Symlinks in `subdir` then lead
             // to directories of that filesystem, not to directories of this machine.
             rustix::process::chroot(&dir)?;
-            open_tree(CWD, &subdir, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC)
-                .map(Self)
+            fill(&subdir, &inner, &null)?;
+            open_tree(CWD, &subdir, CLONE | OpenTreeFlags::AT_RECURSIVE).map(Self)
         };
         let thread = thread::Builder::new().name("fuse-subdir".to_owned()).spawn(aside);
         let ended = thread.map_err(|e| Errno::from_io_error(&e).unwrap_or(Errno::AGAIN))?.join();
@@ -86,6 +90,46 @@ impl Tree {
     pub(super) fn attach(self, dir: &Path) -> Result<(), Errno> {
         move_mount(&self.0, "", CWD, dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)
     }
+}
+
+/// Attaches the inner mounts below `top`, where no other thread sees them. `null` is `/dev/null`.
+fn fill(top: &Path, all: &[Inner], null: &Result<OwnedFd, Errno>) -> Result<(), Errno> {
+    let tree_of = |inner: &Inner| match &inner.shows {
+        Shows::Tree(tree) => rustix::io::fcntl_dupfd_cloexec(&**tree, 0),
+        Shows::Own(own) => open_tree(CWD, Path::new("/").join(&own.subdir), CLONE),
+        Shows::Nothing => Err(Errno::NOENT),
+    };
+    // Take all trees first: an inner mount may hide the source of another.
+    let trees: Vec<_> = all.iter().map(tree_of).collect();
+    for (inner, tree) in all.iter().zip(trees) {
+        let (path, below) = (top.join(&inner.below), inner.below.display());
+        let kind = match lstat(&path).map(|found| FileType::from_raw_mode(found.st_mode)) {
+            Err(Errno::NOENT | Errno::NOTDIR) | Ok(FileType::Symlink) => {
+                logs::error!(%below, "an inner mount is not mounted anew: its directory is gone");
+                continue;
+            }
+            kind => kind?,
+        };
+        match (tree.and_then(|tree| Tree(tree).attach(&path)), &inner.shows) {
+            (Ok(()), Shows::Own(own)) => mount_remount(&path, MountFlags::BIND | flags_of(own), "")?,
+            (Ok(()), _) => {}
+            (Err(_), _) => {
+                logs::error!(%below, "an inner mount is lost, and its path is blocked: unmount it, and mount again");
+                let closed = MountFlags::RDONLY | MountFlags::NODEV;
+                if kind == FileType::Directory {
+                    rustix::mount::mount("lost", &path, "tmpfs", closed, c"mode=0")?;
+                } else {
+                    // A device on a mount with `nodev` cannot be opened.
+                    let null = null.as_ref().map_err(|errno| *errno)?;
+                    Tree(open_tree(null, "", CLONE | OpenTreeFlags::AT_EMPTY_PATH)?).attach(&path)?;
+                    mount_remount(&path, MountFlags::BIND | closed, "")?;
+                }
+            }
+        }
+        // The next mount may lie in this one, and must not also appear at this one's source.
+        mount_change(&path, MountPropagationFlags::PRIVATE)?;
+    }
+    Ok(())
 }
 
 /// The parameters of a FUSE mount. All kernel versions accept numbers as text.
@@ -128,7 +172,7 @@ pub(super) fn mount_root(dir: &Path, device: &Device, options: &Options) -> Resu
 /// [`MountError`]; nothing is mounted then.
 pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry, MountError> {
     let (full, device) = (check(dir)?, Device::of(device));
-    let tree = if options.has_subdir() {
+    let tree = if options.needs_tree() {
         Some(Tree::of(&device, options).map_err(MountError::Subdir)?)
     } else {
         mount_root(&full, &device, options)?;
@@ -139,7 +183,7 @@ pub fn join(dir: &Path, device: OwnedFd, options: &Options) -> Result<MountEntry
     // every call on the mount would wait for an answer that never comes.
     drop(device);
     if let Some(tree) = tree {
-        tree.below(&options.subdir, &full).and_then(|part| part.attach(&full)).map_err(MountError::Subdir)?;
+        tree.below(options, &full).and_then(|part| part.attach(&full)).map_err(MountError::Subdir)?;
     }
     let joined = || {
         fs::metadata(&full).map_err(|e| MountError::system("use the mount", e))?;

@@ -4,9 +4,11 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::os::unix::ffi::OsStringExt;
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 
+use rustix::fs::{AtFlags, Mode, OFlags, StatxFlags, open, statx};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -76,12 +78,56 @@ pub fn mounts() -> Option<Vec<MountEntry>> {
     Some(parse(&std::fs::read(TABLE).ok()?))
 }
 
-/// The options that the mount with this number has of its own, such as `ro` and `nosuid`.
-pub(crate) fn flags_of(id: u64) -> Option<Vec<String>> {
-    let table = std::fs::read(TABLE).ok()?;
-    let (table, start) = (String::from_utf8_lossy(&table), format!("{id} "));
-    let flags = table.lines().find(|line| line.starts_with(&start))?.split(' ').nth(5)?;
-    Some(flags.split(',').map(str::to_owned).collect())
+/// An entry with what it takes to mount it again.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Line {
+    pub entry: MountEntry,
+    /// The number of the mount that holds the directory of this one.
+    pub parent: u64,
+    /// The options that this mount has of its own, such as `ro` and `nosuid`.
+    pub flags: Vec<String>,
+}
+
+impl Line {
+    /// The root of this mount and its inode number, also if its program has died. Unlike the table, this
+    /// walks the path. `None` if the path fails, or leads to another mount.
+    #[must_use]
+    pub fn open(&self) -> Option<(OwnedFd, u64)> {
+        let root =
+            open(&self.entry.dir, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok()?;
+        let cached = AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC;
+        let found = statx(&root, "", cached, StatxFlags::INO | StatxFlags::MNT_ID).ok()?;
+        // Linux tells the number of the mount since 5.8.
+        let is_this = if found.stx_mask & StatxFlags::MNT_ID.bits() == 0 {
+            format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) == self.entry.device
+        } else {
+            found.stx_mnt_id == self.entry.id
+        };
+        is_this.then_some((root, found.stx_ino))
+    }
+
+    /// The last known path of the mount's root in its filesystem. The table marks one that the kernel has
+    /// lost.
+    #[must_use]
+    pub fn root(&self) -> PathBuf {
+        let root = self.entry.root.as_os_str().as_bytes();
+        OsString::from_vec(root.strip_suffix(b"//deleted").unwrap_or(root).to_vec()).into()
+    }
+}
+
+/// All mounts, in the order of [`mounts`].
+#[doc(hidden)]
+#[must_use]
+pub fn lines() -> Vec<Line> {
+    let line = |bytes: &[u8]| {
+        let text = String::from_utf8_lossy(bytes);
+        let mut words = text.split(' ');
+        let parent = words.nth(1)?.parse().ok()?;
+        let flags = words.nth(3)?.split(',').map(str::to_owned).collect();
+        Some(Line { entry: entry(bytes)?, parent, flags })
+    };
+    std::fs::read(TABLE).unwrap_or_default().split(|b| *b == b'\n').filter_map(line).collect()
 }
 
 /// Parses a table in the format of `/proc/self/mountinfo`. Malformed lines are skipped.

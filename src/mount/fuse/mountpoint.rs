@@ -47,7 +47,7 @@ impl Mountpoint {
             return Ok((mountpoint, device));
         }
         let device = Device::open().map_err(device_error)?;
-        if options.has_subdir() {
+        if options.needs_tree() {
             let tree = Tree::of(&device, options).map_err(MountError::Subdir)?;
             mountpoint.connection = Connection::of(tree.minor().map_err(MountError::Subdir)?);
             mountpoint.tree = Some(tree);
@@ -76,9 +76,9 @@ impl Mountpoint {
 
     /// Mounts the directory `subdir` of the filesystem. Does nothing if [`Mountpoint::mount`] has mounted the
     /// root of the filesystem.
-    pub fn mount_subdir(&mut self, subdir: &Path) -> Result<(), MountError> {
+    pub fn mount_subdir(&mut self, options: &Options) -> Result<(), MountError> {
         let Some(tree) = self.tree.take() else { return Ok(()) };
-        let part = tree.below(subdir, &self.dir).map_err(MountError::Subdir)?;
+        let part = tree.below(options, &self.dir).map_err(MountError::Subdir)?;
         part.attach(&self.dir).map_err(|errno| MountError::System { what: "mount", errno })?;
         self.mounted = true;
         Ok(())

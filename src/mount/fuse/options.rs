@@ -1,6 +1,8 @@
 //! The options of a mount, and what the kernel agreed to.
 
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -90,6 +92,28 @@ pub struct Options {
     /// The maximum number of bytes that idle ring entries keep allocated for their payloads. The limit is for
     /// all rings together. Default: 64 MiB.
     pub ring_memory_max: usize,
+    /// The mounts inside this one, outer ones first. They appear in the same step as it. Only for root.
+    #[doc(hidden)]
+    pub inner: Vec<Inner>,
+}
+
+/// A mount inside another one.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Inner {
+    /// Its path below the root of the outer mount.
+    pub(crate) below: PathBuf,
+    pub(crate) shows: Shows,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Shows {
+    /// A mount that is attached to no directory.
+    Tree(Arc<OwnedFd>),
+    /// The `subdir` of the same filesystem, with the flags of these options.
+    Own(Box<Options>),
+    /// The mount is lost. Its path must fail, and not lead into the outer filesystem.
+    Nothing,
 }
 
 impl Options {
@@ -97,9 +121,24 @@ impl Options {
     /// always finds a free entry, however many requests wait.
     pub const RING_RESERVE: u16 = 64;
 
-    /// True if the root of the mount is not the root of the filesystem.
-    pub(super) fn has_subdir(&self) -> bool {
-        Path::new("/").join(&self.subdir) != Path::new("/")
+    /// True if the mount has to be put together before it is attached: its root is not that of the
+    /// filesystem, or it has inner mounts.
+    pub(super) fn needs_tree(&self) -> bool {
+        Path::new("/").join(&self.subdir) != Path::new("/") || !self.inner.is_empty()
+    }
+
+    /// These options for `subdir` of a filesystem whose root is the directory `root` of the cluster.
+    pub(crate) fn rooted_at(&self, root: &Path, subdir: &Path) -> Self {
+        let mut options = Self { subdir: subdir.to_owned(), ..self.clone() };
+        for inner in &mut options.inner {
+            if let Shows::Own(own) = &mut inner.shows {
+                match own.subdir.strip_prefix(root).map(Path::to_owned) {
+                    Ok(below) => own.subdir = below,
+                    Err(_) => inner.shows = Shows::Nothing,
+                }
+            }
+        }
+        options
     }
 }
 
@@ -124,6 +163,7 @@ impl Default for Options {
             reader_count: crate::runtime::processor_count().clamp(2, 8),
             ring_depth: 1024,
             ring_memory_max: 64 << 20,
+            inner: Vec::new(),
         }
     }
 }

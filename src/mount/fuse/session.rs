@@ -198,7 +198,7 @@ fn start<F: Filesystem>(
     devices.extend((1..reader_count).map(|_| device.another().unwrap_or(device.clone())));
     let agreed = Agreed { mountpoint, devices, rings, negotiated };
     let mut mount = run(filesystem, notifier, agreed, Stage::Open, handle)?;
-    mount.mountpoint.mount_subdir(&options.subdir)?;
+    mount.mountpoint.mount_subdir(options)?;
     mount.mountpoint.set_read_ahead(options.read_ahead_kb);
     Ok(mount)
 }
@@ -318,6 +318,7 @@ fn agree(device: &Device, options: &Options, rings: bool) -> Result<Negotiated, 
         }
         match init::negotiate(body, options, rings, page_len) {
             Init::Agreed(answer, negotiated) => {
+                let answer = super::request_timeout::lengthen(answer);
                 device.answer(header.unique, Ok(Encoded::head(&answer)));
                 return Ok(negotiated);
             }

@@ -97,7 +97,7 @@ impl Service {
         let Behind::Own(server) = &self.behind else {
             return Err(io::Error::other("another program serves it"));
         };
-        link.set_patience(Some(server.options.connect_timeout + STEP_TIMEOUT))?;
+        link.set_patience(Some(server.options.connect_timeout.min(LAST_STEP_TIMEOUT) + STEP_TIMEOUT))?;
         if !link.receive::<Vec<u32>>().await?.contains(&FORMAT) {
             return Err(io::Error::other("the two versions are too far apart: unmount, and mount again"));
         }

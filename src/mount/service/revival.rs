@@ -1,23 +1,31 @@
 //! Mounts anew where a program has died, on all directories of its filesystem.
 //!
 //! Holds: only a mount that answers "not connected" is detached, and only after the cluster has answered.
-//! Each directory gets the subdirectory and the flags that it had.
+//! Each directory gets what it showed, wherever that has moved, with its flags and its inner mounts. One that
+//! cannot have them stays dead, and does not hold up the others.
 //! Not here: noticing the death (the supervisor, in `cli`).
 
-use std::ffi::OsString;
-use std::path::Path;
+use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::super::fs::Backlog;
-use super::super::fuse::mountinfo::{self, MountEntry};
-use super::super::fuse::{self, Connection, Errno, MountError};
+use super::super::fuse::mountinfo::{self, Line, MountEntry};
+use super::super::fuse::{self, Connection, Errno, Inner, MountError, Request, Shows};
+use super::super::link::Link;
 use super::super::sharing::Others;
 use super::super::table;
-use super::{Behind, MountOptions, Service, StartError};
-use crate::client::Client;
+use super::inner::{self, InnerMounts, Noted, Shown};
+use super::{Behind, HOPELESS_CLOSE_TIMEOUT, MountOptions, Server, Service, StartError, not_stored};
+use crate::client::{Client, ClientError};
 use crate::runtime;
+use crate::types::{FileKind, FsError, InodeId, ROOT_INODE};
 
+/// A forced unmount ends the connection first, and leaves the table within this time.
+const UNMOUNT_TIME: Duration = Duration::from_millis(200);
 /// Maximum number of names in [`AtStake`].
 const NAMED_MAX: usize = 100;
 
@@ -27,31 +35,135 @@ pub struct Served {
     connection: Connection,
     /// The directory of the cluster that is its root.
     root: OsString,
+    /// Release 0.3 does not tell this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    live: Option<Live>,
+}
+
+/// What the command line does not say of a filesystem.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Live {
+    cluster: String,
+    root: InodeId,
+    write_back: bool,
 }
 
 impl Served {
+    fn device(&self) -> String {
+        format!("0:{}", self.connection.minor)
+    }
+
     /// Its entries in the table of mounts.
     pub fn mounts(&self) -> Vec<MountEntry> {
-        let mounts = table::all_of(&format!("0:{}", self.connection.minor));
+        let mounts = table::all_of(&self.device());
         if self.connection.has_its_number() { mounts } else { Vec::new() }
     }
 
-    /// The options with which `entry` was mounted.
-    fn options_of(&self, entry: &MountEntry, mut options: MountOptions) -> Result<MountOptions, MountError> {
-        let flags = mountinfo::flags_of(entry.id).ok_or_else(|| MountError::NotMounted(entry.dir.clone()))?;
-        let has = |flag: &str| flags.iter().any(|own| own == flag);
-        options.subdir =
-            Path::new("/").join(&self.root).components().chain(entry.root.components().skip(1)).collect();
-        options.fuse = fuse::Options {
-            source: entry.source.clone(),
+    /// A new record of the mounts inside it.
+    pub fn inner_mounts(&self) -> InnerMounts {
+        InnerMounts::new(self.device())
+    }
+
+    /// Its mounts that lie in no other mount of it.
+    fn outermost(&self) -> Vec<Line> {
+        let (table, device) = (mountinfo::lines(), self.device());
+        let lines = table.iter().zip(inner::outer_mounts(&table, &device));
+        let outermost = lines.filter(|(line, outer)| line.entry.device == device && outer.is_none());
+        let outermost = outermost.map(|(line, _)| line.clone()).collect();
+        if self.connection.has_its_number() { outermost } else { Vec::new() }
+    }
+}
+
+/// Works out the options with which the directories of a dead filesystem come back.
+struct Plan<'a> {
+    client: &'a Client,
+    options: &'a MountOptions,
+    is_snapshot: bool,
+    dead: &'a Served,
+    inner: Vec<Noted>,
+}
+
+impl Plan<'_> {
+    async fn options_of(&self, line: &Line) -> Result<MountOptions, StartError> {
+        let refuse = |why: &str| StartError::Mount(MountError::Protocol(why.to_owned()));
+        let looked_at = line.clone();
+        let shown = runtime::blocking("look at a mount", move || Shown::of(&looked_at)).await;
+        let mut fuse = self.fuse_options(&shown.ok_or_else(|| refuse("another mount hides it"))?).await?;
+        (fuse.source, fuse.sync) =
+            (line.entry.source.clone(), line.entry.options.split(',').any(|o| o == "sync"));
+        for noted in self.inner.iter().filter(|noted| noted.outer == line.entry.id) {
+            if !rustix::process::geteuid().is_root() {
+                return Err(refuse("it had mounts inside, which only root can bring back: unmount it"));
+            }
+            let shows = match (&noted.own, &noted.tree) {
+                (Some(own), _) => Shows::Own(Box::new(self.fuse_options(own).await?)),
+                (None, Some(tree)) => Shows::Tree(tree.clone()),
+                (None, None) => Shows::Nothing,
+            };
+            fuse.inner.push(Inner { below: noted.below.clone().into(), shows });
+        }
+        fuse.inner.sort_by_key(|inner| inner.below.components().count());
+        let write_back = self.dead.live.as_ref().map(|live| live.write_back).or(self.options.write_back);
+        let subdir = std::mem::replace(&mut fuse.subdir, "/".into());
+        Ok(MountOptions { subdir, fuse, write_back, ..self.options.clone() })
+    }
+
+    /// The flags of `shown`, and as `subdir` its present path in the cluster.
+    async fn fuse_options(&self, shown: &Shown) -> Result<fuse::Options, StartError> {
+        let has = |flag: &str| shown.flags.iter().any(|own| own == flag);
+        Ok(fuse::Options {
+            subdir: self.path_of(shown).await.map_err(StartError::Subdir)?,
             read_only: has("ro"),
             suid: !has("nosuid"),
             dev: !has("nodev"),
             exec: !has("noexec"),
             follow_symlinks: !has("nosymfollow"),
-            ..options.fuse
-        };
-        Ok(options)
+            ..self.options.fuse.clone()
+        })
+    }
+
+    async fn path_of(&self, shown: &Shown) -> Result<PathBuf, ClientError> {
+        let (root, live) = (Path::new("/").join(&self.dead.root), self.dead.live.as_ref());
+        let below =
+            |root: &Path| root.components().chain(Path::new(&shown.root).components().skip(1)).collect();
+        match live {
+            // The numbers of another cluster mean other directories.
+            Some(live) if live.cluster != self.client.map().cluster.to_string() => Ok(below(&root)),
+            // Nothing moves within a snapshot.
+            Some(live) if self.is_snapshot || shown.inode == Request::ROOT => {
+                Ok(below(&find(self.client, live.root, root).await?))
+            }
+            None if self.is_snapshot || shown.inode == Request::ROOT => Ok(below(&root)),
+            _ => find(self.client, InodeId(shown.inode), below(&root)).await,
+        }
+    }
+}
+
+/// The path of the directory `dir`, which was `last`. That path stays if the directory is removed: a rollback
+/// or a restore puts another one there.
+async fn find(client: &Client, dir: InodeId, last: PathBuf) -> Result<PathBuf, ClientError> {
+    if client.stat(&last).await.is_ok_and(|attr| attr.inode == dir) {
+        return Ok(last);
+    }
+    let climb = async {
+        let (mut names, mut dir) = (Vec::new(), dir);
+        while dir != ROOT_INODE {
+            let parent = client.parent_of(dir).await?.attr.inode;
+            let mut entries = client.readdir_at(parent, false);
+            loop {
+                let entry = entries.next().await?.ok_or(FsError::NotFound)?;
+                if entry.inode == dir {
+                    names.push(OsStr::from_bytes(entry.name.as_bytes()).to_owned());
+                    break;
+                }
+            }
+            dir = parent;
+        }
+        Ok::<_, ClientError>(Path::new("/").join(PathBuf::from_iter(names.iter().rev())))
+    };
+    match Box::pin(climb).await {
+        Err(error) if matches!(error.fs(), Some(FsError::Stale | FsError::NotFound)) => Ok(last),
+        found => found,
     }
 }
 
@@ -63,6 +175,9 @@ pub struct AtStake {
     /// The first files of the backlog.
     pub names: Vec<String>,
     progress: u64,
+    /// Not at stake, but needed afterwards: where the metadata servers are now.
+    #[serde(default)]
+    pub servers: Vec<String>,
 }
 
 /// Takes a dead mount off `dir`.
@@ -80,7 +195,51 @@ impl Service {
     #[doc(hidden)]
     pub fn served(&self) -> Option<Served> {
         let Behind::Own(server) = &self.behind else { return None };
-        Some(Served { connection: server.mount.connection(), root: server.root_dir().into() })
+        let client = server.fs.client();
+        let live = Live {
+            cluster: client.map().cluster.to_string(),
+            root: server.fs.root(),
+            write_back: client.writes_back(),
+        };
+        Some(Served {
+            connection: server.mount.connection(),
+            root: server.root_dir().into(),
+            live: Some(live),
+        })
+    }
+
+    /// The addresses under which this program knows the metadata servers now.
+    #[doc(hidden)]
+    pub fn servers(&self) -> Vec<String> {
+        let Behind::Own(server) = &self.behind else { return Vec::new() };
+        server.fs.client().meta_addresses().into_iter().map(|address| address.0).collect()
+    }
+
+    /// After [`Service::gone`]: true if nobody has unmounted, and the kernel has ended the connection.
+    #[doc(hidden)]
+    pub async fn is_aborted(&self) -> bool {
+        let is_mounted = || self.served().is_some_and(|served| !served.mounts().is_empty());
+        if !fuse::may_abort() || !is_mounted() {
+            return false;
+        }
+        runtime::sleep(UNMOUNT_TIME).await;
+        is_mounted()
+    }
+
+    /// Stores what was written, and leaves the dead directories to the supervisor. The process must then end.
+    #[doc(hidden)]
+    pub async fn abandon(self) -> Result<(), MountError> {
+        let Behind::Own(server) = self.behind else { return Ok(()) };
+        let Server { mount, fs, tasks, ending, .. } = *server;
+        // A drop would unmount.
+        std::mem::forget(mount);
+        // This closes the sockets, so that the next program does not try to join this filesystem.
+        tasks.stop().await;
+        let stored = ending.store().await;
+        if runtime::timeout(HOPELESS_CLOSE_TIMEOUT, fs.client().clone().close()).await.is_err() {
+            logs::info!("the session is left to expire");
+        }
+        stored.map_err(not_stored)
     }
 
     /// What a crash of this program would cost now.
@@ -92,7 +251,8 @@ impl Service {
         let is_stuck = log.changes > 0 && log.progress == before.progress;
         let mut names = if is_stuck { fs.backlog_names() } else { fs.unpublished_names() };
         names.truncate(NAMED_MAX);
-        AtStake { open_files: fs.open_counts().0, backlog: fs.backlog(), names, progress: log.progress }
+        let (open_files, servers) = (fs.open_counts().0, self.servers());
+        AtStake { open_files, backlog: fs.backlog(), names, progress: log.progress, servers }
     }
 
     pub(super) async fn revive(
@@ -100,23 +260,39 @@ impl Service {
         options: &MountOptions,
         snapshot: Option<&str>,
         dead: &Served,
+        supervisor: Option<Link>,
     ) -> Result<Self, StartError> {
+        let inner = if let Some(link) = supervisor {
+            inner::receive(&link).await.map_err(|e| MountError::system("hear the supervisor", e))?
+        } else {
+            let inner = dead.inner_mounts();
+            inner.look(true).await;
+            inner.noted().await
+        };
+        let plan = Plan { client, options, is_snapshot: snapshot.is_some(), dead, inner };
+        let mut failure = StartError::from(MountError::Protocol("the dead mount is gone".into()));
+        let mut fail = |dir: &Path, error: StartError| {
+            logs::error!(dir = %dir.display(), %error, "this directory is not mounted anew");
+            failure = error;
+        };
         let mut places = Vec::new();
-        for entry in dead.mounts() {
-            places.push((dead.options_of(&entry, options.clone())?, entry.dir));
+        for line in dead.outermost() {
+            match Box::pin(plan.options_of(&line)).await {
+                Ok(options) => places.push((options, line.entry.dir)),
+                Err(error) => fail(&line.entry.dir, error),
+            }
         }
         // With a confined key, other mounts can join only below the first one.
         places.sort_by_key(|(options, _)| (options.subdir.components().count(), options.fuse.read_only));
-        let mut places = places.into_iter();
-        let (first, dir) =
-            places.next().ok_or_else(|| MountError::Protocol("the dead mount is gone".into()))?;
-        let service = Self::mount(client, &dir, &first, snapshot, true).await?;
+        let mut service: Option<Self> = None;
         for (options, dir) in places {
-            if let Err(error) = service.revive_also(client, &dir, options).await {
-                logs::error!(dir = %dir.display(), %error, "this directory is not mounted anew");
-            }
+            let revived = match &service {
+                Some(first) => first.revive_also(client, &dir, options).await,
+                None => Self::mount(client, &dir, &options, snapshot, true).await.map(|s| service = Some(s)),
+            };
+            revived.unwrap_or_else(|error| fail(&dir, error));
         }
-        Ok(service)
+        service.ok_or(failure)
     }
 
     async fn revive_also(
@@ -124,20 +300,25 @@ impl Service {
         client: &Client,
         dir: &Path,
         options: MountOptions,
-    ) -> Result<(), MountError> {
+    ) -> Result<(), StartError> {
+        // Look first: after the detach, a failure would leave the bare directory open to writers.
+        let is_past = matches!(&self.behind, Behind::Own(server) if server.fs.shown_snapshot().is_some());
+        if !is_past && client.stat(&options.subdir).await.map_err(StartError::Subdir)?.kind != FileKind::Dir {
+            return Err(StartError::NotDirectory(options.subdir));
+        }
         let Behind::Own(server) = &self.behind else {
             let others = Others::find(client, &options).await;
             detach(dir).await?;
             let (joined, warnings) = others.join(dir, &options).await;
-            return joined.map(drop).ok_or_else(|| MountError::Protocol(warnings.join("; ")));
+            return joined.map(drop).ok_or_else(|| MountError::Protocol(warnings.join("; ")).into());
         };
         let below =
             options.subdir.strip_prefix(server.root_dir()).map_err(|_| MountError::Subdir(Errno::XDEV))?;
-        let fuse = fuse::Options { subdir: below.to_owned(), ..options.fuse };
+        let fuse = options.fuse.rooted_at(server.root_dir(), below);
         let device =
             server.mount.device().try_clone().map_err(|e| MountError::system("share the device", e))?;
         detach(dir).await?;
         let dir = dir.to_owned();
-        runtime::blocking("join a mount", move || fuse::join(&dir, device, &fuse).map(drop)).await
+        Ok(runtime::blocking("join a mount", move || fuse::join(&dir, device, &fuse).map(drop)).await?)
     }
 }

@@ -337,6 +337,11 @@ impl MetaServers {
         self.call_timeout.min(PATIENCE_IN_VAIN)
     }
 
+    /// The addresses of [`Self::list`].
+    pub(crate) fn known_addresses(&self) -> Vec<NodeAddress> {
+        self.list().iter().map(|server| server.address.clone()).collect()
+    }
+
     /// The current list of servers.
     pub(crate) fn list(&self) -> Arc<Vec<Arc<MetaServer>>> {
         self.list.read().clone()
