@@ -3,6 +3,7 @@
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
+use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
@@ -13,6 +14,10 @@ use super::signals::Stop;
 use super::{Failure, Global, logging, run_to_end, runtime};
 use crate::client::ClientOptions;
 use crate::types::Cred;
+
+/// How long the driver waits for a cluster that starts later. A pod that ended instead would be restarted
+/// with pauses of up to five minutes.
+const CLUSTER_WAIT: Duration = Duration::from_secs(86_400);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -81,7 +86,14 @@ pub(super) fn run(global: &Global, args: CsiArgs) -> Result<ExitCode, Failure> {
 /// Serves the node service, or else the controller.
 async fn serve(global: &Global, driver: Driver, node: Option<Node>) -> Result<ExitCode, Failure> {
     let mut stop = Stop::listen()?;
-    let client = if node.is_none() { Some(connect(global, ClientOptions::default()).await?) } else { None };
+    let options = ClientOptions { connect_timeout: CLUSTER_WAIT, ..ClientOptions::default() };
+    let client = match node {
+        Some(_) => None,
+        None => tokio::select! {
+            () = stop.asked() => return Ok(ExitCode::SUCCESS),
+            client = Box::pin(connect(global, options)) => Some(client?),
+        },
+    };
     let controller =
         client.as_ref().map(|client| Controller::new(client.with_cred(Cred::root()), &driver.root));
     let socket = driver.socket.trim_start_matches("unix://");
@@ -104,8 +116,9 @@ fn mount(global: &Global, dir: &Path, options: &[String]) -> Failure {
     let error = prepare_mount_point(dir).and_then(|()| std::env::current_exe()).map_or_else(
         |error| error,
         |program| {
-            let mut command = Command::new(program);
-            command.args(["mount", "--foreground", "-o", "separate", "-o", &options.join(",")]);
+            let (mut command, own) =
+                (Command::new(program), format!("separate,connect_timeout={}", CLUSTER_WAIT.as_secs()));
+            command.args(["mount", "--foreground", "-o", &own, "-o", &options.join(",")]);
             command.arg(format!("--log-format={:?}", global.log_format)).arg("--").arg(dir);
             command.envs(global.cluster.iter().map(|servers| ("POHMELFS_CLUSTER", servers)));
             command.envs(global.key_file.iter().map(|file| ("POHMELFS_KEY", file)));

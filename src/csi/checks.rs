@@ -12,6 +12,8 @@ use crate::types::SetAttr;
 
 /// The id of a snapshot consists of two ids, and CSI allows it 128 bytes. Kubernetes' names have up to 45.
 const ID_LEN_MAX: usize = 50;
+/// The key of [`context_of`].
+const WRITABLE: &str = "writable";
 
 pub fn required<'t>(text: &'t str, field: &str) -> Result<&'t str, Status> {
     if text.is_empty() { Err(Code::InvalidArgument.because(format!("{field} is missing"))) } else { Ok(text) }
@@ -67,8 +69,23 @@ impl Sizes {
     }
 }
 
-/// The flags of a mount with this capability.
-pub fn flags_of(capability: &VolumeCapability) -> Result<MountAttrFlags, Status> {
+fn only_reads(capability: &VolumeCapability) -> bool {
+    // On one node or on many.
+    matches!(capability.access_mode.as_ref().map(|mode| mode.value), Some(2 | 3))
+}
+
+/// The context of a volume with these capabilities. The kubelet names only the first access mode of a volume,
+/// so the context says if a later one allows writers.
+pub fn context_of(all: &[VolumeCapability]) -> BTreeMap<String, String> {
+    let is_mixed = all.iter().any(only_reads) && !all.iter().all(only_reads);
+    is_mixed.then(|| (WRITABLE.to_owned(), "true".to_owned())).into_iter().collect()
+}
+
+/// The flags of a mount with this capability, of a volume with this context.
+pub fn flags_of(
+    capability: &VolumeCapability,
+    context: &BTreeMap<String, String>,
+) -> Result<MountAttrFlags, Status> {
     let refuse = |reason: &str| Err(Code::InvalidArgument.because(reason));
     let Some(mount) = &capability.mount else {
         return refuse("volumes are directories: use volumeMode Filesystem");
@@ -77,33 +94,40 @@ pub fn flags_of(capability: &VolumeCapability) -> Result<MountAttrFlags, Status>
         return refuse("volumes have no fsType: leave it out");
     }
     let mut flags = match capability.access_mode.as_ref().map(|mode| mode.value) {
-        // Only readers, on one node or on many.
-        Some(2 | 3) => MountAttrFlags::MOUNT_ATTR_RDONLY,
-        Some(1 | 4..=7) => MountAttrFlags::empty(),
+        _ if only_reads(capability) && context.get(WRITABLE).is_none_or(|value| value != "true") => {
+            MountAttrFlags::MOUNT_ATTR_RDONLY
+        }
+        Some(1..=7) => MountAttrFlags::empty(),
         _ => return refuse("the access mode is missing or unknown"),
     };
     for flag in &mount.mount_flags {
-        flags |= match flag.as_str() {
-            "ro" => MountAttrFlags::MOUNT_ATTR_RDONLY,
-            "noexec" => MountAttrFlags::MOUNT_ATTR_NOEXEC,
-            "nosuid" => MountAttrFlags::MOUNT_ATTR_NOSUID,
-            "nodev" => MountAttrFlags::MOUNT_ATTR_NODEV,
-            "rw" => MountAttrFlags::empty(),
-            _ => {
-                return refuse(
-                    "mountOptions may be ro, noexec, nosuid and nodev: give others to the node's mount",
-                );
-            }
+        let Some(flag) = mount_flag(flag) else {
+            return refuse(
+                "mountOptions may be ro, noexec, nosuid and nodev: give others to the node's mount",
+            );
         };
+        flags |= flag;
     }
     Ok(flags)
+}
+
+/// One of the options that a volume may have of its own.
+pub fn mount_flag(name: &str) -> Option<MountAttrFlags> {
+    Some(match name {
+        "ro" => MountAttrFlags::MOUNT_ATTR_RDONLY,
+        "noexec" => MountAttrFlags::MOUNT_ATTR_NOEXEC,
+        "nosuid" => MountAttrFlags::MOUNT_ATTR_NOSUID,
+        "nodev" => MountAttrFlags::MOUNT_ATTR_NODEV,
+        "rw" => MountAttrFlags::empty(),
+        _ => return None,
+    })
 }
 
 pub fn capabilities(all: &[VolumeCapability]) -> Result<(), Status> {
     if all.is_empty() {
         return Err(Code::InvalidArgument.because("the volume's capabilities are missing"));
     }
-    all.iter().try_for_each(|capability| flags_of(capability).map(drop))
+    all.iter().try_for_each(|capability| flags_of(capability, &BTreeMap::new()).map(drop))
 }
 
 /// The parameters of a class, without those that Kubernetes adds.

@@ -104,6 +104,8 @@ pub struct Volume {
     pub capacity_bytes: i64,
     #[prost(string, tag = "2")]
     pub id: String,
+    #[prost(btree_map = "string, string", tag = "3")]
+    pub context: BTreeMap<String, String>,
     #[prost(message, optional, tag = "4")]
     pub source: Option<ContentSource>,
 }
@@ -163,6 +165,9 @@ pub struct OneSnapshot {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeSnapshot {
+    /// 0: unknown.
+    #[prost(int64, tag = "1")]
+    pub size_bytes: i64,
     #[prost(string, tag = "2")]
     pub id: String,
     #[prost(string, tag = "3")]
@@ -211,6 +216,8 @@ pub struct Publish {
     pub capability: Option<VolumeCapability>,
     #[prost(bool, tag = "6")]
     pub readonly: bool,
+    #[prost(btree_map = "string, string", tag = "8")]
+    pub context: BTreeMap<String, String>,
 }
 
 /// The request of `NodeUnpublishVolume` and of `NodeGetVolumeStats`.

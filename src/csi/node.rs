@@ -1,14 +1,16 @@
-//! Binds volumes from the node's mount into the directories of pods. All calls here block.
+//! Binds volumes from the node's mount into the directories of pods. Calls that are not async block.
 //!
 //! Holds: a volume appears with all its flags in one step, and only from a mount that answers. Nothing but an
-//! empty directory is ever removed.
+//! empty directory is ever removed. A volume counts as unpublished only when its changes are stored.
 //! Not here: the mount's program, which runs apart so that this one may restart.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use rustix::fs::{CWD, Mode, OFlags, StatVfsMountFlags, fstat, fstatvfs, open, openat, stat, statvfs};
+use rustix::fs::{
+    CWD, Mode, OFlags, ResolveFlags, StatVfsMountFlags, fstat, fstatvfs, open, openat, openat2, stat, statvfs,
+};
 use rustix::io::Errno;
 use rustix::mount::{
     MountAttrFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags, move_mount, open_tree, unmount,
@@ -17,7 +19,10 @@ use rustix::mount::{
 use super::checks;
 use super::messages::{Condition, Publish, Published, Usage, VolumeStats, signed};
 use super::status::{Code, Status};
+use crate::mount::ending::{self, Program};
+use crate::mount::fuse::mountinfo::{self, Line, MountEntry};
 use crate::mount::table;
+use crate::runtime;
 
 /// The units of [`Usage`].
 const BYTES: i32 = 1;
@@ -37,7 +42,7 @@ pub struct Node {
 /// # Errors
 /// Those of `umount(2)` and `mkdir(2)`.
 pub fn prepare_mount_point(dir: &Path) -> io::Result<()> {
-    while table::at(dir).is_some() && matches!(statvfs(dir), Err(Errno::NOTCONN | Errno::CONNABORTED)) {
+    while table::at(dir).is_some() && is_dead(dir) {
         unmount(dir, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
     }
     fs::create_dir_all(dir)
@@ -60,9 +65,10 @@ fn is_published(id: &str, path: &Path) -> bool {
         .is_some_and(|entry| entry.root.ends_with(id) || entry.root.ends_with(Path::new(id).join("deleted")))
 }
 
-/// A bind mount. A remount could set the flags too, but would not reach the namespace of the kubelet.
+/// A bind mount that is not attached yet. A remount could set the flags too, but would not reach the
+/// namespace of the kubelet.
 #[allow(unsafe_code, reason = "rustix lacks mount_setattr(2)")]
-fn bind(source: &OwnedFd, target: &Path, flags: MountAttrFlags) -> io::Result<()> {
+fn tree_of(source: &OwnedFd, flags: MountAttrFlags) -> io::Result<OwnedFd> {
     let tree = open_tree(
         source,
         "",
@@ -85,7 +91,19 @@ fn bind(source: &OwnedFd, target: &Path, flags: MountAttrFlags) -> io::Result<()
     {
         return Err(io::Error::last_os_error());
     }
-    Ok(move_mount(&tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?)
+    Ok(tree)
+}
+
+fn attach(tree: &OwnedFd, target: &Path, how: MoveMountFlags) -> Result<(), Errno> {
+    move_mount(tree, "", CWD, target, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | how)
+}
+
+fn bind(source: &OwnedFd, target: &Path, flags: MountAttrFlags) -> io::Result<()> {
+    Ok(attach(&tree_of(source, flags)?, target, MoveMountFlags::empty())?)
+}
+
+fn is_dead(dir: &Path) -> bool {
+    matches!(statvfs(dir), Err(Errno::NOTCONN | Errno::CONNABORTED))
 }
 
 /// True if `target` is what [`bind`] would make.
@@ -135,7 +153,7 @@ impl Node {
 
     pub(crate) fn publish(&self, request: &Publish) -> Result<(), Status> {
         let target = target(&request.target_path)?;
-        let mut flags = checks::flags_of(&request.capability.clone().unwrap_or_default())?;
+        let mut flags = checks::flags_of(&request.capability.clone().unwrap_or_default(), &request.context)?;
         if request.readonly {
             flags |= MountAttrFlags::MOUNT_ATTR_RDONLY;
         }
@@ -149,18 +167,96 @@ impl Node {
         }
         Ok(())
     }
+
+    /// The binds of volumes, and of paths in them, that come from an earlier mount of this node.
+    pub(crate) fn outdated(&self) -> Vec<Line> {
+        let Some(live) = table::at(&self.mount) else { return Vec::new() };
+        let volumes = Path::new("/").join(&self.root);
+        let is_outdated = |Line { entry, .. }: &Line| {
+            entry.fs_type == live.fs_type
+                && entry.device != live.device
+                && entry.root.starts_with(&volumes)
+                && entry.root != volumes
+        };
+        mountinfo::lines().into_iter().filter(is_outdated).collect()
+    }
+
+    /// Binds the same inode with the same flags in the place of `old`, if its program has died. A container
+    /// then only has to restart.
+    pub(crate) fn rebind(&self, old: &Line) -> io::Result<()> {
+        let target = &old.entry.dir;
+        let Some((_, inode)) = old.open().filter(|_| is_dead(target)) else { return Ok(()) };
+        let (root, flags) = (old.root(), OFlags::PATH | OFlags::CLOEXEC);
+        // A pod may have put a symlink into its volume meanwhile.
+        let within = ResolveFlags::IN_ROOT | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_XDEV;
+        let source = openat2(open(&self.mount, flags, Mode::empty())?, &root, flags, Mode::empty(), within)?;
+        if fstat(&source)?.st_ino != inode {
+            return Err(io::Error::other(format!("{} is another file now", root.display())));
+        }
+        let tree = tree_of(&source, old.flags.iter().filter_map(|flag| checks::mount_flag(flag)).collect())?;
+        // Since Linux 6.5 the bare directory need not show in between.
+        let is_beneath = attach(&tree, target, MoveMountFlags::MOVE_MOUNT_BENEATH).is_ok();
+        unmount(target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)?;
+        if !is_beneath {
+            attach(&tree, target, MoveMountFlags::empty())?;
+        }
+        logs::info!(?target, "a dead bind is replaced: restart the containers that use it");
+        Ok(())
+    }
+
+    /// Success tells Kubernetes that this node may go.
+    pub(crate) async fn unpublish(&self, request: &Published) -> Result<(), Status> {
+        let id = checks::required(&request.volume_id, "the volume's id")?.to_owned();
+        let target = target(&request.path)?.to_owned();
+        let (volume, dir, mount) = (id.clone(), target.clone(), self.mount.clone());
+        let mounted = runtime::blocking("csi-unpublish", move || {
+            let (own, live) = (table::at(&dir).filter(|_| is_published(&volume, &dir)), table::at(&mount));
+            match own {
+                // The top of the node's mount outlives the volume and its bind.
+                Some(own) => live.filter(|live| live.device == own.device).or(Some(own)),
+                // An earlier call may have failed after its unmount.
+                None => live.filter(|_| dir.exists()),
+            }
+        })
+        .await;
+        store(mounted.as_ref()).await?;
+        let dir = target.clone();
+        runtime::blocking("csi-unpublish", move || {
+            while is_published(&id, &dir) {
+                unmount(&dir, UnmountFlags::NOFOLLOW).map_err(failed("unmount", &dir))?;
+                logs::info!(volume = id, target = ?dir, "volume unpublished");
+            }
+            Ok::<_, Status>(())
+        })
+        .await?;
+        // Programs could write until now.
+        store(mounted.as_ref().filter(|mounted| mounted.dir != target)).await?;
+        runtime::blocking("csi-unpublish", move || match fs::remove_dir(&target) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &target)(error)),
+            _ => Ok(()),
+        })
+        .await
+    }
 }
 
-pub fn unpublish(request: &Published) -> Result<(), Status> {
-    let (id, target) = (checks::required(&request.volume_id, "the volume's id")?, target(&request.path)?);
-    while is_published(id, target) {
-        unmount(target, UnmountFlags::NOFOLLOW).map_err(failed("unmount", target))?;
-        logs::info!(volume = id, ?target, "volume unpublished");
-    }
-    match fs::remove_dir(target) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", target)(error)),
-        _ => Ok(()),
-    }
+/// Waits until the program of a mount has stored what it has accepted. If this process does not see the
+/// program's socket, an fsync of the mount's directory does the same, but needs the cluster even for nothing.
+async fn store(mounted: Option<&MountEntry>) -> Result<(), Status> {
+    let Some(mounted) = mounted else { return Ok(()) };
+    let stored = if let Ok(mut program) = Program::connect(&ending::socket_of(mounted)).await {
+        program.store(|_| ()).await.map_err(|left| left.to_string())
+    } else {
+        let dir = mounted.dir.clone();
+        runtime::blocking("csi-store", move || match fs::File::open(&dir).and_then(|top| top.sync_all()) {
+            Err(_) if is_dead(&dir) => {
+                logs::warn!(?dir, "the mount has died: changes that it had not stored are lost");
+                Ok(())
+            }
+            synced => synced.map_err(|error| format!("the last changes are not stored: {error}")),
+        })
+        .await
+    };
+    stored.map_err(|why| Code::Unavailable.because(format!("{why}; see `pohmelfs status`")))
 }
 
 pub fn stats(request: &Published) -> Result<VolumeStats, Status> {
@@ -179,7 +275,7 @@ pub fn stats(request: &Published) -> Result<VolumeStats, Status> {
             "the mount answers".to_owned(),
         ),
         Err(Errno::NOTCONN | Errno::CONNABORTED) => {
-            (Vec::new(), "the mount has ended: delete the pod".to_owned())
+            (Vec::new(), "the mount has ended: restart the containers when the mount pod is ready".to_owned())
         }
         Err(errno) => (Vec::new(), format!("{errno}: see `pohmelfs status`")),
     };

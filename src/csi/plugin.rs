@@ -23,7 +23,7 @@ use super::status::{Code, Status};
 use super::volumes::Controller;
 use super::{checks, grpc};
 use crate::net::UnixSocket;
-use crate::runtime;
+use crate::runtime::{self, Failures};
 
 /// CREATE_DELETE_VOLUME, GET_CAPACITY, CREATE_DELETE_SNAPSHOT, LIST_SNAPSHOTS, CLONE_VOLUME, EXPAND_VOLUME.
 const OF_CONTROLLER: &[i32] = &[1, 4, 5, 6, 7, 9];
@@ -31,6 +31,8 @@ const OF_CONTROLLER: &[i32] = &[1, 4, 5, 6, 7, 9];
 const OF_NODE: &[i32] = &[2, 4];
 const CONTROLLER_SERVICE: i32 = 1;
 const ONLINE_EXPANSION: i32 = 1;
+/// Time between two looks for dead binds: less than the kubelet waits before it restarts a container.
+const HEAL_PERIOD: Duration = Duration::from_secs(2);
 
 /// A driver with one or both services.
 #[derive(Debug)]
@@ -84,6 +86,7 @@ impl Plugin {
         }
         let (socket, plugin) = (UnixSocket::listen(std::path::absolute(path)?, 0o600)?, Arc::new(self));
         logs::info!(socket = %path.display(), driver = plugin.name, "serving CSI");
+        let _healing = runtime::spawn("csi-heal", plugin.clone().heal());
         loop {
             let Ok(stream) = socket.accept().await else {
                 // Most likely no descriptor is free. Wait until some have been closed.
@@ -96,6 +99,25 @@ impl Plugin {
                 served.map(|ended| logs::debug!(?ended, "a connection has ended")),
             )
             .detach();
+        }
+    }
+
+    /// Replaces dead binds once the node has a new mount. The kubelet does not publish a volume again.
+    async fn heal(self: Arc<Self>) {
+        let Some(node) = &self.node else { return };
+        let failures = Failures::new();
+        loop {
+            let looking = node.clone();
+            for old in runtime::blocking("csi-heal", move || looking.outdated()).await {
+                let (node, target) = (node.clone(), old.entry.dir.to_string_lossy().into_owned());
+                let Ok(_turn) = self.turn("target", &target) else { continue };
+                if let Err(error) = runtime::blocking("csi-heal", move || node.rebind(&old)).await
+                    && let Some(failures) = failures.failed(&error)
+                {
+                    logs::warn!(dir = target, %error, failures, "a dead bind is not replaced yet");
+                }
+            }
+            runtime::sleep(HEAL_PERIOD).await;
         }
     }
 
@@ -166,7 +188,7 @@ impl Plugin {
             "NodeUnpublishVolume" => {
                 let request: Published = decode(request)?;
                 let _turn = self.turn("target", &request.path)?;
-                encode(runtime::blocking("csi-unpublish", move || node::unpublish(&request)).await)
+                encode(node.unpublish(&request).boxed().await)
             }
             "NodeGetVolumeStats" => {
                 let request: Published = decode(request)?;

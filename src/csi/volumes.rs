@@ -81,9 +81,8 @@ impl Controller {
         if !sizes.allow(quota) || self.mark_of(dir).await?.is_none_or(|found| found != mark) {
             return Err(Code::AlreadyExists.because(format!("{id} exists with another size or source")));
         }
-        Ok(OneVolume {
-            volume: Some(Volume { capacity_bytes: quota.map_or(0, signed), id, source: request.source }),
-        })
+        let (capacity_bytes, context) = (quota.map_or(0, signed), checks::context_of(&request.capabilities));
+        Ok(OneVolume { volume: Some(Volume { capacity_bytes, id, context, source: request.source }) })
     }
 
     async fn snapshot_to_clone(&self, id: &str, source: &ContentSource) -> Result<Option<Snapshot>, Status> {

@@ -3,7 +3,9 @@
 Messages are dictionaries by the tags of csi.proto, and curl carries them, so no code is shared with the driver.
 """
 
+import contextlib
 import errno
+import functools
 import os
 import random
 import re
@@ -34,7 +36,7 @@ COMMANDS = {
         "--name=n1",
         "--mount=host/m",
     ],
-    "mount": ["unshare", "-m", "--propagation=unchanged", *CSI, "mount", "host/m"],
+    "mount": ["unshare", "-m", "--propagation=unchanged", *CSI, "mount", "host/m", "-owriteback"],
 }
 running: dict[str, subprocess.Popen[bytes]] = {}
 
@@ -184,7 +186,10 @@ def the_size_is_a_quota() -> None:
 def snapshots_and_clones_are_whole() -> None:
     for number in range(40):
         os.makedirs(f"host/one/{number}/below")
-    assert fields(insist("CreateSnapshot", {1: "a", 2: "s"}), 1, 2) == [b"a@csi-s"]
+    taken = insist("CreateSnapshot", {1: "a", 2: "s"})
+    assert (fields(taken, 1, 1), fields(taken, 1, 2)) == ([64 * MIB], [b"a@csi-s"])
+    call("ControllerExpandVolume", {1: "a", 2: {1: 65 * MIB}})
+    assert fields(call("ListSnapshots", {}), 1, 1, 1) == [64 * MIB]
     Path("host/one/later").touch()
     insist(
         "CreateVolume",
@@ -249,13 +254,52 @@ def bad_input_harms_nothing() -> None:
     assert os.path.exists("host/one/0/below") and not os.path.exists("host/three")
 
 
+def a_later_access_mode_allows_writers() -> None:
+    readers: Message = {2: {}, 3: {1: 3}}
+    message = encode(volume("mixed") | {3: readers}) + encode({3: SHARED})
+    context = fields(call("CreateVolume", len(message).to_bytes(5, "big") + message), 1, 3)
+    assert context == [encode({1: "writable", 2: "true"})]
+    for more, is_read_only in [({}, True), ({8: {1: "writable", 2: "true"}}, False)]:
+        call("NodePublishVolume", publish("mixed", "three") | {5: readers} | more)
+        assert fails(errno.EROFS, Path("host/three/new").touch) == is_read_only
+        call("NodeUnpublishVolume", published("mixed", "three"))
+
+
+def an_unpublish_waits_until_the_changes_are_stored() -> None:
+    call("NodePublishVolume", publish("c", "three"))
+    os.mkdir("host/three/out")
+    for number in range(6):
+        Path(f"host/three/out/{number}").write_text("first")
+    os.kill(int(os.environ["META"]), signal.SIGSTOP)
+    Path("host/three/out/result").write_text("last")
+    caller = begin("NodeUnpublishVolume", published("c", "three"))
+    with contextlib.suppress(subprocess.TimeoutExpired):
+        caller.wait(2)
+    has_waited = caller.poll() is None
+    os.kill(int(os.environ["META"]), signal.SIGCONT)
+    assert has_waited and b"grpc-status: 0" in caller.communicate()[1]
+
+
+def is_live(path: str) -> bool:
+    return os.path.exists(path) and os.stat(path).st_dev == os.stat("host/m").st_dev
+
+
 def a_dead_mount_is_reported_and_replaced() -> None:
+    # The kubelet binds a subPath itself.
+    Path("host/part").touch()
+    subprocess.run(["mount", "--bind", "host/one/file", "host/part"], check=True)
     running["mount"].kill()
     until(lambda: fields(call("NodeGetVolumeStats", published("a", "one")), 2, 1))
     call("NodePublishVolume", publish("a", "one"), UNAVAILABLE)
     restart("mount")
+    assert Path("host/m/volumes/c/out/result").read_text() == "last"
+    for path in ["host/one/file", "host/two/file", "host/part"]:
+        until(functools.partial(is_live, path))
+        assert Path(path).read_bytes() == b"x" * MIB
+    assert fails(errno.EROFS, Path("host/two/new").touch)
+    subprocess.run(["umount", "-i", "host/part"], check=True)
+    os.unlink("host/part")
     call("NodePublishVolume", publish("a", "one"))
-    assert os.path.getsize("host/one/file") == MIB
     for pod in ["one", "two"]:
         insist("NodeUnpublishVolume", published("a", pod))
     assert os.listdir("host") == ["m"] and os.path.exists("host/m/volumes/a/file")
@@ -271,6 +315,8 @@ try:
     snapshots_and_clones_are_whole()
     a_call_outlives_its_caller()
     bad_input_harms_nothing()
+    a_later_access_mode_allows_writers()
+    an_unpublish_waits_until_the_changes_are_stored()
     a_dead_mount_is_reported_and_replaced()
 finally:
     for process in running.values():

@@ -32,6 +32,7 @@ spec:
           readinessProbe: {exec: {command: [/pohmelfs, stats, /node/mount]}, timeoutSeconds: 5}
           volumeMounts:
             - {name: node, mountPath: /node, mountPropagation: Bidirectional}
+            - {name: node, subPath: sockets, mountPath: /run/pohmelfs}
             - {name: key, mountPath: /keys}
       volumes:
         - {{ include "pohmelfs.key" (list $ "nodes") }}
@@ -45,6 +46,8 @@ spec:
           volumeMounts:
             - {name: socket, mountPath: /csi}
             - {name: node, mountPath: /node, mountPropagation: HostToContainer}
+            # Before it unpublishes a volume, the driver asks the mount to store its changes.
+            - {name: node, subPath: sockets, mountPath: /run/pohmelfs}
             - {name: pods, mountPath: {{ quote $pods }}, mountPropagation: Bidirectional}
         - name: registrar
           image: {{ quote $.Values.sidecars.registrar }}
