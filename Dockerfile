@@ -7,16 +7,16 @@ RUN RUSTFLAGS='-C target-feature=+crt-static' \
     cargo build --release --locked --target "$(uname -m)-unknown-linux-gnu" \
  && cp "target/$(uname -m)-unknown-linux-gnu/release/pohmelfs" /pohmelfs \
  && strip /pohmelfs \
- && mkdir -p /data /image/usr/bin /image/sbin \
- && mkdir -m 1777 /image/tmp \
+ && mkdir -p /image/usr/bin /image/sbin \
+ && mkdir -m 1777 /image/tmp /image/data /image/keys \
  && ln -s /pohmelfs /image/usr/bin/pohmelfs \
  && ln -s /pohmelfs /image/sbin/umount.fuse.pohmelfs
 
+# A new volume gets the mode of its directory in the image, so the servers can run as any user.
 FROM scratch
 COPY --from=build /image /
 COPY --from=build /pohmelfs /pohmelfs
 COPY cluster-configs/compose /etc/pohmelfs
-COPY --from=build /data /data
 ENV PATH=/usr/bin POHMELFS_CLUSTER=meta-1:7000,meta-2:7000,meta-3:7000
 VOLUME /data
 ENTRYPOINT ["/pohmelfs"]

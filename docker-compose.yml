@@ -10,6 +10,7 @@
 # `docker-compose exec s3 pohmelfs keys s3 add NAME --uid 0` makes an access key for it.
 #
 # `POHMELFS_ALLOW_KEYLESS=true docker-compose up -d` also lets in clients without a key.
+# With `POHMELFS_USER=1000:1000` from the first start on, nothing runs as root.
 #
 # Clients get the addresses of the data servers from the cluster, so each address must work both in the
 # containers and on the host. In the containers, a name such as data-1.localhost resolves to that server's
@@ -26,6 +27,7 @@ x-keys: &keys
 
 x-server: &server
   image: ${POHMELFS_IMAGE:-pohmelfs:local}
+  user: ${POHMELFS_USER:-0:0}
   restart: unless-stopped
   depends_on:
     keys:
@@ -44,7 +46,10 @@ services:
   # keys client NAME`.
   keys:
     image: ${POHMELFS_IMAGE:-pohmelfs:local}
+    user: ${POHMELFS_USER:-0:0}
     command: ["keys", "init", "--hosts", "servers"]
+    # Otherwise Docker makes an anonymous volume for the image's /data.
+    tmpfs: /data
     environment:
       POHMELFS_KEYS: /keys
     volumes:
@@ -154,6 +159,7 @@ services:
     profiles: [s3]
     command: ["s3", "--listen", "0.0.0.0:8000"]
     hostname: s3
+    tmpfs: /data
     environment:
       POHMELFS_CLUSTER: meta-1:7000,meta-2:7000,meta-3:7000
       POHMELFS_KEY: /keys/admin.key
