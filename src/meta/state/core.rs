@@ -30,7 +30,7 @@ use super::memory::{ApplyView, Memory};
 use super::packing::Packing;
 use super::record::{self, KEY_LEN_MAX, Stamp, VALUE_LEN_MAX, show};
 use super::recover::{self, Opened};
-use super::snapshot::{SnapshotWriter, verify};
+use super::snapshot::{RECORD_HEAD_LEN, SnapshotWriter, verify};
 use super::snapshots::Snapshots;
 use super::writer::{self, Ended, Queue};
 use super::{StateConfig, aside};
@@ -67,8 +67,11 @@ pub(super) struct Core {
     damage: Notify,
     /// The number of dumps and checks that wait for `snapshot_work`.
     copies_waiting: AtomicU64,
-    /// By how many bytes the records have grown since the last snapshot, or since the start.
+    /// By how many bytes the records have grown since the last snapshot. What an earlier process added is
+    /// estimated.
     growth: AtomicI64,
+    /// Bytes of the view's files when the room was last measured.
+    pub view_len: AtomicU64,
     /// How many times apply had to wait for the writer.
     pub waits: AtomicU64,
     /// Why the view was rebuilt when it was opened.
@@ -81,6 +84,11 @@ impl Core {
     /// Makes the shared part from what recovery found.
     pub(super) fn new(config: StateConfig, opened: Opened, snapshots: Snapshots, lock: DirLock) -> Self {
         let Opened { engine, stamp, manifest, rebuilt } = opened;
+        let (len, count) = engine.extent();
+        // Outdated records are taken to be as long as the others. A snapshot has three more bytes for each.
+        let each = len.checked_div(count).map_or(0, |each| each + 3);
+        let growth = snapshots.growth(&stamp, each.saturating_mul(stamp.tally.records));
+        let view_len = AtomicU64::new(engine.layers.store.disk_bytes());
         let memory = Memory::new(engine, stamp.clone());
         let queue = Queue::new(config.overlay_bytes_max, config.disk.has_threads());
         Self {
@@ -98,7 +106,8 @@ impl Core {
             failure: Mutex::default(),
             damage: Notify::new(),
             copies_waiting: AtomicU64::new(0),
-            growth: AtomicI64::new(0),
+            growth: AtomicI64::new(growth.cast_signed()),
+            view_len,
             waits: AtomicU64::new(0),
             rebuilt,
             _lock: lock,
@@ -397,8 +406,14 @@ impl Core {
 
     /// The room if the next snapshot is `growth` bytes longer than the newest.
     pub(super) fn room_for(&self, growth: u64) -> Result<Room, StoreError> {
-        let engine = self.memory.read().engine.clone();
-        self.snapshots.room(engine.map_or(0, |engine| engine.layers.store.disk_bytes()), growth)
+        let (engine, unwritten, count) = {
+            let memory = self.memory.read();
+            (memory.engine.clone(), memory.overlay.bytes(), memory.stamp.tally.records)
+        };
+        let (view_len, written) =
+            engine.map_or((0, 0), |engine| (engine.layers.store.disk_bytes(), engine.extent().0));
+        self.view_len.store(view_len, Ordering::Relaxed);
+        self.snapshots.room(view_len, written + unwritten + count * RECORD_HEAD_LEN, growth)
     }
 
     /// Closes sled cleanly, and marks the view as clean in the manifest unless something failed before. The

@@ -21,8 +21,11 @@ const FILE: &str = "db";
 /// Bytes reserved after the end of [`FILE`]: four of sled's segments, which is about what the largest layer
 /// takes.
 const AHEAD: u64 = 2 << 20;
-/// The interval at which sled writes its buffers by itself. A killed process loses at most the changes of one
-/// interval, and the log still has them.
+/// Bytes that must be free besides. sled writes a node above 128 KiB into a file of its own, for which no
+/// room can be reserved. A node has up to seventeen entries, and few entries have more than 64 KiB.
+const FOR_LARGE_NODES: u64 = 1 << 20;
+/// The interval at which sled writes its buffers and fsyncs [`FILE`] by itself. A killed process loses at
+/// most the changes of one interval, and the log still has them.
 const SLED_WRITE_EVERY_MS: u64 = 200;
 /// The maximum number of attempts to open a database that sled still has locked. If this process has just
 /// closed the database, a background thread of sled releases the lock only a little later.
@@ -86,20 +89,23 @@ impl Store for Database {
     fn has_room(&self) -> bool {
         // Only a full disk matters here. The next write reports any other problem of the file.
         let Ok(about) = self.file.metadata() else { return true };
-        match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, about.len(), AHEAD) {
-            Err(Errno::NOSPC | Errno::DQUOT) => false,
-            // If the filesystem cannot reserve room, check its free space instead.
-            Err(Errno::OPNOTSUPP) => rustix::fs::fstatvfs(&self.file)
-                .map_or(true, |vfs| vfs.f_bavail.saturating_mul(vfs.f_frsize) >= AHEAD),
-            _ => true,
-        }
+        let unreserved =
+            match rustix::fs::fallocate(&self.file, FallocateFlags::KEEP_SIZE, about.len(), AHEAD) {
+                Err(Errno::NOSPC | Errno::DQUOT) => return false,
+                Err(Errno::OPNOTSUPP) => AHEAD + FOR_LARGE_NODES,
+                _ => FOR_LARGE_NODES,
+            };
+        // A filesystem without a size reports no blocks at all.
+        rustix::fs::fstatvfs(&self.file)
+            .map_or(true, |vfs| vfs.f_blocks == 0 || vfs.f_bavail.saturating_mul(vfs.f_frsize) >= unreserved)
     }
 
     fn disk_bytes(&self) -> u64 {
         guarded(|| self.db.size_on_disk()).unwrap_or(0)
     }
 
-    /// Writes sled's buffers, and fsyncs its files, which sled itself does not do.
+    /// Writes sled's buffers, and fsyncs all its files and folders. sled fsyncs neither folders nor the files
+    /// of large nodes.
     fn close(self: Box<Self>) -> Result<(), String> {
         let Self { db, dir, file: _ } = *self;
         guarded(move || db.flush())?;

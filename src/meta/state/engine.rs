@@ -144,6 +144,13 @@ impl Engine {
         Ok((engine, root.stamp))
     }
 
+    /// The bytes and the number of the records in all layers, including outdated records.
+    pub(super) fn extent(&self) -> (u64, u64) {
+        let parts = self.parts.read();
+        let layers = parts.iter().flat_map(|part| part.layers.iter());
+        layers.fold((0, 0), |(len, count), layer| (len + layer.len as u64, count + layer.record_count as u64))
+    }
+
     /// The part for `key`, and where the next part begins.
     fn find(&self, key: &Key) -> Option<(Part, Option<Key>)> {
         let parts = self.parts.read();

@@ -312,10 +312,21 @@ impl State {
         self.core().apply(position, |_, _| Ok(((), changes, Memo::default())))
     }
 
-    /// How the state is doing. Does not wait for a disk that hangs.
+    /// How the state is doing. Does blocking I/O, but holds no lock meanwhile.
     pub fn status(&self) -> StateStatus {
         let core = self.core();
-        let (stamp, overlay_bytes, overlay_records, cache_bytes, sled_disk_bytes) = {
+        let engine = core.memory.read().engine.clone();
+        let sled_disk_bytes = engine.map_or(0, |engine| engine.layers.store.disk_bytes());
+        let names = core.snapshots.files().unwrap_or_default();
+        let name = |path: &PathBuf| path.file_stem().map(|name| name.to_string_lossy().into_owned());
+        StateStatus { sled_disk_bytes, snapshots: names.iter().filter_map(name).collect(), ..self.figures() }
+    }
+
+    /// As [`State::status`], but from memory alone, so that a disk that hangs does not delay it. It lists no
+    /// snapshots, and has the size of the view as last measured.
+    pub(super) fn figures(&self) -> StateStatus {
+        let core = self.core();
+        let (stamp, overlay_bytes, overlay_records, cache_bytes) = {
             let memory = core.memory.read();
             let engine = memory.engine.as_ref();
             (
@@ -323,11 +334,8 @@ impl State {
                 memory.overlay.bytes(),
                 memory.overlay.record_count(),
                 engine.map_or(0, |e| e.layers.cache_bytes()),
-                engine.map_or(0, |e| e.layers.store.disk_bytes()),
             )
         };
-        let names = core.snapshots.files().unwrap_or_default();
-        let name = |path: &PathBuf| path.file_stem().map(|name| name.to_string_lossy().into_owned());
         StateStatus {
             applied_index: stamp.position.index,
             sled_index: core.disk.try_lock().map(|stamp| stamp.position.index),
@@ -338,8 +346,8 @@ impl State {
             overlay_records,
             overlay_waits: core.waits.load(Ordering::Relaxed),
             cache_bytes,
-            sled_disk_bytes,
-            snapshots: names.iter().filter_map(name).collect(),
+            sled_disk_bytes: core.view_len.load(Ordering::Relaxed),
+            snapshots: Vec::new(),
             rebuilt: core.rebuilt.clone(),
             failure: core.failure.lock().clone(),
         }

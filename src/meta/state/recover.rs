@@ -101,7 +101,9 @@ fn check_rebuild(config: &StateConfig, needed: Needed, why: &str) -> Result<(), 
             for path in snapshots.after(LogIndex(index.0 - 1))? {
                 match verify(&*config.disk, &path) {
                     Ok(_) => return Ok(()),
-                    Err(fault @ Fault::Io(_)) => return Err(fault.into_error("reading", &path).into()),
+                    Err(fault) if !fault.is_of_file() => {
+                        return Err(fault.into_error("reading", &path).into());
+                    }
                     Err(fault) => lack = format!("{}: {fault}", path.display()),
                 }
             }

@@ -18,6 +18,7 @@ use std::io::{BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::{StateHash, StoreError};
@@ -30,6 +31,8 @@ use crate::types::{Level, codec, unpack_records};
 const MAGIC: &[u8; 8] = b"PHMLSNAP";
 /// Longest header. The header contains a log position, which takes at most 64 KiB.
 const HEADER_LEN_MAX: usize = 128 << 10;
+/// Bytes that a record takes in a block besides its key and value.
+pub(super) const RECORD_HEAD_LEN: u64 = 8;
 /// Buffer of reads and writes.
 const BUFFER_LEN: usize = 1 << 20;
 
@@ -60,6 +63,13 @@ impl std::fmt::Display for Fault {
 }
 
 impl Fault {
+    /// True if the file itself may be at fault: its bytes, or the sectors or the filesystem's records of it.
+    pub(super) fn is_of_file(&self) -> bool {
+        let Self::Io(e) = self else { return true };
+        let of_file = [Errno::IO, Errno::NODATA, Errno::ILSEQ, Errno::BADMSG, Errno::UCLEAN];
+        Errno::from_io_error(e).is_some_and(|errno| of_file.contains(&errno))
+    }
+
     /// The error for a file at `path`.
     pub(super) fn into_error(self, doing: &str, path: &Path) -> StoreError {
         let context = format!("{doing} {}", path.display());
@@ -397,6 +407,22 @@ pub(super) fn verify_checksums(disk: &dyn Disk, path: &Path) -> Result<Stamp, Fa
             return reader.trailer(&head).map(|()| reader.stamp);
         }
         reader.blocks += 1;
+    }
+}
+
+/// The stamp of a file, and the bytes of its records when they are unpacked. Reads only the heads of the
+/// blocks, and verifies none of them.
+pub(super) fn measure(disk: &dyn Disk, path: &Path) -> Result<(Stamp, u64), Fault> {
+    let SnapshotReader { stamp, packing, mut at, .. } = SnapshotReader::open(disk, path)?;
+    let (file, mut head, mut sum) = (disk.open(path)?, [0; 16], 0);
+    loop {
+        file.read_exact_at(&mut head, at)?;
+        let len = u32_at(&head, 0);
+        if len == 0 {
+            return Ok((stamp, sum));
+        }
+        sum += u64::from(if packing == Packing::Plain { len } else { u32_at(&head, 12) });
+        at += 12 + u64::from(len);
     }
 }
 

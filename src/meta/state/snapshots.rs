@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::super::{Room, SnapshotFile, StoreError};
 use super::record::Stamp;
-use super::snapshot::{Fault, verify, verify_checksums};
+use super::snapshot::{Fault, measure, verify, verify_checksums};
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
 
@@ -78,13 +78,14 @@ impl Snapshots {
 
     /// Returns three amounts of disk space: what is free, what the next snapshot needs, and what the server
     /// needs so that users can remove all their files. The next snapshot is assumed to be about as long as
-    /// the newest. `view_len` is the size of the view in bytes. If the records have gained `growth` bytes,
-    /// the next snapshot will raise all needs, and the reserve has to cover that beforehand.
+    /// the newest, but no longer than `records_len`, the most that the records take now. `view_len` is the
+    /// size of the view in bytes. If the records have gained `growth` bytes, the next snapshot will raise all
+    /// needs, and the reserve has to cover that beforehand.
     ///
     /// When users remove files, the disk gets fuller at first: the log grows, and the view writes the changed
     /// records anew. Space is freed only after the next snapshot, which lacks those files and allows the log
     /// to be cut. sled's own files do not shrink; sled reuses the space in them.
-    pub(super) fn room(&self, view_len: u64, growth: u64) -> Result<Room, StoreError> {
+    pub(super) fn room(&self, view_len: u64, records_len: u64, growth: u64) -> Result<Room, StoreError> {
         let failed =
             |e: std::io::Error| StoreError::new(format!("looking for room in {}", self.dir.display()), e);
         let newest = match self.files()?.first() {
@@ -92,7 +93,7 @@ impl Snapshots {
             None => 0,
         };
         let space = self.disk.space(&self.dir).map_err(failed)?;
-        let needed_after = |len: u64| 2 * (len + len / 4) + LOG_ROOM.min(space.total / 16);
+        let needed_after = |len: u64| len.min(records_len) * 5 / 2 + LOG_ROOM.min(space.total / 16);
         let needed = needed_after(newest);
         let reserve = needed_after(newest + growth) + view_len / 8 + VIEW_ROOM.min(space.total / 16);
         let disk = match space.device {
@@ -100,6 +101,17 @@ impl Snapshots {
             device => xxhash_rust::xxh3::xxh3_64_with_seed(self.disk.boot_id().as_bytes(), device),
         };
         Ok(Room { total: space.total, free: space.free, needed, reserve, disk })
+    }
+
+    /// By how many bytes the records have grown since the newest snapshot, if they take about `records_len`
+    /// bytes in the state with `stamp`. Without a snapshot that can be read, all bytes count.
+    pub(super) fn growth(&self, stamp: &Stamp, records_len: u64) -> u64 {
+        let newest = self.files().ok().and_then(|files| measure(&*self.disk, files.first()?).ok());
+        match newest {
+            Some((covered, _)) if covered.tally == stamp.tally => 0,
+            Some((_, len)) => records_len.saturating_sub(len),
+            None => records_len,
+        }
     }
 
     /// Path of a snapshot that is being built.
@@ -224,10 +236,15 @@ impl Snapshots {
         Ok(self.files()?.into_iter().filter(|path| claimed(path) > Some(index)).collect())
     }
 
-    /// Moves a damaged snapshot aside. If the fault is only an I/O error, the file stays, and the error is
-    /// returned.
+    /// Moves a snapshot aside that is damaged, or that cannot be read a second time either. After any other
+    /// I/O error the file stays, and the error is returned.
     pub(super) fn put_aside(&self, path: &Path, fault: Fault) -> Result<(), StoreError> {
-        let Fault::Damaged(reason) = fault else { return Err(fault.into_error("reading", path)) };
+        let fails_again = || verify_checksums(&*self.disk, path).is_err_and(|again| again.is_of_file());
+        let reason = match fault {
+            Fault::Damaged(reason) => reason,
+            fault if fault.is_of_file() && fails_again() => format!("it cannot be read: {fault}"),
+            fault => return Err(fault.into_error("reading", path)),
+        };
         logs::error!(path = %path.display(), reason, "a snapshot is damaged: it is put aside and replaced");
         let failed = |e: std::io::Error| StoreError::new(format!("putting aside {}", path.display()), e);
         // Keep only the newest damaged file: one is enough for diagnosis, and recurring damage must not fill

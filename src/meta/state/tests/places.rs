@@ -99,3 +99,52 @@ fn the_reserve_grows_with_the_records_before_a_snapshot_has_them() {
         assert_eq!(foreseen(), 0);
     });
 }
+
+/// A restart that forgot the growth let other files take the room that removing the records needs.
+#[test]
+fn the_reserve_outlasts_a_restart_and_falls_when_the_records_are_gone() {
+    without_threads(|| {
+        let place = TestFolder::on(Arc::new(MemoryDisk::new()));
+        let (mut model, mut rng, mut state) = (Model::new(), Rng(7), place.open());
+        let foreseen =
+            |state: &State| state.room().unwrap().reserve - state.core().room_for(0).unwrap().reserve;
+        let empty = state.room().unwrap().needed;
+        for packing in [Packing::Plain, Packing::Lz4, Packing::Plain] {
+            (0..20).for_each(|_| model.grow(&mut rng, 200, 200_000));
+            model.replay(&state);
+            let before = foreseen(&state);
+            state.shutdown();
+            drop(state);
+            state = place.open();
+            let after = foreseen(&state);
+            assert!(before / 2 < after && after < before * 2, "{before} bytes before, {after} after");
+            state.core().build_snapshot(packing).unwrap();
+        }
+        let full = state.room().unwrap().needed;
+        model.change(model.records.keys().map(|key| (key.clone(), None)).collect());
+        model.replay(&state);
+        drop(state.freeze().unwrap());
+        let emptied = state.room().unwrap().needed;
+        assert!(emptied - empty < (full - empty) / 10, "{empty}, {full}, {emptied}");
+    });
+}
+
+#[test]
+fn a_snapshot_is_put_aside_only_if_it_stays_unreadable() {
+    use rustix::io::Errno;
+
+    let disk = Arc::new(MemoryDisk::new());
+    let snapshots = Snapshots::open(disk.clone(), "/snapshots".into()).unwrap();
+    let (stamp, building) = (record::Stamp::default(), snapshots.building_path("1"));
+    snapshot::SnapshotWriter::create(&*disk, &building, &stamp, Packing::Lz4).unwrap().finish().unwrap();
+    let file = snapshots.adopt(&building, &stamp).unwrap();
+    disk.fail_call(0, Errno::IO);
+    assert!(snapshots.is_whole(&file.path).is_err() && !snapshots.has_lost());
+    disk.fail_below(&file.path, Some(Errno::MFILE));
+    assert!(snapshots.is_whole(&file.path).is_err() && !snapshots.has_lost());
+    disk.fail_below(&file.path, None);
+    // The first reading has met a bad sector, and so does the second.
+    disk.fail_call(0, Errno::IO);
+    snapshots.put_aside(&file.path, snapshot::Fault::Io(Errno::IO.into())).unwrap();
+    assert!(snapshots.has_lost() && snapshots.newest().unwrap().is_none());
+}
