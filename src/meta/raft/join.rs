@@ -7,7 +7,8 @@
 //!
 //! - No configured server has ever seen a leader: nothing can have been committed. If this node is a founder,
 //!   it makes the cluster. Others may be a step ahead and campaign already. This node then refuses the terms
-//!   that they have used, because it may have voted in them.
+//!   that they have used, because it may have voted in them. The same holds if a leader was elected, but
+//!   none of the other servers has stored its first entry.
 //! - The newest membership that any server knows lists this node as a voter: the node was wiped. It waits
 //!   until *all* other voters have answered, and refuses all terms up to the highest that any of them knows.
 //!   (It cannot have voted in a higher term, because a candidate stores its term before it asks.) Then it
@@ -99,13 +100,19 @@ fn judge(
     }
     let Some(founders) = founders else { return Verdict::Stranger };
     match founders.keys().all(|node| node.0 == me || answers.contains_key(&node.0)) {
-        // Some server has seen a leader, but no server has a list of members in its log yet: ask again.
-        true if seen_leader => Verdict::Wait,
+        // Some server has a state or entries, but shows no list of members yet: ask again.
+        true if answers.values().any(has_history) => Verdict::Wait,
         true if floor > 0 && newest.is_none() => Verdict::FoundAgain { floor },
         true if floor > 0 => Verdict::Follow { floor },
         true => Verdict::Found,
         false => Verdict::Wait,
     }
+}
+
+/// False for a server that has at most heard of a leader, and has stored nothing but its vote. A server that
+/// has seen a leader without ever voting has a state without a log.
+fn has_history(Roster { probed, .. }: &Roster) -> bool {
+    probed.has_seen_leader && (probed.last.is_some() || probed.term == 0)
 }
 
 fn nodes_of(voters: &BTreeMap<NodeId, NodeAddress>) -> BTreeMap<u64, BasicNode> {
@@ -411,6 +418,19 @@ mod tests {
         let candidate = Roster { at: Some(LogId::new_term_index(0, 0)), ..answer(3, 2, false) };
         assert_eq!(judged(1, &[1, 2, 3], &[answer(2, 0, false), candidate]), Verdict::Follow { floor: 2 });
         assert_eq!(judged(1, &[], &[answer(2, 0, false), answer(3, 0, false)]), Verdict::Stranger);
+    }
+
+    /// The first leader lost its disk before any other founder had stored its first entry.
+    #[test]
+    fn a_leader_that_left_no_entry_behind_does_not_stop_the_founding() {
+        let with = |third| judged(1, &[1, 2, 3], &[answer(2, 1, true), third]);
+        assert_eq!(with(answer(3, 1, true)), Verdict::FoundAgain { floor: 1 });
+        assert_eq!(with(answer(3, 0, false)), Verdict::FoundAgain { floor: 1 });
+        assert_eq!(with(answer(3, 0, true)), Verdict::Wait, "it has a state");
+        let mut stored = answer(3, 1, true);
+        stored.probed.last = Some(LogId::new_term_index(1, 4));
+        assert_eq!(with(stored), Verdict::Wait);
+        assert_eq!(judged(1, &[1, 2, 3], &[answer(2, 1, true)]), Verdict::Wait);
     }
 
     #[test]
