@@ -130,7 +130,7 @@ impl Membership {
             MembersRequest::TransferLeader { from, to } => {
                 return match rules::may_transfer(&view, *from, *to) {
                     Ok(None) => Ok(Ok(MembersOutcome::Already)),
-                    Ok(Some(to)) => Ok(self.hand_over(to).await?.map(|()| MembersOutcome::Done)),
+                    Ok(Some(next)) => Ok(self.hand_over(next).await?.and_then(|()| self.is_led_by(*to))),
                     Err(refusal) => Ok(Err(refusal)),
                 };
             }
@@ -180,6 +180,15 @@ impl Membership {
             Ok(true) => Ok(Ok(())),
             Ok(false) => Ok(Err(Refusal::NotTakenOver { to })),
             Err(e) => Err(e.into()),
+        }
+    }
+
+    /// The outcome of a transfer. If the `wanted` server does not campaign, another one may win.
+    fn is_led_by(&self, wanted: Option<NodeId>) -> Result<MembersOutcome, Refusal> {
+        let leader = self.consensus.leader().map(|leader| leader.node);
+        match wanted {
+            Some(to) if leader != wanted => Err(Refusal::NotTakenOver { to }),
+            _ => Ok(MembersOutcome::Done),
         }
     }
 
