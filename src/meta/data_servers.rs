@@ -17,7 +17,7 @@ use super::membership::execute::Membership;
 use super::reads::reader::StateReader;
 use super::updates::proposer::Proposer;
 use crate::namespace::{self, BackupStep, BlockUse, Op, View, ViewError};
-use crate::runtime;
+use crate::runtime::{self, Instant};
 use crate::types::{
     BlockId, BlockRef, ClusterId, ClusterMap, FsError, Level, NodeId, NodeReport, NodeSpec, Unreferenced,
 };
@@ -40,8 +40,8 @@ pub(super) struct DataServers {
     proposer: Proposer,
     /// How long older blocks are kept after a restore, in milliseconds.
     reclaim_grace_ms: u64,
-    /// Programs of the data servers that called.
-    callers: Mutex<BTreeMap<NodeId, Program>>,
+    /// Programs of the data servers that called, with the time of the last call.
+    callers: Mutex<BTreeMap<NodeId, (Program, Instant)>>,
 }
 
 impl DataServers {
@@ -57,14 +57,13 @@ impl DataServers {
     /// Remembers which program a data server runs.
     pub(super) fn note_caller(&self, node: NodeId, program: &Program) {
         let mut callers = self.callers.lock();
-        if callers.get(&node) != Some(program) && (callers.len() < CALLERS_MAX || callers.contains_key(&node))
-        {
-            callers.insert(node, program.clone());
+        if callers.len() < CALLERS_MAX || callers.contains_key(&node) {
+            callers.insert(node, (program.clone(), runtime::now()));
         }
     }
 
-    /// Programs of the data servers that called.
-    pub(super) fn programs(&self) -> BTreeMap<NodeId, Program> {
+    /// Programs of the data servers that called, with the time of the last call.
+    pub(super) fn programs(&self) -> BTreeMap<NodeId, (Program, Instant)> {
         self.callers.lock().clone()
     }
 

@@ -23,6 +23,27 @@ pub(super) fn of_layout(configured: Layout, has: Layout) -> Option<String> {
     })
 }
 
+/// A note if one lost data server would stop more than the number of running ones, `up`, makes necessary.
+pub(super) fn of_spares(has: Layout, up: usize) -> Option<String> {
+    let Layout { replica_count, durable_min, .. } = has;
+    let possible = up.min(3);
+    let advice =
+        format!("`pohmelfs policy set --replicas {possible} --write-rule {}`", possible.saturating_sub(1));
+    if usize::from(replica_count) < possible {
+        let risk = if replica_count == 1 { "one lost disk loses" } else { "two lost disks lose" };
+        return Some(format!(
+            "{up} data servers run, but the cluster has replicas = {replica_count}, so {risk} files. {advice} changes that"
+        ));
+    }
+    (up > 1 && usize::from(durable_min) == up && replica_count == durable_min).then(|| {
+        format!(
+            "the write rule asks for all {up} data servers, so writes stop with any of them: add a data server, or \
+             lower the rule with `pohmelfs policy set --write-rule {}`",
+            up - 1
+        )
+    })
+}
+
 /// A note if the newest time that the cluster has given out is ahead of the clock.
 pub(super) fn of_times(newest: Timestamp, clock: Timestamp) -> Option<String> {
     let ahead = newest.0.saturating_sub(clock.0);
@@ -69,6 +90,17 @@ mod tests {
             matches!(&said[..], [one] if one.starts_with("meta-1, meta-2: the configuration")),
             "{said:?}"
         );
+    }
+
+    #[test]
+    fn a_layout_that_leaves_servers_unused_or_has_none_to_spare_is_named() {
+        let note = |replica_count, durable_min, up| {
+            of_spares(Layout { replica_count, durable_min, block_len: 1 }, up)
+        };
+        assert!(note(1, 1, 3).unwrap().contains("--replicas 3 --write-rule 2"));
+        assert!(note(1, 1, 2).unwrap().contains("--replicas 2 --write-rule 1"));
+        assert!(note(2, 2, 2).unwrap().contains("all 2 data servers"));
+        assert_eq!([note(1, 1, 1), note(2, 1, 2), note(3, 2, 2), note(3, 2, 9)], [const { None }; 4]);
     }
 
     #[test]

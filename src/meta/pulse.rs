@@ -203,6 +203,18 @@ impl Pulses {
         callers.chain(replaced).collect()
     }
 
+    /// The servers that have not answered for [`FRESH`].
+    pub(super) fn unreached(&self, now: Instant) -> Vec<NodeId> {
+        let heard = self.heard.lock();
+        let silent = heard.silent.iter().filter(|(_, since)| now.saturating_duration_since(**since) >= FRESH);
+        // A server that has just started asks first, and is asked again within a round.
+        let is_new = |node: NodeId| {
+            let mut callers = heard.callers.values().filter(|caller| caller.process.node == node);
+            callers.any(|caller| now.saturating_duration_since(caller.first) < FRESH)
+        };
+        silent.map(|(node, _)| *node).filter(|node| !is_new(*node)).collect()
+    }
+
     /// The addresses at which the others call this server.
     pub(super) fn called(&self, now: Instant) -> Called {
         let heard = self.heard.lock();

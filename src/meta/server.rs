@@ -159,6 +159,14 @@ impl MetaServer {
         let local = server.local_addr();
         source.set_listener(server.clone());
 
+        let (watched, stop) = (source.clone(), tasks.stopping());
+        tasks.spawn("watch-lags", async move {
+            // `watch_lags` keeps only what it has seen, in memory.
+            tokio::select! {
+                () = watched.watch_lags() => {}
+                () = stop.stopped() => {}
+            }
+        });
         let leading = leader_config(&config, configured, is_founding);
         start_tasks(service.clone(), server, identity, leading, tasks);
         let (stop, founds) = (tasks.stopping(), !config.join);

@@ -75,13 +75,15 @@ impl NodeTable {
 /// True if the figures changed enough to commit them. That is so if the total space changed at all, if the
 /// free space changed by 1 % of the total, or if the count of blocks changed by more than a tenth plus 100.
 /// Placement compares servers with each other and needs no finer scale. Also true when the free space passes
-/// one of two marks, in either direction: 1 % of the total, and the size of a full block.
+/// one of two marks, in either direction: 1 % of the total, and the size of a full block; and for the first
+/// block, so that a server with blocks is never shown as empty.
 fn moved(committed: Capacity, reported: Capacity) -> bool {
     let step = (reported.total / 100).max(1);
     committed.total != reported.total
         || committed.free.abs_diff(reported.free) >= step
         || (reported.free < step) != (committed.free < step)
         || (reported.free < BLOCK_LEN_MAX.into()) != (committed.free < BLOCK_LEN_MAX.into())
+        || (committed.block_count == 0 && reported.block_count > 0)
         || committed.block_count.abs_diff(reported.block_count) > committed.block_count / 10 + 100
 }
 

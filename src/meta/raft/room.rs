@@ -89,6 +89,11 @@ impl Consensus {
         *self.shared.room.borrow()
     }
 
+    /// Why the log of this node would not keep the next entry, as words that follow "the raft log".
+    pub(crate) fn flaw_of_log(&self) -> Option<String> {
+        self.shared.log.flaw()
+    }
+
     /// Tells this node the sum of the reserves of all metadata servers that share its disk, in bytes.
     pub fn share_disk(&self, reserve: u64) {
         self.shared.disk_reserve.store(reserve, Ordering::Relaxed);

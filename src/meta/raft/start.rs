@@ -281,6 +281,7 @@ impl Consensus {
         shared.tasks.spawn("raft quiet", self.until_stop(self.clone().end_quiet()));
         shared.tasks.spawn("raft compare", self.until_stop(self.clone().keep_comparing()));
         shared.tasks.spawn("raft snapshot", self.until_stop(self.clone().watch_snapshot()));
+        shared.tasks.spawn("raft files", self.until_stop(shared.log.clone().watch()));
         if standing == Standing::Joining {
             shared.tasks.spawn("raft join", self.clone().catch_up());
         }

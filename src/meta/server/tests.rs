@@ -1,4 +1,4 @@
-//! Neither a start nor a leader's snapshot destroys the only copy of a state.
+//! Neither a start nor a leader's snapshot destroys the only copy of a state, and a disk that hangs is named.
 
 use std::fs;
 use std::net::TcpListener;
@@ -10,6 +10,8 @@ use tempfile::TempDir;
 use super::*;
 use crate::client::{Client, ClientOptions};
 use crate::namespace::View;
+use crate::raft::RaftState;
+use crate::runtime::disk::MemoryDisk;
 
 /// Three servers on this machine, which purge their logs early.
 fn configs(root: &Path) -> Vec<MetaConfig> {
@@ -158,4 +160,39 @@ fn a_start_on_a_busy_port_changes_nothing() {
         drop(busy);
         run(std::slice::from_ref(&config), name);
     }
+}
+
+/// No update comes that could show the hanging disk. An operator who sees no reason stops another server.
+#[test]
+fn a_follower_whose_disk_hangs_is_named_in_a_quiet_cluster() {
+    phase(async {
+        let (configs, disks) = (configs(Path::new("/")), [(); 3].map(|()| Arc::new(MemoryDisk::new())));
+        let starts = configs
+            .iter()
+            .zip(&disks)
+            .map(|(config, disk)| MetaServer::start_on(disk.clone(), config.clone()));
+        let servers: Vec<MetaServer> = join_all(starts).await.into_iter().map(Result::unwrap).collect();
+        let follows = |server: &MetaServer| server.service.consensus.status().state == RaftState::Follower;
+        until("the cluster is founded", || servers.iter().all(|server| server.service.cluster().is_some()))
+            .await;
+        let victim = servers.iter().position(follows).unwrap();
+        let asked = servers[(victim + 1) % 3].status_source();
+        for hangs in [true, false] {
+            disks[victim].hang_below(&configs[victim].directory.join("log"), hangs);
+            let (wanted, deadline) =
+                (format!("{} is not ready", configs[victim].name), runtime::now() + Duration::from_secs(60));
+            loop {
+                let reasons = asked.cluster().await.unwrap().reasons;
+                if reasons.iter().any(|r| r.what.contains(&wanted) && r.what.contains("its disk")) == hangs {
+                    break;
+                }
+                if runtime::now() > deadline {
+                    disks[victim].hang_below(&configs[victim].directory.join("log"), false);
+                    panic!("hangs: {hangs}, {reasons:?}");
+                }
+                runtime::sleep(Duration::from_millis(200)).await;
+            }
+        }
+        join_all(servers.into_iter().map(MetaServer::stop)).await;
+    });
 }

@@ -45,7 +45,7 @@ use super::reads::reader::{RESTORING, StateReader};
 use super::rights::guard::{Admitted, Guard};
 use super::rights::trust::Trustee;
 use super::state::State;
-use super::status::{Counts, Observed};
+use super::status::{Counts, MetaStatusSource, Observed};
 use super::updates::proposer::Proposer;
 use super::{admission, check};
 use crate::namespace::{self, View, ViewError};
@@ -100,7 +100,7 @@ pub struct Service {
     pub(super) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
     post: Arc<Mutex<Post>>,
     counts: Arc<Counts>,
-    status: RwLock<Option<Arc<dyn StatusSource>>>,
+    status: RwLock<Option<Arc<MetaStatusSource>>>,
 }
 
 /// Bounds that the configuration sets.
@@ -185,7 +185,7 @@ impl Service {
     }
 
     /// Sets the source of the status.
-    pub fn set_status(&self, status: Arc<dyn StatusSource>) {
+    pub fn set_status(&self, status: Arc<MetaStatusSource>) {
         *self.status.write() = Some(status);
     }
 
@@ -366,7 +366,7 @@ impl Service {
         Ok(MetaReply::Accepted { node: self.node, index, leader })
     }
 
-    fn status(&self) -> Result<Arc<dyn StatusSource>, RpcError> {
+    fn status(&self) -> Result<Arc<MetaStatusSource>, RpcError> {
         self.status
             .read()
             .clone()
@@ -581,7 +581,7 @@ impl Service {
                 Some(index) => encode(&index),
                 None => Err(RpcError::NotReady { reason: FORGETFUL.into() }),
             },
-            PeerRequest::Status => encode(&MetaReply::Status(json(&self.status()?.server().await)?)),
+            PeerRequest::Status => encode(&MetaReply::Status(json(&self.status()?.for_peer())?)),
             PeerRequest::Pulse(process) => {
                 encode(&self.pulses.answer(process, from, &self.consensus, &self.peers))
             }

@@ -54,10 +54,12 @@ pub(super) fn data_line(
     }
 }
 
-/// Fills in, for each data server, the number of replicas that readers cannot get from it.
-pub(super) fn count_missing(data: &mut [DataNodeStatus], map: &ClusterMap) {
+/// Fills in, for each data server, the number of replicas that readers cannot get from it. The count in the
+/// map may be long out of date, so `unheard` has the leader's count for the servers that it has never heard.
+pub(super) fn count_missing(data: &mut [DataNodeStatus], map: &ClusterMap, unheard: &[(NodeId, u64)]) {
     for line in data.iter_mut().filter(|line| map.groups.values().any(|g| g.members.contains(&line.node))) {
-        line.missing = line.lacking + if line.answers() { 0 } else { line.block_count };
+        let counted = unheard.iter().find(|(node, _)| *node == line.node).map(|(_, count)| *count);
+        line.missing = line.lacking + if line.answers() { 0 } else { counted.unwrap_or(line.block_count) };
     }
 }
 

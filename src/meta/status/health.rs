@@ -20,17 +20,36 @@ use crate::wire::status::{
 /// factor.
 const IN_GOOD_TIME: u64 = 2;
 
-/// The current problems, each with advice. `leader` is `None` unless a majority runs.
-pub(super) fn reasons(
+/// The current problems of the metadata servers, each with advice. `leader` is `None` unless a majority runs.
+pub(super) fn of_metadata_servers(meta: &[MetaNodeStatus], leader: Option<NodeId>) -> Vec<HealthReason> {
+    let mut reasons = Vec::from_iter(leader.is_none().then(|| of_no_leader(meta)));
+    reasons.extend(meta.iter().flat_map(|server| of_metadata_server(server, leader.is_some())));
+    reasons
+}
+
+/// The reason of a server that has a leader, but no state from which to judge the rest.
+pub(super) fn of_no_state(name: &str) -> HealthReason {
+    HealthReason {
+        health: Health::Degraded,
+        what: format!("metadata server {name} has no state of the cluster yet, and knows no data servers"),
+        hint: "wait, or ask another metadata server".into(),
+    }
+}
+
+/// The name of a server, or its id if it has never told its name.
+pub(super) fn name_of(server: &MetaNodeStatus) -> String {
+    if server.name.is_empty() { server.node.to_string() } else { server.name.clone() }
+}
+
+/// The current problems of the data servers and their groups.
+pub(super) fn of_data(
     map: &ClusterMap,
     meta: &[MetaNodeStatus],
     data: &[DataNodeStatus],
     groups: GroupTotals,
     leader: Option<NodeId>,
 ) -> Vec<HealthReason> {
-    let mut reasons = Vec::from_iter(leader.is_none().then(|| of_no_leader(meta)));
-    reasons.extend(meta.iter().flat_map(|server| of_metadata_server(server, leader.is_some())));
-    reasons.extend(of_data_servers(map, data, groups));
+    let mut reasons = of_data_servers(map, data, groups);
     // Only a leader hears data servers. Until it has heard one, nobody knows which blocks that server lacks.
     if meta.iter().any(|server| Some(server.node) == leader && server.reachable) {
         reasons.extend(data.iter().filter(|d| d.answers() && d.compared.is_none()).map(|server| {
@@ -51,6 +70,39 @@ pub(super) fn is_majority(meta: &[MetaNodeStatus]) -> bool {
 }
 
 fn of_no_leader(meta: &[MetaNodeStatus]) -> HealthReason {
+    let down = |what: String, hint: String| HealthReason { health: Health::Down, what, hint };
+    // A server with an empty disk knows no voters: it has only the servers of its configuration.
+    let knows_voters = meta.iter().any(MetaNodeStatus::is_voter);
+    let voters = || meta.iter().filter(move |server| server.is_voter() || !knows_voters);
+    let is_in = |server: &MetaNodeStatus, states: &[&str]| states.contains(&server.raft_state.as_str());
+    let names = |servers: &[&MetaNodeStatus]| Vec::from_iter(servers.iter().copied().map(name_of)).join(", ");
+    let (answering, silent): (Vec<_>, Vec<_>) = voters().partition(|server| server.reachable);
+    if !silent.is_empty() && answering.iter().all(|server| is_in(server, &["blank"])) {
+        return down(
+            format!("the metadata servers that answer have empty disks, and wait for {}", names(&silent)),
+            "start all servers in `peers`, or repair the network between them: the first start of a cluster needs \
+             every one of them"
+                .into(),
+        );
+    }
+    let (emptied, kept): (Vec<_>, Vec<_>) = voters().partition(|server| is_in(server, &["blank", "joining"]));
+    // A leader that still runs gives them its log, and founders are blank for a moment.
+    let is_lost = silent.is_empty()
+        && emptied.iter().any(|server| is_in(server, &["joining"]))
+        && 2 * kept.len() <= voters().count()
+        && !kept.iter().any(|server| is_in(server, &["leader"]));
+    if is_lost {
+        let newest = kept.iter().max_by_key(|server| server.applied);
+        let from = newest.map_or("SERVER", |server| server.address.as_str());
+        return down(
+            format!("no leader can be elected: metadata servers {} have lost their disks", names(&emptied)),
+            format!(
+                "waiting does not help, and no other server may be wiped. If their old disks exist, start them with \
+                 these. Otherwise save the state with `pohmelfs dump --from {from} --as-it-is FILE`, move the \
+                 directories of all metadata servers away, start them, and run `pohmelfs restore FILE`"
+            ),
+        );
+    }
     let hint = if is_majority(meta) {
         "a majority runs, and should elect a leader within seconds. If not, look at the logs of these servers, and at \
          the network between them"
@@ -58,7 +110,7 @@ fn of_no_leader(meta: &[MetaNodeStatus]) -> HealthReason {
         "start metadata servers until a majority runs, or repair the network between them. Do not wipe or remove a \
          server: it may be the only one with the newest updates"
     };
-    HealthReason { health: Health::Down, what: "no metadata leader is known".into(), hint: hint.into() }
+    down("no metadata leader is known".into(), hint.into())
 }
 
 /// Names the troubles that metadata servers report about themselves.
@@ -67,7 +119,7 @@ pub(super) fn of_own_troubles(answers: &[&ServerStatus]) -> Vec<HealthReason> {
 }
 
 fn of_metadata_server(server: &MetaNodeStatus, is_led: bool) -> Vec<HealthReason> {
-    let name = &server.name;
+    let name = name_of(server);
     let mut reasons = Vec::new();
     let mut add = |what, hint: &str| {
         reasons.push(HealthReason { health: Health::Degraded, what, hint: hint.to_owned() })
@@ -84,7 +136,11 @@ fn of_metadata_server(server: &MetaNodeStatus, is_led: bool) -> Vec<HealthReason
     } else if server.is_voter() && !server.may_vote() {
         add(
             format!("metadata server {name} has no vote yet: {}", server.reason),
-            "leave the other metadata servers running until it has caught up; it goes on by itself",
+            if is_led {
+                "leave the other metadata servers running until it has caught up; it goes on by itself"
+            } else {
+                "it can catch up only from a leader, which the other voters must elect without it"
+            },
         );
     } else if let Some(lag) = server.lag.filter(|lag| server.is_voter() && *lag > PROMOTE_LAG_MAX) {
         add(
@@ -94,7 +150,8 @@ fn of_metadata_server(server: &MetaNodeStatus, is_led: bool) -> Vec<HealthReason
     } else if is_led && server.is_voter() && !server.reason.is_empty() {
         add(
             format!("metadata server {name} is not ready: {}", server.reason),
-            "keep the others running: this server cannot take over",
+            "keep the others running: this server cannot take over. If that lasts, look at its log and its disk; if its \
+             files are damaged, make a dump before you restart it",
         );
     }
     if let (Some(free), Some(needed)) = (server.disk_free, server.disk_needed)
@@ -127,8 +184,8 @@ pub(super) fn of_copies(
         let of_meta = of_meta.map(|m| ("metadata", m.name.clone(), m.address.clone()));
         let (kind, name, address) = of_data.or(of_meta)?;
         if !e.is_double && e.address == address {
-            // The server reaches the others, but they do not reach it: `reasons` says already that it does
-            // not answer.
+            // The server reaches the others, but they do not reach it: another reason says already that it
+            // does not answer.
             return None;
         }
         let (what, hint) = if e.is_double {
@@ -183,7 +240,9 @@ pub(super) fn of_disks(meta: &[MetaNodeStatus], disks: &Disks, are_full: bool) -
                 free >> 20,
                 reserve >> 20
             ),
-            hint: "remove files, free space on that disk, or give it a larger one".into(),
+            hint: "free space on that disk, give it a larger one, or remove files and snapshots. If a data server shares \
+                   the disk, raise its `reserve_bytes` above twice the second figure"
+                .into(),
         }
     });
     let full = are_full.then(|| HealthReason {
@@ -233,7 +292,8 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
         add(
             Health::Degraded,
             what,
-            "wait: the server fetches them unless `catch_up` is paused; until then these blocks have fewer replicas",
+            "wait: the server fetches them unless `catch_up` is paused; until then these blocks have fewer replicas. If \
+             the number does not fall, `pohmelfs check` names the blocks that no server has, and what refers to them",
         );
     }
     if groups.count == 0 {
@@ -296,7 +356,7 @@ fn of_space(map: &ClusterMap) -> Option<HealthReason> {
         _ if full.is_empty() => None,
         Some(choice) if choice.whole => reason(Health::Ok, format!("{who}: new blocks go to others")),
         Some(_) => reason(Health::Degraded, format!("{who}: new blocks get fewer replicas")),
-        // Even an empty block would get no group, so lack of room is not the cause. The function `reasons`
+        // Even an empty block would get no group, so lack of room is not the cause. `of_data_servers`
         // reports the real cause.
         None if placement::choose(map, 0, 0, &[]).is_none() => None,
         None => reason(Health::Down, format!("{who}: writing fails (ENOSPC)")),
@@ -309,9 +369,38 @@ mod tests {
     use crate::types::{BLOCK_LEN_MAX, Capacity, DomainLabel, NodeAddress, Timestamp};
 
     fn of_meta(server: MetaNodeStatus) -> Vec<String> {
-        let groups = GroupTotals { count: 1, whole: 1, ..GroupTotals::default() };
-        let reasons = reasons(&ClusterMap::default(), &[server], &[], groups, Some(NodeId(1)));
-        reasons.into_iter().map(|r| r.what).collect()
+        of_metadata_servers(&[server], Some(NodeId(1))).into_iter().map(|r| r.what).collect()
+    }
+
+    #[test]
+    fn without_a_leader_the_advice_depends_on_who_has_a_disk() {
+        let said = |role: &str, states: [&str; 3]| {
+            let meta = (1..).zip(states).map(|(node, state)| MetaNodeStatus {
+                node: NodeId(node),
+                address: format!("host{node}:7000"),
+                reachable: !state.is_empty(),
+                role: role.into(),
+                raft_state: state.into(),
+                ..MetaNodeStatus::default()
+            });
+            let reasons = of_metadata_servers(&Vec::from_iter(meta), None);
+            assert_eq!(reasons[0].health, Health::Down);
+            Vec::from_iter(reasons.iter().map(|reason| format!("{}: {}", reason.what, reason.hint)))
+                .join("\n")
+        };
+        let first = said("", ["blank", "blank", ""]);
+        assert!(
+            first.contains("wait for 3:") && first.contains("server 3 does") && !first.contains("majority")
+        );
+        for role in ["voter", ""] {
+            let lost = said(role, ["joining", "follower", "joining"]);
+            assert!(lost.contains("--from host2:7000 --as-it-is") && !lost.contains("by itself"), "{lost}");
+        }
+        for states in
+            [["joining", "follower", ""], ["joining", "leader", "joining"], ["blank", "candidate", "blank"]]
+        {
+            assert!(!said("voter", states).contains("restore"), "{states:?}");
+        }
     }
 
     /// The health report names a voter that cannot vote yet. If an operator stopped another server now, there
@@ -416,7 +505,7 @@ mod tests {
                 ..DataNodeStatus::default()
             };
             let groups = GroupTotals { count: 1, whole: 1, ..GroupTotals::default() };
-            let reasons = reasons(&ClusterMap::default(), &[], &[data], groups, Some(NodeId(1)));
+            let reasons = of_data(&ClusterMap::default(), &[], &[data], groups, Some(NodeId(1)));
             reasons.into_iter().map(|r| (r.health, r.what)).next()
         };
         assert_eq!(said(Some(true), 0), None);

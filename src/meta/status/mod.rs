@@ -8,11 +8,13 @@ mod figures;
 mod health;
 mod history;
 mod holdings;
+mod lags;
 mod lookup;
 mod observed;
 mod path_walk;
 mod readiness;
 mod reports;
+mod sightings;
 mod survey;
 mod upkeep;
 mod usage;
@@ -26,18 +28,18 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
 use self::figures::{data_line, heard};
-use self::health::reasons;
 pub(super) use self::observed::{Counts, Observed};
 use self::readiness::{come_so_far, readiness, unheard};
 use self::reports::Reports;
+use self::sightings::{ForPeer, Sightings};
 use super::notes;
 use super::pulse::{DOUBLE, Elsewhere};
-use super::raft::Members;
+use super::raft::{Members, RaftState, RaftStatus};
 use crate::config::MetaConfig;
 use crate::namespace::{self, ViewError};
 use crate::net::Server;
 use crate::runtime::{self, Instant};
-use crate::types::{ClusterMap, Cred, Layout, NodeId, NodeState, Query, QueryReply};
+use crate::types::{ClusterMap, Cred, Layout, MetaNode, NodeId, NodeState, Query, QueryReply};
 use crate::wire::members::warning;
 use crate::wire::message::Topic;
 use crate::wire::status::{
@@ -50,6 +52,9 @@ use crate::wire::{Program, RpcError};
 /// Longest wait for the status of another metadata server.
 const PEER_PATIENCE: Duration = Duration::from_millis(500);
 
+/// Time between two looks at how far the servers have come.
+const LAG_LOOK: Duration = Duration::from_secs(1);
+
 /// The source of the status of one server.
 pub struct MetaStatusSource {
     parts: Observed,
@@ -58,6 +63,8 @@ pub struct MetaStatusSource {
     http: String,
     /// The layout in the configuration, if it has one.
     layout: Option<Layout>,
+    /// The servers in the configuration.
+    configured: Vec<MetaNode>,
     started: Instant,
     rate: Mutex<Rate>,
     listener: OnceLock<Server>,
@@ -65,6 +72,7 @@ pub struct MetaStatusSource {
     pages: Mutex<BTreeMap<NodeId, String>>,
     reports: Reports,
     commits: Mutex<agreement::Commits>,
+    lags: Mutex<lags::Lags>,
 }
 
 /// Requests per second, measured between two looks that are at least a second apart.
@@ -85,12 +93,14 @@ impl MetaStatusSource {
             address: config.address().0,
             http: config.http_address().0,
             layout: config.founds_with(),
+            configured: config.servers(),
             started: now,
             rate: Mutex::new(Rate { at: now, count: 0, rate: 0.0 }),
             listener: OnceLock::new(),
             pages: Mutex::default(),
             reports: Reports::default(),
             commits: Mutex::default(),
+            lags: Mutex::default(),
         }
     }
 
@@ -99,9 +109,76 @@ impl MetaStatusSource {
         self.listener.get_or_init(|| listener);
     }
 
-    /// For each member that does not answer, fills in its last known HTTP address. The page of that member
-    /// may still be open in a browser.
-    fn remember_pages(&self, meta: &mut [MetaNodeStatus]) {
+    /// Watches how far the servers have come, so that the first look at the status knows who is behind.
+    pub(super) async fn watch_lags(&self) {
+        loop {
+            runtime::sleep(LAG_LOOK).await;
+            self.behind(&self.parts.consensus.status());
+        }
+    }
+
+    fn behind(&self, raft: &RaftStatus) -> BTreeMap<NodeId, Duration> {
+        self.lags.lock().look(raft, runtime::now())
+    }
+
+    /// The status of this server with its sightings, for another metadata server.
+    pub(super) fn for_peer(&self) -> impl serde::Serialize + use<> {
+        ForPeer { status: self.server_now(), sightings: self.sightings() }
+    }
+
+    fn sightings(&self) -> Sightings {
+        let parts = &self.parts;
+        let behind =
+            self.behind(&parts.consensus.status()).into_iter().filter(|(node, _)| *node != parts.node);
+        let millis = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let upkeep = parts.upkeep.read().clone();
+        Sightings {
+            unreached: parts.pulses.unreached(runtime::now()),
+            behind: behind.map(|(node, age)| (node, age.as_secs())).collect(),
+            called_ms_ago: parts
+                .data_servers
+                .programs()
+                .iter()
+                .map(|(node, (_, at))| (*node, millis(*at)))
+                .collect(),
+            unheard: upkeep.map(|upkeep| upkeep.blocks_of_unheard()).unwrap_or_default(),
+        }
+    }
+
+    /// Why this server could not do its part now, whatever its place in consensus is.
+    fn unfit(&self, raft: &RaftStatus) -> Option<String> {
+        if let Some(flaw) = self.parts.consensus.flaw_of_log() {
+            return Some(format!("its raft log {flaw}"));
+        }
+        let behind = self.behind(raft).remove(&raft.node).filter(|_| raft.leader.is_some())?;
+        let is_member = matches!(raft.state, RaftState::Follower | RaftState::Leader | RaftState::Learner);
+        is_member
+            .then(|| format!("catching up: it has not applied an entry that is {} s old", behind.as_secs()))
+    }
+
+    /// Asks the other servers. Returns their answers, and the sightings of all that have answered.
+    async fn ask_others(&self) -> (Vec<(NodeId, Result<ServerStatus, RpcError>)>, sightings::All) {
+        let peers = &self.parts.peers;
+        let ask = |id| async move { (id, peers.status(id, PEER_PATIENCE).await) };
+        let texts = join_all(peers.ids().into_iter().map(ask)).await;
+        let seen = texts
+            .iter()
+            .filter_map(|(id, text)| Some((*id, serde_json::from_str(text.as_ref().ok()?).ok()?)));
+        let seen = seen.chain([(self.parts.node, self.sightings())]).collect();
+        let parse = |text: String| {
+            serde_json::from_str(&text).map_err(|e| RpcError::Internal { reason: e.to_string() })
+        };
+        (texts.into_iter().map(|(id, text)| (id, text.and_then(parse))).collect(), seen)
+    }
+
+    /// Fills in what is known of each member that does not answer: its name and address in the configuration,
+    /// if the map has none yet, and its last HTTP address. Its page may still be open in a browser.
+    fn remember_silent(&self, meta: &mut [MetaNodeStatus]) {
+        for line in meta.iter_mut().filter(|line| line.name.is_empty()) {
+            if let Some(known) = self.configured.iter().find(|known| known.node == line.node) {
+                (line.name, line.address) = (known.name.clone(), known.address.0.clone());
+            }
+        }
         let mut pages = self.pages.lock();
         for line in meta.iter_mut().filter(|line| !line.reachable && line.http.is_empty()) {
             line.http = pages.remove(&line.node).unwrap_or_default();
@@ -127,7 +204,7 @@ impl MetaStatusSource {
         raft.leader =
             raft.leader.filter(|_| parts.consensus.leader().is_some() && parts.consensus.hears_leader());
         let (hash_at, hash) = parts.state.hash();
-        let state = parts.state.status();
+        let state = parts.state.figures();
         let (superblock, sessions) = parts.state.read(|view| {
             (namespace::superblock(view).ok().flatten(), namespace::sessions(view).map_or(0, |s| s.len()))
         });
@@ -138,7 +215,7 @@ impl MetaStatusSource {
         let request_count = counts.updates.load(Ordering::Relaxed)
             + counts.queries.load(Ordering::Relaxed)
             + counts.forwarded.load(Ordering::Relaxed);
-        let (ready, reason) = match self.unreached() {
+        let (ready, reason) = match self.unfit(&raft).or_else(|| self.unreached()) {
             Some(reason) if raft.failure.is_none() => (false, reason),
             _ => readiness(&raft, superblock.as_ref()),
         };
@@ -245,15 +322,7 @@ impl MetaStatusSource {
     async fn cluster_now(&self) -> ClusterStatus {
         let own = self.server_now();
         let parts = &self.parts;
-        let others = join_all(parts.peers.ids().into_iter().map(|id| async move {
-            let asked = parts.peers.status(id, PEER_PATIENCE).await;
-            let parsed = asked.and_then(|text| {
-                serde_json::from_str::<ServerStatus>(&text)
-                    .map_err(|e| RpcError::Internal { reason: e.to_string() })
-            });
-            (id, parsed)
-        }))
-        .await;
+        let (others, seen) = self.ask_others().await;
         let map = parts.state.read(namespace::map).unwrap_or_default();
         // Only the leader has the newest figures of the data servers. The leader may be another server, so
         // search all answers, and take the figures of the newest term.
@@ -263,12 +332,8 @@ impl MetaStatusSource {
         let heard: BTreeMap<NodeId, HeardStatus> =
             heard.map_or_else(BTreeMap::new, |(_, heard)| heard.iter().map(|h| (h.node, *h)).collect());
         let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([&own]);
-        let programs: BTreeMap<NodeId, String> = answers
-            .flat_map(|status| status.meta.iter().flat_map(|meta| &meta.programs))
-            .map(|program| (program.node, program.version.clone()))
-            .collect();
-        let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([&own]);
         let answers: Vec<&ServerStatus> = answers.collect();
+        let programs = sightings::programs(&answers, &seen);
         let elsewhere = answers.iter().flat_map(|status| status.meta.iter().flat_map(|meta| &meta.elsewhere));
         let elsewhere: Vec<ElsewhereStatus> = elsewhere.cloned().collect();
         let said = answers.iter().map(|status| {
@@ -283,7 +348,7 @@ impl MetaStatusSource {
         let mut meta = vec![meta_line(&map, parts.node, Ok(own.clone()))];
         meta.extend(others.into_iter().map(|(id, status)| meta_line(&map, id, status)));
         meta.sort_by_key(|m| m.node);
-        self.remember_pages(&mut meta);
+        self.remember_silent(&mut meta);
         let members = parts.consensus.members();
         for line in &mut meta {
             place(line, &members, leads.as_ref());
@@ -293,7 +358,8 @@ impl MetaStatusSource {
         let warning = warning(voters().count(), silent).filter(|_| !members.voters.is_empty());
         let data = map.data.values().map(|n| data_line(n, heard.get(&n.node), programs.get(&n.node)));
         let mut data: Vec<_> = data.collect();
-        figures::count_missing(&mut data, &map);
+        let of_leader = leader.and_then(|leader| seen.get(&leader));
+        figures::count_missing(&mut data, &map, of_leader.map_or(&[][..], |seen| &seen.unheard));
         parts.reader.disks.learn(&map, &self.name, parts.peers.key()).await;
         notes.extend(parts.reader.disks.notes(&map));
         let totals = parts.state.read(|view| {
@@ -306,8 +372,16 @@ impl MetaStatusSource {
         let groups = group_totals(&in_use);
         let own_meta = own.meta.unwrap_or_default();
         let leader = if self.has_majority(&meta).await { leader } else { None };
-        let mut reasons = reasons(&map, &meta, &data, groups, leader);
+        let mut reasons = health::of_metadata_servers(&meta, leader);
+        // A server without a state knows nothing of the data servers, and of the format level.
+        let has_state = own.cluster.is_some();
+        if has_state {
+            reasons.extend(health::of_data(&map, &meta, &data, groups, leader));
+        } else if leader.is_some() {
+            reasons.push(health::of_no_state(&self.name));
+        }
         reasons.extend(of_servers);
+        reasons.extend(sightings::reasons(&meta, &seen));
         let now = runtime::now();
         reasons.extend(self.commits.lock().look(leader.and(leads.as_ref()), now));
         reasons.extend(health::of_copies(&map, &meta, &elsewhere));
@@ -321,6 +395,7 @@ impl MetaStatusSource {
         let upkeep = leads.and_then(|leader| leader.upkeep);
         reasons.extend(upkeep::reasons(&in_use, upkeep.as_ref()));
         notes.extend(upkeep::of_domains(&map));
+        notes.extend(notes::of_spares(map.layout, data.iter().filter(|server| server.state == "up").count()));
         let superblock = parts.state.read(namespace::superblock).ok().flatten();
         notes.extend(superblock.as_ref().and_then(|s| notes::of_times(s.newest, runtime::wall_clock())));
         reasons.extend(superblock.and_then(|s| s.restoring).map(|restoring| HealthReason {
@@ -338,7 +413,7 @@ impl MetaStatusSource {
             label: own_meta.label,
             level: own_meta.level,
             level_possible,
-            level_note,
+            level_note: level_note.filter(|_| has_state),
             epoch: own_meta.epoch,
             leader,
             term: own_meta.term,
@@ -506,8 +581,8 @@ fn levels_of(active: u16, meta: &[MetaNodeStatus]) -> (Option<u16>, Option<Strin
     (possible, Some(note))
 }
 
-fn programs(callers: &BTreeMap<NodeId, Program>) -> Vec<ProgramStatus> {
-    let line = |(node, program): (&NodeId, &Program)| ProgramStatus {
+fn programs(callers: &BTreeMap<NodeId, (Program, Instant)>) -> Vec<ProgramStatus> {
+    let line = |(node, (program, _)): (&NodeId, &(Program, Instant))| ProgramStatus {
         node: *node,
         version: program.version.clone(),
         levels: program.levels.into(),

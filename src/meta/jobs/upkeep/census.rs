@@ -11,7 +11,7 @@ use crate::namespace::{self, rewrite};
 use crate::placement::Size;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, ClusterMap, GroupId, LogIndex, StorageClass};
+use crate::types::{BlockRef, ClusterMap, GroupId, LogIndex, NodeId, StorageClass};
 use crate::wire::RpcError;
 
 /// Blocks that are counted in one read of the state.
@@ -63,6 +63,12 @@ impl Census {
     /// True if a file has a block of `class`.
     pub(super) fn is_used(&self, class: StorageClass) -> bool {
         self.of_files.range(class.group_ids()).next().is_some()
+    }
+
+    /// The number of blocks in the groups of `node`.
+    pub(super) fn block_count(&self, map: &ClusterMap, node: NodeId) -> u64 {
+        let groups = map.groups.values().filter(|group| group.members.contains(&node));
+        groups.filter_map(|group| self.sizes.get(&group.group)).map(|size| size.block_count).sum()
     }
 
     /// Says how much is retained only for dumps, and how to free it; `None` if nothing is.

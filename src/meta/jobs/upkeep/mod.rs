@@ -28,7 +28,9 @@ use crate::namespace::{self, Op};
 use crate::placement::{self, Facts, Plan};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Failures};
-use crate::types::{ClusterMap, Epoch, FsError, Group, GroupId, Level, Orders, StorageClass, UpkeepStep};
+use crate::types::{
+    ClusterMap, Epoch, FsError, Group, GroupId, Level, NodeId, NodeState, Orders, StorageClass, UpkeepStep,
+};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::status::{UpkeepStatus, WorkStatus};
@@ -119,7 +121,15 @@ impl Upkeep {
             Ok(Some(steps)) => steps,
             Ok(None) => return Ok(Ordered::Already),
             Err(_) if self.table.lock().awaits_servers(&map, runtime::now()) => return Ok(Ordered::Later),
-            Err(reason) => {
+            Err(mut reason) => {
+                let without_blocks =
+                    orders::judge(order, &map, Facts { sizes: Default::default(), ..facts.clone() });
+                if without_blocks.err().as_ref() != Some(&reason) {
+                    reason += &self.reader.read(|view, _| {
+                        let trash = namespace::space::outlook(view)?.trash.bytes;
+                        Ok(orders::keepers(namespace::snapshots::all(view)?, trash))
+                    })?;
+                }
                 return Ok(Ordered::Refused(match census {
                     Some(census) => orders::explain(reason, order, &map, facts, &census),
                     None => reason,
@@ -161,6 +171,19 @@ impl Upkeep {
         census.retained_note(&map).filter(|_| self.retains().unwrap_or(false))
     }
 
+    /// The silent data servers that this leader has never heard, with the number of blocks in their groups.
+    pub(crate) fn blocks_of_unheard(&self) -> Vec<(NodeId, u64)> {
+        let census = self.census.lock().clone();
+        let (Some(census), Ok(map)) = (census, self.reader.map()) else { return Vec::new() };
+        self.unheard(&map).into_iter().map(|node| (node, census.block_count(&map, node))).collect()
+    }
+
+    fn unheard(&self, map: &ClusterMap) -> Vec<NodeId> {
+        let table = self.table.lock();
+        let silent = map.data.values().filter(|s| matches!(s.state, NodeState::Suspect | NodeState::Down));
+        silent.map(|server| server.node).filter(|node| !table.reports().contains_key(node)).collect()
+    }
+
     fn retains(&self) -> Result<bool, RpcError> {
         self.reader.read(|view, _| namespace::rewrite::retains_blocks(view))
     }
@@ -180,9 +203,13 @@ impl Upkeep {
         }
         *settled = None;
         let has_work = self.has_work(&map, &facts);
-        // The status needs a census too: for retained blocks, and to know whether files use an exposed code.
+        // The status needs a census too: for retained blocks, for those of unheard servers, and to know
+        // whether files use an exposed code.
         let is_exposed = |class| placement::exposure(&map, class).is_some();
-        let counts = has_work || inputs.retains || map.classes().into_iter().any(is_exposed);
+        let counts = has_work
+            || inputs.retains
+            || map.classes().into_iter().any(is_exposed)
+            || !self.unheard(&map).is_empty();
         let is_wanted = self.wants_census.swap(false, Relaxed);
         let census = match self.census() {
             None if is_wanted || counts => Some(self.count().await?),

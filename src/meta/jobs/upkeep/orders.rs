@@ -7,6 +7,7 @@ use indicatif::HumanBytes;
 
 use super::census::Census;
 use crate::placement::{self, Facts};
+use crate::types::snapshots::Snapshot;
 use crate::types::{
     ClusterMap, DataNode, Drain, Group, Layout, NodeId, NodeState, Orders, StorageClass, UpkeepStep,
 };
@@ -78,6 +79,23 @@ pub(super) fn explain(
         Err(without) if without != refusal => format!("{refusal}. Also, {note}"),
         Err(_) => refusal,
     }
+}
+
+/// What to add to a refusal that is due to stored blocks: the snapshots and the trash, if they keep some.
+pub(super) fn keepers(mut snapshots: Vec<Snapshot>, trash_len: u64) -> String {
+    const NAMED_MAX: usize = 3;
+    snapshots.retain(|snapshot| snapshot.kept_bytes > 0);
+    snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.kept_bytes));
+    let named = snapshots.iter().take(NAMED_MAX);
+    let mut keepers: Vec<String> =
+        named.map(|s| format!("the snapshot {}@{} ({})", s.path, s.name, HumanBytes(s.kept_bytes))).collect();
+    let more = snapshots.len().saturating_sub(NAMED_MAX);
+    keepers.extend((more > 0).then(|| format!("{more} more snapshots (see `pohmelfs snapshot ls`)")));
+    keepers.extend((trash_len > 0).then(|| format!("the trash ({})", HumanBytes(trash_len))));
+    if keepers.is_empty() {
+        return String::new();
+    }
+    format!(". Removed and overwritten bytes still count in {}", keepers.join(", "))
 }
 
 /// The groups that `class` lacks. Only servers that send reports may join these groups. A server that sends
@@ -185,4 +203,23 @@ fn policy(map: &ClusterMap, facts: &Facts, replica_count: Option<u8>, durable_mi
         placement::thin_out(map, facts, replica_count),
         UpkeepStep::SetPolicy { replica_count, durable_min },
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_the_snapshots_that_keep_most() {
+        let snapshot = |kept_bytes: u64| {
+            let mut snapshot = Snapshot::default();
+            (snapshot.path, snapshot.name, snapshot.kept_bytes) =
+                ("/a".into(), format!("s{kept_bytes}"), kept_bytes);
+            snapshot
+        };
+        assert_eq!(keepers(vec![snapshot(0)], 0), "");
+        let said = keepers([1, 4, 0, 2, 3].map(snapshot).into(), 9);
+        assert!(said.contains("in the snapshot /a@s4 (4 B), ") && !said.contains("@s1"), "{said}");
+        assert!(said.contains("1 more snapshots") && said.ends_with("the trash (9 B)"), "{said}");
+    }
 }

@@ -18,6 +18,7 @@ mod remains;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod watch;
 mod writer;
 
 use std::collections::VecDeque;
@@ -114,6 +115,7 @@ struct Shared {
     room: Notify,
     /// True while the disk is full and the writer waits for room.
     is_full: AtomicBool,
+    findings: Mutex<watch::Findings>,
     /// For tests: an extra delay of each sync, in milliseconds.
     #[cfg(test)]
     sync_delay: std::sync::atomic::AtomicU64,
@@ -300,6 +302,7 @@ impl Log {
             disk,
             room: Notify::new(),
             is_full: AtomicBool::new(false),
+            findings: Mutex::default(),
             #[cfg(test)]
             sync_delay: std::sync::atomic::AtomicU64::new(0),
             lock: Mutex::new(Some(lock)),

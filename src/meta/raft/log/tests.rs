@@ -521,3 +521,51 @@ fn golden_segments() {
     }
     crate::golden::check("log", samples);
 }
+
+/// Somebody makes room with `rm`, and the log goes on writing into a file without a name.
+#[tokio::test]
+async fn removed_files_are_written_again_with_all_their_entries() {
+    let top = TempDir::new().unwrap();
+    let dir = top.path().join("log");
+    let log = open(&dir, SMALL).unwrap();
+    append(&log, entries(0..40)).await;
+    fs::remove_file(&segments(&dir)[1]).unwrap();
+    log.look(false).await.unwrap();
+    assert_eq!(all(&open(image(&dir).path(), SMALL).unwrap()).await, entries(0..40));
+
+    fs::remove_dir_all(&dir).unwrap();
+    log.look(false).await.unwrap();
+    append(&log, entries(40..45)).await;
+    assert!(open(&dir, SMALL).is_err(), "the directory is locked again");
+    log.close();
+    assert_eq!(all(&open(&dir, SMALL).unwrap()).await, entries(0..45));
+}
+
+#[tokio::test]
+async fn a_look_finds_an_emptied_file_and_a_disk_that_takes_no_writes() {
+    let (disk, dir) = (Arc::new(MemoryDisk::new()), Path::new("/log"));
+    let log = Log::open(disk.clone(), dir, OPTIONS).unwrap();
+    append(&log, entries(0..3)).await;
+    disk.fail_below(&dir.join("probe"), Some(rustix::io::Errno::ROFS));
+    log.look(false).await.unwrap();
+    assert!(log.look(true).await.unwrap_err().to_string().contains("Read-only"));
+    disk.cut(&scan::path(dir, scan::FIRST_SEGMENT), 0);
+    assert!(log.look(false).await.unwrap_err().to_string().contains("emptied"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_waits_for_the_disk_is_a_flaw_until_it_ends() {
+    let disk = Arc::new(MemoryDisk::new());
+    disk.set_threads(false);
+    let log = Log::open(disk.clone(), Path::new("/log"), OPTIONS).unwrap();
+    disk.fail_below(Path::new("/log"), Some(rustix::io::Errno::NOSPC));
+    let waiting = async {
+        runtime::sleep(std::time::Duration::from_secs(1)).await;
+        assert_eq!(log.flaw(), None);
+        runtime::sleep(std::time::Duration::from_secs(9)).await;
+        assert!(log.flaw().unwrap().contains("has waited"));
+        disk.fail_below(Path::new("/log"), None);
+    };
+    tokio::join!(append(&log, entries(0..3)), waiting);
+    assert_eq!(log.flaw(), None);
+}

@@ -112,6 +112,7 @@ fn write_gathered(shared: &Shared, mut unlink: impl FnMut(Arc<Segment>)) -> bool
         std::mem::take(&mut state.queue)
     };
     shared.room.notify_waiters();
+    shared.findings.lock().writing.get_or_insert_with(runtime::now);
     let mut chunks = chunks.into_iter();
     while let Some(chunk) = chunks.next() {
         if let Err(chunk) = take(shared, chunk, &mut unsynced, &mut unlink) {
@@ -123,6 +124,7 @@ fn write_gathered(shared: &Shared, mut unlink: impl FnMut(Arc<Segment>)) -> bool
             return false;
         }
     }
+    shared.findings.lock().writing = None;
     true
 }
 
