@@ -26,7 +26,7 @@ use super::{Failure, Global};
 use crate::net::Channel;
 use crate::runtime;
 use crate::types::{
-    DataNode, Level, NodeAddress, NodeState, RestoreStep, Timestamp, codec, first_inode, floor_at,
+    DataNode, Level, NodeAddress, NodeState, RestoreStep, Timestamp, codec, first_inode, floor_at, floor_secs,
 };
 use crate::wire::RpcError;
 use crate::wire::dump::{RestoreProgress, RestoreRefusal};
@@ -41,6 +41,8 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest wait for a new cluster to raise its own format level, which it does soon after it was founded.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(15);
+/// The age that a dump is taken to have if its own time is wrong. A day of the floor has billions of ids.
+const UNKNOWN_AGE_SECS: i64 = 86_400;
 /// Pause after all servers were tried and none answered.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -58,6 +60,9 @@ pub(super) struct RestoreArgs {
     /// A file that `pohmelfs dump` made
     #[arg(value_name = "FILE")]
     file: PathBuf,
+    /// The clock of this machine is right, although the dump claims a later time
+    #[arg(long)]
+    trust_clock: bool,
     /// Print the outcome as JSON
     #[arg(long)]
     json: bool,
@@ -67,7 +72,7 @@ pub(super) async fn run(global: &Global, args: &RestoreArgs) -> Result<ExitCode,
     let servers = global.servers()?;
     let contents = Contents::verify(&args.file)?;
     let clock = runtime::wall_clock();
-    let floor = floor_of(&contents, clock, runtime::random_u64())?;
+    let floor = floor_of(&contents, clock, args.trust_clock, runtime::random_u64())?;
     let cluster = Cluster { channels: channels(&servers, global.key()?.as_ref()) };
     let into = cluster.fits(&contents).await?;
 
@@ -110,19 +115,38 @@ fn code(violations: &[String]) -> ExitCode {
 
 /// The lowest number for new ids after the restore: higher than any id that the dump's cluster can have used
 /// by now.
-fn floor_of(contents: &Contents, clock: Timestamp, dice: u64) -> Result<u64, Failure> {
+fn floor_of(contents: &Contents, clock: Timestamp, is_trusted: bool, dice: u64) -> Result<u64, Failure> {
     let taken = contents.header.stamp.taken;
     let (session, inode) =
         contents.superblock.as_ref().map_or((0, 0), |s| (s.next_session.0, s.next_inode.0));
-    let floor = floor_at(clock, dice).filter(|floor| *floor > session && first_inode(*floor) > inode);
-    floor.filter(|_| clock > taken).ok_or_else(|| {
-        Failure::new(format!(
+    if clock <= taken && !is_trusted {
+        return Err(Failure::new(format!(
             "the clock of this machine says {}, but the dump was made later, at {}: set the clock. New ids are taken from the \
-             clock, so that no id is used twice",
+             clock, so that no id is used twice. If this clock is right, and that of the dump was ahead, add --trust-clock",
             text::time(clock),
             text::time(taken)
+        )));
+    }
+    let age_secs = if clock > taken { clock.secs().saturating_sub(taken.secs()) } else { UNKNOWN_AGE_SECS };
+    floor_above((session, inode), clock, age_secs, dice).ok_or_else(|| {
+        Failure::new(format!(
+            "no ids can be made from the clock of this machine, which says {}: set it",
+            text::time(clock)
         ))
     })
+}
+
+/// A floor above the next session and inode of a dump. These ids are ahead of `clock` if a restore with a
+/// wrong clock has made them. The floor then rises from them with the age of the dump, as it otherwise does
+/// with the clock.
+fn floor_above((session, inode): (u64, u64), clock: Timestamp, age_secs: i64, dice: u64) -> Option<u64> {
+    let is_above = |floor: &u64| *floor > session && first_inode(*floor) > inode;
+    let by_clock = floor_at(clock, dice)?;
+    if is_above(&by_clock) {
+        return Some(by_clock);
+    }
+    let secs = floor_secs(session.max(inode.checked_mul(1 << 8)?)).checked_add(age_secs)?.checked_add(1)?;
+    floor_at(Timestamp::from_parts(secs, 0), dice).filter(is_above)
 }
 
 fn show(
@@ -269,9 +293,21 @@ mod tests {
         let taken = Timestamp::from_parts(1_800_000_000, 0);
         let stamp = DumpStamp { taken, ..DumpStamp::default() };
         let contents = Contents::new(Header { stamp, program: String::new() });
-        let at = |secs| floor_of(&contents, Timestamp::from_parts(secs, 0), 7);
+        let at = |secs| floor_of(&contents, Timestamp::from_parts(secs, 0), false, 7);
         let told = at(1_799_999_999).unwrap_err().message;
         assert!(told.contains("set the clock"), "{told}");
         assert_eq!(at(1_800_000_001).unwrap(), (1_800_000_001 << 24) + 7);
+        assert!(told.contains("--trust-clock"), "{told}");
+        let trusted = floor_of(&contents, Timestamp::from_parts(1_700_000_000, 0), true, 7);
+        assert_eq!(trusted.unwrap(), (1_700_000_000 << 24) + 7);
+    }
+
+    #[test]
+    fn ids_from_a_clock_that_was_ahead_do_not_stop_a_restore() {
+        let ahead = (1_900_000_000 << 24) + 5000;
+        let (ids, clock) =
+            ((ahead + 9, first_inode(ahead) + 200_000), Timestamp::from_parts(1_800_000_000, 0));
+        let [first, later] = [0, 60].map(|age_secs| floor_above(ids, clock, age_secs, 0).unwrap());
+        assert!(first > ids.0 && first_inode(first) > ids.1 && later == first + (60 << 24));
     }
 }

@@ -8,7 +8,7 @@ use std::path::Path;
 use super::state::{Frozen, State, StateConfig};
 use super::{StoreError, raft};
 use crate::namespace;
-use crate::runtime::disk::RealDisk;
+use crate::runtime::{self, disk::RealDisk};
 use crate::types::DumpStamp;
 
 /// The state that a directory holds.
@@ -35,8 +35,9 @@ pub fn salvage(directory: &Path, scratch: &Path) -> Result<Salvaged, StoreError>
         notes.push("use the directory of another metadata server, or an earlier dump".into());
         return Err(failed(format!("it holds no complete state; {}", notes.join("; "))));
     };
-    // The dump is as old as its last change, however long the server has been stopped.
-    let stamp =
-        DumpStamp { cluster: superblock.cluster, index, taken: superblock.newest, tally: frozen.tally() };
+    // The dump is as old as its last change, however long the server has been stopped. But the time of that
+    // change is in the future if a clock was ever ahead.
+    let taken = superblock.newest.min(runtime::wall_clock());
+    let stamp = DumpStamp { cluster: superblock.cluster, index, taken, tally: frozen.tally() };
     Ok(Salvaged { frozen, stamp, notes })
 }
