@@ -157,6 +157,7 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
 /// Exceptions: (file, word, reason). A reviewer checks each.
 const ALLOWED: &[(&str, &str, &str)] = &[
     ("src/cli/logging.rs", "SystemTime", "the library of the log writes the time of its other lines so"),
+    ("src/cli/log_queue.rs", "std::thread", "a write to the log may block, and needs no runtime"),
     ("src/s3/server.rs", "tokio::net", "a gateway never runs in a simulation"),
     ("src/mount/ending.rs", "tracing", "it wraps a field, and logs nothing"),
 ];

@@ -3,9 +3,9 @@
 use std::fs::OpenOptions;
 use std::io::{self, IsTerminal, Write};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tracing_subscriber::EnvFilter;
@@ -13,6 +13,10 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime, SystemTime};
 
 use super::Global;
+use super::log_queue::Queue;
+
+/// The lines on their way into the log of this process.
+static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
 
 /// Format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -37,9 +41,20 @@ struct Output {
 }
 
 impl Output {
-    fn new(to: impl Write + Send + 'static, format: Format) -> Arc<Mutex<Self>> {
-        let (to, reason) = (Box::new(to), String::new());
-        Arc::new(Mutex::new(Self { to, format, lost_count: 0, reason, is_cut: false }))
+    fn new(to: impl Write + Send + 'static, format: Format) -> Self {
+        Self { to: Box::new(to), format, lost_count: 0, reason: String::new(), is_cut: false }
+    }
+
+    /// Writes a line, or counts it as lost. `dropped_count` lines before it have found the queue full.
+    fn take(&mut self, dropped_count: u64, line: &[u8]) {
+        if dropped_count > 0 {
+            self.lost_count += dropped_count;
+            self.reason = "its reader had stalled".into();
+        }
+        if let Err(error) = self.line(line) {
+            self.lost_count += 1;
+            self.reason = error.to_string();
+        }
     }
 
     /// Writes all of `bytes`. After an error, a part of them may have been written.
@@ -90,15 +105,11 @@ impl Output {
 }
 
 /// Writer of one log line; `tracing` hands over each line in one call.
-struct Line(Arc<Mutex<Output>>);
+struct Line(Arc<Queue>);
 
 impl Write for Line {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let mut output = self.0.lock();
-        if let Err(error) = output.line(line) {
-            output.lost_count += 1;
-            output.reason = error.to_string();
-        }
+        self.0.push(line);
         Ok(line.len())
     }
 
@@ -130,7 +141,7 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
         None => format!("{level},{QUIET}"),
     };
     let filter = EnvFilter::try_new(&directives).map_err(|e| format!("--log {directives}: {e}"))?;
-    let (output, ansi) = match file {
+    let (mut output, ansi) = match file {
         None => (Output::new(super::progress::Stderr, global.log_format), io::stderr().is_terminal()),
         Some(path) => {
             let opened = OpenOptions::new().create(true).append(true).open(path);
@@ -140,7 +151,8 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
     };
     // The subscriber would report its own errors to standard error, and panic if that cannot be written.
     let log = tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false);
-    let log = log.with_writer(move || Line(output.clone()));
+    let queue = QUEUE.get_or_init(|| Queue::new(move |dropped_count, line| output.take(dropped_count, line)));
+    let log = log.with_writer(move || Line(queue.clone()));
     match global.log_format {
         Format::Text => log.with_ansi(ansi).init(),
         Format::Json => log.json().flatten_event(true).init(),
@@ -159,6 +171,11 @@ pub(super) fn start_to(global: &Global, level: &str, file: Option<&Path>) -> Res
     Ok(())
 }
 
+/// Waits until the log has all its lines. False if its reader has not taken them within `patience`.
+pub(super) fn flush(patience: Duration) -> bool {
+    QUEUE.get().is_none_or(|queue| queue.flush(patience))
+}
+
 /// Raises the soft limit of open files to the hard limit. A data server keeps a file open for each block in
 /// use: one busy client needs more than 1,024, the usual soft limit.
 pub(super) fn raise_file_limit() {
@@ -173,6 +190,8 @@ pub(super) fn raise_file_limit() {
 
 #[cfg(test)]
 mod tests {
+    use parking_lot::Mutex;
+
     use super::*;
 
     /// A disk with `room` bytes left.
@@ -204,8 +223,8 @@ mod tests {
         let (room, held) = (Arc::new(Mutex::new(usize::MAX)), Arc::new(Mutex::new(Vec::new())));
         for format in [Format::Text, Format::Json] {
             held.lock().clear();
-            let output = Output::new(Disk { room: room.clone(), held: held.clone() }, format);
-            let log = |line: &str| Line(output.clone()).write_all(format!("{line}\n").as_bytes()).unwrap();
+            let mut output = Output::new(Disk { room: room.clone(), held: held.clone() }, format);
+            let mut log = |line: &str| output.take(0, format!("{line}\n").as_bytes());
             log("before");
             *room.lock() = 2;
             (0..3).for_each(|_| log("lost"));

@@ -29,6 +29,7 @@ mod help;
 mod interrupt;
 mod keys;
 mod locate;
+mod log_queue;
 mod logging;
 mod machine;
 mod manual;
@@ -299,10 +300,13 @@ pub fn main() -> ExitCode {
         Some(args) => Cli::parse_from(std::iter::once("pohmelfs".into()).chain(args)),
         None => help::parse(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit()),
     };
-    match run(cli) {
+    let ended = run(cli);
+    // A server or a mount must end even if nobody reads its log.
+    let is_read = logging::flush(std::time::Duration::from_secs(2));
+    match ended {
         Ok(code) => code,
         Err(failure) => {
-            if !failure.message.is_empty() {
+            if is_read && !failure.message.is_empty() {
                 text::complain(&failure.message);
             }
             ExitCode::from(failure.code)
@@ -366,7 +370,10 @@ fn tool(
 ) -> Result<ExitCode, Failure> {
     logging::start(global, "warn").map_err(Failure::usage)?;
     logging::raise_file_limit();
-    run_to_end(runtime(global)?, progress::showing(Box::pin(command)))
+    let ended = run_to_end(runtime(global)?, progress::showing(Box::pin(command)));
+    // The reader of a command's messages may be a pager.
+    logging::flush(std::time::Duration::MAX);
+    ended
 }
 
 /// Runs a command and returns without waiting for background work that the command did not await.

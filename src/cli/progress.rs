@@ -47,7 +47,11 @@ pub(super) struct Stderr;
 
 impl io::Write for Stderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        aside(|| io::stderr().write(bytes))
+        if is_watched() {
+            return aside(|| io::stderr().write(bytes));
+        }
+        // A pipe may stay full for long, so hold no lock that others need to print.
+        Ok(rustix::io::write(io::stderr(), bytes)?)
     }
 
     fn flush(&mut self) -> io::Result<()> {

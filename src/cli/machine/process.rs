@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal};
 
-use crate::cli::signals::Stop;
+use crate::cli::signals::{PARENT_ENDED, Stop};
 use crate::cli::{Failure, Global, health, logging};
 use crate::config::{Part, Server};
 use crate::{http, runtime};
@@ -30,9 +30,9 @@ pub(super) fn this_program() -> Command {
     command
 }
 
-/// In the child: asks the kernel for a SIGTERM when `parent` ends.
+/// In the child: asks the kernel for a signal when `parent` ends.
 pub(in crate::cli) fn end_with(parent: i32) -> Result<(), Failure> {
-    rustix::process::set_parent_process_death_signal(Some(Signal::TERM))
+    rustix::process::set_parent_process_death_signal(Some(PARENT_ENDED))
         // Name the process. Otherwise top(1) would show it as `exe`.
         .and_then(|()| rustix::thread::set_name(c"pohmelfs"))
         .map_err(|e| Failure::new(format!("cannot make this server stop when process {parent} ends: {e}")))?;
