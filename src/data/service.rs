@@ -29,6 +29,8 @@ const REQUEST_META_MAX: u32 = 256 << 10;
 /// Number of blocks that a deep verification reads in one store call. Other requests have their turn between
 /// two calls.
 const DEEP_BATCH: usize = 8;
+/// The same for a verification that only looks whether the files exist.
+const SHALLOW_BATCH: usize = 256;
 
 /// Returns two limits for a request of this `kind`, in bytes: one for the encoded message, one for the
 /// payload.
@@ -224,7 +226,7 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     // report a deleted replica as good.
     let marked = core.marked.lock().clone();
     let mut states = Vec::with_capacity(blocks.len());
-    let batch_len = if deep { DEEP_BATCH } else { BLOCKS_MAX };
+    let batch_len = if deep { DEEP_BATCH } else { SHALLOW_BATCH };
     for batch in blocks.chunks(batch_len) {
         let batch = batch.to_vec();
         let (found, to_fetch) = core.with_store("verify", move |store| look(store, &batch, deep)).await;
@@ -246,6 +248,9 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
     let mut to_fetch = store.distrust_failed();
     let state = |block: &BlockRef| {
         let was_known = store.is_corrupt(block.id);
+        if !deep {
+            store.look_for_files(block.id);
+        }
         let state = replica_state(store, block, deep);
         // A missing replica calls for a fetch, just as a damaged replica does. The block's writer may have
         // skipped this server, and nobody may have noticed until now.

@@ -298,3 +298,34 @@ async fn a_damaged_log_is_never_taken_for_a_shorter_one() {
     cluster.ready().await;
     cluster.same_state().await;
 }
+
+/// The cluster stays degraded while anything refers to a lost block, so `check` must name all that does.
+#[tokio::test(flavor = "multi_thread")]
+async fn check_follows_deleted_blocks_into_the_trash_and_snapshots() {
+    let cluster = Cluster::start(1, 1).await;
+    cluster.at_newest_level().await;
+    let run = |line: &str| {
+        let out = cluster.command(&Vec::from_iter(line.split(' ')));
+        assert!(out.status.success(), "{line}: {out:?}");
+    };
+    ["fs mkdir /a /b /b/sub", "trash set /a --keep 1d"].into_iter().for_each(run);
+    let client = cluster.client().await;
+    for path in ["/a/thesis", "/b/sub/ledger"] {
+        write_file(&client, path, content_of(path, 100_000).into()).await.unwrap();
+    }
+    client.close().await;
+    ["snapshot create /b monday", "snapshot create /b tuesday"].into_iter().for_each(run);
+    files(&cluster.data()[0].dir.join("blocks")).iter().for_each(|file| std::fs::remove_file(file).unwrap());
+    let names = |wanted: &[&str]| {
+        let said = String::from_utf8(cluster.command(&["check"]).stdout).unwrap();
+        assert!(wanted.iter().all(|words| said.contains(words)), "{said}");
+    };
+    names(&["file /a/thesis: some", "2 blocks lost"]);
+    run("fs rm /a/thesis /b/sub/ledger");
+    names(&["/a/thesis in the trash", "/b/sub/ledger in the snapshot /b@monday", "/b@tuesday"]);
+    ["trash empty /a", "snapshot rm /b@monday", "snapshot rm /b@tuesday"].into_iter().for_each(run);
+    until("a clean check", async || {
+        cluster.command(&["check"]).status.success().then_some(()).ok_or(String::new())
+    })
+    .await;
+}

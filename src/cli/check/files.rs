@@ -1,10 +1,19 @@
-//! Finds the files that have bytes in certain blocks. No index leads from a block to its files, so the search
-//! walks the whole tree. The check starts this search only after it has found damage.
+//! Finds what refers to certain blocks: files, items of the trash, and files in snapshots. No index leads
+//! from a block to its files, so the search walks trees. The check starts it only after it has found damage.
+//!
+//! Holds: a block that cannot be read is traced to at least one file if the caller may list one, and that
+//! file is named with every snapshot in which it has the block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::{Client, ClientError};
-use crate::types::{BlockId, ExtentSource, FileKind, FsError, InodeId, ROOT_INODE};
+use crate::types::snapshots::Snapshot;
+use crate::types::{
+    BlockId, Cookie, Extent, ExtentSource, FileKind, FsError, InodeId, Query, QueryReply, ROOT_INODE,
+};
+
+/// Entries or extents that one question to a snapshot asks for.
+const PAGE: u32 = 1000;
 
 /// How bad the state of a block is; the worst comes last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,59 +24,174 @@ pub(super) enum Harm {
     Unreadable,
 }
 
-/// The paths of the files that use any of `blocks`, each with the harm of its worst block. Returns at most
-/// `max` paths for each kind of harm.
+/// What refers to harmed blocks.
+#[derive(Debug, Default)]
+pub(super) struct Holders {
+    /// The paths of files, by the harm of their worst block.
+    pub(super) files: BTreeMap<Harm, Vec<Vec<u8>>>,
+    /// Removed or earlier files with bytes that cannot be read: the snapshot as `DIR@NAME`, or none for the
+    /// trash, and the path that the file had.
+    pub(super) kept: Vec<(Option<String>, Vec<u8>)>,
+    /// The number of blocks that cannot be read, and for which nothing was found.
+    pub(super) untraced_count: usize,
+}
+
+/// Returns at most `max` paths for each kind of harm, and as many kept files.
 pub(super) async fn find(
     client: &Client,
     blocks: &BTreeMap<BlockId, Harm>,
     max: usize,
-) -> Result<BTreeMap<Harm, Vec<Vec<u8>>>, ClientError> {
-    let mut found: BTreeMap<Harm, Vec<Vec<u8>>> = BTreeMap::new();
-    let mut dirs = vec![(ROOT_INODE, Vec::new())];
-    while let Some((dir, path)) = dirs.pop() {
-        let mut entries = client.readdir_at(dir, false);
-        while let Some(entry) = unless_hidden(entries.next().await)? {
-            let path = [&path, &b"/"[..], entry.name.as_bytes()].concat();
-            if entry.kind == FileKind::Dir {
-                dirs.push((entry.inode, path));
-            } else if entry.kind == FileKind::File
-                && let Some(harm) = unless_hidden(harm_of(client, entry.inode, blocks).await)?
+) -> Result<Holders, ClientError> {
+    let lost = blocks.iter().filter(|(_, harm)| **harm == Harm::Unreadable).map(|(id, _)| *id);
+    let (untraced, suspects, found) = (lost.collect(), BTreeSet::new(), Holders::default());
+    let mut search = Search { client, blocks, max, untraced, suspects, found };
+    let has_lost = !search.untraced.is_empty();
+    search.files().await?;
+    if has_lost {
+        unless_hidden(search.trash().await)?;
+        let snapshots = unless_hidden(client.all_snapshots().await)?.unwrap_or_default();
+        for snapshot in &snapshots {
+            search.trace_in(snapshot).await?;
+        }
+        for snapshot in &snapshots {
+            unless_hidden(search.name_in(snapshot).await)?;
+        }
+    }
+    Ok(Holders { untraced_count: search.untraced.len(), ..search.found })
+}
+
+struct Search<'a> {
+    client: &'a Client,
+    blocks: &'a BTreeMap<BlockId, Harm>,
+    max: usize,
+    /// The unreadable blocks that no file has had so far.
+    untraced: BTreeSet<BlockId>,
+    /// Up to `max` files that have had an unreadable block.
+    suspects: BTreeSet<InodeId>,
+    found: Holders,
+}
+
+impl Search<'_> {
+    async fn files(&mut self) -> Result<(), ClientError> {
+        let (client, mut dirs) = (self.client, vec![(ROOT_INODE, Vec::new())]);
+        while let Some((dir, path)) = dirs.pop() {
+            let mut entries = client.readdir_at(dir, false);
+            while let Some(entry) = unless_hidden(entries.next().await)?.flatten() {
+                let path = [&path, &b"/"[..], entry.name.as_bytes()].concat();
+                if entry.kind == FileKind::Dir {
+                    dirs.push((entry.inode, path));
+                } else if entry.kind == FileKind::File
+                    && let Some(harm) = self.harm_of(None, entry.inode).await?
+                {
+                    let paths = self.found.files.entry(harm).or_default();
+                    paths.extend((paths.len() < self.max).then_some(path));
+                }
+            }
+        }
+        self.found.files.values_mut().for_each(|paths| paths.sort());
+        Ok(())
+    }
+
+    async fn trash(&mut self) -> Result<(), ClientError> {
+        for item in self.client.trash("/").await?.into_iter().filter(|item| item.kind == FileKind::File) {
+            if self.harm_of(None, item.inode).await? == Some(Harm::Unreadable) {
+                self.keep(None, item.path);
+            }
+        }
+        Ok(())
+    }
+
+    /// Walks a snapshot for as long as some block is untraced. Walking all of them could take days.
+    async fn trace_in(&mut self, snapshot: &Snapshot) -> Result<(), ClientError> {
+        let mut pages = vec![(snapshot.dir, Cookie::default())];
+        while let Some((inode, after)) = pages.pop().filter(|_| !self.untraced.is_empty()) {
+            let query = Query::ReadDir { inode, after, limit: PAGE, with_attrs: false };
+            let (entries, end) = match unless_hidden(self.client.query_at(snapshot.number, query).await)? {
+                Some(QueryReply::Page { entries, end }) => (entries, end),
+                Some(other) => return Err(ClientError::Protocol(format!("{other:?} in answer to ReadDir"))),
+                None => continue,
+            };
+            pages.extend(entries.last().filter(|_| !end).map(|last| (inode, last.cookie)));
+            for entry in entries {
+                if entry.kind == FileKind::Dir {
+                    pages.push((entry.inode, Cookie::default()));
+                } else if entry.kind == FileKind::File {
+                    self.harm_of(Some(snapshot), entry.inode).await?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the suspects that have an unreadable block in a snapshot.
+    async fn name_in(&mut self, snapshot: &Snapshot) -> Result<(), ClientError> {
+        let room = self.max.saturating_sub(self.found.kept.len());
+        let inodes: Vec<InodeId> = self.suspects.iter().copied().filter(|_| room > 0).collect();
+        for (inode, paths) in inodes.iter().zip(self.client.paths_at(snapshot.number, &inodes).await?) {
+            if let Some(names) = paths.first()
+                && self.harm_of(Some(snapshot), *inode).await? == Some(Harm::Unreadable)
             {
-                let paths = found.entry(harm).or_default();
-                paths.extend((paths.len() < max).then_some(path));
+                let top = snapshot.path.trim_end_matches('/').as_bytes();
+                let path: Vec<&[u8]> = [top].into_iter().chain(names.iter().map(|n| n.as_bytes())).collect();
+                self.keep(Some(format!("{}@{}", snapshot.path, snapshot.name)), path.join(&b'/'));
             }
         }
+        Ok(())
     }
-    found.values_mut().for_each(|paths| paths.sort());
-    Ok(found)
-}
 
-async fn harm_of(
-    client: &Client,
-    file: InodeId,
-    blocks: &BTreeMap<BlockId, Harm>,
-) -> Result<Option<Harm>, ClientError> {
-    let (mut worst, mut offset) = (None, 0);
-    loop {
-        let page = client.extents_page(file, offset, u64::MAX - offset).await?;
-        for extent in &page.extents {
-            if let ExtentSource::Block { block, .. } = &extent.source {
-                worst = worst.max(blocks.get(&block.id).copied());
+    fn keep(&mut self, snapshot: Option<String>, path: Vec<u8>) {
+        if self.found.kept.len() < self.max {
+            self.found.kept.push((snapshot, path));
+        }
+    }
+
+    /// The harm of the worst block of a file, as it is now or in a snapshot.
+    async fn harm_of(&mut self, at: Option<&Snapshot>, file: InodeId) -> Result<Option<Harm>, ClientError> {
+        let (mut worst, mut offset) = (None, 0);
+        while let Some((extents, end)) = unless_hidden(self.extents(at, file, offset).await)? {
+            for extent in &extents {
+                if let ExtentSource::Block { block, .. } = &extent.source {
+                    worst = worst.max(self.blocks.get(&block.id).copied());
+                    self.untraced.remove(&block.id);
+                }
+                offset = extent.end();
             }
-            offset = extent.end();
+            if end || extents.is_empty() {
+                break;
+            }
         }
-        if page.end || page.extents.is_empty() {
-            return Ok(worst);
+        if worst == Some(Harm::Unreadable) && self.suspects.len() < self.max {
+            self.suspects.insert(file);
+        }
+        Ok(worst)
+    }
+
+    async fn extents(
+        &self,
+        at: Option<&Snapshot>,
+        inode: InodeId,
+        offset: u64,
+    ) -> Result<(Vec<Extent>, bool), ClientError> {
+        let len = u64::MAX - offset;
+        let Some(snapshot) = at else {
+            return self.client.extents_page(inode, offset, len).await.map(|page| (page.extents, page.end));
+        };
+        match self
+            .client
+            .query_at(snapshot.number, Query::Extents { inode, offset, len, limit: PAGE })
+            .await?
+        {
+            QueryReply::Extents { extents, end, .. } => Ok((extents, end)),
+            other => Err(ClientError::Protocol(format!("{other:?} in answer to Extents"))),
         }
     }
 }
 
-/// Skips entries that were removed during the walk, and entries that the user may not list.
-fn unless_hidden<T>(result: Result<Option<T>, ClientError>) -> Result<Option<T>, ClientError> {
+/// Skips what was removed during the walk, what the user may not list, and what older servers do not have.
+fn unless_hidden<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    let is_hidden = |error| matches!(error, FsError::NotFound | FsError::Stale | FsError::Denied);
     match result {
-        Err(error) if matches!(error.fs(), Some(FsError::NotFound | FsError::Stale | FsError::Denied)) => {
-            Ok(None)
-        }
-        other => other,
+        Err(error) if error.fs().is_some_and(is_hidden) || error.is_unknown_to_servers() => Ok(None),
+        other => other.map(Some),
     }
 }

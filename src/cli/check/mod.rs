@@ -19,7 +19,7 @@ use futures::stream;
 use indicatif::ProgressBar;
 use serde_json::json;
 
-use self::files::Harm;
+use self::files::{Harm, Holders};
 use super::connect::connect;
 use super::text::{self, Out};
 use super::{Failure, Global};
@@ -81,8 +81,8 @@ struct Report {
     problem_count: u64,
     problems: Vec<String>,
     harmed: BTreeMap<BlockId, Harm>,
-    /// Paths of the files that use the blocks in `harmed`.
-    files: BTreeMap<Harm, Vec<Vec<u8>>>,
+    /// What refers to the blocks in `harmed`.
+    holders: Holders,
 }
 
 impl Report {
@@ -114,7 +114,7 @@ impl Report {
     }
 
     fn files(&self) -> impl Iterator<Item = (Harm, &[u8])> {
-        self.files.iter().flat_map(|(harm, paths)| paths.iter().map(|path| (*harm, &path[..])))
+        self.holders.files.iter().flat_map(|(harm, paths)| paths.iter().map(|path| (*harm, &path[..])))
     }
 }
 
@@ -132,6 +132,12 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
     if args.json {
         let file = |(harm, path)| {
             let mut file = json!({ "readable": harm != Harm::Unreadable });
+            text::put_path(&mut file, path);
+            file
+        };
+        let kept = |(snapshot, path): &(Option<String>, Vec<u8>)| {
+            let mut file =
+                json!({ "in": if snapshot.is_some() { "snapshot" } else { "trash" }, "snapshot": snapshot });
             text::put_path(&mut file, path);
             file
         };
@@ -154,6 +160,7 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
             "problem_count": report.problem_count,
             "problems": report.problems,
             "files": report.files().map(file).collect::<Vec<_>>(),
+            "kept_files": report.holders.kept.iter().map(kept).collect::<Vec<_>>(),
         }))?;
         return out.end();
     }
@@ -167,6 +174,7 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
         let what = if harm == Harm::Unreadable { "some bytes cannot be read" } else { "a replica is bad" };
         writeln!(out, "file {}: {what}", text::shown(path))?;
     }
+    show_kept(&report.holders, &mut out)?;
     if let Report { snapshot_count: count @ 1.., kept_records, kept_bytes, .. } = *report {
         writeln!(out, "{count} snapshots keep {kept_records} records and {}", text::size(kept_bytes, false))?;
     }
@@ -189,6 +197,34 @@ fn show(report: &Report, args: &CheckArgs) -> Result<(), Failure> {
         )?;
     }
     out.end()
+}
+
+/// Says what else keeps blocks that cannot be read. The cluster is degraded for as long as anything does.
+fn show_kept(holders: &Holders, out: &mut Out) -> Result<(), Failure> {
+    for (snapshot, path) in &holders.kept {
+        let place = snapshot.as_ref().map_or("the trash".into(), |name| format!("the snapshot {name}"));
+        writeln!(
+            out,
+            "{} in {}: some bytes cannot be read",
+            text::shown(path),
+            text::shown(place.as_bytes())
+        )?;
+    }
+    if !holders.kept.is_empty() {
+        writeln!(
+            out,
+            "if no server brings these bytes back, give them up with `pohmelfs trash empty PATH` and `pohmelfs snapshot rm DIR@NAME`"
+        )?;
+    }
+    if holders.untraced_count > 0 {
+        writeln!(
+            out,
+            "{} unreadable blocks are in no file that this user may list. If that is root, they belong to removed files \
+             that are still open, or are retained for dumps until two more runs of `pohmelfs dump FILE`",
+            holders.untraced_count
+        )?;
+    }
+    Ok(())
 }
 
 async fn count_snapshots(client: &Client, report: &mut Report) -> Result<(), ClientError> {
@@ -244,8 +280,8 @@ async fn check(client: &Client, deep: bool) -> Result<Report, ClientError> {
     }
     bar.finish_and_clear();
     if !report.harmed.is_empty() {
-        match files::find(client, &report.harmed, LISTED_MAX).await {
-            Ok(files) => report.files = files,
+        match Box::pin(files::find(client, &report.harmed, LISTED_MAX)).await {
+            Ok(holders) => report.holders = holders,
             Err(error) => report.problem(format!("the files of these blocks cannot be listed: {error}")),
         }
     }

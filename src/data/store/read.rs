@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::directory::BLOCK_PATIENCE;
 use super::error::{CopyFault, StoreError};
 use super::index::{DirectorySet, Entry};
 use super::status::count;
@@ -104,6 +105,25 @@ impl BlockStore {
         let entry = self.index.lock().get(id).ok_or(StoreError::NotFound(id))?;
         count(&self.counters.verify_count, 1);
         self.repair_locked(id, entry)
+    }
+
+    /// Looks whether the files of a block still exist, and reads none of them. A missing one counts as a bad
+    /// copy.
+    pub(crate) fn look_for_files(&self, id: BlockId) {
+        let Some(entry) = self.index.lock().get(id) else { return };
+        let (block, mut is_gone) = (entry.block(id), false);
+        for (index, copy) in self.holders(entry.copies & !entry.bad).filter(|(_, copy)| copy.takes_writes()) {
+            let open = copy.with_files(BLOCK_PATIENCE, move |files| {
+                files.disk.open(&files.block_path(&block)).map(drop)
+            });
+            if open.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
+                self.note_bad(id, index, CopyFault::Missing);
+                is_gone = true;
+            }
+        }
+        if is_gone && !self.is_corrupt(id) {
+            self.repair(id);
+        }
     }
 
     /// The directories with a copy, in the order in which a read tries them. Copies known to be bad come
