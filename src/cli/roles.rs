@@ -1,18 +1,18 @@
 //! One small trait for metadata servers and data servers, so that one loop runs both.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
-use crate::config::{DataConfig, Founding, MetaConfig};
-use crate::data::DataServer;
+use crate::config::{DataConfig, Founding, MetaConfig, STATE_DIRECTORY};
+use crate::data::{self, DataServer};
 use crate::meta::MetaServer;
 use crate::net::Key;
 use crate::runtime;
-use crate::runtime::disk::RealDisk;
+use crate::runtime::disk::{Disk, RealDisk};
 use crate::wire::status::StatusSource;
 
 /// A running server.
@@ -70,10 +70,22 @@ impl Role for MetaServer {
 
 /// Starts a data server. An error says what happened and what to do.
 pub(super) fn start_data(
-    config: DataConfig,
+    mut config: DataConfig,
+    founding: Founding,
     key: Option<Key>,
 ) -> BoxFuture<'static, Result<Box<dyn Role>, String>> {
     async move {
+        // Any other missing parent of a directory may stand for a disk that is not mounted.
+        if config.directories.iter().any(|directory| directory.parent() == Some(Path::new(STATE_DIRECTORY))) {
+            let made =
+                runtime::blocking("make state directory", || RealDisk.make_dirs(Path::new(STATE_DIRECTORY)));
+            made.await.map_err(|e| {
+                format!("cannot make {STATE_DIRECTORY}: {e}; make it for the user of this server")
+            })?;
+        }
+        if let Some(step) = founding.node_step {
+            config.node = data::succeeding_id(&config, key.clone(), step).await.0;
+        }
         // This path leads to the running program even after its file was replaced by a newer one.
         let program = PathBuf::from("/proc/self/exe");
         let server = DataServer::start_kept(program, config, key).await.map_err(|e| e.to_string())?;

@@ -63,7 +63,9 @@ pub(super) fn meta(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failur
 pub(super) fn data(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failure> {
     start_log(global)?;
     let config = config::load_data(&source(args)).map_err(Failure::usage)?;
-    serve_as!(ServerRole::Data, roles::start_data, config, global, args)
+    let founding = config::Founding::load(&source(args)).map_err(Failure::usage)?;
+    let start = move |config, key| roles::start_data(config, founding, key);
+    serve_as!(ServerRole::Data, start, config, global, args)
 }
 
 /// For tests of mixed clusters: with `POHMELFS_PRETEND=VERSION,LEVEL-LEVEL,PROTOCOL-PROTOCOL` a metadata

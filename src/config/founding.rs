@@ -1,5 +1,6 @@
-//! The table `[founding]`: settings that a cluster takes once. From then on, commands change them.
+//! The table `[founding]`: settings that count only once, for a new cluster or a new server.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::load::Source;
@@ -12,6 +13,9 @@ use super::{ConfigError, units};
 pub struct Founding {
     /// For how long the trash of the root directory keeps what is removed.
     pub trash: Option<Duration>,
+    /// A data server with empty directories adds this to its id for as long as that id belongs to a removed
+    /// server.
+    pub node_step: Option<NonZeroU64>,
 }
 
 impl Founding {
@@ -27,9 +31,15 @@ impl Founding {
     pub(super) fn of(file: &File) -> Result<Self, ConfigError> {
         let mut founding = Self::default();
         for (key, value) in file.founding().into_iter().flatten() {
+            if key == "node_step" {
+                let step = value.as_integer().and_then(|step| NonZeroU64::new(u64::try_from(step).ok()?));
+                let wrong = || ConfigError::Read(format!("[{FOUNDING}] node_step must be a number above 0"));
+                founding.node_step = Some(step.ok_or_else(wrong)?);
+                continue;
+            }
             if key != "trash" {
                 return Err(ConfigError::Read(format!(
-                    "[{FOUNDING}] has no key `{key}`: its only key is `trash`"
+                    "[{FOUNDING}] has no key `{key}`: its keys are `trash` and `node_step`"
                 )));
             }
             let wrong = || {
@@ -43,8 +53,9 @@ impl Founding {
     /// The text of the table; empty if it sets nothing.
     #[must_use]
     pub fn to_toml(self) -> String {
-        self.trash
-            .map(|keep| format!("\n[{FOUNDING}]\ntrash = \"{}\"\n", units::period_text(keep)))
-            .unwrap_or_default()
+        let trash = self.trash.map(|keep| format!("trash = \"{}\"\n", units::period_text(keep)));
+        let keys: String =
+            trash.into_iter().chain(self.node_step.map(|step| format!("node_step = {step}\n"))).collect();
+        if keys.is_empty() { keys } else { format!("\n[{FOUNDING}]\n{keys}") }
     }
 }

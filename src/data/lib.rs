@@ -41,6 +41,7 @@ mod shift;
 mod skipped;
 mod status;
 pub mod store;
+mod succession;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -51,3 +52,5 @@ mod worker;
 #[doc(hidden)]
 pub use self::core::REMOVED;
 pub use server::{DataServer, StartError};
+#[doc(hidden)]
+pub use succession::succeeding_id;

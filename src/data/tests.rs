@@ -479,3 +479,27 @@ async fn an_unreachable_data_server_is_reported_by_the_others() {
     first.stop().await;
     fake.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn empty_directories_succeed_a_removed_server_and_others_keep_their_id() {
+    let (place, step) = (tempfile::tempdir().unwrap(), 1000.try_into().unwrap());
+    let mut fake = Fake::start(0xc1).await;
+    let config = config(101, place.path(), &[&fake.address]);
+    let id = async || super::succeeding_id(&config, None, step).await.0;
+    let wipe = || std::fs::remove_dir_all(&config.directories[0]).unwrap();
+    for own in [101, 1101] {
+        assert_eq!(id().await, own);
+        let start =
+            async || DataServer::start(crate::config::DataConfig { node: own, ..config.clone() }).await;
+        let server = start().await.unwrap();
+        fake.heartbeat().await;
+        server.stop().await;
+        wipe();
+        assert_eq!(id().await, own, "a new disk takes the place of a lost one");
+        start().await.unwrap().stop().await;
+        fake.namespace.lock().map.data.get_mut(&node(own)).unwrap().state = NodeState::Removed;
+        assert_eq!(id().await, own, "a restart does not undo a removal");
+        wipe();
+    }
+    fake.tasks.stop().await;
+}

@@ -104,6 +104,9 @@ fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<St
         files::write(path, machine, args.founding())?;
         commands += &format!("  pohmelfs serve --config {}\n", files::quoted(path));
     }
+    let disks = args.data_dirs.iter().filter(|disk| *disk != Path::new(STATE_DIRECTORY));
+    commands
+        .extend(disks.map(|disk| format!("Each host needs the directory {} first.\n", files::quoted(disk))));
     commands +=
         &format!("\nThen, on any machine:\n  pohmelfs mount --cluster {}", machines[0].cluster().join(","));
     if args.no_keys {

@@ -90,10 +90,12 @@ impl BlockStore {
         self.directories.iter().map(|directory| directory.aside.lock().count()).sum()
     }
 
-    /// Deletes the blocks that have been set aside for long enough, and those that take up the reserve.
+    /// Deletes the blocks that have been set aside for long enough, and those that leave less than twice the
+    /// reserve free. The reserve is meant for metadata servers on the same disk, which ask for room at twice
+    /// their own.
     pub(crate) fn expire_aside(&self, now: Instant, clock: Timestamp) {
         for directory in self.directories.iter().filter(|directory| directory.takes_writes()) {
-            directory.make_room();
+            directory.make_room(self.config.reserve_bytes);
             for _ in 0..BATCH {
                 if directory.delete_aside(|aside| aside.pop_expired(now, clock)).is_none() {
                     break;

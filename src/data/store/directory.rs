@@ -430,7 +430,7 @@ impl Directory {
         self.files.pending_bytes.fetch_add(len, Relaxed);
         self.given_bytes.fetch_add(len, Relaxed);
         let pending = Pending { files: self.files.clone(), len };
-        self.make_room();
+        self.make_room(0);
         let (head, data) = (head.clone(), data.clone());
         self.crew.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data, replaces))
     }
@@ -559,12 +559,13 @@ impl Directory {
     }
 
     /// Deletes as many blocks that are set aside as the reserve and the unfinished writes need.
-    pub(super) fn make_room(&self) {
+    /// `more` further bytes are left free too.
+    pub(super) fn make_room(&self, more: u64) {
         let aside = self.aside.lock().file_bytes();
         if aside > 0
-            && let Ok(room) = self.room_for(aside)
+            && let Ok(room) = self.room_for(aside.saturating_add(more))
         {
-            self.free_aside(aside.saturating_sub(room));
+            self.free_aside(aside.saturating_add(more).saturating_sub(room));
         }
     }
 

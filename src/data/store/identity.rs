@@ -123,6 +123,22 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Record>, StoreE
     })
 }
 
+/// The server to which the first data directory among `dirs` belongs; `None` if all are new.
+///
+/// # Errors
+/// If none tells its owner, and one cannot be read.
+pub(crate) fn owner_of(disk: &dyn Disk, dirs: &[std::path::PathBuf]) -> Result<Option<NodeId>, StoreError> {
+    let mut owner = Ok(None);
+    for dir in dirs {
+        match read(disk, dir) {
+            Ok(Some(record)) => return Ok(Some(record.node)),
+            Ok(None) => {}
+            Err(error) => owner = Err(error),
+        }
+    }
+    owner
+}
+
 /// Decodes the contents of an identity file.
 pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
     const DAMAGED: &str = "is damaged; copy it from a backup, or empty the directory and let the other data \

@@ -57,6 +57,7 @@ use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
 pub use error::{CopyFault, StoreError};
+pub(crate) use identity::owner_of;
 pub use index::INDEX_BYTES_PER_BLOCK;
 pub(crate) use open::Survey;
 pub use read::Verified;

@@ -234,6 +234,9 @@ fn may_make(directory: &Directory, exists: bool, create: bool) -> Result<(), Sto
 fn not_made(dir: &Path, what: &'static str, at: &Path, source: io::Error) -> StoreError {
     match source.kind() {
         io::ErrorKind::ReadOnlyFilesystem => refuse(dir, "is read-only; mount it writable"),
+        io::ErrorKind::NotFound => {
+            refuse(dir, "lies in a directory that does not exist; mount its disk, or make it")
+        }
         io::ErrorKind::PermissionDenied => {
             refuse(dir, "may not be written by this user; change its owner or the user of this server")
         }

@@ -52,7 +52,8 @@ spec:
         - name: registrar
           image: {{ quote $.Values.sidecars.registrar }}
           args: [--csi-address=/csi/csi.sock, "--kubelet-registration-path={{ $sockets }}/csi.sock"]
-          securityContext: {runAsUser: 0}
+          # Under SELinux, only a privileged container may use the socket of a privileged one.
+          securityContext: {privileged: true, runAsUser: 0}
           volumeMounts: [{name: socket, mountPath: /csi}, {name: registry, mountPath: /registration}]
       volumes:
         - {name: socket, hostPath: {path: {{ quote $sockets }}, type: DirectoryOrCreate}}

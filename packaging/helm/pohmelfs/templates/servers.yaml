@@ -13,6 +13,9 @@ metadata: {name: {{ $name }}, labels: {{ $labels }}}
 data:
   {{- range $index := until (int $servers.count) }}
   {{ $name }}-{{ $index }}.toml: |
+    {{- if eq $role "data" }}
+    [data]
+    {{- end }}
     name = "{{ $role }}-{{ $index }}"
     listen = "0.0.0.0:7000"
     advertise = "{{ include "pohmelfs.host" (list $ $role $index) }}:7000"
@@ -23,9 +26,13 @@ data:
     node = {{ add 101 $index }}
     directories = ["/data/blocks"]
     meta_servers = {{ include "pohmelfs.cluster" $ | splitList "," | toJson }}
+    # The id of a removed server is never used again, so a new disk in its pod takes a later one.
+    [founding]
+    node_step = 1000
     {{- else }}
     node = {{ add1 $index }}
     directory = "/data/meta"
+    # These two count only for a new cluster. Later, `pohmelfs policy set` changes them.
     replicas = {{ min 3 $.Values.servers.data.count }}
     durable_min = {{ min 2 $.Values.servers.data.count }}
     write_back = true

@@ -83,3 +83,29 @@ fn the_oldest_block_that_is_set_aside_makes_room_for_a_new_one() {
     stored(&store, 6, 100_000);
     assert_eq!(blocks.map(|block| store.is_aside(block)), [false, true, true, true, true]);
 }
+
+#[test]
+fn blocks_that_are_set_aside_leave_twice_the_reserve_to_others() {
+    let disk = plain_disk();
+    disk.set_total(1 << 20);
+    let store = open(&disk, StoreConfig { reserve_bytes: 400 << 10, ..config(Spread::Spread, 1) }).unwrap();
+    let blocks = [1, 2, 3, 4].map(|index| stored(&store, index, 100_000));
+    assert!(blocks.iter().all(|block| store.set_aside(block.id).unwrap()));
+    store.expire_aside(runtime::now(), runtime::wall_clock());
+    assert_eq!(blocks.map(|block| store.is_aside(block)), [false, false, true, true]);
+}
+
+#[test]
+fn a_file_that_others_have_deleted_is_noticed_without_a_read() {
+    use crate::store::Disk;
+
+    let disk = plain_disk();
+    let store = open(&disk, config(Spread::Mirror(2), 2)).unwrap();
+    let block = stored(&store, 1, 100);
+    disk.unlink(&block_file(&disk, "/a")).unwrap();
+    store.look_for_files(block.id);
+    assert!(!store.is_corrupt(block.id), "the other copy has replaced it");
+    ["/a", "/b"].iter().for_each(|dir| disk.unlink(&block_file(&disk, dir)).unwrap());
+    store.look_for_files(block.id);
+    assert!(store.is_corrupt(block.id));
+}
