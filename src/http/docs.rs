@@ -27,8 +27,8 @@ pub(super) fn render(document: &utoipa::openapi::OpenApi) -> Markup {
                     h1 { (text(&document["info"], "title")) " API" }
                     span .pill { (text(&document["info"], "version")) }
                     span .grow {}
-                    a href="/openapi.json" { "openapi.json" }
-                    a href="/" { "status page" }
+                    a href="openapi.json" { "openapi.json" }
+                    a href="./" { "status page" }
                 } }
                 main {
                     p { (text(&document["info"], "description")) }
@@ -62,7 +62,7 @@ fn render_operation(path: &str, method: &str, operation: &Value) -> Markup {
         details open[!parameters.is_empty()] {
             summary {
                 span .pill .ok { (method.to_uppercase()) }
-                @if parameters.is_empty() { h3 .mono { a href=(path) { (path) } } } @else { h3 .mono { (path) } }
+                @if parameters.is_empty() { h3 .mono { a href={ "." (path) } { (path) } } } @else { h3 .mono { (path) } }
                 span .dim { (summary) }
             }
             div { table { tbody {

@@ -48,14 +48,14 @@ pub(super) fn render(server: &ServerStatus) -> Markup {
                 main {
                     div #stale .reason .bad role="alert" {}
                     div #moved {}
-                    noscript { div .reason { "This page needs JavaScript. " a href="/cluster" { "/cluster" } " has the same data as JSON." } }
+                    noscript { div .reason { "This page needs JavaScript. " a href="cluster" { "/cluster" } " has the same data as JSON." } }
                     div #reasons {}
                     (views())
                 }
                 footer {
                     "Answered by " span #by { (server.name) } ", updated each second. "
-                    a href="/cluster" { "cluster" } " · " a href="/status" { "this server" } " · "
-                    a href="/metrics" { "metrics" } " · " a href="/docs" { "API" }
+                    a href="cluster" { "cluster" } " · " a href="status" { "this server" } " · "
+                    a href="metrics" { "metrics" } " · " a href="docs" { "API" }
                 }
                 script { (PreEscaped(SCRIPT)) }
             }
@@ -112,6 +112,7 @@ mod tests {
         let page = render(&server).into_string();
         assert!(page.contains("&lt;b&gt;x") && !page.contains("<b>x"));
         assert!(!page.contains("https://") && !page.contains("src="));
+        assert!(!page.contains("href=\"/"), "a proxy may serve the page below a path");
     }
 
     #[test]

@@ -10,7 +10,8 @@ const REPORT_PATIENCE = 12000;
 // servers.
 const OTHERS_MAX = 10;
 
-const home = { name: document.body.dataset.server, base: "" };
+// A proxy may serve the page below a path of its own.
+const home = { name: document.body.dataset.server, base: location.origin + location.pathname.replace(/\/+$/, "") };
 let current = home;
 // The last status of the cluster.
 let cluster = null;
