@@ -80,31 +80,49 @@ pub(super) fn channels(servers: &[NodeAddress], key: Option<&Key>) -> Vec<(NodeA
     servers.iter().map(open).collect()
 }
 
-/// Asks all servers for the status of the cluster. Returns the first answer that names a leader, or the last
-/// answer if none does.
+/// Asks all servers for the status of the cluster. Returns the first answer that names a leader, or else that
+/// of the server with the newest map. A server with an empty disk has none.
 pub(super) async fn ask(channels: &[(NodeAddress, Channel)]) -> Result<ClusterStatus, Failure> {
     let request = codec::encode(&MetaRequest::Status).map_err(Failure::new)?;
     let mut answers: FuturesUnordered<_> =
         channels.iter().map(|(a, c)| ask_one(a, c, request.clone())).collect();
-    let (mut without_leader, mut errors) = (None, Vec::new());
+    let (mut others, mut errors) = (Vec::new(), Vec::new());
     while let Some(answer) = answers.next().await {
         match answer {
-            Ok(status) if status.leader.is_some() => return Ok(status),
-            Ok(status) => without_leader = Some(status),
+            Ok(status) if status.leader.is_some() && !status.cluster.is_empty() => return Ok(status),
+            Ok(status) => others.push(status),
             Err(error) => errors.push(error),
         }
     }
-    without_leader.ok_or_else(|| Failure::new(format!("no metadata server answers: {}", errors.join("; "))))
+    let best = others.into_iter().max_by_key(|status| (status.leader.is_some(), status.epoch));
+    best.ok_or_else(|| Failure::new(unanswered(errors)))
+}
+
+/// Why a server gave no status.
+struct Unanswered {
+    text: String,
+    is_about_key: bool,
+}
+
+/// A server that refuses the key runs, so that error comes first.
+fn unanswered(mut errors: Vec<Unanswered>) -> String {
+    errors.sort_by_key(|error| !error.is_about_key);
+    let texts = Vec::from_iter(errors.iter().map(|error| error.text.as_str())).join("; ");
+    if errors.first().is_some_and(|error| error.is_about_key) {
+        texts
+    } else {
+        format!("no metadata server answers: {texts}")
+    }
 }
 
 async fn ask_one(
     address: &NodeAddress,
     channel: &Channel,
     request: Vec<u8>,
-) -> Result<ClusterStatus, String> {
-    let at = |e: &dyn std::fmt::Display| format!("{address}: {e}");
+) -> Result<ClusterStatus, Unanswered> {
+    let at = |e: &dyn std::fmt::Display| Unanswered { text: format!("{address}: {e}"), is_about_key: false };
     let reply = channel.call(kind::META, request, Bytes::new(), ANSWER_TIMEOUT).await;
-    let reply = reply.map_err(|e| e.to_string())?;
+    let reply = reply.map_err(|e| Unanswered { text: e.to_string(), is_about_key: e.is_about_key() })?;
     match codec::decode::<MetaReply>(&reply.meta).map_err(|e| at(&e))? {
         MetaReply::Status(json) => serde_json::from_str(&json).map_err(|e| at(&e)),
         other => Err(at(&format!("unexpected answer {other:?}"))),
@@ -323,7 +341,8 @@ fn data_table(status: &ClusterStatus, width: Option<u16>) -> String {
             Cell::new(&d.domain),
             number(HumanBytes(d.free)),
             number(HumanBytes(d.total)),
-            number(d.block_count),
+            // Without a heartbeat, the count is that of the map, which follows only large changes.
+            known(d.compared.map(|_| d.block_count)),
             lacks(d),
             rate(d, d.read_rate),
             rate(d, d.write_rate),
@@ -416,6 +435,16 @@ mod tests {
                 "{table}"
             );
         }
+    }
+
+    #[test]
+    fn a_refused_key_is_not_called_silence() {
+        let error = |text: &str, is_about_key| Unanswered { text: text.into(), is_about_key };
+        assert_eq!(
+            unanswered(vec![error("a is away", false), error("b needs a key", true)]),
+            "b needs a key; a is away"
+        );
+        assert_eq!(unanswered(vec![error("a is away", false)]), "no metadata server answers: a is away");
     }
 
     #[test]

@@ -168,11 +168,7 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
     };
     if let Some(new) = new {
         let ordered = change(&mut Operator::of(global)?, attr.inode, old.own, new).await?;
-        let told = tell(
-            &ordered,
-            "existing files are converted in the background: see `pohmelfs workers`",
-            args.json,
-        );
+        let told = tell(&ordered, &effect(new.or(old.inherited)), args.json);
         if told.is_err() || matches!(ordered, Ordered::Refused(_)) {
             return told;
         }
@@ -187,6 +183,20 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
         text::complain(&format!("warning: {what}; {hint}"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// What a new policy does to the files that exist, and when.
+fn effect(policy: Policy) -> String {
+    let coding = match policy.erasure {
+        Some(Erasure::On { cold_ms: cold_ms @ 1.., .. }) => {
+            format!(
+                "a file is coded once it has been unchanged for {}; other changes reach existing files",
+                time(cold_ms)
+            )
+        }
+        _ => "existing files are converted".to_owned(),
+    };
+    format!("{coding} in the background: see `pohmelfs workers`")
 }
 
 fn no_directory(path: &Path) -> Failure {
