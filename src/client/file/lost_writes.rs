@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
+use crate::runtime::Failures;
 use crate::types::SessionId;
 use crate::wire::Applied;
 
@@ -26,12 +27,16 @@ pub struct Losses {
     told: u64,
     locks: u64,
     last: Option<SessionId>,
+    /// The errno of the last loss of bytes, if they were refused.
+    #[serde(default)]
+    refusal: Option<i32>,
 }
 
 impl Losses {
     /// Records a loss of bytes.
     fn add(&mut self, session: SessionId) {
         self.count += 1;
+        self.refusal = None;
         self.last = Some(session);
     }
 
@@ -188,6 +193,22 @@ impl File {
         }
     }
 
+    /// Records that `len` bytes were refused with `errno`, and that their writer cannot be told: they come
+    /// from a memory mapping. The openers get that error as they would get that of a loss.
+    #[doc(hidden)]
+    pub fn note_refused(&self, len: u32, errno: i32) {
+        // A large mapping may be refused page by page.
+        static FAILURES: Failures = Failures::new();
+        let (inode, error) = (self.inode().0, std::io::Error::from_raw_os_error(errno));
+        if let Some(failures) = FAILURES.failed(&error) {
+            logs::error!(inode, len, %error, failures, "bytes written through a mapping are lost");
+        }
+        let session = self.session().id();
+        let mut losses = self.0.losses.lock();
+        losses.add(session);
+        losses.refusal = Some(errno);
+    }
+
     /// The record of reported losses for a new opener. The opener keeps it and passes it to each flush.
     #[doc(hidden)]
     #[must_use]
@@ -314,7 +335,8 @@ impl File {
                     losses.told = losses.count;
                     told.count.store(losses.count, Ordering::Relaxed);
                 }
-                Err(ClientError::SessionExpired { session, applied: Applied::No })
+                let refusal = losses.refusal.map(|errno| std::io::Error::from_raw_os_error(errno).into());
+                Err(refusal.unwrap_or(ClientError::SessionExpired { session, applied: Applied::No }))
             }
             _ => Ok(()),
         }
