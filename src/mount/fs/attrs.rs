@@ -6,18 +6,22 @@ use super::super::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, XattrMode 
 use super::convert::errno;
 use super::known::Owner;
 use super::{MountFs, TTL, caller};
-use crate::client::{ClientError, File};
+use crate::client::{ClientError, File, SHORTEN_MIN};
 use crate::types::{
-    Access, Attr, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttr, SetTime, Timestamp, XattrMode,
+    Access, Attr, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttr, SetAttrs, SetTime, Timestamp, Update,
+    XattrMode,
 };
 
 /// The attribute that holds the access list of an inode.
 pub(super) const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
 /// The attribute that holds the access list which new files in a directory inherit.
-const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
+pub(super) const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
 
 /// The capabilities of a program (`setcap(8)`).
 const CAPABILITY: &[u8] = b"security.capability";
+
+/// The setuid and setgid bits.
+const SET_IDS: u32 = 0o6000;
 
 /// The new modification time, if the change sets nothing else.
 fn only_mtime(set: &SetAttr) -> Option<Timestamp> {
@@ -66,6 +70,7 @@ impl MountFs {
         if let Some(open) = handle.and_then(|h| self.shared.files.get(h)).filter(|open| open.is_cached) {
             open.pages.read();
         }
+        self.unmask(inode).await?;
         let answer = self.getattr(inode).await?;
         if let Answer::Attr { attr, .. } = &answer
             && attr.kind == FileKind::File
@@ -97,8 +102,12 @@ impl MountFs {
     /// The owner and the group of an inode, as the kernel knows them. None if the mount no longer remembers
     /// them.
     fn told_owner(&self, inode: InodeId) -> Option<Cred> {
-        let owner = self.shared.inodes.owner(inode).or_else(|| self.shared.known.owner(inode));
-        owner.map(Owner::cred)
+        self.shared.inodes.owner(inode).or_else(|| self.known_owner(inode)).map(Owner::cred)
+    }
+
+    /// The owner of an inode that is not an open file, as the kernel knows it.
+    pub(super) fn known_owner(&self, inode: InodeId) -> Option<Owner> {
+        self.shared.known.owner(inode).or_else(|| self.shared.kernel.owner(inode))
     }
 
     /// Credentials for a change that only the owner of `inode` may make. `gid` is the new group, if the
@@ -145,6 +154,69 @@ impl MountFs {
         inode: InodeId,
         set: KernelSet,
     ) -> Result<Answer, Errno> {
+        let (pages, truncates) = (self.shared.inodes.open_pages(inode), set.size.is_some());
+        let opener = set.handle.and_then(|handle| self.shared.files.get(handle));
+        let unchanged = match (set.size, opener, &pages) {
+            (Some(size), Some(open), _) => {
+                open.pages.truncates.check(&open.file, &open.pages.sizes, caller.pid, size).await?
+            }
+            (_, _, Some(pages)) if truncates || set.uid.is_some() || set.gid.is_some() => {
+                pages.truncates.has_acted(caller.pid);
+                None
+            }
+            _ => None,
+        };
+        let attr = match unchanged {
+            Some(attr) => attr,
+            None => self.change_attrs(caller, inode, set).await?,
+        };
+        if let Some(pages) = pages {
+            pages.mask();
+            // During a truncate the kernel cannot drop pages, so that is left to the next `stat`. The same
+            // holds if it fails here.
+            if !truncates && let Err(error) = self.unmask(inode).await {
+                logs::debug!(inode = inode.0, %error, "cannot drop the pages of a file");
+            }
+            pages.sizes.set(attr.size);
+            pages.truncates.synced(attr.version);
+        }
+        Ok(self.attr_answer(&attr))
+    }
+
+    /// Answers a change without any field. The kernel sends one if setuid and setgid must go: for
+    /// `chown(-1, -1)`, and before a write or an `fallocate` without the capability to keep them. It has not
+    /// checked the caller.
+    async fn drop_set_ids(&self, caller: &Caller, inode: InodeId) -> Result<Attr, Errno> {
+        let file = self.shared.inodes.get(inode);
+        let attr = match &file {
+            Some(file) => file.attr().await,
+            None => self.shared.client.getattr(inode).await,
+        };
+        let attr = attr.map_err(|e| errno(&e))?;
+        let is_own = self.shared.size_limits.asker.thread() == Some(caller.pid);
+        if attr.kind == FileKind::Dir || attr.mode & SET_IDS == 0 || is_own {
+            return Ok(attr);
+        }
+        let cred = match caller.uid {
+            0 if self.acting.is_none() => Owner::of(&attr).cred(),
+            uid if uid == 0 || uid == attr.uid => caller::cred(caller),
+            // A change of the contents clears the bits itself.
+            _ if self.shared.files.find(|open| open.writable && open.file.inode() == inode).is_some() => {
+                return Ok(attr);
+            }
+            // The mount cannot tell for whose files the capability counts.
+            _ if caller::may_own_all(caller.pid) => return Ok(attr),
+            _ => return Err(Errno::PERM),
+        };
+        let set = SetAttr { uid: Some(attr.uid), ..SetAttr::default() };
+        let changed = match &file {
+            Some(file) => file.set_attr_as(&cred, set, false).await,
+            None => self.shared.client.with_cred(cred).setattr_at(inode, set, false).await,
+        };
+        changed.map_err(|e| errno(&e))
+    }
+
+    async fn change_attrs(&self, caller: Caller, inode: InodeId, set: KernelSet) -> Result<Attr, Errno> {
         let (handle, kills) = (set.handle.and_then(|h| self.shared.files.get(h)), set.kill_suid_sgid);
         let file = match &handle {
             // Setting the size changes the contents, like a write.
@@ -160,7 +232,7 @@ impl MountFs {
             mtime: set.mtime,
         };
         if set == SetAttr::default() {
-            return self.getattr(inode).await;
+            return self.drop_set_ids(&caller, inode).await;
         }
         if set.atime.is_some() {
             self.shared.accesses.forget(inode).await;
@@ -174,11 +246,15 @@ impl MountFs {
         if let (Some(file), Some(mtime), 0) = (&file, only_mtime(&set), caller.uid)
             && let Some(attr) = file.flush_stamped(mtime).await.map_err(|e| errno(&e))?
         {
-            return Ok(self.attr_answer(&attr));
+            return Ok(attr);
         }
         let change = async |cred: Cred, by_handle| {
             let set = set.clone();
             match &file {
+                // Planning the steps of a truncate would cost each open with `O_TRUNC` a query.
+                Some(file) if set.size == Some(0) && file.attr().await?.used < SHORTEN_MIN => {
+                    file.change_as(&cred, Update::SetAttrs(SetAttrs { inode, set, by_handle })).await
+                }
                 Some(file) => file.set_attr_as(&cred, set, by_handle).await,
                 None => self.shared.client.with_cred(cred).setattr_at(inode, set, by_handle).await,
             }
@@ -199,7 +275,7 @@ impl MountFs {
                 }
             }
         };
-        Ok(self.attr_answer(&changed.map_err(|e| errno(&e))?))
+        changed.map_err(|e| errno(&e))
     }
 
     pub(super) async fn access(&self, caller: Caller, inode: InodeId, mask: u32) -> Result<Answer, Errno> {
@@ -214,7 +290,12 @@ impl MountFs {
         self.shared.inodes.get(inode).filter(|file| !file.overlay().is_empty())
     }
 
-    pub(super) async fn getxattr(&self, inode: InodeId, name: Bytes) -> Result<Answer, Errno> {
+    pub(super) async fn getxattr(&self, thread: u32, inode: InodeId, name: Bytes) -> Result<Answer, Errno> {
+        if name == CAPABILITY
+            && let Some(pages) = self.shared.inodes.open_pages(inode)
+        {
+            pages.truncates.asks(thread);
+        }
         let client = self.client();
         // Publishing writes removes the file's capabilities. So if the file has capabilities and unpublished
         // writes, publish the writes and ask again. Check for such writes before the first query, so that

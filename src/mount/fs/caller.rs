@@ -6,12 +6,15 @@
 //! groups from `/proc`. It reads them each time, because a process may change them between two calls, as a
 //! file server does for each of its users. With a key that is bound to users, the mount asks with the
 //! caller's own rights instead.
+//!
+//! Holds: a handler reads only `status` and `comm` of a process. Most other files in `/proc/PID` take a lock
+//! that the process may hold while it waits for the mount; [`look`] is for those.
 
 use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::super::fuse::Caller;
+use super::super::fuse::{Caller, FS_TYPE, mountinfo};
 use crate::runtime;
 use crate::types::Cred;
 
@@ -30,6 +33,12 @@ const ADMINISTERS: u64 = 1 << 21;
 
 /// `CAP_DAC_OVERRIDE` as such a bit.
 const OVERRIDES_MODES: u64 = 1 << 1;
+
+/// `CAP_FOWNER` as such a bit.
+const OWNS_ALL: u64 = 1 << 3;
+
+/// How long a handler waits for a [`look`] at its caller.
+pub(super) const LOOK_MAX: Duration = Duration::from_secs(2);
 
 /// The rights of a caller, as far as the mount can see them.
 pub(super) fn cred(caller: &Caller) -> Cred {
@@ -147,10 +156,89 @@ fn status_bits(status: &str, name: &str) -> Option<u64> {
     u64::from_str_radix(line.trim(), 16).ok()
 }
 
-/// True for a thread of the kernel, which has no command line, and for a process that cannot be seen from
-/// here.
+/// True for a thread of the kernel, which has no memory of its own, and for a process that cannot be seen
+/// from here.
 pub(super) fn may_be_kernel(pid: u32) -> bool {
-    pid == 0 || std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.is_empty())
+    pid == 0 || status(pid).is_some_and(|status| !status.contains("\nVmSize:"))
+}
+
+/// False if the process is seen to lack the capability to act as the owner of other users' files.
+pub(super) fn may_own_all(pid: u32) -> bool {
+    status(pid).and_then(|status| status_bits(&status, "CapEff:")).is_none_or(|all| all & OWNS_ALL != 0)
+}
+
+/// Runs `read`, which reads files in `/proc/PID`, in a thread that serves no requests. `None` if it takes
+/// longer than `patience`: the process may hold its lock until this very request is answered.
+pub(super) async fn look<T: Send + 'static>(
+    patience: Duration,
+    read: impl FnOnce() -> Option<T> + Send + 'static,
+) -> Option<T> {
+    runtime::timeout(patience, runtime::blocking("mount-look", read)).await.ok().flatten()
+}
+
+/// The text of a file in `/proc/PID`. Call this only within [`look`].
+pub(super) fn proc_file(pid: u32, name: &str) -> Option<String> {
+    std::fs::read(format!("/proc/{pid}/{name}"))
+        .ok()
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// The system call in which a thread waits for the mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SystemCall {
+    pub(super) number: libc::c_long,
+    pub(super) args: [u64; 4],
+}
+
+impl SystemCall {
+    /// `None` if the mount may not trace the thread, or cannot see it.
+    pub(super) async fn of(thread: u32) -> Option<Self> {
+        let began = runtime::now();
+        while thread != 0 && began.elapsed() < LOOK_MAX {
+            let line = look(LOOK_MAX, move || proc_file(thread, "syscall")).await?;
+            // The thread has sent its request, and is not asleep yet.
+            if !line.starts_with("running") {
+                return Self::parse(&line);
+            }
+            runtime::sleep(Duration::from_millis(1)).await;
+        }
+        None
+    }
+
+    fn parse(line: &str) -> Option<Self> {
+        let mut words = line.split_ascii_whitespace();
+        let number = words.next()?.parse().ok()?;
+        let mut arg = || u64::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok();
+        Some(Self { number, args: [arg()?, arg()?, arg()?, arg()?] })
+    }
+}
+
+/// A descriptor that a caller has of a file on a mount.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Descriptor {
+    /// Its position before the current call.
+    pub(super) position: u64,
+    /// The major and minor number of the filesystem.
+    pub(super) device: (u32, u32),
+}
+
+impl Descriptor {
+    /// `None` unless the descriptor `fd` of `thread` is seen to be one of the inode with this number.
+    pub(super) async fn of(thread: u32, fd: u64, number: u64) -> Option<Self> {
+        let read = move || {
+            let info = proc_file(thread, &format!("fdinfo/{fd}"))?;
+            let field = |name: &str| {
+                info.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
+            };
+            field("ino:").filter(|ino| *ino == number)?;
+            let (id, mounts) =
+                (field("mnt_id:")?, mountinfo::parse(proc_file(thread, "mountinfo")?.as_bytes()));
+            let mount = mounts.iter().find(|mount| mount.id == id && mount.fs_type == FS_TYPE)?;
+            let (major, minor) = mount.device.split_once(':')?;
+            Some(Self { position: field("pos:")?, device: (major.parse().ok()?, minor.parse().ok()?) })
+        };
+        look(LOOK_MAX, read).await
+    }
 }
 
 /// Returns when the process is being killed, or when `is_over` is true. This function polls, because the
@@ -206,6 +294,13 @@ mod tests {
         let status = |uid: u32, all: u64| format!("Uid:\t{uid}\t{uid}\t{uid}\t{uid}\nCapEff:\t{all:016x}\n");
         assert!(may_administer(&status(0, ADMINISTERS)) && !may_administer(&status(0, 0)));
         assert!(may_administer(&status(1000, 0)));
+    }
+
+    #[test]
+    fn a_system_call_has_a_number_and_arguments() {
+        let call = SystemCall::parse("72 0x3 0x26 0x7f00 0x0 0x0 0x0 0x7ffc 0x7f2a\n");
+        assert_eq!(call, Some(SystemCall { number: 72, args: [3, 0x26, 0x7f00, 0] }));
+        assert_eq!(SystemCall::parse("-1 0x7ffc 0x7f2a\n"), None, "a page fault");
     }
 
     #[test]

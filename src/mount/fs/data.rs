@@ -11,12 +11,13 @@ use super::open_files::OpenFile;
 use super::opening::flag;
 use super::{MountFs, caller};
 use crate::client::{File, SeekFor};
+use crate::runtime;
 use crate::types::{Cred, FallocateMode, FsError, RangeChange, Update};
 
 /// Holes are reported in units of this length, as on local filesystems. GNU tar and bsdtar need each part of
 /// a sparse file to end at a multiple of 512 bytes. Otherwise they pad the parts differently and misread each
 /// other's archives.
-const HOLE_UNIT: u64 = 4096;
+pub(super) const HOLE_UNIT: u64 = 4096;
 
 const KEEP_SIZE: u32 = 1;
 const PUNCH_HOLE: u32 = 2;
@@ -78,6 +79,36 @@ impl MountFs {
         Ok(Answer::Data(bytes))
     }
 
+    /// Answers the request with the number `unique`, which comes from write(2).
+    pub(super) async fn write_call(
+        &self,
+        unique: u64,
+        caller: Caller,
+        handle: u64,
+        offset: u64,
+        data: Bytes,
+        flags: u32,
+    ) -> Result<Answer, Errno> {
+        let open = self.file(handle)?;
+        let (pages, end) = (&open.pages, offset.saturating_add(data.len() as u64));
+        pages.truncates.changes(caller.pid);
+        let piece = if flags & flag::APPEND == 0 { None } else { Some(pages.sizes.turn(offset..end).await?) };
+        let _growing = pages.growth.begin(unique, caller.pid, end);
+        let written = if open.is_cached {
+            // The kernel has put the bytes into its pages, and may keep one of them locked until the answer.
+            pages.read();
+            self.write(caller, handle, offset, data, flags, false).await
+        } else {
+            self.write_beside_pages(caller, handle, offset, data, flags, false).await
+        };
+        match piece {
+            Some(piece) => piece.end(written.as_ref().err().copied()),
+            None if written.is_ok() => pages.sizes.raise(end),
+            None => {}
+        }
+        written
+    }
+
     pub(super) async fn write(
         &self,
         caller: Caller,
@@ -94,7 +125,9 @@ impl MountFs {
         let cred = if from_cache { open.cred.clone() } else { writer(&open, &caller) };
         self.shared.inodes.wrote(open.file.inode());
         if flags & flag::APPEND != 0 && !from_cache {
-            file.append_as(&cred, data).await.map_err(|e| errno(&e))?;
+            if file.append_as(&cred, data).await.map_err(|e| errno(&e))? < offset {
+                Box::pin(self.shared.size_limits.correct(caller.pid, file.inode())).await;
+            }
             if flags & (flag::DATA_SYNC | flag::DIRECT) != 0 {
                 open.file.sync().await.map_err(|e| errno(&e))?;
             }
@@ -103,7 +136,13 @@ impl MountFs {
         // Use the flags of this write request, not those of the open: a remount can set `-o sync` while the
         // file is open.
         if from_cache {
+            // The kernel does not send a page again. So the bytes are kept first, and the file is claimed
+            // afterwards. Without the claim, others see the bytes once they are stored.
             file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
+            let claiming = file.write_coherently(&cred, offset, Bytes::new());
+            if let Ok(Err(error)) = runtime::timeout(self.shared.options.timeout / 2, claiming).await {
+                logs::debug!(inode = file.inode().0, %error, "a mapped file is written without a claim");
+            }
         } else if flags & flag::UNBUFFERED != 0 {
             file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
             open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
@@ -115,20 +154,25 @@ impl MountFs {
 
     pub(super) async fn fallocate(
         &self,
+        caller: Caller,
         handle: u64,
         offset: u64,
         len: u64,
         mode: u32,
     ) -> Result<Answer, Errno> {
         let open = self.file(handle)?;
+        open.pages.truncates.changes(caller.pid);
         let file = open.to_change()?;
         let (inode, mode) = (file.inode(), fallocate_mode(mode)?);
         if matches!(mode, FallocateMode::Allocate | FallocateMode::AllocateKeepSize) {
             self.has_room(&open, offset, len).await?;
         }
         let change = RangeChange { inode, offset, len, mode };
-        let changed = file.change_as(&open.cred, Update::Range(change)).await;
-        changed.map(|_| Answer::Done).map_err(|e| errno(&e))
+        file.change_as(&writer(&open, &caller), Update::Range(change)).await.map_err(|e| errno(&e))?;
+        if matches!(mode, FallocateMode::Allocate | FallocateMode::Zero) {
+            open.pages.sizes.raise(offset.saturating_add(len));
+        }
+        Ok(Answer::Done)
     }
 
     /// Refuses a range that does not fit into the space that is free now. No space is reserved: other files
@@ -153,6 +197,7 @@ impl MountFs {
         if !from.readable || !to.writable {
             return Err(Errno::BADF);
         }
+        to.pages.truncates.changes(caller.pid);
         let (target, cred) = (to.to_change()?, writer(&to, &caller));
         loop {
             // The attributes include this mount's unpublished writes. That is the right size, because
@@ -166,7 +211,10 @@ impl MountFs {
             }
             let cloned = target.clone_range_as(&cred, to_offset, &from.file, from_offset, part).await;
             match cloned {
-                Ok((_, copied)) => return Ok(Answer::Copied(copied)),
+                Ok((_, copied)) => {
+                    to.pages.sizes.raise(to_offset.saturating_add(copied));
+                    return Ok(Answer::Copied(copied));
+                }
                 Err(e) if e.fs() == Some(FsError::Invalid) => {
                     // The source may have been truncated after its size was read. If so, try again. Otherwise
                     // the caller has given an invalid range.

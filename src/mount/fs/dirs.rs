@@ -126,7 +126,7 @@ struct Ahead {
 /// open of the same directory. The kernel's NFS server does so, because it opens the directory anew for each
 /// page. The mount recognizes such a reader by two signs: the caller may be a kernel thread, and the open
 /// lacks `O_DIRECTORY`. The C library and most programs set that flag.
-fn goes_on_elsewhere(caller: &Caller, flags: u32) -> bool {
+pub(super) fn goes_on_elsewhere(caller: &Caller, flags: u32) -> bool {
     flags & flag::DIRECTORY == 0 && caller::may_be_kernel(caller.pid)
 }
 
@@ -181,6 +181,7 @@ impl MountFs {
         let reader = Mutex::new(Reader { places, at: 0, ahead: Ahead::default() });
         let (no_atime, sync_mark) = (flags & flag::NO_ATIME != 0, self.shared.client.sync_mark());
         let handle = self.shared.dirs.insert(OpenDir { inode, no_atime, reader, sync_mark });
+        self.shared.kernel.opened_dir(inode);
         Ok(Answer::Open(Opened { handle, ..Opened::default() }))
     }
 

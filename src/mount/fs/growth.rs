@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::wakeup::{STARVED_MAX, Wakeup};
+use super::caller;
+use super::wakeup::{SENDING, STARVED_MAX, Wakeup};
 use crate::runtime;
 
 /// Pause between two looks at the writer.
@@ -42,6 +43,11 @@ impl Growth {
         self.has_reader.fetch_or(readable, Ordering::Relaxed);
     }
 
+    /// True if a program has opened the file for reading, which a mapping needs.
+    pub(super) fn has_reader(&self) -> bool {
+        self.has_reader.load(Ordering::Relaxed)
+    }
+
     /// Notes the request of a write that ends at offset `end`.
     pub(super) fn begin(&self, request: u64, thread: u32, end: u64) -> Growing<'_> {
         *self.latest.lock() = Some(Write { request, thread, end, wakeup: None });
@@ -56,12 +62,18 @@ impl Growth {
     /// Waits until the kernel knows of the write that gave the file this size.
     pub(super) async fn reaches(&self, size: u64) {
         let latest = || *self.latest.lock();
-        let is_read = self.has_reader.load(Ordering::Relaxed);
+        let is_read = self.has_reader();
         let Some(mut awaited) = latest().filter(|write| is_read && write.end == size) else { return };
         let began = runtime::now();
         while let Some(write) = latest().filter(|write| write.request == awaited.request) {
             awaited.wakeup = awaited.wakeup.or(write.wakeup);
-            if awaited.wakeup.as_mut().is_some_and(Wakeup::has_happened) || began.elapsed() > STARVED_MAX {
+            let mut has_happened = began.elapsed() > STARVED_MAX;
+            if let Some(mut wakeup) = awaited.wakeup
+                && let Some(seen) = caller::look(SENDING, move || Some((wakeup.has_happened(), wakeup))).await
+            {
+                (has_happened, awaited.wakeup) = (has_happened || seen.0, Some(seen.1));
+            }
+            if has_happened {
                 self.latest.lock().take_if(|write| write.request == awaited.request);
                 return;
             }

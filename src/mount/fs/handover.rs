@@ -14,7 +14,7 @@ use super::dirs::{HandedDir, OpenDir};
 use super::kernel::HandedNodes;
 use super::locks::owners::HandedOwners;
 use super::open_files::{HandedHandles, HandedInodes, OpenFile};
-use super::snapshots::HandedPast;
+use super::snapshots::{HandedPast, Opens};
 use super::{MountFs, Shared};
 use crate::client::Reader;
 use crate::client::handover::HandedTold;
@@ -28,6 +28,8 @@ pub(crate) struct HandedFs {
     dirs: HandedHandles<HandedDir>,
     owners: HandedOwners,
     past: HandedPast,
+    #[serde(default)]
+    past_opens: Opens,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -91,6 +93,7 @@ impl MountFs {
             dirs: dirs.handed(OpenDir::handed)?,
             owners: owners.handed(),
             past: self.shared.past.handed(),
+            past_opens: self.shared.past.opens.lock().clone(),
         })
     }
 
@@ -99,6 +102,7 @@ impl MountFs {
         let Shared { client, kernel, inodes, files, dirs, owners, .. } = &*self.shared;
         kernel.inherit(handed.nodes);
         self.shared.past.inherit(handed.past);
+        *self.shared.past.opens.lock() = handed.past_opens;
         owners.inherit(handed.owners);
         inodes.inherit(client, handed.inodes).await.map_err(io::Error::other)?;
         dirs.inherit(handed.dirs, |dir| Some(OpenDir::inherit(dir, client)))

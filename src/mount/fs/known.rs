@@ -6,8 +6,8 @@
 //! owner, and the cluster refuses it if the owner has changed.
 //!
 //! Holds: memory is bounded. The owner of an open file is kept with the file (`open_files`). Other inodes
-//! share the slots here. So an inode can lose its slot to another inode. A change of the inode is then sent
-//! with the caller's own rights, as far as the mount can see them.
+//! share the slots here. An inode that has lost its slot to another one has the owner that `kernel` has noted
+//! for it.
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,11 @@ impl Owner {
 
     pub(super) fn of(attr: &Attr) -> Self {
         Self { inode: attr.inode, version: attr.version, uid: attr.uid, gid: attr.gid }
+    }
+
+    /// An owner from an unknown version, which every later answer replaces.
+    pub(super) fn noted(inode: InodeId, uid: u32, gid: u32) -> Self {
+        Self { inode, version: Version(0), uid, gid }
     }
 
     pub(super) fn inode(&self) -> InodeId {

@@ -10,11 +10,12 @@
 //! a lock for writing is given back       ── drop the pages if the lock holder may have written to them
 //! ```
 //!
+//! A mapping also ends at the size that the kernel has, so the mount raises that size at the same moments.
 //! Before the kernel drops a page, the kernel writes changed bytes back to the mount. The next use of the
 //! page reads it again. The kernel also drops pages without being told: at the first open(2), at mmap(2), and
 //! when stat(2) shows a new modification time. sendfile(2) and splice(2) send from the same pages.
 //!
-//! Holds: for a file without pages in the kernel, all this costs only the check of a flag. The kernel
+//! Holds: a file that only this mount changes causes no notification. The kernel
 //! completes a drop only after pending reads, write-backs and truncates of that file are answered. So the
 //! handlers of these requests never wait for a drop, and a handler that waits for a drop holds no lock that
 //! those handlers need.
@@ -23,17 +24,25 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::super::fuse::{Answer, Caller, Errno};
+use super::super::fuse::{Answer, Errno};
 use super::MountFs;
+use super::convert::errno;
 use super::growth::Growth;
 use super::open_files::OpenFile;
+use super::rollback::Truncates;
+use super::sizes::Sizes;
 use crate::client::File;
-use crate::types::{LockOwner, Version};
+use crate::runtime;
+use crate::types::{InodeId, LockOwner, Version};
+
+/// How long a call waits for the last byte of a file of which the kernel has no page. Most such files are not
+/// mapped, and their locks need no data server.
+const UNMAPPED_PATIENCE: Duration = Duration::from_secs(2);
 
 /// What the mount knows about the pages of one file in the kernel's cache. This value is created at the first
 /// open of the file.
@@ -55,6 +64,11 @@ pub(super) struct Pages {
     /// Held while the mount stores pages that the kernel has written back.
     pub(super) storing: tokio::sync::Mutex<()>,
     pub(super) growth: Growth,
+    pub(super) sizes: Sizes,
+    pub(super) truncates: Truncates,
+    /// True if the kernel has taken a new modification time without dropping pages, as it does with the
+    /// answer to a change of attributes. It would not notice at a later `stat` that the file has changed.
+    is_masked: AtomicBool,
 }
 
 /// [`Pages`] on their way to the next program.
@@ -64,18 +78,35 @@ pub(super) struct HandedPages {
     writable: bool,
     since: Option<Version>,
     writers: BTreeSet<LockOwner>,
+    #[serde(default)]
+    sizes: BTreeSet<u64>,
 }
 
 impl Pages {
     pub(super) fn handed(&self) -> HandedPages {
         let (any, writable) = (self.any(), self.writable.load(Ordering::SeqCst));
-        HandedPages { any, writable, since: *self.since.lock(), writers: self.writers.lock().clone() }
+        let (since, writers) = (*self.since.lock(), self.writers.lock().clone());
+        HandedPages { any, writable, since, writers, sizes: self.sizes.all() }
     }
 
     pub(super) fn inherit(&self, handed: HandedPages) {
         self.opened(handed.since, handed.writable);
         self.any.store(handed.any, Ordering::SeqCst);
         *self.writers.lock() = handed.writers;
+        handed.sizes.into_iter().for_each(|size| self.sizes.add(size));
+        self.truncates.inherited();
+        self.mask();
+    }
+
+    /// Notes that the kernel takes the attributes of the file without dropping its pages.
+    pub(super) fn mask(&self) {
+        self.is_masked.store(self.any(), Ordering::SeqCst);
+    }
+
+    /// True if only this mount has changed the file up to the version `now`, since the last refresh.
+    pub(super) fn is_current(&self, file: &File, now: Option<Version>) -> bool {
+        let since = *self.since.lock();
+        since.zip(now).is_some_and(|(since, now)| file.has_changed_alone(since, now))
     }
 
     /// Notes an open of the file. `version` is the newest version that the cluster has returned.
@@ -114,33 +145,40 @@ impl Pages {
 }
 
 impl MountFs {
-    /// Notes a read request that fills the kernel's cache. Only a request from read(2) has a lock owner.
-    pub(super) fn note_page_read(&self, handle: u64, lock_owner: Option<u64>) {
-        if lock_owner.is_none()
-            && let Some(open) = self.shared.files.get(handle)
-        {
-            open.pages.read();
-        }
-    }
-
-    /// Answers the request with the number `unique`, which comes from write(2).
-    pub(super) async fn write_call(
+    /// Answers a read request that fills the kernel's cache.
+    pub(super) async fn read_pages(
         &self,
-        unique: u64,
-        caller: Caller,
+        thread: u32,
         handle: u64,
         offset: u64,
-        data: Bytes,
+        len: u32,
         flags: u32,
     ) -> Result<Answer, Errno> {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
-        let _growing = open.pages.growth.begin(unique, caller.pid, offset.saturating_add(data.len() as u64));
-        if !open.is_cached {
-            return self.write_beside_pages(caller, handle, offset, data, flags, false).await;
-        }
-        // The kernel has put the bytes into its pages, and may keep one of them locked until the answer.
         open.pages.read();
-        self.write(caller, handle, offset, data, flags, false).await
+        if open.writable {
+            self.shared.read_targets.paged(thread, open.file.inode());
+        }
+        let answer = self.read(handle, offset, len, flags).await?;
+        if let Answer::Data(parts) = &answer {
+            let read_len = parts.iter().map(|part| part.len() as u64).sum::<u64>();
+            // The kernel lowers its size to the end of a short read.
+            if read_len < len.into() {
+                open.pages.sizes.add(offset + read_len);
+            }
+        }
+        Ok(answer)
+    }
+
+    /// Drops the pages that the kernel would wrongly keep at a `stat`.
+    pub(super) async fn unmask(&self, inode: InodeId) -> Result<(), Errno> {
+        let inodes = &self.shared.inodes;
+        if let Some(pages) = inodes.open_pages(inode).filter(|pages| pages.is_masked.load(Ordering::SeqCst))
+            && let Some(file) = inodes.get(inode)
+        {
+            self.refresh_pages(&file, &pages).await?;
+        }
+        Ok(())
     }
 
     /// Makes mappings of a file show everything that was published before this call.
@@ -153,22 +191,44 @@ impl MountFs {
 
     /// As [`Self::refresh`], for a file that is being opened.
     pub(super) async fn refresh_pages(&self, file: &File, pages: &Pages) -> Result<(), Errno> {
-        if !pages.any() {
+        // The mount does not learn of a mapping before its first page is read.
+        if !pages.any() && !pages.growth.has_reader() {
             return Ok(());
         }
         let _turn = pages.turn.lock().await;
         let inode = file.inode();
         // If the cluster does not answer, drop the pages: the file may have changed.
-        let now = self.shared.client.getattr(inode).await.ok().map(|attr| {
-            file.saw(&attr);
-            attr.version
-        });
-        let since = *pages.since.lock();
-        let fresh = since.zip(now).is_some_and(|(since, now)| file.has_changed_alone(since, now));
-        if !fresh {
-            self.shared.notifier.drop_pages(self.number(inode)).await?;
+        let attr = self.shared.client.getattr(inode).await.ok().inspect(|attr| file.saw(attr));
+        let now = attr.as_ref().map(|attr| attr.version);
+        if !pages.is_current(file, now) {
+            // In this order: with the new size, the kernel would write the zeros behind the old end back.
+            if pages.any() {
+                self.shared.notifier.drop_pages(self.number(inode)).await?;
+            }
+            if let Some(attr) = attr.filter(|attr| pages.sizes.may_be_below(attr.size)) {
+                let lengthening = self.lengthen(file, pages, attr.size);
+                if pages.any() {
+                    lengthening.await?;
+                } else if runtime::timeout(UNMAPPED_PATIENCE, lengthening).await.ok() != Some(Ok(())) {
+                    return Ok(());
+                }
+            }
         }
-        *pages.since.lock() = now.or(since);
+        let mut since = pages.since.lock();
+        *since = now.or(*since);
+        pages.is_masked.store(false, Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Raises the kernel's size of a file to `size`.
+    async fn lengthen(&self, file: &File, pages: &Pages, size: u64) -> Result<(), Errno> {
+        let last = file.read_at(size - 1, 1).await.map_err(|e| errno(&e))?;
+        // No byte: the file is shorter again.
+        if let Some(byte) = last.first() {
+            pages.sizes.add(size);
+            self.shared.notifier.lengthen(self.number(file.inode()), size - 1, *byte).await?;
+            pages.sizes.raise(size);
+        }
         Ok(())
     }
 

@@ -55,6 +55,27 @@ fn uncovered(range: Range<u64>, writes: &[Range<u64>]) -> Vec<Range<u64>> {
 }
 
 impl MountFs {
+    /// The answer to a write request that has failed; `len` is the number of its bytes.
+    ///
+    /// Pages that the kernel writes back count as written, and the file keeps the error. The kernel would
+    /// give it to the first close only, of whichever process, and would not tell the mount of that close
+    /// (`fuse_flush`): the record locks of the process would stay.
+    pub(super) fn write_failed(
+        &self,
+        thread: u32,
+        (handle, len, from_cache): (u64, usize, bool),
+        error: Errno,
+    ) -> Result<Answer, Errno> {
+        let open = self.shared.files.get(handle).ok_or(error)?;
+        if !from_cache {
+            open.pages.truncates.failed(thread, error);
+            return Err(error);
+        }
+        let len = u32::try_from(len).map_err(|_| error)?;
+        open.file.note_refused(len, error.raw_os_error());
+        Ok(Answer::Written(len))
+    }
+
     /// Answers a write request. The request comes from write(2) or, with `from_cache`, from pages that the
     /// kernel writes back.
     pub(super) async fn write_beside_pages(
@@ -71,6 +92,7 @@ impl MountFs {
         let len = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
         let range = offset..offset.saturating_add(len.into());
         if from_cache {
+            self.shared.read_targets.written_back();
             let _storing = pages.storing.lock().await;
             let parts = uncovered(range, &pages.writes.lock());
             let index = |at: u64| usize::try_from(at - offset).expect("within the request");

@@ -3,6 +3,8 @@
 //! The transport calls [`MountFs::call`]. Reading order: `caller`, `convert`, `open_files`, then one file for
 //! each family of operations: `names` (with `askers`), `attrs` (with `known`), `space`, `opening`, `data`,
 //! `dirs` (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh;
+//! `read_targets` serves reads into them; `sizes`, `rollback` and `size_limit` keep the kernel's size of a
+//! file from deciding anything;
 //! `kernel` follows what the kernel caches; `background_flush` and `access_times` run in the background.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
@@ -33,6 +35,10 @@ mod open_files;
 mod opening;
 mod page_cache;
 mod places;
+mod read_targets;
+mod rollback;
+mod size_limit;
+mod sizes;
 mod snapshots;
 mod space;
 mod storing;
@@ -49,9 +55,9 @@ use futures::future::BoxFuture;
 
 use crate::client::Client;
 use crate::runtime::{self, Handle, StopSignal};
-use crate::types::{InodeId, KeyUsers, Name};
+use crate::types::{FileKind, InodeId, KeyUsers, Name};
 
-use super::fuse::{Answer, Errno, Filesystem, Interrupt, LockKind, Negotiated, Notifier, Op, Request};
+use super::fuse::{Answer, Entry, Errno, Filesystem, Interrupt, LockKind, Negotiated, Notifier, Op, Request};
 
 use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
@@ -131,6 +137,8 @@ struct Shared {
     /// True if files that programs may map are read and written through the kernel's cache.
     uses_page_cache: AtomicBool,
     page_cache: page_cache::PageCache,
+    read_targets: read_targets::ReadTargets,
+    size_limits: size_limit::SizeLimits,
     losers: Losers,
     known: Known,
     past: snapshots::Past,
@@ -155,6 +163,8 @@ impl MountFs {
             kernel,
             uses_page_cache: AtomicBool::new(false),
             page_cache: page_cache::PageCache::default(),
+            read_targets: read_targets::ReadTargets::default(),
+            size_limits: size_limit::SizeLimits::default(),
             losers: Losers::default(),
             known: Known::default(),
             past: snapshots::Past::default(),
@@ -196,7 +206,7 @@ impl MountFs {
         // Both jobs are needless once the mount stops.
         tokio::select! {
             () = stop.stopped() => {}
-            () = kernel.watch_answers(|node, span| client.is_protected(self.inode(node), span)) => {}
+            () = kernel.clone().watch_answers(|node, span| client.is_protected(self.inode(node), span)) => {}
             () = kernel.clone().drop_removed_names() => {}
         }
     }
@@ -238,9 +248,9 @@ impl MountFs {
                 Box::pin(self.create(caller, inode, name, mode, umask, flags))
             }
             Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
+            // Only a request from read(2) has a lock owner.
             Op::Read { handle, offset, len, flags, lock_owner } => {
-                self.note_page_read(handle, lock_owner);
-                Box::pin(self.read(handle, offset, len, flags))
+                Box::pin(self.read_call(caller.pid, handle, offset, len, flags, lock_owner.is_none()))
             }
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
                 let caller = caller::without_privileges(caller, kill_suid_sgid);
@@ -256,7 +266,7 @@ impl MountFs {
             Op::SetXattr { name, value, mode, acl_kill_sgid } => {
                 Box::pin(self.setxattr(caller, inode, name, value, mode, acl_kill_sgid))
             }
-            Op::GetXattr { name, .. } => Box::pin(self.getxattr(inode, name)),
+            Op::GetXattr { name, .. } => Box::pin(self.getxattr(caller.pid, inode, name)),
             Op::ListXattr { .. } => Box::pin(self.listxattr(caller, inode)),
             Op::RemoveXattr { name } => Box::pin(self.removexattr(caller, inode, name)),
             Op::Flush { handle, lock_owner } => Box::pin(self.flush(handle, lock_owner)),
@@ -272,7 +282,7 @@ impl MountFs {
             Op::Destroy => Box::pin(std::future::ready(Ok(Answer::Done))),
             Op::Access { mask } => Box::pin(self.access(caller, inode, mask)),
             Op::Fallocate { handle, offset, len, mode } => {
-                Box::pin(self.fallocate(handle, offset, len, mode))
+                Box::pin(self.fallocate(caller, handle, offset, len, mode))
             }
             Op::Lseek { handle, offset, seek } => Box::pin(self.lseek(handle, offset, seek)),
             Op::Syncfs => Box::pin(self.syncfs()),
@@ -419,11 +429,37 @@ impl Filesystem for MountFs {
             && let Some(open) = self.shared.files.get(handle)
         {
             open.pages.growth.returned(thread);
+            if matches!(request.op, Op::Flush { .. }) && open.locked.lock().is_some() {
+                open.endings.expect();
+            }
         }
+        let write = match &request.op {
+            Op::Write { handle, data, from_cache, .. } => Some((*handle, data.len(), *from_cache)),
+            _ => None,
+        };
         let call = self.shared.kernel.begin(&request);
         call.pass_outdated().await;
         let (arrival, node) = (call.arrival, request.inode);
-        let mut answer = self.answer(request, arrival, interrupt).await;
+        let mut answer = match call.doom {
+            Some(error) => Err(error),
+            None => self.answer(request, arrival, interrupt).await,
+        };
+        match (&answer, write) {
+            (Err(error), Some(write)) => answer = self.write_failed(thread, write, *error),
+            (
+                Ok(
+                    Answer::Attr { attr, .. }
+                    | Answer::Entry(Entry { attr, .. })
+                    | Answer::Create(Entry { attr, .. }, _),
+                ),
+                _,
+            ) if attr.kind == FileKind::File => {
+                if let Some(pages) = self.shared.inodes.open_pages(self.inode(attr.inode)) {
+                    pages.sizes.tell(attr.size, arrival.at);
+                }
+            }
+            _ => {}
+        }
         if self.shared.page_cache.is_on()
             && let Ok(answer) = &mut answer
         {

@@ -32,7 +32,11 @@ impl MountFs {
 
     pub(super) async fn lookup(&self, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
         let attr = match &of[..] {
-            b"." => self.shared.client.getattr(parent).await,
+            // The kernel asks this for a file handle, if no program here has the inode.
+            b"." => match self.shared.client.getattr(parent).await {
+                Ok(attr) if attr.nlink == 0 => return Err(Errno::STALE),
+                found => found,
+            },
             b".." if parent == self.shared.options.root => self.shared.client.getattr(parent).await,
             b".." => self.client().parent_of(parent).await.map(|found| found.attr),
             _ => {

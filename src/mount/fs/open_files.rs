@@ -73,6 +73,15 @@ impl<T> Handles<T> {
         self.open.lock().remove(&handle)
     }
 
+    /// Any item that is wanted, with its handle.
+    pub(super) fn find(&self, is_wanted: impl Fn(&T) -> bool) -> Option<(u64, Arc<T>)> {
+        self.open
+            .lock()
+            .iter()
+            .find(|(_, item)| is_wanted(item))
+            .map(|(handle, item)| (*handle, item.clone()))
+    }
+
     /// All open items.
     pub(super) fn all(&self) -> Vec<Arc<T>> {
         self.open.lock().values().cloned().collect()
@@ -285,6 +294,11 @@ impl OpenInodes {
     /// The pages of an open inode that are in the kernel's cache.
     pub(super) fn pages(&self, inode: InodeId) -> Arc<Pages> {
         self.slots.lock().get(&inode).map(|slot| slot.pages.clone()).unwrap_or_default()
+    }
+
+    /// Like [`Self::pages`], but `None` if the inode is not open.
+    pub(super) fn open_pages(&self, inode: InodeId) -> Option<Arc<Pages>> {
+        self.slots.lock().get(&inode).map(|slot| slot.pages.clone())
     }
 
     /// True if the kernel may have bytes that a program wrote to an inode through a mapping.

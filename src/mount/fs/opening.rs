@@ -84,13 +84,15 @@ impl Opening<'_> {
         let file = self.file.clone();
         let shared = &self.fs.shared;
         // The mount told the kernel the file's owner before this open. Keep that owner with the open file.
-        if let Some(owner) = shared.known.owner(file.inode()) {
+        if let Some(owner) = self.fs.known_owner(file.inode()) {
             shared.inodes.tell_owner(owner);
         }
         let (owed, endings) = self.fs.shared.inodes.unlocks(file.inode());
         let pages = self.fs.shared.inodes.pages(file.inode());
         pages.opened(file.version(), is_readable(flags) && is_writable(flags));
         pages.growth.opened(is_readable(flags));
+        pages.truncates.opened(file.version());
+        shared.kernel.size(file.inode()).into_iter().for_each(|size| pages.sizes.add(size));
         // Reads and writes bypass the kernel's cache, because a cached read could stop at an outdated size
         // (decision 0008). But before Linux 6.6, only cached files can be mapped shared. An append bypasses
         // the cache even there: the kernel would split it at the end of a page.
@@ -146,6 +148,7 @@ impl MountFs {
         let cred = caller::writer(&caller, attr.mode);
         if flags & flag::TRUNCATE != 0 {
             opening.truncate(&cred, used).await?;
+            self.shared.inodes.pages(inode).sizes.add(0);
         }
         // Pages from before the first open have an unknown version. The kernel has dropped them by the time
         // it fills a new one. If the refresh fails, the kernel drops the pages itself.
@@ -372,7 +375,12 @@ impl MountFs {
 
     pub(super) async fn fsync(&self, handle: u64) -> Result<Answer, Errno> {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
+        let has_written = !open.file.overlay().is_empty();
         open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
+        // The answer to the publish saves a query.
+        if has_written && !open.pages.any() && open.pages.is_current(&open.file, open.file.version()) {
+            return Ok(Answer::Done);
+        }
         if let Err(error) = self.refresh(&open).await {
             // Only log the error: the bytes are stored, so fsync has succeeded.
             logs::warn!(inode = open.file.inode().0, %error, "mappings of a file may show old contents: its pages could not be dropped");

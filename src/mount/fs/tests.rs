@@ -497,6 +497,10 @@ impl Kernel {
         std::thread::spawn(move || {
             while let Some(next) = notifier.next() {
                 let Next::DropPages(pages) = next else { continue };
+                if pages.last_byte.is_some() {
+                    pages.done();
+                    continue;
+                }
                 // The mount must serve this write while one of its handlers waits for the drop.
                 if let Some((file, text)) = written.lock().take() {
                     handle.block_on(mount.write(root(), file, 0, text.into(), READ_WRITE, true)).unwrap();

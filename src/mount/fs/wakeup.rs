@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::caller::proc_file;
 use crate::runtime::{self, Instant};
 
 /// The mount waits at most this long for a thread that gets no processor.
@@ -14,7 +15,7 @@ pub(super) const STARVED_MAX: Duration = Duration::from_secs(5);
 const STORING: Duration = Duration::from_millis(1);
 /// A finished answer reaches the kernel within this time. A thread that waits for FUSE after that waits for
 /// another answer.
-const SENDING: Duration = Duration::from_millis(50);
+pub(super) const SENDING: Duration = Duration::from_millis(50);
 
 /// The wake-up of a thread that was answered.
 #[derive(Clone, Copy, Debug)]
@@ -31,15 +32,13 @@ impl Wakeup {
         Self { thread, answered: runtime::now(), ran: None }
     }
 
-    /// Looks at the thread. A thread that keeps running needs two looks.
+    /// Looks at the thread. A thread that keeps running needs two looks. Call this only within
+    /// [`look`](super::caller::look): `wchan` waits for a thread in `execve`, which closes files.
     pub(super) fn has_happened(&mut self) -> bool {
         let (thread, age) = (self.thread, self.answered.elapsed());
-        let read = |file: &str| {
-            let bytes = std::fs::read(format!("/proc/{thread}/{file}")).unwrap_or_default();
-            String::from_utf8_lossy(&bytes).into_owned()
-        };
+        let read = |file: &str| proc_file(thread, file).unwrap_or_default();
         // In this order, a thread that is woken between the two reads is noticed by the second one.
-        let is_waiting = (age < SENDING && may_wait_for_fuse(&read("wchan"))) || is_runnable(&read("stat"));
+        let is_waiting = (age < SENDING && may_wait_for_fuse(&read("wchan"))) || is_runnable(&read("status"));
         if !is_waiting || age > STARVED_MAX {
             return true;
         }
@@ -58,7 +57,6 @@ fn may_wait_for_fuse(wchan: &str) -> bool {
     wchan == "0" || wchan.contains("request_wait_answer") || wchan.contains("fuse")
 }
 
-/// The state follows the name of the program, which may itself contain brackets.
-fn is_runnable(stat: &str) -> bool {
-    stat.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('R'))
+fn is_runnable(status: &str) -> bool {
+    status.contains("\nState:\tR")
 }

@@ -159,6 +159,8 @@ layouts! {
 
     /// Notification: drop the cache of an inode.
     InvalInodeOut = 24 { inode: u64, offset: i64, len: i64 }
+    /// Notification: put the bytes that follow into the pages of an inode, and raise its size to their end.
+    StoreOut = 24 { inode: u64, offset: u64, len: u32, padding: u32 }
     /// Notification: drop a cached name.
     InvalEntryOut = 16 { parent: u64, name_len: u32, flags: u32 }
     /// Notification: the name of the inode `child` was removed from the directory `parent`.
@@ -228,7 +230,6 @@ pub mod opcode {
 pub mod cap {
     pub const ASYNC_READ: u64 = 1 << 0;
     pub const POSIX_LOCKS: u64 = 1 << 1;
-    pub const ATOMIC_O_TRUNC: u64 = 1 << 3;
     pub const EXPORT_SUPPORT: u64 = 1 << 4;
     pub const BIG_WRITES: u64 = 1 << 5;
     pub const DONT_MASK: u64 = 1 << 6;
@@ -301,6 +302,7 @@ pub mod flag {
 pub mod notify {
     pub const INVAL_INODE: i32 = 2;
     pub const INVAL_ENTRY: i32 = 3;
+    pub const STORE: i32 = 4;
     pub const DELETE: i32 = 6;
 }
 

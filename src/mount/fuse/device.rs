@@ -108,6 +108,13 @@ impl Device {
         }
     }
 
+    /// Puts one byte into a page of an inode. That is the only way to raise the kernel's size without a
+    /// request. Blocks while the page is locked.
+    pub(super) fn store(&self, inode: u64, offset: u64, byte: u8) -> Result<(), Errno> {
+        let head = abi::StoreOut { inode, offset, len: 1, padding: 0 };
+        self.write(0, notify::STORE, [head.as_bytes(), &[byte]].into_iter())
+    }
+
     fn write<'a>(
         &self,
         unique: u64,

@@ -12,7 +12,7 @@ use super::options::{Negotiated, Options, Transport};
 /// - the kernel checks permissions and access lists, because only the kernel knows all rights of a caller
 ///   (this implies `default_permissions`);
 /// - simultaneous reads, lookups and direct I/O of the same file;
-/// - both kinds of file locks are sent to the mount, and O_TRUNC is part of the open;
+/// - both kinds of file locks are sent to the mount;
 /// - each create carries the caller's umask, because a default ACL may replace the umask; it also carries the
 ///   group of the parent directory if the caller is a member of that group;
 /// - the mount clears setuid and setgid when the kernel says so; otherwise the kernel would ask for an
@@ -24,10 +24,12 @@ use super::options::{Negotiated, Options, Transport};
 ///   name;
 /// - `sync(2)` and `syncfs(2)` reach the mount (FUSE 7.47, and only for the root of the machine);
 /// - `.` and `..` can be looked up (for NFS export).
+///
+/// `ATOMIC_O_TRUNC` is not among them: the kernel checks only after the open whether the caller may truncate
+/// (`handle_truncate`), so a refused call would have emptied the file.
 const WANTED: u64 = cap::POSIX_ACL
     | cap::ASYNC_READ
     | cap::POSIX_LOCKS
-    | cap::ATOMIC_O_TRUNC
     | cap::EXPORT_SUPPORT
     | cap::BIG_WRITES
     | cap::DONT_MASK

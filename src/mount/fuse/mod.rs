@@ -11,6 +11,7 @@
 
 mod abi;
 mod answer;
+mod asker;
 mod attach;
 mod connection;
 mod device;
@@ -39,6 +40,7 @@ mod sys;
 mod uring;
 
 pub use answer::{Answer, Attr, DirPage, Entry, OpenFlags, Opened, Statfs};
+pub(crate) use asker::Asker;
 pub use attach::{join, remount};
 pub(crate) use connection::Connection;
 pub use error::{Errno, MountError};

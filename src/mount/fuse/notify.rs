@@ -56,6 +56,8 @@ pub struct PageDrop {
     pub inode: u64,
     /// Offset and length, as in [`Notification::Inode`].
     pub range: (u64, u64),
+    /// The byte at the offset, if the kernel is first to learn that the file ends with it.
+    pub(crate) last_byte: Option<u8>,
     dropped: oneshot::Sender<()>,
 }
 
@@ -170,13 +172,23 @@ impl Notifier {
     /// # Errors
     /// As [`Notifier::drop_pages`].
     pub async fn drop_range(&self, inode: u64, range: (u64, u64)) -> Result<(), Errno> {
+        self.queue_drop(inode, range, None).await
+    }
+
+    /// Raises the kernel's size of a file that has `last_byte` at `offset`. The rules of
+    /// [`Notifier::drop_pages`] apply.
+    pub(crate) async fn lengthen(&self, inode: u64, offset: u64, last_byte: u8) -> Result<(), Errno> {
+        self.queue_drop(inode, (offset, 1), Some(last_byte)).await
+    }
+
+    async fn queue_drop(&self, inode: u64, range: (u64, u64), last_byte: Option<u8>) -> Result<(), Errno> {
         let (dropped, answer) = oneshot::channel();
         {
             let mut state = self.queue.state.lock();
             if state.closed {
                 return Ok(());
             }
-            state.pages.push_back(PageDrop { inode, range, dropped });
+            state.pages.push_back(PageDrop { inode, range, last_byte, dropped });
             self.queue.changed.notify_one();
         }
         answer.await.map_err(|_| Errno::AGAIN)

@@ -272,6 +272,11 @@ fn start_notifier(notifications: Notifier, told: Device, shared: Arc<Shared>) ->
                     let dropping = spawn("fuse-pages".to_owned(), move || {
                         // The mount must not count as ended before this thread has finished.
                         let _shared = shared;
+                        if let Some(byte) = pages.last_byte
+                            && let Err(error) = device.store(pages.inode, pages.range.0, byte)
+                        {
+                            logs::debug!(inode = pages.inode, %error, "the kernel refused a new size");
+                        }
                         tell(&device, &Notification::Inode { inode: pages.inode, pages: Some(pages.range) });
                         pages.done();
                     });

@@ -31,6 +31,16 @@ pub fn own_mounts() -> Result<(), Errno> {
     unsafe { unshare_unsafe(UnshareFlags::NEWNS) }
 }
 
+/// Gives this thread its own, empty table of descriptors (Linux 5.9). From then on, the thread must use and
+/// drop nothing that has a descriptor from before, such as the log or a waker.
+pub(super) fn leave_descriptors() -> Result<(), Errno> {
+    // SAFETY: the descriptors stay open for all other threads, and the only caller touches none of them.
+    match unsafe { libc::syscall(libc::SYS_close_range, 0, u32::MAX, libc::CLOSE_RANGE_UNSHARE) } {
+        0 => Ok(()),
+        _ => Err(Errno::NOSYS),
+    }
+}
+
 /// Lets tasks wait for events of a file.
 pub fn watch(file: File, interest: Interest) -> io::Result<AsyncFd<File>> {
     // SAFETY: the file owns the descriptor while it is registered, and no other code can close or replace it.

@@ -24,7 +24,7 @@ pub(in super::super) struct Arrival {
     pub(super) thread: u32,
     /// The node of the request; for a request about names, their directory.
     pub(super) node: u64,
-    pub(super) at: Instant,
+    pub(in super::super) at: Instant,
     /// [`Answers::given_up_count`] at that moment.
     given_up_count: u64,
 }

@@ -11,9 +11,11 @@
 mod answers;
 mod lasting;
 mod nodes;
+#[cfg(test)]
+mod tests;
 mod traffic;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,6 +25,10 @@ use rustix::fs::RenameFlags;
 use tokio::sync::Notify;
 
 use super::super::fuse::{Answer, Entry, Errno, Notifier, Op, Request};
+use super::attrs::{ACCESS_LIST, DEFAULT_LIST};
+use super::caller;
+use super::known::Owner;
+use super::wakeup::STARVED_MAX;
 use crate::client::Kernel;
 use crate::runtime::{self, Instant};
 use crate::types::{FileKind, InodeId};
@@ -36,6 +42,8 @@ use self::traffic::{Running, Traffic};
 
 /// A directory is quiet after this time without a request.
 const QUIET: Duration = Duration::from_millis(20);
+/// A thread sends the next request of the same system call within this time.
+const NEXT_STEP_MAX: Duration = Duration::from_millis(200);
 /// A lease counts as ending this early, so that a late timer still comes before its end.
 const LEASE_MARGIN: Duration = Duration::from_millis(50);
 
@@ -56,6 +64,8 @@ struct State {
     lasting: Lasting,
     /// Nodes of orphans whose names are to be dropped.
     orphans: BTreeSet<u64>,
+    /// By thread: a lookup that was answered from memory, the node that it gave, and why it had failed.
+    unconfirmed: HashMap<u32, (Arrival, u64, Errno)>,
 }
 
 /// What a successful request does to the kernel's names.
@@ -99,6 +109,8 @@ pub(super) struct Call<'k> {
     pub(super) arrival: Arrival,
     naming: Naming,
     must_wait: bool,
+    /// The error with which the request must fail; see [`KernelCache::keep_name`].
+    pub(super) doom: Option<Errno>,
     _running: (Running<'k>, Option<Running<'k>>),
 }
 
@@ -157,11 +169,66 @@ impl KernelCache {
         let mut state = self.state.lock();
         let arrival = state.answers.arrive(request.caller.pid, request.inode, runtime::now());
         state.nodes.used(arrival);
-        Call { cache: self, arrival, naming, must_wait: state.answers.must_wait(arrival), _running: running }
+        match &request.op {
+            Op::GetXattr { name, .. } if name == ACCESS_LIST || name == DEFAULT_LIST => {
+                state.nodes.asks_for_list(request.inode);
+            }
+            Op::Releasedir { .. } => state.nodes.count_open(request.inode, -1),
+            _ => {}
+        }
+        let doom = state.unconfirmed.remove(&arrival.thread).and_then(|(lookup, node, error)| {
+            let is_next_step = node == request.inode && matches!(request.op, Op::Getattr { .. });
+            (is_next_step && arrival.at < lookup.at + NEXT_STEP_MAX).then_some(error)
+        });
+        let must_wait = state.answers.must_wait(arrival);
+        Call { cache: self, arrival, naming, must_wait, doom, _running: running }
+    }
+
+    /// Notes that the kernel has opened a directory.
+    pub(super) fn opened_dir(&self, inode: InodeId) {
+        self.state.lock().nodes.count_open(self.number(inode), 1);
+    }
+
+    /// The owner in the last answer about an inode.
+    pub(super) fn owner(&self, inode: InodeId) -> Option<Owner> {
+        self.state.lock().nodes.rights(self.number(inode)).map(|[_, uid, gid]| Owner::noted(inode, uid, gid))
+    }
+
+    /// The size in the last answer about a file.
+    pub(super) fn size(&self, inode: InodeId) -> Option<u64> {
+        self.state.lock().nodes.last_attr(self.number(inode)).map(|attr| attr.size)
+    }
+
+    /// The answer to a lookup that has failed with `error` because the cluster is away, if the kernel has the
+    /// name. After any such error, the kernel would drop the name and detach all mounts on it and below it
+    /// (`fuse_dentry_revalidate`). So it gets the node that it has, without attributes. The thread then
+    /// enters a mount, or asks for the attributes; that request gets the error.
+    fn keep_name(&self, mut lookup: Arrival, name: &Dentry, error: Errno) -> Option<Entry> {
+        let mut state = self.state.lock();
+        let node = state.nodes.named(name)?;
+        // Nothing is mounted on a symlink, and the kernel follows it without its attributes.
+        let attr = state.nodes.last_attr(node).filter(|attr| attr.kind != FileKind::Symlink)?;
+        lookup.at = runtime::now();
+        state.nodes.count(node, &attr, lookup.at);
+        state.unconfirmed.retain(|_, (earlier, ..)| lookup.at < earlier.at + STARVED_MAX);
+        state.unconfirmed.insert(lookup.thread, (lookup, node, error));
+        drop(state);
+        self.notifier.barrier(node);
+        Some(Entry { inode: node, generation: 0, attr, entry_ttl: Duration::ZERO, attr_ttl: Duration::ZERO })
+    }
+
+    /// Call this before an entry is noted. The kernel drops its access lists when it asks for attributes or
+    /// repeats a lookup, but not when it finds an inode under a new name (`fuse_iget`).
+    fn drop_old_lists(&self, entry: &Entry) {
+        let may_be_old = self.state.lock().nodes.may_have_old_list(entry.inode, entry.attr.ctime);
+        if may_be_old {
+            self.notifier.barrier(entry.inode);
+        }
     }
 
     /// Notes an entry for a page of a directory. `None` if the page must have only the name.
     pub(super) fn list(&self, arrival: Arrival, name: &[u8], mut entry: Entry) -> Option<Entry> {
+        self.drop_old_lists(&entry);
         let mut state = self.state.lock();
         if entry.attr.kind == FileKind::Dir {
             // The mount would not learn whether the kernel has moved the directory.
@@ -216,16 +283,24 @@ impl KernelCache {
 
     /// Follows answers until they have expired; never returns. `is_protected` tells whether the client's
     /// lease or grant on a node lasts for the given time.
-    pub(super) async fn watch_answers(&self, is_protected: impl Fn(u64, Duration) -> bool) {
+    pub(super) async fn watch_answers(self: Arc<Self>, is_protected: impl Fn(u64, Duration) -> bool) {
         loop {
             if self.state.lock().answers.is_empty() {
                 self.has_answers.notified().await;
             }
             runtime::sleep(TICK).await;
             let silent = self.state.lock().answers.silent(runtime::now());
-            for mut wakeup in silent {
-                let has_happened = wakeup.has_happened();
-                self.state.lock().answers.looked(wakeup, has_happened, runtime::now());
+            if !silent.is_empty() {
+                let cache = self.clone();
+                // A look that takes longer still notes what it has seen.
+                caller::look(TICK, move || {
+                    for mut wakeup in silent {
+                        let has_happened = wakeup.has_happened();
+                        cache.state.lock().answers.looked(wakeup, has_happened, runtime::now());
+                    }
+                    Some(())
+                })
+                .await;
             }
             let overdue = self.state.lock().answers.expire(runtime::now());
             for node in overdue.into_iter().filter(|node| !is_protected(*node, LEASE_MARGIN)) {
@@ -305,8 +380,15 @@ impl Call<'_> {
     /// Notes what the kernel learns from the answer. Chooses its node id, and may take its time to live away.
     pub(super) fn end(self, answer: &mut Result<Answer, Errno>) {
         let Self { cache, arrival, naming, .. } = self;
+        if let (Err(error @ (Errno::TIMEDOUT | Errno::IO)), Naming::Finds(name)) = (&*answer, &naming)
+            && let Some(entry) = cache.keep_name(arrival, name, *error)
+        {
+            *answer = Ok(Answer::Entry(entry));
+            return;
+        }
         match (answer, naming) {
             (Ok(Answer::Entry(entry) | Answer::Create(entry, _)), naming) => {
+                cache.drop_old_lists(entry);
                 let mut state = cache.state.lock();
                 if entry.attr.kind == FileKind::Dir {
                     entry.inode = match (&naming, state.nodes.in_parent(entry.inode, arrival.node)) {

@@ -17,11 +17,11 @@ use super::super::super::fuse::{Attr, Request};
 use super::super::wakeup::STARVED_MAX;
 use super::answers::Arrival;
 use crate::runtime::Instant;
-use crate::types::FileKind;
+use crate::types::{FileKind, Timestamp};
 
 /// Maximum number of nodes, and of names: about 30 MiB. Beyond that, half of them are forgotten, regular
 /// files and old nodes first.
-const NODES_MAX: usize = 100_000;
+pub(super) const NODES_MAX: usize = 100_000;
 /// Maximum number of moves that are not confirmed: more than threads rename at the same moment.
 const MOVES_MAX: usize = 256;
 /// If the names of an orphan cannot be dropped for this long, the mount lets the orphan go. Otherwise names
@@ -50,6 +50,7 @@ struct Node {
     is_file: bool,
     /// Mode, owner and group in the last answer.
     rights: [u32; 3],
+    more: More,
     /// The directory in which the kernel has this node; matters only for directories.
     parent: Option<u64>,
     names: Vec<Dentry>,
@@ -59,6 +60,17 @@ struct Node {
     is_cached: bool,
     /// When the cluster first asked whether the kernel holds this orphan.
     removed: Option<Instant>,
+}
+
+/// The fields of a node that the program of an earlier release does not hand over.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+struct More {
+    /// Kind, size and change time in the last answer.
+    last: Option<(FileKind, u64, Timestamp)>,
+    /// True if the kernel has never asked for an access list, so that it caches none.
+    lacks_lists: bool,
+    /// How often the directory is open.
+    open_count: u32,
 }
 
 /// A lookup has shown a directory in a new parent. The kernel may have failed to move it.
@@ -82,6 +94,8 @@ pub(super) struct Nodes {
     misses: BTreeSet<Dentry>,
     /// The highest number of a file that was forgotten for lack of room.
     evicted_max: u64,
+    /// True if a node was forgotten although the kernel may have an access list of it.
+    has_lost_lists: bool,
     /// False if no directory has ever had a second node. That saves each answer two searches.
     has_second_nodes: bool,
 }
@@ -154,6 +168,7 @@ impl Nodes {
             reference_count: 0,
             is_file,
             rights: [attr.mode, attr.uid, attr.gid],
+            more: More { lacks_lists: true, ..More::default() },
             parent: None,
             names: Vec::new(),
             shown: now,
@@ -165,15 +180,68 @@ impl Nodes {
 
     fn evict(&mut self) {
         let rank = |(key, node): (&u64, &Node)| {
-            (node.removed.is_some() || key & 0xff != 0, !node.is_file, node.shown, key.rotate_right(8))
+            let is_needed = node.removed.is_some() || key & 0xff != 0 || node.more.open_count > 0;
+            (is_needed, !node.is_file, node.shown, key.rotate_right(8))
         };
         let mut ranks: Vec<_> = self.nodes.iter().map(rank).collect();
         let half = ranks.len() / 2;
         ranks.select_nth_unstable(half);
         for &(_, is_other, _, id) in &ranks[..=half] {
             self.evicted_max = self.evicted_max.max(if is_other { 0 } else { id });
+            self.has_lost_lists |= self.nodes.get(&key(id)).is_some_and(|node| !node.more.lacks_lists);
             self.forget(id, u64::MAX);
         }
+    }
+
+    /// Notes that the kernel asks for an access list of a node, which it then caches.
+    pub(super) fn asks_for_list(&mut self, id: u64) {
+        match self.nodes.get_mut(&key(id)) {
+            Some(node) => node.more.lacks_lists = false,
+            None => self.has_lost_lists = true,
+        }
+    }
+
+    /// True if the kernel may cache an access list that a node no longer has at the change time `ctime`.
+    pub(super) fn may_have_old_list(&self, id: u64, ctime: Timestamp) -> bool {
+        self.nodes.get(&key(id)).map_or(self.has_lost_lists, |Node { more, .. }| {
+            !more.lacks_lists && more.last.is_none_or(|(.., last)| last != ctime)
+        })
+    }
+
+    /// Notes that a directory is opened or closed.
+    pub(super) fn count_open(&mut self, id: u64, change: i32) {
+        if let Some(Node { more, .. }) = self.nodes.get_mut(&key(id)) {
+            more.open_count = more.open_count.saturating_add_signed(change);
+        }
+    }
+
+    /// Mode, owner and group in the last answer about an inode.
+    pub(super) fn rights(&self, number: u64) -> Option<[u32; 3]> {
+        self.all_of(number).max_by_key(|(_, node)| node.shown).map(|(_, node)| node.rights)
+    }
+
+    /// The attributes of a node, as far as they are remembered.
+    pub(super) fn last_attr(&self, id: u64) -> Option<Attr> {
+        let Node { rights: [mode, uid, gid], more, .. } = *self.nodes.get(&key(id))?;
+        let (kind, size, ctime) = more.last?;
+        let (inode, atime, mtime, btime) = (number_of(id), ctime, ctime, ctime);
+        let (nlink, rdev, blocks, block_size) = (1, 0, 0, 0);
+        Some(Attr {
+            inode,
+            kind,
+            mode,
+            nlink,
+            uid,
+            gid,
+            rdev,
+            size,
+            blocks,
+            block_size,
+            atime,
+            mtime,
+            ctime,
+            btime,
+        })
     }
 
     /// Notes that the kernel has dropped references to a node.
@@ -207,6 +275,7 @@ impl Nodes {
         let may_cache = std::mem::replace(&mut node.rights, rights) == rights && may_cache;
         node.is_cached = may_cache || (node.is_cached && request.at < node.shown + STARVED_MAX);
         node.shown = request.at;
+        node.more.last = Some((attr.kind, attr.size, attr.ctime));
         may_cache
     }
 
@@ -312,6 +381,8 @@ pub(in super::super) struct HandedNodes {
     nodes: Vec<HandedNode>,
     misses: BTreeSet<Dentry>,
     evicted_max: u64,
+    #[serde(default)]
+    has_lost_lists: Option<bool>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -320,6 +391,8 @@ struct HandedNode {
     reference_count: u64,
     is_file: bool,
     rights: [u32; 3],
+    #[serde(default)]
+    more: More,
     parent: Option<u64>,
     names: Vec<Dentry>,
 }
@@ -327,27 +400,31 @@ struct HandedNode {
 impl Nodes {
     pub(super) fn handed(&self) -> HandedNodes {
         let nodes = self.nodes.iter().map(|(key, node)| {
-            let Node { reference_count, is_file, rights, parent, .. } = *node;
+            let Node { reference_count, is_file, rights, more, parent, .. } = *node;
             HandedNode {
                 id: key.rotate_right(8),
                 reference_count,
                 is_file,
                 rights,
+                more,
                 parent,
                 names: node.names.clone(),
             }
         });
-        HandedNodes { nodes: nodes.collect(), misses: self.misses.clone(), evicted_max: self.evicted_max }
+        let (evicted_max, has_lost_lists) = (self.evicted_max, Some(self.has_lost_lists));
+        HandedNodes { nodes: nodes.collect(), misses: self.misses.clone(), evicted_max, has_lost_lists }
     }
 
     pub(super) fn inherit(handed: HandedNodes, now: Instant) -> Self {
         let mut all = Self { misses: handed.misses, evicted_max: handed.evicted_max, ..Self::default() };
-        for HandedNode { id, reference_count, is_file, rights, parent, names } in handed.nodes {
+        all.has_lost_lists = handed.has_lost_lists.unwrap_or(handed.evicted_max > 0);
+        for HandedNode { id, reference_count, is_file, rights, more, parent, names } in handed.nodes {
             all.names.extend(names.iter().map(|name| (name.clone(), (id, now))));
             let node = Node {
                 reference_count,
                 is_file,
                 rights,
+                more,
                 parent,
                 names,
                 shown: now,

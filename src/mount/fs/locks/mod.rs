@@ -18,11 +18,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::super::fuse::{Answer, Errno, Interrupt, Lock as KernelLock, LockCall, LockKind as KernelKind};
+use super::caller::SystemCall;
 use super::convert::errno;
 use super::open_files::OpenFile;
 use super::{MountFs, caller};
 use crate::client::ClientError;
-use crate::runtime;
+use crate::runtime::{self, Instant};
 use crate::types::{FsError, Lock, LockKind, LockOwner, LockRange, Unlock};
 
 /// How long the mount tries to cancel a lock request at the cluster after a signal has ended the wait. The
@@ -31,6 +32,12 @@ const CANCEL_GRACE: Duration = Duration::from_secs(1);
 
 /// Longest wait for closes that are giving locks back.
 const ENDING_MAX: Duration = Duration::from_secs(1);
+
+/// If a close was the last one of its open file, the kernel reports that within this time.
+const RELEASE_DELAY: Duration = Duration::from_millis(20);
+
+/// Pause between two requests of an open file that waits for a lock without a place in the queue.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Tracks the closes of one file that are still giving locks back. The kernel tells the mount of the last
 /// close only after `close(2)` has returned. So a program may already request a lock while the mount is still
@@ -46,6 +53,8 @@ pub(super) struct Endings {
 struct Running {
     begun: u64,
     numbers: BTreeSet<u64>,
+    /// The last close of a descriptor, after which the end of its open file may be reported.
+    closed: Option<Instant>,
 }
 
 /// A guard for a close that is giving locks back. The close counts as running until the guard is dropped.
@@ -70,6 +79,11 @@ impl Endings {
         let number = running.begun;
         running.numbers.insert(number);
         Ending { endings: self.clone(), number }
+    }
+
+    /// Notes the close of a descriptor whose open file may have locks.
+    pub(super) fn expect(&self) {
+        self.running.lock().closed = Some(runtime::now());
     }
 
     /// True if no close is giving locks back.
@@ -103,6 +117,10 @@ impl Endings {
 
     /// Waits for all closes that have begun. True if any has ended since `count` was read.
     async fn any_since(&self, count: u64) -> bool {
+        let (ended, closed) = (self.ended.notified(), self.running.lock().closed);
+        if let Some(closed) = closed.filter(|_| self.count() == count) {
+            let _ = runtime::timeout_at(closed + RELEASE_DELAY, ended).await;
+        }
         // A close that takes longer than `ENDING_MAX` is waiting for the data servers. The locks of such a
         // close stay until its bytes are stored, so there is no point in waiting longer.
         let _ = runtime::timeout(ENDING_MAX, self.until(self.last())).await;
@@ -187,9 +205,6 @@ impl MountFs {
         if write {
             open.pages.locked_by(owner, |other| self.shared.client.has_locked(inode, other));
         }
-        if !open.pages.any() {
-            return Ok(());
-        }
         let unlock = (!had_before).then_some(Unlock { inode, owner, range });
         let mut granted = Granted { fs: self, open, unlock };
         self.refresh(open).await?;
@@ -225,7 +240,12 @@ impl MountFs {
     pub(super) async fn getlk(&self, call: LockCall) -> Result<Answer, Errno> {
         let open = self.shared.files.get(call.handle).ok_or(Errno::BADF)?;
         let owner = if call.flock { flock_owner(call.handle) } else { self.shared.owners.asking(call.owner) };
-        let found = self.shared.client.test_lock(wanted(&open, owner, &call, false)).await;
+        let (wanted, since) = (wanted(&open, owner, &call, false), open.endings.count());
+        let found = match self.shared.client.test_lock(wanted).await {
+            // The holder may have closed the file already.
+            Ok(Some(_)) if open.endings.any_since(since).await => self.shared.client.test_lock(wanted).await,
+            other => other,
+        };
         let found = found.map_err(|e| errno(&e))?;
         let none = KernelLock { kind: KernelKind::Unlock, ..call.lock };
         let session = self.shared.client.session_id();
@@ -383,7 +403,7 @@ impl MountFs {
             let late_count = open.owed.late_count().await;
             let locking = async {
                 open.endings.until(last_close).await;
-                self.shared.client.lock_unless(wanted, interrupt.interrupted()).await
+                self.wait_for(wanted, pid, &interrupt).await
             };
             // After a signal, `lock_unless` cancels the request at the cluster. That cannot finish while the
             // servers are away, so `given_up` limits the wait. The client then cancels the request once the
@@ -419,6 +439,27 @@ impl MountFs {
                 return Ok(Answer::Done);
             }
             last_close = open.endings.last();
+        }
+    }
+
+    /// Asks the cluster for a lock, and waits for it. Any thread may release the locks of an open file, so a
+    /// cycle of such owners is no deadlock. The kernel does not say which kind of owner asks, so the cluster
+    /// takes it for a process; the caller's system call tells better.
+    async fn wait_for(&self, wanted: Lock, thread: u32, interrupt: &Interrupt) -> Result<(), ClientError> {
+        let mut is_open_file = false;
+        loop {
+            let error = match self.shared.client.lock_unless(wanted, interrupt.interrupted()).await {
+                Err(error) if error.fs() == Some(FsError::Deadlock) => error,
+                other => return other,
+            };
+            let waits = |call: SystemCall| i32::try_from(call.args[1]) == Ok(libc::F_OFD_SETLKW);
+            is_open_file = is_open_file || SystemCall::of(thread).await.is_some_and(waits);
+            if !is_open_file {
+                return Err(error);
+            }
+            if runtime::timeout(RETRY_PAUSE, interrupt.interrupted()).await.is_ok() {
+                return Err(std::io::Error::from(Errno::INTR).into());
+            }
         }
     }
 

@@ -1,27 +1,33 @@
 //! Snapshots on a mount: the unlisted directory `.snapshot`, and `mount --snapshot`.
 //!
-//! Holds: nothing here changes, so requests pass leases and `kernel` by, the kernel keeps pages, and an open
-//! file has no state. Every lock is granted, because there is no writer to keep out.
+//! Holds: nothing here changes, so requests pass leases and `kernel` by, and the kernel keeps pages. Calls
+//! that change nothing have the results that they have on live files.
 
 mod numbers;
+mod opens;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use self::numbers::{Node, Numbers, Tree, is_tagged};
+pub(super) use self::opens::Opens;
 use super::super::fuse::{
-    Answer, Attr as KernelAttr, DirPage, Entry, Errno, Interrupt, Lock, LockKind, Op, OpenFlags, Opened,
-    Request, Seek,
+    Answer, Attr as KernelAttr, DirPage, Entry, Errno, Interrupt, Lock, LockCall, LockKind, Op, OpenFlags,
+    Opened, Request, Seek,
 };
 use super::convert::{IO_LEN, errno};
+use super::data::HOLE_UNIT;
+use super::dirs::goes_on_elsewhere;
 use super::opening::flag;
+use super::places::Next;
 use super::{MountFs, caller, name};
 use crate::client::{ClientError, SeekFor};
 use crate::types::snapshots::Which;
-use crate::types::{Attr, Cookie, FileKind, InodeId};
+use crate::types::{Attr, Cookie, FileKind, FsError, InodeId};
 
 const NAME: &[u8] = b".snapshot";
 /// How long the kernel keeps names and attributes within a snapshot. Only its removal outdates them.
@@ -33,6 +39,9 @@ const DOTS: u64 = 2;
 #[derive(Debug, Default)]
 pub(super) struct Past {
     numbers: Mutex<Numbers>,
+    pub(super) opens: Mutex<Opens>,
+    /// Notified when a lock may have become free.
+    unlocked: Notify,
     /// True for `mount --snapshot`. Requests for live files read it without a lock.
     is_everything: AtomicBool,
 }
@@ -69,6 +78,31 @@ impl Past {
         if is_tagged(number) {
             self.numbers.lock().forget(number, count);
         }
+    }
+
+    /// Changes the locks, and wakes the requests that wait for one.
+    fn change_locks<T>(&self, change: impl FnOnce(&mut Opens) -> T) -> T {
+        let result = change(&mut self.opens.lock());
+        self.unlocked.notify_waiters();
+        result
+    }
+
+    /// Waits for a lock without a deadline; a signal ends the wait.
+    async fn wait_for(&self, node: u64, call: &LockCall, interrupt: &Interrupt) -> Result<Answer, Errno> {
+        while !self.change_locks(|opens| opens.lock(node, call)) {
+            loop {
+                let unlocked = self.unlocked.notified();
+                if self.opens.lock().conflict(node, call).is_none() {
+                    break;
+                }
+                // Neither branch loses anything.
+                tokio::select! {
+                    () = unlocked => {}
+                    () = interrupt.interrupted() => return Err(Errno::INTR),
+                }
+            }
+        }
+        Ok(Answer::Done)
     }
 
     fn shown(&self, node: Node) -> Result<u64, Errno> {
@@ -126,6 +160,12 @@ impl MountFs {
         request: &Request,
         interrupt: &Interrupt,
     ) -> Option<Result<Answer, Errno>> {
+        if let Op::SetlkWait(call) = &request.op {
+            return tokio::select! {
+                answer = self.shared.past.wait_for(request.inode, call, interrupt) => Some(answer),
+                () = caller::dying_unheard(request.caller.pid) => Some(Err(Errno::INTR)),
+            };
+        }
         let acting = self.acting_for(request);
         let killed = async {
             interrupt.interrupted().await;
@@ -156,23 +196,29 @@ impl MountFs {
             Op::Open { flags, .. } if flags & (flag::ACCESS_MODE | flag::TRUNCATE) != 0 => {
                 return Err(Errno::ROFS);
             }
-            Op::Open { .. } | Op::Opendir { .. } => {
-                let keep_cache = matches!(request.op, Op::Open { .. });
-                Answer::Open(Opened {
-                    handle: 0,
-                    flags: OpenFlags { keep_cache, no_flush: true, ..OpenFlags::default() },
-                })
+            Op::Open { .. } => {
+                let flags = OpenFlags { keep_cache: true, ..OpenFlags::default() };
+                Answer::Open(Opened { handle: past.opens.lock().open(false), flags })
             }
-            Op::Release { .. }
-            | Op::Releasedir { .. }
-            | Op::Flush { .. }
-            | Op::Fsync { .. }
-            | Op::Fsyncdir { .. }
-            | Op::Setlk(_)
-            | Op::SetlkWait(_)
-            | Op::Syncfs
-            | Op::Destroy => Answer::Done,
-            Op::Getlk(call) => Answer::Lock(Lock { kind: LockKind::Unlock, ..call.lock }),
+            Op::Opendir { flags } => {
+                let is_long = self.shared.options.long_cookies || goes_on_elsewhere(&request.caller, *flags);
+                Answer::Open(Opened { handle: past.opens.lock().open(!is_long), ..Opened::default() })
+            }
+            Op::Release { handle, .. } | Op::Releasedir { handle } => {
+                past.change_locks(|opens| opens.release(request.inode, *handle));
+                Answer::Done
+            }
+            Op::Flush { lock_owner, .. } => {
+                past.change_locks(|opens| opens.close(request.inode, *lock_owner));
+                Answer::Done
+            }
+            Op::Setlk(call) if past.change_locks(|opens| opens.lock(request.inode, call)) => Answer::Done,
+            Op::Setlk(_) => return Err(Errno::AGAIN),
+            Op::Getlk(call) => {
+                let held = past.opens.lock().conflict(request.inode, call);
+                Answer::Lock(held.unwrap_or(Lock { kind: LockKind::Unlock, ..call.lock }))
+            }
+            Op::Fsync { .. } | Op::Fsyncdir { .. } | Op::Syncfs | Op::Destroy => Answer::Done,
             Op::Statfs if super::storing::is_umount(&request.caller) => return Err(Errno::NOTSUP),
             Op::Statfs => self.statfs(self.shared.options.root).await?,
             // As between two filesystems: the kernel or the program then copies the bytes.
@@ -231,8 +277,9 @@ impl MountFs {
             Op::Readlink => told(view.read_link(inode).await).map(Answer::data),
             &Op::Read { offset, len, .. } => told(view.read(inode, offset, len).await).map(Answer::Data),
             &Op::Lseek { offset, seek, .. } => {
-                let what = if seek == Seek::Data { SeekFor::Data } else { SeekFor::Hole };
-                told(view.seek(inode, offset, what).await).map(Answer::Position)
+                let size = told(view.seen(inode).await)?.attr.size;
+                let find = |from, what| view.seek(inode, from, what);
+                told(seek_in_units(size, offset, seek, find).await).map(Answer::Position)
             }
             Op::GetXattr { name, .. } => told(view.xattr(inode, name.clone()).await).map(Answer::Xattr),
             Op::ListXattr { .. } => {
@@ -240,7 +287,7 @@ impl MountFs {
                 let names = told(view.xattr_names(inode).await)?;
                 Ok(Answer::Xattr(names.into_iter().flat_map(|name| name.into_iter().chain([0])).collect()))
             }
-            &Op::Readdir { offset, room, plus, .. } => {
+            &Op::Readdir { handle, offset, room, plus } => {
                 let (past, mut page) = (&self.shared.past, DirPage::new(room, plus));
                 if offset < DOTS {
                     let above = self.above(tree, inode).await?;
@@ -250,8 +297,13 @@ impl MountFs {
                 }
                 // As many entries as fit if their names are short.
                 let limit = 1 + room / if plus { 160 } else { 32 };
-                for entry in told(view.list(inode, Cookie(offset.max(DOTS)), limit).await)?.0 {
-                    let (attr, place, name) = (&entry.seen.attr, entry.cookie.0, entry.name.as_bytes());
+                let after = past.opens.lock().cookie(handle, offset).ok_or(Errno::INVAL)?;
+                let (entries, end) = told(view.list(inode, Cookie(after.max(DOTS)), limit).await)?;
+                for (index, entry) in entries.iter().enumerate() {
+                    let behind = if end { Next::End } else { Next::Unknown };
+                    let next = entries.get(index + 1).map_or(behind, |next| Next::Cookie(next.cookie.0));
+                    let place = past.opens.lock().place(handle, entry.cookie.0, next);
+                    let (attr, name) = (&entry.seen.attr, entry.name.as_bytes());
                     let has_room = if plus {
                         page.fits(name) && page.push_plus(&past.entry(Some(tree), attr)?, place, name)
                     } else {
@@ -315,6 +367,33 @@ impl MountFs {
 fn dots(page: &mut DirPage, offset: u64, [own, above]: [u64; 2]) -> bool {
     (offset >= 1 || page.push(own, 1, FileKind::Dir, b"."))
         && (offset >= DOTS || page.push(above, DOTS, FileKind::Dir, b".."))
+}
+
+/// Finds data or a hole in units of [`HOLE_UNIT`], as in a live file. `find` is exact to the byte.
+async fn seek_in_units<F: Future<Output = Result<u64, ClientError>>>(
+    size: u64,
+    offset: u64,
+    seek: Seek,
+    find: impl Fn(u64, SeekFor) -> F,
+) -> Result<u64, ClientError> {
+    let unit_of = |at: u64| at - at % HOLE_UNIT;
+    if offset >= size {
+        return Err(FsError::NoSuchRange.into());
+    }
+    if seek == Seek::Data {
+        return Ok(unit_of(find(unit_of(offset), SeekFor::Data).await?).max(offset));
+    }
+    let mut unit = unit_of(offset);
+    while unit < size {
+        match find(unit, SeekFor::Data).await {
+            Ok(data) if unit_of(data) == unit => {
+                unit = find(data, SeekFor::Hole).await?.next_multiple_of(HOLE_UNIT)
+            }
+            Err(error) if error.fs() != Some(FsError::NoSuchRange) => return Err(error),
+            _ => break,
+        }
+    }
+    Ok(unit.clamp(offset, size))
 }
 
 fn told<T>(result: Result<T, ClientError>) -> Result<T, Errno> {

@@ -1,0 +1,71 @@
+//! What the mount remembers about the inodes of the kernel, for orders of events that a test cannot make the
+//! kernel produce.
+
+use super::super::super::fuse::{Attr, Caller};
+use super::*;
+use crate::types::Timestamp;
+
+fn request(thread: u32, inode: u64, op: Op) -> Request {
+    Request { unique: 1, inode, caller: Caller { pid: thread, ..Caller::default() }, op }
+}
+
+fn entry(inode: u64, kind: FileKind) -> Answer {
+    let [atime, mtime, ctime, btime] = [Timestamp(1); 4];
+    let (mode, nlink, uid, gid, rdev, size, blocks, block_size) = (0o755, 1, 33, 34, 0, 0, 0, 4096);
+    let attr = Attr {
+        inode,
+        kind,
+        mode,
+        nlink,
+        uid,
+        gid,
+        rdev,
+        size,
+        blocks,
+        block_size,
+        atime,
+        mtime,
+        ctime,
+        btime,
+    };
+    Answer::Entry(Entry { inode, generation: 0, attr, entry_ttl: TICK, attr_ttl: TICK })
+}
+
+/// What the kernel gets for a lookup in the root by thread 7, if the cluster's answer is `answer`.
+fn look_up(cache: &KernelCache, name: &str, mut answer: Result<Answer, Errno>) -> Result<Answer, Errno> {
+    let name = Bytes::from(name.to_owned());
+    cache.begin(&request(7, Request::ROOT, Op::Lookup { name })).end(&mut answer);
+    answer
+}
+
+/// An error would make the kernel detach the mounts on that name.
+#[tokio::test(start_paused = true)]
+async fn an_outage_fails_the_step_after_the_lookup_of_a_known_name() {
+    let cache = KernelCache::new(InodeId(1), Notifier::default());
+    look_up(&cache, "known", Ok(entry(5, FileKind::Dir))).unwrap();
+    assert_eq!(look_up(&cache, "unknown", Err(Errno::TIMEDOUT)), Err(Errno::TIMEDOUT));
+    let Ok(Answer::Entry(kept)) = look_up(&cache, "known", Err(Errno::TIMEDOUT)) else { panic!("dropped") };
+    assert_eq!((kept.inode, kept.attr.kind), (5, FileKind::Dir));
+    assert!(kept.entry_ttl.is_zero() && kept.attr_ttl.is_zero());
+    let doom = |thread| cache.begin(&request(thread, 5, Op::Getattr { handle: None })).doom;
+    assert_eq!([8, 7, 7].map(doom), [None, Some(Errno::TIMEDOUT), None]);
+    assert_eq!(look_up(&cache, "known", Err(Errno::NOENT)), Err(Errno::NOENT));
+    assert_eq!(look_up(&cache, "known", Err(Errno::TIMEDOUT)), Err(Errno::TIMEDOUT));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_owner_of_an_open_directory_outlives_a_full_table_and_a_replacement() {
+    let cache = KernelCache::new(InodeId(1), Notifier::default());
+    for inode in [5, 6] {
+        look_up(&cache, &inode.to_string(), Ok(entry(inode, FileKind::Dir))).unwrap();
+    }
+    cache.opened_dir(InodeId(5));
+    let Answer::Entry(Entry { attr, .. }) = entry(0, FileKind::Dir) else { unreachable!() };
+    (10..).take(nodes::NODES_MAX).for_each(|id| cache.state.lock().nodes.count(id, &attr, runtime::now()));
+    let next = KernelCache::new(InodeId(1), Notifier::default());
+    next.inherit(cache.handed());
+    assert_eq!(
+        [5, 6].map(|inode| next.owner(InodeId(inode))),
+        [Some(Owner::noted(InodeId(5), 33, 34)), None]
+    );
+}

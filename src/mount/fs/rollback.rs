@@ -1,0 +1,157 @@
+//! Keeps the kernel from truncating a file to a size that it has cached.
+//!
+//! When an asynchronous write beyond that size fails, the kernel truncates the file to it (`fuse_direct_IO`),
+//! to take back the pieces that were stored. That would also cut off what other machines have written. The
+//! request looks like `ftruncate(2)`. But before `ftruncate` the kernel asks for the file's capabilities,
+//! unless a write has lately shown that there are none (`dentry_needs_remove_privs`).
+//!
+//! Holds: such a rollback is obeyed only if no other machine has changed the file since the kernel surely had
+//! its size. Otherwise it is refused: the kernel ignores the error, and a program that was mistaken for the
+//! kernel learns that its call had no effect.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::Mutex;
+
+use super::super::fuse::Errno;
+use super::convert::errno;
+use super::sizes::Sizes;
+use crate::client::File;
+use crate::types::{Attr, Version};
+
+/// Maximum number of threads that are remembered for one file.
+const THREADS_MAX: usize = 256;
+
+/// What tells the truncates of one open file apart.
+#[derive(Debug, Default)]
+pub(super) struct Truncates(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// Threads that have asked for the capabilities, and changed nothing since.
+    asking: BTreeSet<u32>,
+    /// Threads whose write has failed since they last asked.
+    failed: BTreeMap<u32, Errno>,
+    /// True if the kernel may truncate for a program without asking first.
+    may_be_silent: bool,
+    /// The version of the file whose size the kernel took last.
+    since: Option<Version>,
+}
+
+/// Why a truncate may be a rollback.
+#[derive(Debug, PartialEq, Eq)]
+enum Sign {
+    /// A write of the thread has failed.
+    Failed(Errno),
+    /// The thread has not asked. A write may also fail within the kernel, for a bad address.
+    Unasked,
+}
+
+impl Truncates {
+    /// Notes an open of the file.
+    pub(super) fn opened(&self, version: Option<Version>) {
+        let mut state = self.0.lock();
+        state.since = state.since.or(version);
+    }
+
+    /// Notes that the kernel takes the size of this version.
+    pub(super) fn synced(&self, version: Version) {
+        self.0.lock().since = Some(version);
+    }
+
+    /// Notes that requests for the file went to another program.
+    pub(super) fn inherited(&self) {
+        self.0.lock().may_be_silent = true;
+    }
+
+    /// Notes that `thread` asks for the capabilities of the file.
+    pub(super) fn asks(&self, thread: u32) {
+        let mut state = self.0.lock();
+        if state.asking.len() >= THREADS_MAX {
+            state.asking.clear();
+            state.may_be_silent = true;
+        }
+        state.asking.insert(thread);
+        state.failed.remove(&thread);
+    }
+
+    /// Notes that `thread` writes, allocates or copies.
+    pub(super) fn changes(&self, thread: u32) {
+        let mut state = self.0.lock();
+        state.may_be_silent |= state.asking.remove(&thread);
+    }
+
+    /// Notes that a write of `thread` has failed.
+    pub(super) fn failed(&self, thread: u32, error: Errno) {
+        let mut state = self.0.lock();
+        if state.failed.len() >= THREADS_MAX {
+            state.failed.pop_first();
+        }
+        state.failed.insert(thread, error);
+    }
+
+    /// Notes a truncate by `thread`.
+    fn sign(&self, thread: u32) -> Option<Sign> {
+        let mut state = self.0.lock();
+        // The number 0 stands for many threads.
+        let has_asked = if thread == 0 { state.asking.contains(&0) } else { state.asking.remove(&thread) };
+        let unasked = (!has_asked && !state.may_be_silent).then_some(Sign::Unasked);
+        state.failed.remove(&thread).map(Sign::Failed).or(unasked)
+    }
+
+    /// Notes another call for which `thread` has asked: a `chown`, or a truncate that names no open file.
+    pub(super) fn has_acted(&self, thread: u32) {
+        self.sign(thread);
+    }
+
+    /// Call this before a truncate through an opener of `file`. Returns the attributes if nothing is to be
+    /// done.
+    ///
+    /// # Errors
+    /// The truncate is a rollback that could destroy another machine's change.
+    pub(super) async fn check(
+        &self,
+        file: &File,
+        sizes: &Sizes,
+        thread: u32,
+        size: u64,
+    ) -> Result<Option<Attr>, Errno> {
+        let refusal = match self.sign(thread) {
+            Some(Sign::Failed(error)) => error,
+            Some(Sign::Unasked) if sizes.may_be(size) => Errno::IO,
+            _ => return Ok(None),
+        };
+        // The pieces that were stored have not raised the kernel's size.
+        sizes.add(size);
+        let attr = file.attr().await.map_err(|e| errno(&e))?;
+        if attr.size == size {
+            return Ok(Some(attr));
+        }
+        file.saw(&attr);
+        let since = self.0.lock().since;
+        let is_alone = since.is_some_and(|since| file.has_changed_alone(since, attr.version));
+        if is_alone { Ok(None) } else { Err(refusal) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_truncate_is_a_program_s_if_its_thread_has_asked_or_need_not_ask() {
+        let truncates = Truncates::default();
+        truncates.failed(7, Errno::DQUOT);
+        truncates.asks(8);
+        assert_eq!(
+            [7, 8, 8].map(|thread| truncates.sign(thread)),
+            [Some(Sign::Failed(Errno::DQUOT)), None, Some(Sign::Unasked)]
+        );
+        truncates.failed(7, Errno::DQUOT);
+        truncates.asks(7);
+        assert_eq!(truncates.sign(7), None, "a program takes its failed write back");
+        truncates.asks(7);
+        truncates.changes(7);
+        assert_eq!(truncates.sign(8), None, "the kernel knows that the file has no capabilities");
+    }
+}

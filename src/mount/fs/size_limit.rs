@@ -1,0 +1,67 @@
+//! Corrects the kernel's size of a file for a program that appends under a limit on file sizes (`ulimit -f`).
+//!
+//! The kernel checks an append against the size that it has cached, before it sends any request
+//! (`generic_write_checks`). If other machines keep emptying the file, that size only grows. No notification
+//! lowers it. So when an append lands below the kernel's offset, a thread of the mount makes the kernel ask.
+//! That thread waits for the lock of the inode, which the append holds: so it runs before the next append.
+//!
+//! Holds: at most one such thread exists, and none for programs without a limit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::super::fuse::Asker;
+use super::caller::{self, Descriptor, LOOK_MAX, SystemCall};
+use crate::runtime::{self, Instant};
+use crate::types::InodeId;
+
+/// How long a thread that was seen without a limit is not looked at again.
+const SPARED: Duration = Duration::from_secs(1);
+/// How long an append waits for the mount's thread to reach the lock.
+const START_MAX: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Default)]
+pub(super) struct SizeLimits {
+    pub(super) asker: Arc<Asker>,
+    spared: Mutex<Option<(u32, Instant)>>,
+}
+
+fn has_limit(limits: &str) -> bool {
+    let values = limits.lines().find_map(|line| line.strip_prefix("Max file size"));
+    values.is_some_and(|values| !values.trim_start().starts_with("unlimited"))
+}
+
+impl SizeLimits {
+    /// Call this before the answer to an append by `thread` that the kernel has placed too high.
+    pub(super) async fn correct(&self, thread: u32, inode: InodeId) {
+        let spared = *self.spared.lock();
+        if spared.is_some_and(|(other, at)| other == thread && at.elapsed() < SPARED) {
+            return;
+        }
+        // This file takes no lock that a process holds while it waits.
+        if !std::fs::read_to_string(format!("/proc/{thread}/limits")).is_ok_and(|limits| has_limit(&limits)) {
+            *self.spared.lock() = Some((thread, runtime::now()));
+            return;
+        }
+        let writes =
+            [libc::SYS_write, libc::SYS_writev, libc::SYS_pwrite64, libc::SYS_pwritev, libc::SYS_pwritev2];
+        if let Some(SystemCall { number, args: [fd, ..] }) = SystemCall::of(thread).await
+            && writes.contains(&number)
+            && let Some(descriptor) = Descriptor::of(thread, fd, inode.0).await
+            && self.asker.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0)
+        {
+            let began = runtime::now();
+            while self.asker.is_running() && began.elapsed() < START_MAX && !self.asker_waits().await {
+                runtime::sleep(Duration::from_millis(1)).await;
+            }
+        }
+    }
+
+    async fn asker_waits(&self) -> bool {
+        let Some(thread) = self.asker.thread() else { return false };
+        let status = caller::look(LOOK_MAX, move || caller::proc_file(thread, "status")).await;
+        status.is_some_and(|status| status.contains("\nState:\tD"))
+    }
+}
