@@ -23,7 +23,8 @@ pub fn possible() -> bool {
 pub struct Mount {
     /// The directory.
     pub dir: PathBuf,
-    log: PathBuf,
+    /// Its standard error.
+    pub log: PathBuf,
     child: Child,
 }
 

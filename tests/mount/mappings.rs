@@ -5,6 +5,7 @@
 //! files that are being written.
 
 use std::fs::{self, File, OpenOptions};
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -47,6 +48,28 @@ impl Mapping {
         // SAFETY: the call writes one byte for one page of the mapping.
         assert_eq!(unsafe { libc::mincore(self.at.as_ptr().cast(), 1, &raw mut state) }, 0);
         state & 1 != 0
+    }
+
+    fn start_of(&self, range: &Range<usize>) -> *mut u8 {
+        assert!(range.start <= range.end && range.end <= self.len);
+        self.at.as_ptr().wrapping_add(range.start)
+    }
+
+    pub fn bytes(&self, range: &Range<usize>) -> Vec<u8> {
+        // SAFETY: the range lies within the mapping, and nobody changes it meanwhile.
+        unsafe { std::slice::from_raw_parts(self.start_of(range), range.len()).to_vec() }
+    }
+
+    pub fn store(&self, at: usize, bytes: &[u8]) {
+        // SAFETY: the range lies within the mapping, and nobody else uses it meanwhile.
+        unsafe { self.start_of(&(at..at + bytes.len())).copy_from(bytes.as_ptr(), bytes.len()) }
+    }
+
+    /// Reads from `source` at `offset` straight into a range of the mapping.
+    pub fn read_from(&self, source: &File, offset: u64, range: &Range<usize>) {
+        // SAFETY: the range lies within the mapping, and nobody else uses it meanwhile.
+        let buffer = unsafe { std::slice::from_raw_parts_mut(self.start_of(range), range.len()) };
+        source.read_exact_at(buffer, offset).unwrap();
     }
 
     fn word(&self, at: usize) -> *mut u64 {

@@ -7,6 +7,7 @@
 //! Holds: no test asserts how long something takes.
 
 mod access_times;
+mod aio;
 mod bad_input;
 mod bound_keys;
 mod caches;
@@ -18,6 +19,7 @@ mod csi;
 mod exact_data;
 mod helper;
 mod hung;
+mod kernel_calls;
 mod kernel_names;
 mod kernel_pages;
 mod like_a_disk;
@@ -33,6 +35,7 @@ mod places;
 mod posix;
 mod programs;
 mod races;
+mod random_io;
 mod record_lock;
 mod replace;
 mod seen;
