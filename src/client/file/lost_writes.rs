@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::Failures;
-use crate::types::SessionId;
+use crate::types::{FsError, SessionId};
 use crate::wire::Applied;
 
 use super::super::ClientError;
@@ -30,13 +30,16 @@ pub struct Losses {
     /// The errno of the last loss of bytes, if they were refused.
     #[serde(default)]
     refusal: Option<i32>,
+    /// How many of the last losses were refusals. They stop no later change: a truncate may make room.
+    #[serde(default)]
+    refused: u64,
 }
 
 impl Losses {
     /// Records a loss of bytes.
     fn add(&mut self, session: SessionId) {
         self.count += 1;
-        self.refusal = None;
+        (self.refusal, self.refused) = (None, 0);
         self.last = Some(session);
     }
 
@@ -165,7 +168,7 @@ impl File {
         }
         let losses = self.0.losses.lock();
         let is_behind = self.1.is_some_and(|known| losses.locks != known)
-            || self.2.is_some_and(|known| losses.count > known);
+            || self.2.is_some_and(|known| losses.count.saturating_sub(losses.refused) > known);
         match losses.last {
             Some(session) if is_behind => Err(ClientError::SessionExpired { session, applied: Applied::No }),
             _ => Ok(()),
@@ -204,9 +207,14 @@ impl File {
             logs::error!(inode, len, %error, failures, "bytes written through a mapping are lost");
         }
         let session = self.session().id();
+        // A lack of space concerns this file's openers, not every program that syncs a directory.
+        if errno != FsError::Quota.errno() && errno != FsError::NoSpace.errno() {
+            self.core().lost_writes.lock().add();
+        }
         let mut losses = self.0.losses.lock();
+        let refused = losses.refused + 1;
         losses.add(session);
-        losses.refusal = Some(errno);
+        (losses.refusal, losses.refused) = (Some(errno), refused);
     }
 
     /// The record of reported losses for a new opener. The opener keeps it and passes it to each flush.
