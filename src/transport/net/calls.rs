@@ -7,6 +7,7 @@
 //! Not here: the clock. The users of this table give the current time as an argument.
 
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -14,6 +15,10 @@ use crate::runtime::Instant;
 use crate::wire::RpcError;
 
 use super::Reply;
+
+/// A reply may have to wait behind this many bytes of other replies: those to all requests that a bulk
+/// connection has in flight. If more have arrived, the call's own reply is not among those that wait.
+const OVERTAKEN_MAX: u64 = 64 * crate::types::BLOCK_LEN_MAX as u64;
 
 /// Answer to a call.
 pub(super) type Answer = Result<Reply, RpcError>;
@@ -40,7 +45,32 @@ struct Slot {
     state: State,
     started: Instant,
     deadline: Instant,
+    patience: Option<Duration>,
+    /// The place in the outbox at which the request ends.
+    end: u64,
+    /// When the request was last seen moving towards the peer.
+    moved: Instant,
+    /// Bytes of long replies that have arrived while the call waits.
+    overtaken: u64,
     waker: Option<Waker>,
+}
+
+/// How long a call waits.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wait {
+    pub(super) started: Instant,
+    pub(super) deadline: Instant,
+    /// If given, each progress moves the deadline to this long after it.
+    pub(super) patience: Option<Duration>,
+}
+
+/// What has moved on a connection since the last look.
+pub(super) struct Moved {
+    /// The places in the outbox that the peer had reached then, and has reached now. `None` if it has
+    /// acknowledged nothing.
+    pub(super) sent: Option<(u64, u64)>,
+    /// Bytes of long replies that have arrived.
+    pub(super) streamed: u64,
 }
 
 #[derive(Debug)]
@@ -65,6 +95,8 @@ pub(super) struct Expired {
     pub(super) id: u64,
     /// When it began.
     pub(super) started: Instant,
+    /// When its request was last seen moving towards the peer.
+    pub(super) moved: Instant,
 }
 
 fn place(id: u64) -> u32 {
@@ -86,31 +118,64 @@ impl Table {
 
 impl Calls {
     /// Takes a slot; `None` if the connection is closed.
-    pub(super) fn begin(&self, started: Instant, deadline: Instant) -> Option<Begun> {
+    pub(super) fn begin(&self, wait: Wait) -> Option<Begun> {
+        let Wait { started, deadline, patience } = wait;
         let mut table = self.table.lock();
         if table.closed {
             return None;
         }
         let index = match table.free.pop() {
             Some(index) => index,
-            None => {
-                let index = u32::try_from(table.slots.len()).ok()?;
-                table.slots.push(Slot { generation: 0, state: State::Free, started, deadline, waker: None });
-                index
-            }
+            None => u32::try_from(table.slots.len()).ok()?,
         };
-        let slot = &mut table.slots[index as usize];
         // Generation 0 is never used, so that no id is 0.
-        slot.generation = slot.generation.wrapping_add(1).max(1);
-        slot.state = State::Waiting;
-        slot.started = started;
-        slot.deadline = deadline;
-        let id = u64::from(slot.generation) << 32 | u64::from(index);
+        let before = table.slots.get(index as usize).map_or(0, |slot| slot.generation);
+        let (generation, state) = (before.wrapping_add(1).max(1), State::Waiting);
+        let slot = Slot {
+            generation,
+            state,
+            started,
+            deadline,
+            patience,
+            end: u64::MAX,
+            moved: started,
+            overtaken: 0,
+            waker: None,
+        };
+        match table.slots.get_mut(index as usize) {
+            Some(free) => *free = slot,
+            None => table.slots.push(slot),
+        }
+        let id = u64::from(generation) << 32 | u64::from(index);
         let arm = table.armed.is_none_or(|armed| deadline < armed);
         if arm {
             table.armed = Some(deadline);
         }
         Some(Begun { id, arm })
+    }
+
+    /// Notes the place in the outbox at which the request `id` ends.
+    pub(super) fn pushed(&self, id: u64, end: u64) {
+        if let Some(slot) = self.table.lock().waiting(id) {
+            slot.end = end;
+        }
+    }
+
+    /// Notes progress. It counts for the calls whose requests had not arrived yet, and for those whose
+    /// replies may wait behind the long ones. Later requests and short replies prove nothing about a call.
+    pub(super) fn moved(&self, moved: &Moved, now: Instant) {
+        let mut table = self.table.lock();
+        for slot in table.slots.iter_mut().filter(|slot| matches!(slot.state, State::Waiting)) {
+            if moved.sent.is_some_and(|(_, reached)| reached < slot.end) {
+                slot.moved = now;
+            }
+            let is_sent = moved.sent.is_some_and(|(before, _)| before < slot.end);
+            let is_awaited = moved.streamed > 0 && slot.overtaken < OVERTAKEN_MAX;
+            slot.overtaken += moved.streamed;
+            if let Some(patience) = slot.patience.filter(|_| is_sent || is_awaited) {
+                slot.deadline = now + patience;
+            }
+        }
     }
 
     /// Answers many calls under one lock, then wakes their callers. Returns the time at which the last of
@@ -178,7 +243,7 @@ impl Calls {
             }
             if slot.deadline <= now {
                 let id = u64::from(slot.generation) << 32 | index as u64;
-                expired.push(Expired { id, started: slot.started });
+                expired.push(Expired { id, started: slot.started, moved: slot.moved });
             } else if next.is_none_or(|next| slot.deadline < next) {
                 next = Some(slot.deadline);
             }
@@ -212,5 +277,35 @@ impl Calls {
             }
         }
         wakers.into_iter().for_each(Waker::wake);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_its_own_progress_prolongs_a_patient_call() {
+        let (calls, started, second) = (Calls::default(), crate::runtime::now(), Duration::from_secs(1));
+        let begin = |patience, end| {
+            let id = calls.begin(Wait { started, deadline: started + second * 2, patience }).unwrap().id;
+            calls.pushed(id, end);
+            id
+        };
+        let expired = |at: u32| {
+            let ids = Vec::from_iter(calls.sweep(started + second * at).0.iter().map(|call| call.id));
+            ids.iter().for_each(|id| assert!(calls.forget(*id)));
+            ids
+        };
+        let (first, hard, last) =
+            (begin(Some(second * 2), 100), begin(None, 200), begin(Some(second * 2), 300));
+        calls.moved(&Moved { sent: Some((0, 150)), streamed: 0 }, started + second);
+        assert_eq!(expired(2), [hard]);
+        calls.moved(&Moved { sent: Some((150, 300)), streamed: 0 }, started + second * 2);
+        assert_eq!(expired(3), [first]);
+        calls.moved(&Moved { sent: None, streamed: OVERTAKEN_MAX }, started + second * 3);
+        assert!(expired(4).is_empty());
+        calls.moved(&Moved { sent: None, streamed: 1 }, started + second * 4);
+        assert_eq!(expired(5), [last], "so many replies have passed that its own is not in the queue");
     }
 }

@@ -1,8 +1,8 @@
 //! [`Channel`]: one persistent connection to one peer, shared by many callers.
 //!
 //! Every caller of the peer holds a clone; `connector` keeps up the connection. Holds: a call ends by its
-//! deadline, whatever the peer does; a call that is dropped gives its slot back; calls beyond the window of
-//! requests in flight wait in order.
+//! deadline, whatever the peer does, and a patient call when its bytes stand still; a call that is dropped
+//! gives its slot back; calls beyond the window of requests in flight wait in order.
 //! Not here: retries and the choice among peers, which belong to the caller.
 
 use std::future::Future;
@@ -16,13 +16,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, TryAcquireError, watch};
 
-use crate::runtime::{Instant, Task, now, spawn, timeout_at};
+use crate::runtime::{Task, now, spawn, timeout_at};
 use crate::types::{ClusterId, NodeAddress, NodeId};
 use crate::wire::frame::{Flags, Header};
 use crate::wire::{Applied, Class, Hello, Program, RpcError};
 
 use super::Reply;
-use super::calls::Answer;
+use super::calls::{Answer, Wait};
 use super::channel_options::ChannelOptions;
 use super::connector::{self, Connection, Shared, Standing};
 
@@ -64,6 +64,9 @@ impl Channel {
             peer: Mutex::default(),
             latency_nanos: AtomicU64::new(0),
             received: AtomicU64::new(0),
+            delivered: AtomicU64::new(0),
+            round_trip: Mutex::default(),
+            is_looking_up: AtomicBool::new(false),
         });
         let connector = spawn("net-connector", connector::run(shared.clone()));
         Self { inner: Arc::new(Inner { shared, connector }) }
@@ -96,7 +99,7 @@ impl Channel {
         meta: Vec<u8>,
         deadline: Duration,
     ) -> Result<Reply, RpcError> {
-        self.send(kind, meta, Bytes::new(), None, deadline, true).await
+        self.send(kind, meta, Bytes::new(), None, until(deadline), true).await
     }
 
     /// Like [`Channel::call`], for a payload whose crc32c the caller may know already. A known crc32c is not
@@ -113,7 +116,32 @@ impl Channel {
         payload_crc: Option<u32>,
         deadline: Duration,
     ) -> Result<Reply, RpcError> {
-        self.send(kind, meta, payload, payload_crc, deadline, false).await
+        self.send(kind, meta, payload, payload_crc, until(deadline), false).await
+    }
+
+    /// Like [`Channel::call_knowing`], but the call times out only after `patience` without progress: while
+    /// neither its request nor those before it move towards the peer, and no long reply arrives. The peer
+    /// gets `patience` for its answer. So a slow link delays the call, and does not fail it.
+    ///
+    /// # Errors
+    /// Those of [`Channel::call`].
+    pub async fn call_patiently(
+        &self,
+        kind: u16,
+        meta: Vec<u8>,
+        payload: Bytes,
+        payload_crc: Option<u32>,
+        patience: Duration,
+    ) -> Result<Reply, RpcError> {
+        let wait = Wait { patience: Some(patience), ..until(patience) };
+        self.send(kind, meta, payload, payload_crc, wait, false).await
+    }
+
+    /// Begins to connect, and waits until that has succeeded or failed. For a caller that makes a single
+    /// call, whose time should go neither to a slow DNS server nor to the round trips of a connect.
+    pub async fn settle(&self) {
+        // The call that follows reports a failure.
+        drop(self.connected().await);
     }
 
     async fn send(
@@ -122,7 +150,7 @@ impl Channel {
         meta: Vec<u8>,
         payload: Bytes,
         payload_crc: Option<u32>,
-        deadline: Duration,
+        mut wait: Wait,
         waits: bool,
     ) -> Result<Reply, RpcError> {
         let Some(header) = Header::knowing(0, kind, Flags::REQUEST, 0, &meta, &payload, payload_crc) else {
@@ -130,18 +158,17 @@ impl Channel {
                 reason: format!("{} bytes of meta and {} of payload are too long", meta.len(), payload.len()),
             });
         };
-        let started = now();
-        let until = started + deadline;
         loop {
             let connection = match self.connection() {
                 Some(outcome) => outcome?,
-                None => self.in_time(until, started, self.connected()).await??,
+                None => self.in_time(&mut wait, None, self.connected()).await??,
             };
             let waits = waits && connection.version >= WAITS_SINCE;
             match connection.window(waits).try_acquire() {
                 Ok(credit) => credit.forget(),
                 Err(TryAcquireError::NoPermits) => {
-                    match self.in_time(until, started, connection.window(waits).acquire()).await? {
+                    let turn = connection.window(waits).acquire();
+                    match self.in_time(&mut wait, Some(&connection), turn).await? {
                         Ok(credit) => credit.forget(),
                         Err(_) => continue,
                     }
@@ -150,12 +177,12 @@ impl Channel {
                 Err(TryAcquireError::Closed) => continue,
             }
             let credit = Credit { connection, waits };
-            let Some(begun) = credit.connection.calls.begin(started, until) else { continue };
+            let Some(begun) = credit.connection.calls.begin(wait) else { continue };
             if begun.arm {
                 credit.connection.rearm.notify_one();
             }
             let told_max = self.inner.shared.options.told_max;
-            let left = until.saturating_duration_since(now()).min(told_max).as_millis();
+            let left = wait.deadline.saturating_duration_since(now()).min(told_max).as_millis();
             let header = Header {
                 version: credit.connection.version,
                 flags: if waits { Flags::WAITS } else { Flags::REQUEST },
@@ -163,7 +190,8 @@ impl Channel {
                 deadline_ms: u32::try_from(left).unwrap_or(u32::MAX).max(1),
                 ..header
             };
-            credit.connection.outbox.push(&header, meta, payload);
+            let end = credit.connection.outbox.push(&header, meta, payload);
+            credit.connection.calls.pushed(begun.id, end);
             return InFlight { credit, id: begun.id, taken: false }.await;
         }
     }
@@ -198,17 +226,36 @@ impl Channel {
         }
     }
 
-    /// Awaits a step that precedes the sending of a request. On a timeout, the request has had no effect.
+    /// Awaits a step that precedes the sending of a request. On a timeout, the request has had no effect. A
+    /// patient call waits for its turn on `connection` as long as bytes move there.
     async fn in_time<F: Future>(
         &self,
-        until: Instant,
-        started: Instant,
-        future: F,
+        wait: &mut Wait,
+        connection: Option<&Connection>,
+        step: F,
     ) -> Result<F::Output, RpcError> {
-        timeout_at(until, future).await.map_err(|_| RpcError::TimedOut {
-            peer: self.address().clone(),
-            after: now() - started,
-            applied: Applied::No,
+        let mut step = std::pin::pin!(step);
+        loop {
+            let done = timeout_at(wait.deadline, &mut step).await.ok();
+            let moves =
+                |patience: &Duration| done.is_some() || connection.is_some_and(|c| c.is_working(*patience));
+            let patience = wait.patience.filter(moves);
+            if let Some(patience) = patience {
+                wait.deadline = now() + patience;
+            }
+            if let Some(done) = done {
+                return Ok(done);
+            }
+            if patience.is_none() {
+                break;
+            }
+        }
+        let (peer, after) = (self.address().clone(), wait.started.elapsed());
+        Err(if self.inner.shared.is_looking_up.load(Ordering::Relaxed) {
+            let reason = format!("DNS has not resolved its name within {after:.1?}; check /etc/resolv.conf");
+            RpcError::Unreachable { peer, reason }
+        } else {
+            RpcError::TimedOut { peer, after, applied: Applied::No }
         })
     }
 
@@ -287,7 +334,30 @@ impl Channel {
         }
     }
 
-    /// Returns two counts of bytes for this connection: those queued, and those that the socket has taken.
+    /// True if bytes are on their way to the peer, and its kernel has acknowledged some within the last
+    /// `moment`. Unlike [`Channel::is_sending`], this includes the bytes in the socket's buffer.
+    #[must_use]
+    pub fn is_delivering(&self, moment: Duration) -> bool {
+        match &*self.inner.shared.standing.borrow() {
+            Standing::Up(connection) => connection.is_delivering(moment),
+            _ => false,
+        }
+    }
+
+    /// Bytes that the peer has acknowledged, over all connections to it.
+    #[must_use]
+    pub fn delivered_len(&self) -> u64 {
+        self.inner.shared.delivered.load(Ordering::Relaxed)
+    }
+
+    /// The round trip that the last connect has shown, but at most a second; zero before the first.
+    #[must_use]
+    pub fn round_trip(&self) -> Duration {
+        *self.inner.shared.round_trip.lock()
+    }
+
+    /// Returns two counts of bytes for this connection: those queued, and those that no longer wait for the
+    /// socket.
     #[must_use]
     pub fn sending_progress(&self) -> (u64, u64) {
         match &*self.inner.shared.standing.borrow() {
@@ -320,6 +390,11 @@ impl Channel {
             _ => 0,
         }
     }
+}
+
+fn until(deadline: Duration) -> Wait {
+    let started = now();
+    Wait { started, deadline: started + deadline, patience: None }
 }
 
 /// One place in the window of requests in flight, given back when dropped.
@@ -355,7 +430,7 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         let connection = &self.credit.connection;
         if !self.taken && connection.calls.forget(self.id) {
-            connection.push_cancel(self.id);
+            connection.cancel(self.id);
         }
     }
 }

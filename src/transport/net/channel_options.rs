@@ -13,9 +13,11 @@ use super::keys::Key;
 /// Times and limits of a channel.
 #[derive(Clone, Debug)]
 pub struct ChannelOptions {
-    /// Longest wait for a connection and the peer's hello.
+    /// How long each step of a connect may take, apart from its round trips, before calls fail. The lookup of
+    /// the name is no such step.
     pub connect_timeout: Duration,
-    /// If the peer acknowledges nothing for this long, it counts as dead and the connection is broken.
+    /// If the peer acknowledges nothing for this long, it counts as dead and the connection is broken. A
+    /// distant peer gets some round trips more.
     pub silence_timeout: Duration,
     /// Longest time between two attempts to connect.
     pub backoff_max: Duration,

@@ -1,5 +1,5 @@
-//! The task that maintains the connection of a channel. It connects, exchanges hellos, drives the connection,
-//! and reconnects when the connection breaks.
+//! The task that maintains the connection of a channel. It connects (`attempt`), drives the connection, and
+//! reconnects when the connection breaks.
 //!
 //! ```text
 //!            a call               hello answered                 it breaks
@@ -18,23 +18,29 @@ use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::runtime::{Instant, now, random_below, sleep, sleep_until, timeout};
 use crate::types::{ClusterId, NodeAddress, NodeId, codec};
-use crate::wire::frame::{Decoder, Flags, Frame, FrameError, Header, KIND_HELLO, WAITS_MAX, widest};
-use crate::wire::{Applied, Class, Greeting, Hello, PROTOCOL_VERSION, Program, Role, RpcError};
+use crate::wire::frame::{Flags, Frame, FrameError, Header, WAITS_MAX};
+use crate::wire::{Applied, Class, Hello, Program, RpcError};
 
-use super::calls::{Answer, Calls};
-use super::handshake::{self, Failed, Shown};
-use super::link::{Broken, Link, Outbox, Side};
-use super::pipe::Pipe;
-use super::{ChannelOptions, Reply, socket};
+use super::attempt::{Attempt, Established};
+use super::calls::{Answer, Calls, Moved};
+use super::handshake::{self, Shown};
+use super::link::{Broken, Link, Side};
+use super::outbox::Outbox;
+use super::{ChannelOptions, Reply};
 
-/// A connection counts as broken if one side stops in the middle of a frame for this long. The time is longer
-/// than any pause of a working network, and too short for an operator to see it as a hang.
-const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an attempt to connect goes on after it was reported as late.
+const LATE_MAX: Duration = Duration::from_secs(8);
+/// When a connection was given up for silence although its peer was there, the next one allows twice the
+/// silence, up to this many times [`ChannelOptions::silence_timeout`].
+const SILENCES_MAX: u32 = 4;
 /// Wait after the first failed attempt to connect. It doubles after each further one, up to
 /// [`ChannelOptions::backoff_max`].
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
@@ -74,6 +80,12 @@ pub(super) struct Shared {
     pub(super) latency_nanos: AtomicU64,
     /// Bytes received from the peer, over all connections.
     pub(super) received: AtomicU64,
+    /// Bytes that the peer has acknowledged, over all connections.
+    pub(super) delivered: AtomicU64,
+    /// The round trip that the last connect has shown.
+    pub(super) round_trip: Mutex<Duration>,
+    /// True while an attempt waits for DNS.
+    pub(super) is_looking_up: AtomicBool,
 }
 
 /// An established connection, as callers see it.
@@ -92,9 +104,31 @@ pub(super) struct Connection {
     heard: Mutex<Instant>,
     /// True if the last bytes received belong to an incomplete reply.
     is_amid: AtomicBool,
+    /// When the peer last acknowledged bytes; `None` while it has all of them.
+    delivering: Mutex<Option<Instant>>,
 }
 
 impl Connection {
+    pub(super) fn new(outbox: Outbox, credits: u32, version: u16, is_local: bool) -> Self {
+        Self {
+            outbox,
+            calls: Calls::default(),
+            credits: Semaphore::new(credits as usize),
+            waits: Semaphore::new(WAITS_MAX as usize),
+            rearm: Notify::new(),
+            version,
+            is_local,
+            heard: Mutex::new(now()),
+            is_amid: AtomicBool::new(false),
+            delivering: Mutex::default(),
+        }
+    }
+
+    /// True if bytes have moved in either direction within the last `moment`.
+    pub(super) fn is_working(&self, moment: Duration) -> bool {
+        self.heard.lock().elapsed() < moment || self.is_delivering(moment)
+    }
+
     /// The window of requests in flight from which a request takes its credit.
     pub(super) fn window(&self, waits: bool) -> &Semaphore {
         if waits { &self.waits } else { &self.credits }
@@ -105,74 +139,134 @@ impl Connection {
         self.is_amid.load(Ordering::Relaxed) && self.heard.lock().elapsed() < moment
     }
 
-    /// Tells the peer that the answer to `id` is no longer wanted.
-    pub(super) fn push_cancel(&self, id: u64) {
+    /// True if bytes are on their way to the peer, and it has acknowledged some within the last `moment`.
+    pub(super) fn is_delivering(&self, moment: Duration) -> bool {
+        self.delivering.lock().is_some_and(|at| at.elapsed() < moment)
+    }
+
+    /// The answer to `id` is no longer wanted. Withdraws the request, or else tells the peer so.
+    pub(super) fn cancel(&self, id: u64) -> Applied {
+        if self.outbox.withdraw(id) {
+            return Applied::No;
+        }
         let flags = Flags::CANCEL.and(Flags::ONE_WAY);
         if let Some(header) = Header::over(self.version, 0, flags, id, &[], &[]) {
             self.outbox.push(&header, Bytes::new(), Bytes::new());
         }
+        Applied::Maybe
     }
 }
 
 /// Runs as long as the channel exists.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut backoff = BACKOFF_MIN;
+    let (mut backoff, mut silences) = (BACKOFF_MIN, 1);
     loop {
-        if matches!(*shared.standing.borrow(), Standing::Idle) {
-            // No wake-up is lost: if a call has already notified `wake`, this wait returns at once.
-            shared.wake.notified().await;
-            shared.standing.send_if_modified(|standing| {
-                let idle = matches!(standing, Standing::Idle);
-                if idle {
-                    *standing = Standing::Connecting;
-                }
-                idle
-            });
+        let Established { mut link, connection, shown } =
+            establish(&shared, &mut backoff, &mut silences).await;
+        let since = now();
+        match shared.options.failures.ended() {
+            Some((failures, lasted)) => {
+                logs::info!(peer = %shared.address, class = ?shared.class, failures, ?lasted, "connected again");
+            }
+            None => logs::debug!(peer = %shared.address, class = ?shared.class, "connected"),
         }
-        match attempt(&shared).await {
-            Ok((mut link, connection, shown)) => {
-                let since = now();
-                match shared.options.failures.ended() {
-                    Some((failures, lasted)) => {
-                        logs::info!(peer = %shared.address, class = ?shared.class, failures, ?lasted, "connected again");
-                    }
-                    None => logs::debug!(peer = %shared.address, class = ?shared.class, "connected"),
-                }
-                shared.connection_count.fetch_add(1, Ordering::Relaxed);
-                shared.standing.send_replace(Standing::Up(connection.clone()));
-                let broken = drive(&shared, &mut link, &connection, shown.as_ref()).await;
-                // Change the state before failing the calls, so that a woken caller does not find the broken
-                // connection.
-                shared.standing.send_replace(Standing::Connecting);
-                connection.credits.close();
-                connection.waits.close();
-                connection
-                    .calls
-                    .close(&RpcError::Disconnected { peer: shared.address.clone(), applied: Applied::Maybe });
-                if let Some(failures) = shared.options.failures.failed(&broken) {
-                    logs::info!(peer = %shared.address, class = ?shared.class, reason = %broken, failures, "connection broke");
-                }
-                // A peer that accepts connections and breaks them at once must not be called in a tight loop.
-                if now() - since > shared.options.backoff_max {
-                    backoff = BACKOFF_MIN;
-                } else {
-                    pause(&shared, &mut backoff).await;
+        shared.connection_count.fetch_add(1, Ordering::Relaxed);
+        shared.standing.send_replace(Standing::Up(connection.clone()));
+        let silence = shared.options.silence_timeout * silences;
+        let broken = drive(&shared, &mut link, &connection, shown.as_ref(), silence).await;
+        // Change the state before failing the calls, so that a woken caller does not find the broken
+        // connection.
+        shared.standing.send_replace(Standing::Connecting);
+        connection.credits.close();
+        connection.waits.close();
+        connection
+            .calls
+            .close(&RpcError::Disconnected { peer: shared.address.clone(), applied: Applied::Maybe });
+        if let Some(failures) = shared.options.failures.failed(&broken) {
+            logs::info!(peer = %shared.address, class = ?shared.class, reason = %broken, failures, "connection broke");
+        }
+        if broken.is_silence() {
+            link.discard();
+            silences = (silences * 2).min(SILENCES_MAX);
+        } else {
+            silences = 1;
+        }
+        drop(link);
+        // A peer that accepts connections and breaks them at once must not be called in a tight loop.
+        if now() - since > shared.options.backoff_max {
+            backoff = BACKOFF_MIN;
+        } else {
+            pause(&shared, &mut backoff).await;
+        }
+    }
+}
+
+/// Makes attempts until one succeeds. A late attempt counts as failed, so that calls need not wait and a peer
+/// that comes back is soon found by a new one. But it goes on, because on a slow link every attempt is late.
+async fn establish(shared: &Arc<Shared>, backoff: &mut Duration, silences: &mut u32) -> Established {
+    let (mut late, mut failures) = (LateAttempts::new(), 0);
+    loop {
+        let is_idle = matches!(*shared.standing.borrow(), Standing::Idle);
+        if is_idle {
+            // No wake-up is lost: if a call has already notified `wake`, this wait returns at once.
+            if let Err(established) = beside(&mut late, shared.wake.notified()).await {
+                return *established;
+            }
+        }
+        let mut attempt = Attempt::new(shared, failures, shared.options.silence_timeout * *silences);
+        if is_idle {
+            shared.standing.send_replace(Standing::Connecting);
+        }
+        let error = match beside(&mut late, attempt.in_time()).await {
+            Ok(Some(Ok(established))) => return established,
+            Err(established) => {
+                shared.is_looking_up.store(false, Ordering::Relaxed);
+                return *established;
+            }
+            Ok(Some(Err(error))) => error,
+            Ok(None) => {
+                late.push(async move { timeout(LATE_MAX, attempt.outcome).await.ok()?.ok() }.boxed());
+                let reason = format!(
+                    "could not connect and exchange hellos within {:?}",
+                    shared.options.connect_timeout
+                );
+                RpcError::Unreachable { peer: shared.address.clone(), reason }
+            }
+        };
+        // The peer is really gone, so the last connection was not given up in vain.
+        (failures, *silences) = (failures + 1, 1);
+        shared.turn.fetch_add(1, Ordering::Relaxed);
+        if let Some(failures) = shared.options.failures.failed(&error) {
+            logs::info!(peer = %shared.address, class = ?shared.class, %error, failures, "cannot connect");
+        }
+        shared.wanted.store(false, Ordering::Relaxed);
+        shared.standing.send_replace(Standing::Down(error));
+        if let Err(established) = beside(&mut late, pause(shared, backoff)).await {
+            return *established;
+        }
+        // A consensus channel keeps trying even without calls: raft has few peers, and needs each as soon as
+        // it is back.
+        if !shared.wanted.swap(false, Ordering::Relaxed) && shared.class != Class::Consensus {
+            shared.standing.send_replace(Standing::Idle);
+        }
+    }
+}
+
+type LateAttempts = FuturesUnordered<BoxFuture<'static, Option<Established>>>;
+
+/// Awaits `work`, unless one of the `late` attempts succeeds first.
+async fn beside<T>(late: &mut LateAttempts, work: impl Future<Output = T>) -> Result<T, Box<Established>> {
+    let mut work = std::pin::pin!(work);
+    loop {
+        // Dropping a branch loses nothing: both futures outlive the loop.
+        tokio::select! {
+            biased;
+            Some(ended) = late.next() => {
+                if let Some(established) = ended {
+                    return Err(Box::new(established));
                 }
             }
-            Err(error) => {
-                shared.turn.fetch_add(1, Ordering::Relaxed);
-                if let Some(failures) = shared.options.failures.failed(&error) {
-                    logs::info!(peer = %shared.address, class = ?shared.class, %error, failures, "cannot connect");
-                }
-                shared.wanted.store(false, Ordering::Relaxed);
-                shared.standing.send_replace(Standing::Down(error));
-                pause(&shared, &mut backoff).await;
-                // A consensus channel keeps trying even without calls: raft has few peers, and needs each as
-                // soon as it is back.
-                if !shared.wanted.swap(false, Ordering::Relaxed) && shared.class != Class::Consensus {
-                    shared.standing.send_replace(Standing::Idle);
-                }
-            }
+            done = &mut work => return Ok(done),
         }
     }
 }
@@ -186,121 +280,34 @@ async fn pause(shared: &Shared, backoff: &mut Duration) {
     *backoff = (*backoff * 2).min(shared.options.backoff_max);
 }
 
-async fn attempt(shared: &Shared) -> Result<(Link, Arc<Connection>, Option<Shown>), RpcError> {
-    let bound = shared.options.connect_timeout;
-    let late = |_| RpcError::Unreachable {
-        peer: shared.address.clone(),
-        reason: format!("could not connect and exchange hellos within {bound:?}"),
+async fn drive(
+    shared: &Shared,
+    link: &mut Link,
+    connection: &Connection,
+    shown: Option<&Shown>,
+    silence: Duration,
+) -> Broken {
+    let mut side = Caller {
+        connection,
+        shared,
+        answers: Vec::new(),
+        wakers: Vec::new(),
+        delivered: 0,
+        reached: 0,
+        received: 0,
     };
-    let began = now();
-    let (pipe, shown) = timeout(bound, open(shared)).await.map_err(late)??;
-    // After a TLS handshake, the hellos get the full timeout again: the handshake has cost extra round trips,
-    // and has shown that the peer is alive.
-    let left = if shown.is_some() { bound } else { bound.saturating_sub(began.elapsed()) };
-    let (link, connection) = timeout(left, greet(shared, pipe)).await.map_err(late)??;
-    Ok((link, connection, shown))
-}
-
-/// Connects, and shows the key if the channel has one.
-async fn open(shared: &Shared) -> Result<(Pipe, Option<Shown>), RpcError> {
-    let mut pipe = connect(shared).await?;
-    let Some(key) = &shared.options.key else { return Ok((pipe, None)) };
-    match Box::pin(handshake::call(&mut pipe, key)).await {
-        Ok(shown) => Ok((pipe, Some(shown))),
-        Err(Failed::Keyless) if key.allows_keyless() => Ok((connect(shared).await?, None)),
-        Err(failed) => Err(failed.of_call(&shared.address)),
-    }
-}
-
-async fn connect(shared: &Shared) -> Result<Pipe, RpcError> {
-    let turn = shared.turn.load(Ordering::Relaxed);
-    let stream = socket::connect(&shared.address, turn, shared.options.silence_timeout).await;
-    stream
-        .map(Pipe::new)
-        .map_err(|e| RpcError::Unreachable { peer: shared.address.clone(), reason: e.to_string() })
-}
-
-/// Exchanges hellos.
-async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), RpcError> {
-    let peer = || shared.address.clone();
-    let unreachable = |e: std::io::Error| RpcError::Unreachable { peer: peer(), reason: e.to_string() };
-    let bad = |reason: String| RpcError::BadFrame { peer: peer(), reason };
-    let decoder = Decoder::new(|_| (Greeting::LEN_MAX, 0));
-    let is_local = pipe.is_local;
-    let mut link = Link::new(pipe, decoder, usize::MAX, STALL_TIMEOUT, 0);
-    let outbox = Outbox::default();
-    let hello = shared.hello.lock().clone();
-    let greeting = Greeting { hello, class: shared.class, credits: shared.options.in_flight_max }.encode();
-    let header = Header::over(PROTOCOL_VERSION, KIND_HELLO, Flags::REQUEST, 0, &greeting, &[])
-        .expect("a greeting is shorter than any meta may be");
-    outbox.push(&header, greeting, Bytes::new());
-    link.flush(&outbox).await.map_err(unreachable)?;
-    let stranger = |found: &str| RpcError::wrong_service(&peer(), found);
-    let frame = link.read_frame().await.map_err(|broken| match broken {
-        Broken::Frame { error: FrameError::Http, .. } => stranger("an HTTP server"),
-        Broken::Frame { error, .. } => bad(error.to_string()),
-        other => RpcError::Unreachable { peer: peer(), reason: other.to_string() },
-    })?;
-    if frame.header.flags.has(Flags::ERROR) {
-        return Err(codec::decode::<RpcError>(&frame.meta).unwrap_or_else(|e| bad(e.to_string())));
-    }
-    if frame.header.kind != KIND_HELLO || !frame.header.flags.has(Flags::RESPONSE) {
-        return Err(bad("the first frame is not a hello".into()));
-    }
-    let answer = Greeting::decode(&frame.meta).map_err(|e| bad(e.into()))?;
-    let version = admit(shared, &answer.hello)?;
-    link.decoder().set_limit(widest);
-    let credits = answer.credits.clamp(1, shared.options.in_flight_max.max(1));
-    let connection = Connection {
-        outbox,
-        calls: Calls::default(),
-        credits: Semaphore::new(credits as usize),
-        waits: Semaphore::new(WAITS_MAX as usize),
-        rearm: Notify::new(),
-        version,
-        is_local,
-        heard: Mutex::new(now()),
-        is_amid: AtomicBool::new(false),
-    };
-    Ok((link, Arc::new(connection)))
-}
-
-/// Checks the server's hello, by the same rules with which the server has checked our hello. Records the
-/// server's identity. Returns the agreed protocol version.
-fn admit(shared: &Shared, server: &Hello) -> Result<u16, RpcError> {
-    let mut hello = shared.hello.lock();
-    let version = server.admit(&hello)?;
-    if let (Some(expected), Some(found)) = (shared.options.node, server.node)
-        && expected != found
-    {
-        return Err(RpcError::WrongNode { expected, found });
-    }
-    // Refuse a data server where a metadata server is expected. Otherwise the first request would break the
-    // connection with an error about frames.
-    if shared.class == Class::Metadata && server.role == Role::Data {
-        return Err(RpcError::wrong_service(&shared.address, "a data server"));
-    }
-    // A client that knows no cluster yet stays with the cluster of the first server that it connects to.
-    hello.cluster = hello.cluster.or(server.cluster);
-    *shared.peer.lock() = (server.cluster, server.node, Some(server.program.clone()));
-    Ok(version)
-}
-
-async fn drive(shared: &Shared, link: &mut Link, connection: &Connection, shown: Option<&Shown>) -> Broken {
-    let mut side = Caller { connection, shared, answers: Vec::new(), wakers: Vec::new() };
     // Dropping a branch loses nothing: the connection ends with this function.
     tokio::select! {
         biased;
         outcome = link.run(&connection.outbox, &mut side) => outcome.err().unwrap_or(Broken::Closed),
-        broken = sweep(shared, connection) => broken,
+        broken = sweep(shared, connection, silence) => broken,
         reason = handshake::outlived(shown) => Broken::Outlived(reason),
     }
 }
 
-/// Fails the calls whose deadline has passed. Returns only when the peer hangs: a call has expired after
-/// waiting at least `silence_timeout`, and the peer has been silent for that long.
-async fn sweep(shared: &Shared, connection: &Connection) -> Broken {
-    let silence = shared.options.silence_timeout;
+/// Fails the calls whose deadline has passed. Returns only when the peer hangs: a call has expired whose
+/// request has not moved for `silence`, and the peer has been silent for that long.
+async fn sweep(shared: &Shared, connection: &Connection, silence: Duration) -> Broken {
     let mut wakers = Vec::new();
     loop {
         // No wake-up is lost: if a call has already notified `rearm`, the wait returns at once. Dropping the
@@ -314,14 +321,14 @@ async fn sweep(shared: &Shared, connection: &Connection) -> Broken {
         }
         let at = now();
         let (expired, _) = connection.calls.sweep(at);
-        let longest = expired.iter().map(|call| at - call.started).max();
+        let longest = expired.iter().map(|call| at - call.moved).max();
         let mut answers: Vec<(u64, Answer)> = expired
             .into_iter()
             .map(|call| {
-                connection.push_cancel(call.id);
+                let applied = connection.cancel(call.id);
                 let after = at - call.started;
                 let peer = shared.address.clone();
-                (call.id, Err(RpcError::TimedOut { peer, after, applied: Applied::Maybe }))
+                (call.id, Err(RpcError::TimedOut { peer, after, applied }))
             })
             .collect();
         let any = !answers.is_empty();
@@ -345,6 +352,11 @@ struct Caller<'a> {
     shared: &'a Shared,
     answers: Vec<(u64, Answer)>,
     wakers: Vec<Waker>,
+    /// As of the last look: the bytes that the peer had acknowledged, and the place that it had reached.
+    delivered: u64,
+    reached: u64,
+    /// Bytes received since the last look.
+    received: u64,
 }
 
 impl Side for Caller<'_> {
@@ -388,6 +400,28 @@ impl Side for Caller<'_> {
     fn received(&mut self, len: usize, is_amid: bool) {
         self.shared.received.fetch_add(len as u64, Ordering::Relaxed);
         self.connection.is_amid.store(is_amid, Ordering::Relaxed);
+        self.received += len as u64;
+    }
+
+    fn follows_progress(&self) -> bool {
+        true
+    }
+
+    fn moved(&mut self, delivered: u64, streams: bool) {
+        let (connection, at) = (self.connection, now());
+        let more = delivered - std::mem::replace(&mut self.delivered, delivered);
+        self.shared.delivered.fetch_add(more, Ordering::Relaxed);
+        let (reached, is_behind) = connection.outbox.reached(delivered);
+        let before = std::mem::replace(&mut self.reached, reached);
+        if more > 0 || !is_behind {
+            *connection.delivering.lock() = is_behind.then_some(at);
+        }
+        let received = std::mem::take(&mut self.received);
+        let moved = Moved {
+            sent: (more > 0).then_some((before, reached)),
+            streamed: if streams { received } else { 0 },
+        };
+        connection.calls.moved(&moved, at);
     }
 
     fn expects_more(&self) -> bool {

@@ -2,7 +2,7 @@
 //! drives.
 //!
 //! Both ends of a connection use these types. Holds: one task owns the socket. That task reads all bytes that
-//! are there, hands every frame to its [`Side`], then writes everything that was queued meanwhile in one
+//! are there, hands every frame to its [`Side`], then writes what was queued meanwhile in one
 //! vectored write. So all calls in flight share the cost of a system call, and a single call waits for no
 //! other.
 //!
@@ -16,120 +16,30 @@ use std::collections::VecDeque;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
-use futures::task::AtomicWaker;
-use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use crate::runtime::{BUFFER_KEPT_MIN, Buffer, Instant, Interval, interval, now, timeout, yield_now};
-use crate::wire::frame::{Decoder, Frame, FrameError, HEADER_LEN, Header};
+use crate::wire::frame::{Decoder, Frame, FrameError};
 
+use super::outbox::Outbox;
 use super::pipe::Pipe;
 
 /// Size of a read buffer. Small frames are slices of this buffer. A loopback socket delivers 64 KiB at once.
 const READ_LEN: usize = 64 << 10;
 /// If the read buffer has less room than this, a new buffer is allocated for the next read.
 const READ_ROOM_MIN: usize = 4 << 10;
-/// Parts up to this length are copied into one buffer with their neighbours; longer parts are sent without a
-/// copy. Copying 8 KiB costs less than one more slice in a vectored write.
-const PACKED_LEN_MAX: usize = 8 << 10;
 /// How long a connection may dispatch frames before it yields to the other connections of its thread.
 /// Handlers start in the task that reads the requests, and one read may bring hundreds of requests.
 const TURN: Duration = Duration::from_millis(2);
 /// Maximum number of slices in one vectored write. Linux allows 1024, but 64 slices are enough for 32 frames
 /// with blocks.
 const SLICES_MAX: usize = 64;
-
-/// Frames that wait to be sent. Any task may push. A server stops reading requests while the outbox exceeds a
-/// limit. So the outbox holds at most that limit, plus the replies to requests already in flight.
-#[derive(Debug, Default)]
-pub(super) struct Outbox {
-    queue: Mutex<Queue>,
-    waker: AtomicWaker,
-    /// The last time that the socket took bytes while it was backed up, that is, while its send buffer was
-    /// full.
-    lagging: Mutex<Option<Instant>>,
-    /// Number of bytes that the socket has taken.
-    taken: AtomicU64,
-}
-
-#[derive(Debug, Default)]
-struct Queue {
-    full: Vec<Bytes>,
-    packing: BytesMut,
-    byte_count: usize,
-    /// Total number of bytes that were handed to the link.
-    passed: u64,
-}
-
-impl Queue {
-    fn add(&mut self, part: impl AsRef<[u8]> + Into<Bytes>) {
-        let len = part.as_ref().len();
-        self.byte_count += len;
-        if len <= PACKED_LEN_MAX {
-            self.packing.extend_from_slice(part.as_ref());
-        } else {
-            self.seal();
-            self.full.push(part.into());
-        }
-    }
-
-    fn seal(&mut self) {
-        if !self.packing.is_empty() {
-            let packed = self.packing.split().freeze();
-            self.full.push(packed);
-        }
-    }
-}
-
-impl Outbox {
-    /// Queues a frame. A push into an empty outbox wakes the link.
-    pub(super) fn push(&self, header: &Header, meta: impl AsRef<[u8]> + Into<Bytes>, payload: Bytes) {
-        let bytes = header.encode();
-        let mut queue = self.queue.lock();
-        let was_empty = queue.byte_count == 0;
-        queue.byte_count += HEADER_LEN;
-        queue.packing.extend_from_slice(&bytes);
-        queue.add(meta);
-        queue.add(payload);
-        drop(queue);
-        if was_empty {
-            self.waker.wake();
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.queue.lock().byte_count == 0
-    }
-
-    /// Number of bytes that wait.
-    pub(super) fn byte_count(&self) -> usize {
-        self.queue.lock().byte_count
-    }
-
-    /// True if the socket was backed up but took bytes within the last `moment`.
-    pub(super) fn is_moving(&self, moment: Duration) -> bool {
-        self.lagging.lock().is_some_and(|at| at.elapsed() < moment)
-    }
-
-    /// Bytes pushed since the connection was made, and how many of them the socket has taken.
-    pub(super) fn progress(&self) -> (u64, u64) {
-        let queue = self.queue.lock();
-        (queue.passed + queue.byte_count as u64, self.taken.load(Ordering::Relaxed))
-    }
-
-    fn take_into(&self, writing: &mut VecDeque<Bytes>) {
-        let mut queue = self.queue.lock();
-        queue.seal();
-        let passed = std::mem::take(&mut queue.byte_count);
-        queue.passed += passed as u64;
-        writing.extend(queue.full.drain(..));
-    }
-}
+/// Time between two looks at the progress of a calling side, while bytes are on their way.
+const LOOK: Duration = Duration::from_millis(100);
 
 /// The calling or the serving end of a connection. The link hands it the frames that arrive.
 pub(super) trait Side {
@@ -142,6 +52,15 @@ pub(super) trait Side {
     /// Called after a read of `_len` bytes. `_is_amid` is true if the last bytes belong to an incomplete
     /// frame.
     fn received(&mut self, _len: usize, _is_amid: bool) {}
+
+    /// True if this side wants to know how its bytes move ([`Side::moved`]).
+    fn follows_progress(&self) -> bool {
+        false
+    }
+
+    /// Called every [`LOOK`] while bytes are on their way. The peer has acknowledged `_delivered` bytes so
+    /// far. `_streams` is true if a part of a long frame has arrived since the last call.
+    fn moved(&mut self, _delivered: u64, _streams: bool) {}
 
     /// Polls the handlers that run in the task of the link. Returns `Ready` if they have pushed a frame.
     fn poll(&mut self, _cx: &mut Context<'_>) -> Poll<()> {
@@ -183,10 +102,22 @@ pub(super) enum Broken {
     Outlived(String),
 }
 
+impl Broken {
+    /// True if this end has given the connection up because the peer seemed silent.
+    pub(super) fn is_silence(&self) -> bool {
+        match self {
+            Self::Stalled(_) => true,
+            Self::Io(error) => error.kind() == io::ErrorKind::TimedOut,
+            Self::Closed | Self::Frame { .. } | Self::Outlived(_) => false,
+        }
+    }
+}
+
 enum Event {
     Read(usize),
     Written,
     Queued,
+    Look,
     Tick,
 }
 
@@ -212,6 +143,12 @@ pub(super) struct Link {
     /// The offset within a memory page at which the payload of a large frame begins.
     page_offset: usize,
     ticks: Interval,
+    looks: Interval,
+    /// Bytes that the peer had acknowledged at the last look.
+    delivered: u64,
+    delivered_at: Instant,
+    /// True if a read has ended amid a frame since the last look.
+    streams: bool,
     read_at: Instant,
     written_at: Instant,
     reading: bool,
@@ -243,6 +180,10 @@ impl Link {
             stall,
             page_offset,
             ticks: interval((stall / 4).max(Duration::from_millis(1))),
+            looks: interval(LOOK),
+            delivered: 0,
+            delivered_at: at,
+            streams: false,
             read_at: at,
             written_at: at,
             reading: true,
@@ -284,6 +225,17 @@ impl Link {
         }
     }
 
+    /// Sets how long the peer may acknowledge nothing.
+    pub(super) fn set_silence(&self, silence: Duration) -> io::Result<()> {
+        self.pipe.set_silence(silence)
+    }
+
+    /// Makes the end of this link discard what the socket has not sent. Otherwise the kernel would go on
+    /// sending it, beside the next connection.
+    pub(super) fn discard(&self) {
+        self.pipe.discard();
+    }
+
     /// Stops reading. [`Link::run`] continues until its side is done.
     pub(super) fn stop_reading(&mut self) {
         self.reading = false;
@@ -309,7 +261,7 @@ impl Link {
                     continue;
                 }
             }
-            if !self.reading && side.is_done() && self.writing.is_empty() && outbox.is_empty() {
+            if !self.reading && side.is_done() && self.writing.is_empty() && outbox.byte_count() == 0 {
                 return Ok(());
             }
             match std::future::poll_fn(|cx| self.poll_event(cx, outbox, side)).await? {
@@ -317,7 +269,9 @@ impl Link {
                 Event::Read(len) => {
                     self.read_at = now();
                     self.dispatch(outbox, side)?;
-                    side.received(len, self.decoder.is_amid(&self.input));
+                    let is_amid = self.decoder.is_amid(&self.input);
+                    self.streams |= is_amid;
+                    side.received(len, is_amid);
                     self.flush_some(outbox).await?;
                 }
                 Event::Queued => {
@@ -332,15 +286,33 @@ impl Link {
                     self.flush_some(outbox).await?;
                 }
                 Event::Written => {}
-                Event::Tick => self.check_progress()?,
+                Event::Look => {
+                    self.look(outbox);
+                    side.moved(self.delivered, std::mem::take(&mut self.streams));
+                }
+                Event::Tick => {
+                    if !self.writing.is_empty() && !side.follows_progress() {
+                        self.look(outbox);
+                    }
+                    self.check_progress()?;
+                }
             }
+        }
+    }
+
+    /// Asks the kernel what the peer has acknowledged. That a socket takes bytes says too little: its buffer
+    /// may hold many seconds of a slow link, and it takes more only when a third of that buffer is free.
+    fn look(&mut self, outbox: &Outbox) {
+        let delivered = outbox.taken().saturating_sub(self.pipe.unacknowledged());
+        if delivered > self.delivered {
+            (self.delivered, self.delivered_at) = (delivered, now());
         }
     }
 
     fn check_progress(&self) -> Result<(), Broken> {
         let at = now();
         let owes_bytes = self.reading && self.decoder.is_amid(&self.input) && at - self.read_at > self.stall;
-        let takes_none = !self.writing.is_empty() && at - self.written_at > self.stall;
+        let takes_none = !self.writing.is_empty() && at - self.written_at.max(self.delivered_at) > self.stall;
         if takes_none || (owes_bytes && !self.paused && !self.holds_frames) {
             Err(Broken::Stalled(self.stall))
         } else {
@@ -355,6 +327,11 @@ impl Link {
         side: &mut impl Side,
     ) -> Poll<Result<Event, Broken>> {
         self.paused = self.is_backed_up(outbox);
+        // Before the read, because a busy connection always has something to read.
+        let is_under_way = self.streams || self.delivered < outbox.taken();
+        if side.follows_progress() && is_under_way && self.looks.poll_tick(cx).is_ready() {
+            return Poll::Ready(Ok(Event::Look));
+        }
         if self.reading && !self.paused && !self.holds_frames {
             self.reserve_for_read();
             if let Poll::Ready(read) = self.poll_read(cx) {
@@ -363,8 +340,8 @@ impl Link {
         }
         let pushed = side.poll(cx).is_ready();
         if self.writing.is_empty() {
-            outbox.waker.register(cx.waker());
-            if pushed || !outbox.is_empty() {
+            outbox.register(cx.waker());
+            if pushed || outbox.byte_count() > 0 {
                 return Poll::Ready(Ok(Event::Queued));
             }
         } else if let Poll::Ready(written) = self.poll_flush(cx, outbox) {
@@ -466,9 +443,7 @@ impl Link {
                 self.writing_bytes = self.writing.iter().map(Bytes::len).sum();
                 if self.writing.is_empty() {
                     if std::mem::take(&mut self.lagging) {
-                        // Nothing is left to write, but the last bytes are still on their way to the peer, so
-                        // the connection counts as sending for a moment longer.
-                        *outbox.lagging.lock() = Some(now());
+                        outbox.note_drained();
                     }
                     return Poll::Ready(Ok(()));
                 }
@@ -484,7 +459,7 @@ impl Link {
                 if moved {
                     self.written_at = now();
                 }
-                *outbox.lagging.lock() = Some(self.written_at);
+                outbox.note_blocked(self.written_at);
                 self.lagging = true;
                 return Poll::Pending;
             };
@@ -493,7 +468,7 @@ impl Link {
             if written == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            outbox.taken.fetch_add(written as u64, Ordering::Relaxed);
+            outbox.note_taken(written);
             self.advance(written);
         }
     }

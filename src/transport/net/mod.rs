@@ -2,9 +2,10 @@
 //! connection.
 //!
 //! All access to sockets goes through this module. Callers hold a [`Channel`] for each peer and class;
-//! servers bind a [`Server`] with a [`Handler`]. Holds: every call ends by its deadline; every queue has a
-//! limit; what a peer sends can end its own connection and nothing else.
+//! servers bind a [`Server`] with a [`Handler`]. Holds: every call ends when its time is over; every queue
+//! has a limit; what a peer sends can end its own connection and nothing else.
 
+mod attempt;
 mod calls;
 mod channel;
 mod channel_options;
@@ -19,6 +20,7 @@ mod lobby;
 mod local;
 mod meter;
 mod origin;
+mod outbox;
 mod pipe;
 mod serve;
 mod server;

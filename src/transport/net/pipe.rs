@@ -6,11 +6,13 @@
 use std::io::{self, BufRead, IoSlice, Write};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use rustls::Connection;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
+use super::socket;
 use super::stream::{ReadHalf, Stream, WriteHalf};
 
 /// Maximum number of bytes that are encrypted for one write, or read for decryption: 16 records. A batch of
@@ -92,6 +94,34 @@ impl Pipe {
                 self.owed -= done;
                 return Poll::Ready(Ok(done));
             }
+        }
+    }
+
+    /// Bytes that the socket has taken, and that the peer's kernel has not acknowledged. With TLS, they
+    /// include the small overhead of the records.
+    pub(super) fn unacknowledged(&self) -> u64 {
+        self.write.unacknowledged()
+    }
+
+    /// Sets how long the peer may acknowledge nothing.
+    pub(super) fn set_silence(&self, silence: Duration) -> io::Result<()> {
+        match &self.write {
+            WriteHalf::Tcp(half) => socket::set_options(half.as_ref(), silence),
+            WriteHalf::Unix(_) => Ok(()),
+            #[cfg(feature = "simulation")]
+            WriteHalf::Simulated(half) => {
+                half.set_silence(silence);
+                Ok(())
+            }
+        }
+    }
+
+    /// Makes the close of the socket discard the bytes that it has not sent.
+    pub(super) fn discard(&self) {
+        if let WriteHalf::Tcp(half) = &self.write
+            && let Err(error) = socket2::SockRef::from(half.as_ref()).set_linger(Some(Duration::ZERO))
+        {
+            logs::debug!(%error, "cannot discard the bytes of a connection that was given up");
         }
     }
 

@@ -37,10 +37,11 @@ use super::Reply;
 use super::channel::WAITS_SINCE;
 use super::handshake::{self, Failed, Shown};
 use super::keys::Key;
-use super::link::{Broken, Link, Outbox, Side};
+use super::link::{Broken, Link, Side};
 use super::lobby::Guest;
 use super::meter::{Account, Stopwatch};
 use super::origin::{RequestPermit, Seat};
+use super::outbox::Outbox;
 use super::pipe::Pipe;
 use super::server::{Counted, Handler, REFUSED_MAX, Request, Shared};
 use super::visitors::{PeerInfo, Proof};
@@ -294,7 +295,9 @@ fn push_answer(outbox: &Outbox, version: u16, kind: u16, id: u64, answer: Result
     match answer {
         Ok(Reply { meta, payload, payload_crc }) => {
             match Header::knowing(version, kind, Flags::RESPONSE, id, &meta, &payload, payload_crc) {
-                Some(header) => outbox.push(&header, meta, payload),
+                Some(header) => {
+                    outbox.push(&header, meta, payload);
+                }
                 None => {
                     let reason = format!("a reply of {} + {} bytes is too long", meta.len(), payload.len());
                     logs::error!(kind, reason, "reply cannot be sent");
@@ -411,6 +414,7 @@ impl<H: Handler> Side for Callee<H> {
             if let Some(handler) = self.open.remove(&header.id) {
                 handler.abort();
             }
+            self.outbox.withdraw(header.id);
             return Ok(());
         }
         if header.flags.has(Flags::RESPONSE) {

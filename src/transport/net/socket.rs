@@ -12,23 +12,28 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use crate::runtime::{cannot_listen, connect_any, timeout};
+use crate::runtime::{cannot_listen, connect_any, look_up, timeout};
 use crate::types::NodeAddress;
 
 use super::stream::{Listener, Stream};
 use super::{BACKLOG, local};
 
 /// Longest wait for the resolver when a name ends in `.localhost`. It is short because only a local resolver
-/// can know such a name, and because enough of the connect timeout must remain for connecting.
+/// can know such a name.
 const LOCAL_LOOKUP_MAX: Duration = Duration::from_millis(400);
 
 /// Resolves `address`. A name that ends in `.localhost` means this machine (RFC 6761), so it becomes
 /// 127.0.0.1 if the resolver does not know it. The resolver is still asked first, because in a network of
-/// containers such a name may belong to a container.
-async fn resolve(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
+/// containers such a name may belong to a container. See [`look_up`] for `or_last`.
+pub(super) async fn resolve(address: &NodeAddress, or_last: bool) -> io::Result<Vec<SocketAddr>> {
+    // A simulation knows its hosts by their names.
+    #[cfg(feature = "simulation")]
+    if super::simulated::is_installed() {
+        return Ok(Vec::new());
+    }
     let local_port = address.0.rsplit_once(".localhost:").and_then(|(_, port)| port.parse::<u16>().ok());
-    let Some(port) = local_port else { return look_up(address).await };
-    match timeout(LOCAL_LOOKUP_MAX, look_up(address)).await {
+    let Some(port) = local_port else { return look_up(&address.0, or_last).await };
+    match timeout(LOCAL_LOOKUP_MAX, look_up(&address.0, false)).await {
         Ok(Ok(found)) => Ok(found),
         _ => Ok(vec![SocketAddr::from(([127, 0, 0, 1], port))]),
     }
@@ -39,7 +44,7 @@ async fn resolve(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
 /// # Errors
 /// If the name of the host cannot be resolved.
 pub async fn is_this_machine(address: &NodeAddress) -> io::Result<bool> {
-    Ok(resolve(address).await?.iter().any(|found| local::is_of_this_machine(found.ip())))
+    Ok(resolve(address, true).await?.iter().any(|found| local::is_of_this_machine(found.ip())))
 }
 
 /// True if a server could listen on IP:PORT now.
@@ -57,39 +62,27 @@ pub async fn try_listen(address: &NodeAddress) -> io::Result<()> {
     listen(address, false).await.map(drop)
 }
 
-async fn look_up(address: &NodeAddress) -> io::Result<Vec<SocketAddr>> {
-    let found: Vec<SocketAddr> = tokio::net::lookup_host(address.0.as_str())
-        .await
-        .map_err(|e| io::Error::new(e.kind(), format!("cannot resolve {address}: {e}")))?
-        .collect();
-    if found.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{address} resolves to no address")));
-    }
-    Ok(found)
-}
-
-/// Resolves `address`, and connects to the first of its IP addresses that answers. `turn` is the number of
+/// Connects to the first of `addresses` that answers; they are those of `address`. `turn` is the number of
 /// the attempt. Each attempt begins with another IP address, because a server may accept the connection and
 /// then say nothing. The caller limits the time.
-pub(super) async fn connect(address: &NodeAddress, turn: usize, silence: Duration) -> io::Result<Stream> {
+pub(super) async fn connect(
+    address: &NodeAddress,
+    mut addresses: Vec<SocketAddr>,
+    turn: usize,
+) -> io::Result<Stream> {
     #[cfg(feature = "simulation")]
-    if let Some(connecting) = super::simulated::connect(address, silence) {
+    if let Some(connecting) = super::simulated::connect(address) {
         return connecting.await.map(Stream::Simulated);
     }
-    let mut addresses = resolve(address).await?;
-    let first = turn % addresses.len();
+    let Some(first) = turn.checked_rem(addresses.len()) else {
+        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{address} has no address")));
+    };
     addresses.rotate_left(first);
-    connect_to(addresses, silence).await
-}
-
-async fn connect_to(addresses: Vec<SocketAddr>, silence: Duration) -> io::Result<Stream> {
     let connected = connect_any(addresses, async |address| match local::connect(address).await {
         Some(stream) => Ok(Stream::Unix(stream)),
         None => TcpStream::connect(address).await.map(Stream::Tcp),
     });
-    let stream = connected.await?;
-    configure(&stream, silence)?;
-    Ok(stream)
+    connected.await
 }
 
 /// Sets the options of a connection. `silence`: how long the peer may acknowledge nothing.
@@ -107,7 +100,7 @@ pub(super) fn configure(stream: &Stream, silence: Duration) -> io::Result<()> {
     }
 }
 
-fn set_options(stream: &TcpStream, silence: Duration) -> io::Result<()> {
+pub(super) fn set_options(stream: &TcpStream, silence: Duration) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = SockRef::from(stream);
     // The kernel counts keepalive in whole seconds.
@@ -125,7 +118,7 @@ pub(super) async fn listen(address: &NodeAddress, unix_socket: bool) -> io::Resu
         return listening.map(Listener::Simulated);
     }
     let mut last = None;
-    for candidate in resolve(address).await? {
+    for candidate in resolve(address, true).await? {
         match bind(candidate, unix_socket) {
             Ok(listener) => return Ok(listener),
             Err(e) if candidate.to_string() == address.0 => last = Some(cannot_listen(address, &e)),
@@ -172,7 +165,7 @@ mod tests {
         let answering = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let addresses =
             vec![silent.local_addr().unwrap().as_socket().unwrap(), answering.local_addr().unwrap()];
-        let connected = connect_to(addresses, Duration::from_secs(2)).await.unwrap();
+        let connected = connect(&NodeAddress("both:1".into()), addresses, 0).await.unwrap();
         let Stream::Tcp(stream) = connected else { panic!("{connected:?}") };
         assert_eq!(stream.peer_addr().unwrap(), answering.local_addr().unwrap());
     }

@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use rustix::ioctl::{Getter, Opcode, ioctl};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixStream, tcp, unix};
 
@@ -70,6 +71,31 @@ impl Stream {
             }
         }
     }
+}
+
+impl WriteHalf {
+    /// Bytes that were written, and that the peer's kernel has not acknowledged.
+    pub(super) fn unacknowledged(&self) -> u64 {
+        match self {
+            // A kernel that does not tell (gVisor) leaves only the bytes that the socket takes as progress.
+            Self::Tcp(half) => send_queue_len(half.as_ref()).unwrap_or(0),
+            Self::Unix(_) => 0,
+            #[cfg(feature = "simulation")]
+            Self::Simulated(half) => half.unacknowledged(),
+        }
+    }
+}
+
+#[allow(unsafe_code, reason = "neither rustix nor socket2 offers SIOCOUTQ")]
+fn send_queue_len(stream: &TcpStream) -> Option<u64> {
+    /// See tcp(7). MIPS, PowerPC and SPARC have other numbers.
+    const SIOCOUTQ: Opcode = 0x5411;
+    if !cfg!(any(target_arch = "x86_64", target_arch = "aarch64", target_arch = "riscv64")) {
+        return None;
+    }
+    // SAFETY: for a TCP socket, this request writes one int and changes nothing.
+    let len = unsafe { ioctl(stream, Getter::<SIOCOUTQ, std::ffi::c_int>::new()) };
+    u64::try_from(len.ok()?).ok()
 }
 
 impl Listener {

@@ -54,6 +54,8 @@ pub(super) struct End {
     pub(super) silence: u64,
     /// When the other end last gave a sign of life.
     pub(super) heard: u64,
+    /// When the other end last acknowledged bytes.
+    pub(super) acknowledged: u64,
     /// The send time of the oldest bytes that were delivered but not acknowledged, because the way back is
     /// cut.
     pub(super) unacknowledged: Option<u64>,
@@ -66,7 +68,15 @@ pub(super) struct End {
 pub(super) struct Segment {
     pub(super) sent: u64,
     pub(super) arrives: u64,
+    /// True once the segment has had its turn at the lines on its way.
+    pub(super) is_carried: bool,
     pub(super) what: What,
+}
+
+impl Segment {
+    pub(super) fn len(&self) -> usize {
+        if let What::Data(bytes) = &self.what { bytes.len() } else { 0 }
+    }
 }
 
 /// Contents of a segment.
@@ -103,6 +113,7 @@ impl End {
             is_gone: false,
             silence,
             heard: at,
+            acknowledged: at,
             unacknowledged: None,
             reader: None,
             writer: None,
@@ -120,7 +131,7 @@ impl End {
         if let What::Data(bytes) = &what {
             self.outbox_len += bytes.len();
         }
-        self.outbox.push_back(Segment { sent, arrives: arrives.max(before), what });
+        self.outbox.push_back(Segment { sent, arrives: arrives.max(before), is_carried: false, what });
     }
 
     /// Breaks the connection at this end: nothing more is received or sent.

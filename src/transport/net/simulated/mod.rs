@@ -1,5 +1,5 @@
-//! A network in memory and in virtual time. The simulation can make it delay packets, cut links, reset
-//! connections and kill hosts.
+//! A network in memory and in virtual time. The simulation can make it delay packets, limit rates, cut links,
+//! reset connections and kill hosts.
 //!
 //! Only with the feature `simulation`: `tests/simulation` makes a [`Network`] for its thread; `socket` finds
 //! the network there and returns simulated streams instead of TCP streams. Holds: the bytes of a connection
@@ -26,7 +26,7 @@ use crate::types::NodeAddress;
 
 pub use stream::Listener;
 pub(super) use stream::{ReadHalf, Stream, WriteHalf};
-pub use world::{LinkQuality, NetworkCounts};
+pub use world::{Line, LinkQuality, NetworkCounts};
 
 use world::World;
 
@@ -81,6 +81,18 @@ impl Network {
         self.world.lock().quality = quality;
     }
 
+    /// Puts a host behind a slow line, or with `None` takes the line away.
+    pub fn set_line(&self, host: HostId, line: Option<Line>) {
+        let mut world = self.world.lock();
+        (world.hosts[host].line, world.hosts[host].free_at) = (line, [0; 2]);
+    }
+
+    /// Makes segments of more than `len` bytes vanish on their way from one host to another, as on a path
+    /// with a small MTU that drops ICMP. `None` repairs the path.
+    pub fn set_packet_max(&self, from: HostId, to: HostId, len: Option<usize>) {
+        self.world.lock().packet_max.insert((from, to), len.unwrap_or(usize::MAX));
+    }
+
     /// Breaks `count` random connections: both ends see a reset.
     pub fn reset_some(&self, count: usize) {
         let woken = self.world.lock().reset_some(count);
@@ -117,13 +129,15 @@ fn current() -> Option<Network> {
     NETWORK.with_borrow(Clone::clone)
 }
 
+/// True if this thread runs a simulation.
+pub(super) fn is_installed() -> bool {
+    NETWORK.with_borrow(Option::is_some)
+}
+
 /// Connects within the simulation of this thread; `None` if there is none.
-pub(super) fn connect(
-    address: &NodeAddress,
-    silence: Duration,
-) -> Option<impl Future<Output = io::Result<Stream>> + Send> {
+pub(super) fn connect(address: &NodeAddress) -> Option<impl Future<Output = io::Result<Stream>> + Send> {
     let network = current()?;
-    let begun = network.world.lock().begin(address, silence);
+    let begun = network.world.lock().begin(address);
     Some(async move { stream::connect(&network.world, begun?).await })
 }
 

@@ -103,9 +103,7 @@ impl Stream {
     }
 
     pub(in crate::net) fn set_silence(&self, silence: Duration) {
-        if let Some(mut end) = self.read.0.end() {
-            end.silence = u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX);
-        }
+        self.write.set_silence(silence);
     }
 }
 
@@ -190,6 +188,7 @@ impl WriteHalf {
             end.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
+        len = len.min(world.turn_len(here, there));
         let mut piece = BytesMut::with_capacity(len);
         for part in parts {
             let left = len - piece.len();
@@ -200,6 +199,16 @@ impl WriteHalf {
             connection.ends[self.0.this].send(What::Data(piece.freeze()), now, arrives);
         }
         Poll::Ready(Ok(len))
+    }
+
+    pub(in crate::net) fn set_silence(&self, silence: Duration) {
+        if let Some(mut end) = self.0.end() {
+            end.silence = u64::try_from(silence.as_nanos()).unwrap_or(u64::MAX);
+        }
+    }
+
+    pub(in crate::net) fn unacknowledged(&self) -> u64 {
+        self.0.end().map_or(0, |end| end.outbox_len as u64)
     }
 
     pub(in crate::net) fn shutdown(&self) {

@@ -10,7 +10,7 @@ use std::task::Waker;
 use std::time::Duration;
 
 use super::HostId;
-use super::connection::{Connection, End, Stage, WINDOW, What};
+use super::connection::{Connection, End, Segment, Stage, WINDOW, What};
 use crate::runtime::random_below;
 use crate::types::NodeAddress;
 
@@ -19,6 +19,10 @@ const RESEND_AFTER: u64 = 200_000_000;
 /// How long an end sends keepalive probes without an answer before it breaks the connection, in nanoseconds.
 /// The probes begin when the other end has been silent for longer than `silence`.
 const PROBES: u64 = 3_000_000_000;
+/// The payload of a packet on Ethernet.
+const PACKET_LEN: usize = 1448;
+/// How long a new connection allows its peer to be silent, in nanoseconds, until its owner sets that time.
+const SILENCE: u64 = 2_000_000_000;
 /// First port number for outgoing connections.
 const FIRST_PORT: u16 = 40_000;
 
@@ -31,6 +35,25 @@ pub struct LinkQuality {
     pub latency_max: Duration,
     /// This many packets of a thousand are lost and sent again.
     pub lost_of_1000: u32,
+}
+
+/// The line between a host and all others. Its connections take turns at it, in each direction.
+#[derive(Clone, Copy, Debug)]
+pub struct Line {
+    /// The rate of each direction; above zero.
+    pub bits_per_second: u64,
+    /// Added to the time from host to host.
+    pub latency: Duration,
+    /// The length of a turn: each connection with a backlog delays the packets of the others by this time.
+    pub queue: Duration,
+}
+
+impl Line {
+    /// The bytes of one turn; at least a packet.
+    fn turn_len(&self) -> usize {
+        let len = u128::from(self.bits_per_second) * self.queue.as_micros() / 8_000_000;
+        usize::try_from(len).unwrap_or(usize::MAX).max(PACKET_LEN)
+    }
 }
 
 /// Counts of what has happened in a network.
@@ -52,6 +75,9 @@ pub(super) struct Host {
     pub(super) is_up: bool,
     pub(super) ports: BTreeMap<u16, Port>,
     next_port: u16,
+    pub(super) line: Option<Line>,
+    /// When the line has carried all that it was given: from the host, and to it.
+    pub(super) free_at: [u64; 2],
 }
 
 /// A port with a listener.
@@ -70,6 +96,7 @@ pub(super) struct World {
     pub(super) connections: BTreeMap<u64, Connection>,
     pub(super) counts: NetworkCounts,
     cuts: BTreeSet<(HostId, HostId)>,
+    pub(super) packet_max: BTreeMap<(HostId, HostId), usize>,
     next: u64,
 }
 
@@ -96,6 +123,7 @@ impl World {
             connections: BTreeMap::new(),
             counts: NetworkCounts::default(),
             cuts: BTreeSet::new(),
+            packet_max: BTreeMap::new(),
             next: 0,
         }
     }
@@ -106,6 +134,8 @@ impl World {
             is_up: true,
             ports: BTreeMap::new(),
             next_port: FIRST_PORT,
+            line: None,
+            free_at: [0; 2],
         });
         self.hosts.len() - 1
     }
@@ -125,7 +155,33 @@ impl World {
         let is_lost = u64::from(self.quality.lost_of_1000) > random_below(1000);
         self.counts.lost += u64::from(is_lost);
         let again = if is_lost { RESEND_AFTER + random_below(RESEND_AFTER * 2) } else { 0 };
-        self.now + latency + again
+        self.now + latency + again + self.lines(from, to).map(|line| nanos(line.latency)).sum::<u64>()
+    }
+
+    fn lines(&self, from: HostId, to: HostId) -> impl Iterator<Item = Line> {
+        [self.hosts[from].line, self.hosts[to].line].into_iter().flatten().filter(move |_| from != to)
+    }
+
+    /// The longest segment that the lines between two hosts carry in one turn.
+    pub(super) fn turn_len(&self, from: HostId, to: HostId) -> usize {
+        self.lines(from, to).map(|line| line.turn_len()).min().unwrap_or(usize::MAX)
+    }
+
+    /// Gives `len` bytes to the lines between two hosts, and returns when they have carried them.
+    fn carry(&mut self, from: HostId, to: HostId, len: usize) -> u64 {
+        let mut done = self.now;
+        for (host, direction) in [(from, 0), (to, 1)] {
+            let host = &mut self.hosts[host];
+            let Some(line) = host.line.filter(|_| from != to) else { continue };
+            let free_at = &mut host.free_at[direction];
+            *free_at = self.now.max(*free_at) + len as u64 * 8_000_000_000 / line.bits_per_second.max(1);
+            done = done.max(*free_at);
+        }
+        done
+    }
+
+    fn vanishes(&self, from: HostId, to: HostId, segment: &Segment) -> bool {
+        self.packet_max.get(&(from, to)).is_some_and(|max| segment.len() > *max)
     }
 
     fn is_open(&self, from: HostId, to: HostId) -> bool {
@@ -166,16 +222,15 @@ impl World {
     }
 
     /// Begins a connection from the host whose code is running.
-    pub(super) fn begin(&mut self, address: &NodeAddress, silence: Duration) -> io::Result<u64> {
+    pub(super) fn begin(&mut self, address: &NodeAddress) -> io::Result<u64> {
         let (to, port) = self.resolve(address)?;
         let from = self.current;
         let host = &mut self.hosts[from];
         let own = host.next_port;
         host.next_port = own.checked_add(1).unwrap_or(FIRST_PORT);
-        let silence = nanos(silence);
         let ends = [
-            End::new(from, SocketAddr::new(ip(from), own), silence, self.now),
-            End::new(to, SocketAddr::new(ip(to), port), silence, self.now),
+            End::new(from, SocketAddr::new(ip(from), own), SILENCE, self.now),
+            End::new(to, SocketAddr::new(ip(to), port), SILENCE, self.now),
         ];
         let stage = Stage::Asking(self.arrival(from, to));
         self.next += 1;
@@ -260,7 +315,7 @@ impl World {
             if front.arrives > self.now {
                 return;
             }
-            if !self.is_open(here, there) {
+            if !self.is_open(here, there) || self.vanishes(here, there, front) {
                 // A host that has forgotten the connection does not retransmit. Other hosts retransmit until
                 // they give up.
                 if sender.is_gone {
@@ -274,11 +329,15 @@ impl World {
             if matches!(front.what, What::Data(_)) && receiver.inbox_len >= WINDOW {
                 return;
             }
+            if !std::mem::replace(&mut front.is_carried, true) {
+                front.arrives = self.carry(here, there, front.len());
+                continue;
+            }
             let Some(segment) = sender.take_sent() else { return };
             self.counts.delivered += 1;
             woken.extend(sender.writer.take());
             if self.is_open(there, here) {
-                sender.heard = self.now;
+                (sender.heard, sender.acknowledged) = (self.now, self.now);
             } else {
                 sender.unacknowledged.get_or_insert(segment.sent);
             }
@@ -325,7 +384,10 @@ impl World {
         }
         let oldest =
             end.outbox.front().map(|segment| segment.sent).into_iter().chain(end.unacknowledged).min();
-        let takes_nothing = !both_ways && oldest.is_some_and(|sent| self.now - sent > end.silence);
+        let is_stuck =
+            !both_ways || end.outbox.front().is_some_and(|front| self.vanishes(here, there, front));
+        let takes_nothing =
+            is_stuck && oldest.is_some_and(|sent| self.now - sent.max(end.acknowledged) > end.silence);
         let quiet = self.now - end.heard;
         if takes_nothing || (!both_ways && quiet > end.silence + PROBES) {
             self.counts.broken += 1;

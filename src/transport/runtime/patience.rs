@@ -1,0 +1,62 @@
+//! [`Patience`]: a wait that grows when it has run out in vain.
+//!
+//! A fixed wait that is shorter than a slow disk or link needs would fail every attempt. Holds: the wait
+//! stays between its bounds, and returns to the shortest one while answers are quick.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+/// How long to wait for the next answer.
+#[derive(Debug)]
+pub struct Patience {
+    min: Duration,
+    max: Duration,
+    now: Mutex<Duration>,
+}
+
+impl Patience {
+    /// Begins with `min`.
+    #[must_use]
+    pub const fn new(min: Duration, max: Duration) -> Self {
+        Self { min, max, now: Mutex::new(min) }
+    }
+
+    /// The wait for the next attempt.
+    #[must_use]
+    pub fn get(&self) -> Duration {
+        *self.now.lock()
+    }
+
+    /// A wait has run out: the next one is twice as long.
+    pub fn ran_out(&self) {
+        let mut now = self.now.lock();
+        *now = now.saturating_mul(2).min(self.max).max(self.min);
+    }
+
+    /// An answer has come after `took`. The next wait is twice that time, but shrinks by no more than a
+    /// quarter, because quick and slow answers may alternate.
+    pub fn answered(&self, took: Duration) {
+        let mut now = self.now.lock();
+        *now = took.saturating_mul(2).max(*now - *now / 4).min(self.max).max(self.min);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_doubles_up_to_its_bound_and_follows_the_answers_back() {
+        let second = Duration::from_secs(1);
+        let patience = Patience::new(second, second * 5);
+        for wait in [2, 4, 5, 5] {
+            patience.ran_out();
+            assert_eq!(patience.get(), second * wait);
+        }
+        for (took, wait) in [(second * 2, second * 4), (Duration::ZERO, second)] {
+            (0..10).for_each(|_| patience.answered(took));
+            assert_eq!(patience.get(), wait);
+        }
+    }
+}
