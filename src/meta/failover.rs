@@ -15,8 +15,8 @@ use crate::wire::RpcError;
 
 /// Longest pause before a request looks for the leader again, if no change of leader is announced.
 pub(super) const LEADER_POLL: Duration = Duration::from_millis(20);
-/// Longest wait for one answer of a leader before the request is sent again. A leader that was cut off
-/// silently is replaced within that time, and the request then goes to the new one.
+/// How long a leader may be silent before a request to it is sent again. A leader that was cut off silently
+/// is replaced within that time, and the request then goes to the new one.
 pub(super) const LEADER_PATIENCE: Duration = Duration::from_millis(1000);
 
 /// Awaits `asked`, which is a request to `leader`. Fails as soon as the leader changes.
@@ -31,6 +31,26 @@ pub(super) async fn while_leading<T>(
     tokio::select! {
         reply = asked => reply,
         Ok(_) = known.wait_for(|now| now.is_some_and(|now| now != leader)) => Err(RpcError::LeaderLost),
+    }
+}
+
+/// Awaits `asked`, which is a request that this follower has forwarded. The leader may need many seconds for
+/// it, and a second copy would only wait behind the first. So this fails only if the leader falls silent.
+pub(super) async fn while_heard<T>(
+    consensus: &Consensus,
+    asked: impl Future<Output = Result<T, RpcError>>,
+) -> Result<T, RpcError> {
+    let mut asked = std::pin::pin!(asked);
+    let mut left = LEADER_PATIENCE;
+    loop {
+        if let Ok(reply) = runtime::timeout(left, &mut asked).await {
+            return reply;
+        }
+        let patience = LEADER_PATIENCE.max(consensus.timers().election_max);
+        left = patience.saturating_sub(consensus.leader_silence());
+        if left.is_zero() {
+            return Err(RpcError::LeaderLost);
+        }
     }
 }
 

@@ -90,7 +90,7 @@ impl Peers {
         request: &Division,
         deadline: Duration,
     ) -> Result<T, RpcError> {
-        let meta = codec::encode(request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
+        let meta = encode(request)?;
         decode(&self.channel(to)?.call(kind::DIVISION, meta, Bytes::new(), deadline).await?.meta)
     }
 
@@ -108,8 +108,8 @@ impl Peers {
     /// # Errors
     /// When the exchange failed, or the other server has forgotten what it accepted.
     pub async fn accepted(&self, of: NodeId, deadline: Duration) -> Result<LogIndex, RpcError> {
-        let reply = self.call(of, &PeerRequest::Accepted, deadline).await?;
-        decode(&reply)
+        let (channel, meta) = (self.channel(of)?, encode(&PeerRequest::Accepted)?);
+        decode(&channel.call(kind::PEER, meta, Bytes::new(), deadline + channel.round_trip()).await?.meta)
     }
 
     /// Asks a member for its name and its addresses.
@@ -191,9 +191,9 @@ impl Peers {
     /// # Errors
     /// When the exchange failed, or the other server cannot make the report.
     pub async fn report(&self, of: NodeId, topic: Topic, deadline: Duration) -> Result<String, RpcError> {
-        let request = codec::encode(&MetaRequest::Show(topic))
-            .map_err(|e| RpcError::Refused { reason: e.to_string() })?;
-        let reply = self.channel(of)?.call(kind::META, request, Bytes::new(), deadline).await?;
+        let request = encode(&MetaRequest::Show(topic))?;
+        let reply =
+            self.channel(of)?.call_patiently(kind::META, request, Bytes::new(), None, deadline).await?;
         report_in(decode(&reply.meta)?).map_err(|e| RpcError::NotReady { reason: e.to_string() })
     }
 
@@ -223,9 +223,14 @@ impl Peers {
     }
 }
 
+/// The peer has `deadline` for its answer. The time that request and reply need on the link is added.
 async fn call(channel: &Channel, request: &PeerRequest, deadline: Duration) -> Result<Bytes, RpcError> {
-    let meta = codec::encode(request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
-    Ok(channel.call(kind::PEER, meta, Bytes::new(), deadline).await?.meta)
+    let patience = deadline + channel.round_trip();
+    Ok(channel.call_patiently(kind::PEER, encode(request)?, Bytes::new(), None, patience).await?.meta)
+}
+
+fn encode<T: serde::Serialize>(request: &T) -> Result<Vec<u8>, RpcError> {
+    codec::encode(request).map_err(|e| RpcError::Refused { reason: e.to_string() })
 }
 
 /// Decodes the reply of a peer.

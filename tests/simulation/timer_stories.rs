@@ -64,9 +64,9 @@ fn a_restarted_voter_and_a_cut_off_one_elect_nobody_while_old_leases_last() {
 }
 
 #[test]
-fn two_voters_that_are_80_ms_apart_keep_one_leader() {
+fn two_voters_that_are_150_ms_apart_keep_one_leader() {
     let mut stage = Stage::new(1, [SHORT; META]);
-    stage.set_round_trip(80);
+    stage.set_round_trip(150);
     stage.hosts[0].kill();
     let client = stage.client(1);
     let term = |stage: &Stage| stage.status(1).unwrap().meta.unwrap().term;
@@ -82,8 +82,8 @@ fn two_voters_that_are_80_ms_apart_keep_one_leader() {
 #[test]
 fn a_longer_round_trip_is_a_trouble_that_names_the_timers_to_set() {
     let mut stage = Stage::new(1, [SHORT; META]);
-    stage.set_round_trip(120);
+    stage.set_round_trip(220);
     let trouble = stage.until(|stage| stage.status(0)?.troubles.pop());
-    assert!(trouble.what.contains("round trip") && trouble.what.contains("takes 12"), "{trouble:?}");
-    assert!(trouble.hint.contains("heartbeat_ms = 150"), "{trouble:?}");
+    assert!(trouble.what.contains("round trip") && trouble.what.contains("takes 22"), "{trouble:?}");
+    assert!(trouble.hint.contains("heartbeat_ms = 250"), "{trouble:?}");
 }

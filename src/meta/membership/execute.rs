@@ -29,7 +29,7 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_millis(500);
 /// Longest wait for a server that is to be added: its name may have to be resolved, and it may still be
 /// starting.
 const CALL_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for a change to be committed. The wait begins right after a majority has answered.
+/// A change is given up when nothing was committed for this long. A majority has answered just before.
 const COMMIT_MAX: Duration = Duration::from_secs(10);
 
 /// Changes the set of metadata servers, and remembers their names and addresses.
@@ -168,9 +168,14 @@ impl Membership {
     }
 
     async fn commit(&self, change: Change) -> Result<(), ConsensusError> {
-        match runtime::timeout(COMMIT_MAX, self.consensus.change_members(change)).await {
-            Ok(done) => done,
-            Err(_) => Err(ConsensusError::NoQuorum),
+        let mut changing = Box::pin(self.consensus.change_members(change));
+        loop {
+            let applied = self.consensus.applied();
+            match runtime::timeout(COMMIT_MAX, &mut changing).await {
+                Ok(done) => return done,
+                Err(_) if self.consensus.applied() == applied => return Err(ConsensusError::NoQuorum),
+                Err(_) => {}
+            }
         }
     }
 

@@ -28,8 +28,8 @@ pub struct Timers {
     /// Upper end of the range that begins at `election_min`. Also the *leader's lease*: for this long after
     /// they have heard from the leader, the followers vote for no other node.
     pub election_max: Duration,
-    /// Longest time for the answer to an append, fsync included. Far above the election timeout: a slow disk
-    /// of a follower is no reason to send everything again.
+    /// Longest time for the answer to an append or a vote that has arrived, fsync included. Far above the
+    /// election timeout: a slow disk of a follower is no reason to send everything again.
     pub append: Duration,
     /// Longest time for the answer to one part of a snapshot, and for the install at its end.
     pub snapshot: Duration,
@@ -104,12 +104,11 @@ impl RaftConfig {
     /// These settings as openraft takes them.
     pub(super) fn openraft(&self) -> Result<Arc<openraft::Config>, StoreError> {
         let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
-        let lease = millis(self.timers.election_max);
         openraft::Config {
             cluster_name: "pohmelfs".into(),
             heartbeat_interval: millis(self.timers.heartbeat),
             election_timeout_min: millis(self.timers.election_min),
-            election_timeout_max: lease,
+            election_timeout_max: millis(self.timers.election_max),
             install_snapshot_timeout: millis(self.timers.snapshot),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: self.log_keep,
@@ -118,9 +117,8 @@ impl RaftConfig {
             // This limits only the number of entries in one append. `log::READ_LEN_MAX` limits their bytes.
             max_payload_entries: 4096,
             replication_lag_threshold: self.snapshot_every + self.log_keep,
-            // Without this probe, a leader that has lost its majority, but still reaches some followers,
-            // keeps them from electing another leader.
-            quorum_loss_probe_interval: Some(lease.saturating_mul(2)),
+            // `beats` silences a leader that has lost its majority.
+            quorum_loss_probe_interval: None,
             enable_pre_vote: Some(true),
             // Allow a follower's log to get shorter: a wiped server comes back with an empty log under the
             // same id (`join`).

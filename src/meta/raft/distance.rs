@@ -21,10 +21,11 @@ const SAMPLES_MAX: usize = 20;
 #[derive(Default)]
 pub(super) struct Distances(Mutex<BTreeMap<NodeId, VecDeque<Duration>>>);
 
-/// The longest round trip that `timers` allow for: 80 ms with the defaults, and 5 ms for the server to
-/// answer. A pre-vote and a heartbeat then have about twice the time that they need.
+/// The longest round trip that `timers` allow for: a little more than 160 ms with the
+/// defaults. One heartbeat is under way at a time, and the leader takes updates only while the last
+/// acknowledged one is younger than `election_max`. That age reaches two round trips and a heartbeat.
 fn round_trip_max(timers: &Timers) -> Duration {
-    timers.election_min.min(timers.heartbeat * 4) * 2 / 5 + Duration::from_millis(5)
+    timers.election_max.saturating_sub(timers.heartbeat * 3 / 2) / 2 + Duration::from_millis(5)
 }
 
 impl Distances {

@@ -9,12 +9,12 @@ use openraft::{AsyncRuntime, OptionalSend};
 
 use crate::runtime::{Dice, rng};
 
-/// openraft's timeouts last this many times as long as it asks for.
+/// openraft's timeouts last this much longer than it asks for.
 ///
-/// openraft gives a heartbeat only one interval to be answered, and has no setting for that. A voter with a
-/// longer round trip would never count. A longer interval would slow the tick that notices a dead leader.
-/// Elections and leases do not use `timeout`, and `network` gives the other requests deadlines of their own.
-const PATIENCE: u32 = 4;
+/// openraft gives a heartbeat only one interval to be answered, and a vote only the shortest election
+/// timeout, and has no setting for that. A distant voter, or one with a slow disk, would never count.
+/// Elections and leases do not use `timeout`, and `network` gives the requests deadlines of their own.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// tokio, except for random numbers and timeouts.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl AsyncRuntime for Executor {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.saturating_mul(PATIENCE), future)
+        TokioRuntime::timeout(duration.saturating_add(PATIENCE), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -160,6 +160,11 @@ impl Consensus {
             || self.leader().is_some_and(|leader| leader.node == self.shared.config.node)
     }
 
+    /// How long no leader has spoken to this node.
+    pub(crate) fn leader_silence(&self) -> Duration {
+        self.shared.heard.silence()
+    }
+
     /// True if this node has no log, and so remembers no promise.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -216,8 +221,10 @@ impl Consensus {
         self.shared.promises.give_up(term);
         let mut leader = self.watch_leader();
         // Allow time for an immediate election, which takes a few fsyncs, and for another one after the
-        // election timeout, in case `to` has just died.
-        let until = runtime::now() + self.shared.config.timers.election_max * 3;
+        // election timeout, in case `to` has just died. The other disks are probably as slow as this one.
+        let timers = &self.shared.config.timers;
+        let syncs = (self.shared.network.syncs.latest() * 4).min(timers.append);
+        let until = runtime::now() + timers.election_max * 3 + syncs;
         loop {
             // Repeat the request: `to` refuses while its disk lags behind, and openraft asks only once. A
             // repeated request causes no second campaign.

@@ -5,6 +5,7 @@
 //! state through [`super::Machine`]. Holds: what was acknowledged is in the fsynced log of a majority; a log
 //! index counts from 1. Not here: what a command means, who may ask, when the process gives up.
 
+mod beats;
 mod compare;
 mod config;
 mod distance;
@@ -12,6 +13,7 @@ mod executor;
 #[doc(hidden)]
 pub mod fuzz;
 mod join;
+mod links;
 #[doc(hidden)]
 pub mod log;
 mod machine;
@@ -28,9 +30,11 @@ mod renewal;
 mod replay;
 mod room;
 mod snapshot;
+mod stall;
 mod start;
 mod status;
 mod store;
+mod syncs;
 #[cfg(test)]
 mod tests;
 mod trail;
@@ -40,6 +44,7 @@ mod types;
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::Instant as _;
@@ -47,7 +52,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{
     ClientWriteError, Fatal, ForwardReason, ForwardToLeader, LinearizableReadError, RaftError,
 };
-use openraft::{Raft, ReadPolicy};
+use openraft::{Raft, ReadPolicy, ServerState};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -207,10 +212,18 @@ impl Consensus {
     /// Watches openraft: passes on changes of leader, and the failure that ended openraft.
     async fn watch(self, mut metrics: MetricsWatch) {
         let stopping = self.shared.tasks.stopping();
-        let mut closed = false;
+        let (mut closed, mut acknowledged) = (false, None);
         loop {
             let (leader, failure, is_running) = {
                 let now = metrics.borrow_watched();
+                if now.state == ServerState::Leader {
+                    let latest = (now.current_term, now.last_quorum_acked);
+                    let is_alone = || now.membership_config.voter_ids().eq([now.id]);
+                    if acknowledged.replace(latest) != Some(latest) || is_alone() {
+                        let lag = latest.1.filter(|_| !is_alone()).map_or(Duration::ZERO, |at| at.elapsed());
+                        self.shared.network.beats.note(now.current_term, lag);
+                    }
+                }
                 (leader_of(&now), failure_of(&now), now.running_state.is_ok())
             };
             // When openraft panics, it closes the metrics channel without reporting an error. So create an
@@ -322,6 +335,10 @@ impl Consensus {
         }
     }
 
+    pub(crate) fn timers(&self) -> &Timers {
+        &self.shared.config.timers
+    }
+
     /// This node.
     #[must_use]
     pub fn node(&self) -> NodeId {
@@ -370,11 +387,11 @@ impl Consensus {
             let metrics = metrics.borrow_watched();
             let leader = leader_of(&metrics)?;
             let patience = self.shared.config.timers.election_max * LEASES_UNHEARD;
-            // A leader that has had no acknowledgement yet does not count as unheard. That is safe, because
-            // such a leader cannot decide anything.
-            let unheard = metrics.last_quorum_acked.is_some_and(|at| at.elapsed() > patience);
+            let since_elected = || self.shared.network.beats.unheard(leader.term);
+            let unheard =
+                || metrics.last_quorum_acked.map_or_else(since_elected, |at| at.elapsed()) > patience;
             if leader.node == self.shared.config.node
-                && unheard
+                && unheard()
                 && metrics.membership_config.voter_ids().count() > 1
             {
                 return None;
@@ -422,7 +439,10 @@ impl Consensus {
         let place = *self.shared.place.borrow();
         let (node, log_bytes) = (self.shared.config.node, self.shared.log.len());
         let leader = self.leader().map(|leader| leader.node);
-        RaftStatus { leader, ..status::status(node, standing, place, metrics, log_bytes, failure) }
+        let status = status::status(node, standing, place, metrics, log_bytes, failure);
+        // A leader without a majority waits for a leader, as a follower does.
+        let is_cut_off = status.state == RaftState::Leader && leader != Some(node);
+        RaftStatus { leader, state: if is_cut_off { RaftState::Follower } else { status.state }, ..status }
     }
 
     /// The problems of consensus on this node that need an operator.
@@ -434,7 +454,10 @@ impl Consensus {
             .voters()
             .and_then(|voters| shared.distances.trouble(self.node(), &voters, &shared.config.timers));
         let snapshot = shared.snapshot_trouble.lock().clone();
-        shared.comparisons.troubles(self.node()).into_iter().chain(distance).chain(snapshot).collect()
+        let (disk, links) =
+            (shared.network.syncs.trouble(self.node()), shared.network.links.troubles(self.node()));
+        let histories = shared.comparisons.troubles(self.node()).into_iter();
+        histories.chain(distance).chain(snapshot).chain(disk).chain(links).collect()
     }
 
     /// From now on, this node connects only to peers of this cluster.
@@ -464,7 +487,7 @@ impl Consensus {
     }
 
     #[cfg(test)]
-    fn delay_syncs(&self, by: std::time::Duration) {
+    fn delay_syncs(&self, by: Duration) {
         self.shared.log.delay_syncs(by);
     }
 

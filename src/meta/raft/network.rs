@@ -1,7 +1,8 @@
 //! Implements openraft's network traits on top of [`Channel`]. Each peer has three connections, so that
 //! neither entries nor a snapshot delay a heartbeat.
 //!
-//! Holds: appends are pipelined, and are sent and answered in order; every call has a deadline; a stream of
+//! Holds: appends are pipelined, and are sent and answered in order; entries may take as long as their bytes
+//! move; a stream of
 //! appends ends if the entries that it must send next are purged from the log.
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -23,16 +25,20 @@ use openraft::{BasicNode, OptionalSend};
 use parking_lot::Mutex;
 
 use super::super::Machine;
+use super::beats::Beats;
 use super::config::{Peers, Timers};
+use super::links::Links;
 use super::log::{Log, ReadError};
 use super::machine::{Snapshot, SnapshotFileRef};
 use super::messages::{kind, pack, pack_append, unpack};
 use super::notices::with_next_entries;
 use super::snapshot;
 use super::store::entry_id;
+use super::syncs::Syncs;
 use super::transfers::Transfers;
 use super::types::{TypeConfig, Vote};
 use crate::net::{Channel, ChannelOptions};
+use crate::runtime;
 use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, NodeAddress, NodeId};
 use crate::wire::{Class, Hello, RpcError};
@@ -45,6 +51,15 @@ const PIPELINE_MAX: usize = 16;
 /// the next leader may need a restarted voter for its majority. That leader commits nothing until it is
 /// connected to the voter.
 pub(super) const RECONNECT_MAX: Duration = Duration::from_millis(50);
+
+/// Longest wait for the answer to a heartbeat, unless the timers are longer. A later one could not overtake
+/// it.
+const BEAT_MAX: Duration = Duration::from_secs(2);
+/// Time between two looks whether a snapshot moves.
+const TRANSFER_LOOK: Duration = Duration::from_secs(60);
+
+type Append = AppendEntriesRequest<TypeConfig>;
+type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +87,9 @@ pub(super) struct Network {
     machine: Arc<dyn Machine>,
     /// Snapshots on their way to peers.
     pub(super) transfers: Transfers,
+    pub(super) beats: Beats,
+    pub(super) links: Links,
+    pub(super) syncs: Syncs,
     /// The highest commit index that this node has announced to a peer.
     pub(super) announced: Arc<AtomicU64>,
     /// The cluster whose peers this node connects to. Until `set_cluster` is called, it is the cluster named
@@ -93,6 +111,9 @@ impl Network {
         let (transfers, announced, channels) = (Transfers::default(), Arc::default(), Arc::default());
         Self {
             peers: Arc::new(peers),
+            beats: Beats::new(timers.election_max),
+            links: Links::default(),
+            syncs: Syncs::default(),
             timers,
             log,
             disk,
@@ -143,6 +164,13 @@ impl Network {
         channel.clone()
     }
 
+    /// The channels that carry entries, by follower.
+    pub(super) fn append_channels(&self) -> Vec<(u64, Channel)> {
+        let channels = self.channels.lock();
+        let appends = channels.iter().filter(|((_, lane), _)| *lane == Lane::Append);
+        appends.map(|((node, _), channel)| (*node, channel.clone())).collect()
+    }
+
     /// Closes the connections to nodes that are not in `members`. Otherwise their channels would try to
     /// connect for ever.
     pub(super) fn keep(&self, members: &BTreeMap<NodeId, NodeAddress>) {
@@ -164,6 +192,9 @@ impl Network {
                 node: target,
                 channel: self.channel(target, &address, lane),
                 election_times: self.election_times.clone(),
+                beats: self.beats.clone(),
+                links: self.links.clone(),
+                timers: self.timers.clone(),
             },
             announced: self.announced.clone(),
             ask: self.channel(target, &address, Lane::Beat),
@@ -174,6 +205,7 @@ impl Network {
             disk: self.disk.clone(),
             machine: self.machine.clone(),
             transfers: self.transfers.clone(),
+            syncs: self.syncs.clone(),
         }
     }
 }
@@ -196,6 +228,9 @@ struct Follower {
     node: u64,
     channel: Channel,
     election_times: ElectionTimes,
+    beats: Beats,
+    links: Links,
+    timers: Timers,
 }
 
 /// The object through which openraft sends requests to one peer.
@@ -212,6 +247,7 @@ pub(super) struct Client {
     disk: Arc<dyn Disk>,
     machine: Arc<dyn Machine>,
     transfers: Transfers,
+    syncs: Syncs,
 }
 
 /// Tells openraft what to do after a failed exchange: try again at once, or after a pause.
@@ -224,27 +260,70 @@ fn failed(error: RpcError) -> RPCError<TypeConfig> {
     }
 }
 
-async fn append(
-    follower: Follower,
-    kind: u16,
-    request: AppendEntriesRequest<TypeConfig>,
-    deadline: Duration,
-) -> Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>> {
-    let prev = request.prev_log_id;
-    let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
-    let (meta, payload) = pack_append(request).map_err(failed)?;
-    let reply = follower.channel.call(kind, meta, payload, deadline).await.map_err(failed)?;
-    // Note the time before openraft counts the acknowledgement. Releases 0.1 and 0.2 name none.
-    let millis = reply.payload.first_chunk().map(|bytes| u32::from_le_bytes(*bytes));
-    let named = millis.map_or(Timers::default().election_max, |millis| Duration::from_millis(millis.into()));
-    follower.election_times.lock().insert(follower.node, named);
-    let response: AppendEntriesResponse<TypeConfig> = unpack(&reply.meta).map_err(failed)?;
-    if prev.is_none() && response.is_conflict() {
-        return Err(failed(RpcError::Refused {
-            reason: "the peer reports a conflict before the first entry, where none is possible".into(),
-        }));
+/// The error for a request that this node does not send.
+fn silent(reason: &str) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::from_string(reason))
+}
+
+impl Follower {
+    /// Sends a heartbeat, or an append that may hold entries.
+    async fn send(self, kind: u16, request: Append) -> Answer {
+        if kind == kind::HEARTBEAT { self.beat(request).await } else { self.append(kind, request).await }
     }
-    Ok(response.into_stream_result(prev, last))
+
+    /// openraft sends the next heartbeat only when the last one is answered. Behind a slow link, the follower
+    /// would hear too little and campaign. So the heartbeat is repeated meanwhile. The answer to any copy
+    /// counts, because each leaves later than openraft assumes.
+    async fn beat(&self, request: Append) -> Answer {
+        let Append { vote, prev_log_id, leader_commit, .. } = request;
+        let mut copies = FuturesUnordered::new();
+        loop {
+            if self.beats.may_beat(vote.leader_id.term) {
+                let copy = Append { vote, prev_log_id, leader_commit, entries: Vec::new() };
+                copies.push(self.append(kind::HEARTBEAT, copy));
+            }
+            // Dropping the other copies loses nothing.
+            if let Ok(answer) = runtime::timeout(self.timers.heartbeat * 2, copies.next()).await {
+                return answer.unwrap_or_else(|| Err(silent("no majority answers this leader")));
+            }
+        }
+    }
+
+    async fn append(&self, kind: u16, request: Append) -> Answer {
+        if self.beats.has_resigned(request.vote.leader_id.term) {
+            return Err(silent("this leader cannot commit"));
+        }
+        let prev = request.prev_log_id;
+        let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
+        let (meta, payload) = pack_append(request).map_err(failed)?;
+        let reply = if kind == kind::HEARTBEAT {
+            let deadline = BEAT_MAX.max(self.timers.election_max);
+            self.channel.call(kind, meta, payload, deadline).await
+        } else {
+            self.channel.call_patiently(kind, meta, payload, None, self.timers.append).await
+        };
+        match &reply {
+            Ok(_) if last != prev => self.links.acquit(self.node),
+            Err(_) if kind == kind::HEARTBEAT => self.links.acquit(self.node),
+            Err(RpcError::Disconnected { .. } | RpcError::Unreachable { .. }) if last != prev => {
+                self.links.broke(self.node);
+            }
+            _ => {}
+        }
+        let reply = reply.map_err(failed)?;
+        // Note the time before openraft counts the acknowledgement. Releases 0.1 and 0.2 name none.
+        let millis = reply.payload.first_chunk().map(|bytes| u32::from_le_bytes(*bytes));
+        let named =
+            millis.map_or(Timers::default().election_max, |millis| Duration::from_millis(millis.into()));
+        self.election_times.lock().insert(self.node, named);
+        let response: AppendEntriesResponse<TypeConfig> = unpack(&reply.meta).map_err(failed)?;
+        if prev.is_none() && response.is_conflict() {
+            return Err(failed(RpcError::Refused {
+                reason: "the peer reports a conflict before the first entry, where none is possible".into(),
+            }));
+        }
+        Ok(response.into_stream_result(prev, last))
+    }
 }
 
 /// Ends a stream of appends with an error if its next entries are purged from the leader's log. Such a stream
@@ -295,12 +374,11 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         announce(&self.announced, &request);
-        Ok(append(self.append.clone(), self.kind, request, self.timers.append).await?.into())
+        Ok(self.append.clone().send(self.kind, request).await?.into())
     }
 
     /// Sends a stream of appends. Ignores the timeout in `_option`: it is one heartbeat interval, far too
-    /// short for an append that waits for a disk. openraft itself limits the wait for a heartbeat (see
-    /// `executor`).
+    /// short for an append that waits for a disk.
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
@@ -315,7 +393,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
-        let (follower, kind, deadline) = (self.append.clone(), self.kind, self.timers.append);
+        let (follower, kind) = (self.append.clone(), self.kind);
         let mut stuck = StuckStream { log: self.log.clone(), said_nothing: false };
         let announced = self.announced.clone();
         let answers = with_next_entries(input)
@@ -325,7 +403,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
                 let follower = follower.clone();
                 async move {
                     goes_on.map_err(|e| RPCError::Network(NetworkError::from_string(e)))?;
-                    append(follower, kind, request, deadline).await
+                    follower.send(kind, request).await
                 }
             })
             .buffered(PIPELINE_MAX)
@@ -342,18 +420,23 @@ impl RaftNetworkV2<TypeConfig> for Client {
     async fn vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // Wait at least `election_max`, because the peer must sync its vote to disk before it answers.
-        self.ask(kind::VOTE, &request, option.soft_ttl().max(self.timers.election_max)).await
+        // The peer syncs its vote before it answers. This wait delays no later election.
+        self.ask(kind::VOTE, &request, self.timers.append).await
     }
 
     async fn pre_vote(
         &mut self,
         request: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(kind::PRE_VOTE, &request, option.soft_ttl()).await
+        if !self.syncs.may_campaign(&self.timers) {
+            return Err(silent("this server has just voted"));
+        }
+        // An old grant could depose a leader that was elected meanwhile.
+        let deadline = self.timers.election_max + self.ask.round_trip();
+        self.ask(kind::PRE_VOTE, &request, deadline).await
     }
 
     async fn full_snapshot(
@@ -363,12 +446,22 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let _transfer = self.transfers.begin();
+        let transfer = self.transfers.begin();
+        let watching = async {
+            loop {
+                let before = self.bulk.delivered_len();
+                runtime::sleep(TRANSFER_LOOK).await;
+                if self.bulk.delivered_len() > before {
+                    transfer.moved();
+                }
+            }
+        };
         let sending =
             snapshot::send(&self.machine, self.disk.clone(), &self.bulk, &self.timers, vote, snapshot);
         tokio::select! {
             // Dropping the transfer loses nothing: the next one continues where the receiver stopped.
             closed = cancel => Err(StreamingError::Closed(closed)),
+            never = watching => never,
             sent = sending => sent.map_err(|e| failed(e).into()),
         }
     }
@@ -378,7 +471,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<openraft::raft::TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask(kind::TRANSFER, &request, option.soft_ttl()).await
+        self.ask(kind::TRANSFER, &request, option.soft_ttl() + self.ask.round_trip()).await
     }
 }
 

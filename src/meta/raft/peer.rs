@@ -62,11 +62,15 @@ impl Consensus {
                 not_ready("it came with an empty disk and does not vote before it has caught up")
             }
             kind::VOTE => {
+                let _ballot = self.shared.network.syncs.ballot();
                 let _vote = self.may_vote().await;
                 reply(&api(raft.vote(self.candidacy(&meta)?).await)?)
             }
             kind::PRE_VOTE if runtime::now() < self.shared.quiet.until() => {
                 not_ready("it has just started, and does not vote yet")
+            }
+            kind::PRE_VOTE if self.shared.network.syncs.is_voting(&self.shared.config.timers) => {
+                not_ready("it has just voted, and that election may still succeed")
             }
             kind::PRE_VOTE => reply(&api(raft.pre_vote(self.candidacy(&meta)?).await)?),
             kind::TRANSFER => reply(&raft.handle_transfer_leader(unpack(&meta)?).await.map_err(failed)?),

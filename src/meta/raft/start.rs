@@ -257,7 +257,7 @@ impl Consensus {
             shared.config.node.0,
             Arc::new(config),
             shared.network.clone(),
-            LogStore(shared.log.clone()),
+            LogStore(shared.log.clone(), shared.network.syncs.clone()),
             StateMachine::new(
                 shared.machine.clone(),
                 shared.applied.clone(),
@@ -277,6 +277,7 @@ impl Consensus {
         shared.tasks.spawn("raft watch", self.clone().watch(metrics));
         shared.tasks.spawn("raft place", self.clone().watch_place());
         shared.tasks.spawn("raft disk", self.clone().watch_disk());
+        shared.tasks.spawn("raft commits", self.until_stop(self.clone().watch_commits()));
         shared.tasks.spawn("raft room", self.clone().watch_room());
         shared.tasks.spawn("raft quiet", self.until_stop(self.clone().end_quiet()));
         shared.tasks.spawn("raft compare", self.until_stop(self.clone().keep_comparing()));

@@ -14,12 +14,14 @@ use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend};
 
 use super::log::{EntryId, EntryKind, Log, READ_LEN_MAX, ReadError, StoredEntry, StoredVote};
+use super::syncs::Syncs;
 use super::types::{Commands, LogId, Membership, Payload, RaftEntryOf, TypeConfig, Vote};
+use crate::runtime;
 use crate::types::codec;
 
 /// Wraps [`Log`] to implement openraft's log traits.
 #[derive(Clone)]
-pub(super) struct LogStore(pub(super) Log);
+pub(super) struct LogStore(pub(super) Log, pub(super) Syncs);
 
 pub(super) fn entry_id(id: LogId) -> EntryId {
     EntryId { term: id.leader_id.term, index: id.index }
@@ -162,7 +164,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             // the same file. A node that loses the record in a crash learns the winner again.
             return self.0.update(|hard| hard.vote = Some(vote), None);
         }
-        self.0.update_durably(|hard| hard.vote = Some(vote)).await
+        self.1.of_vote(self.0.update_durably(|hard| hard.vote = Some(vote))).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -180,7 +182,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries = entries.into_iter().map(stored_entry).collect::<io::Result<Vec<_>>>()?;
         self.0.room().await;
-        self.0.append(entries, Box::new(|result| callback.io_completed(result)))
+        let (syncs, began) = (self.1.clone(), runtime::now());
+        let written = move |result| {
+            syncs.written(began);
+            callback.io_completed(result);
+        };
+        self.0.append(entries, Box::new(written))
     }
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
@@ -211,7 +218,7 @@ mod tests {
         let disk = Arc::new(disk);
         let open = || {
             let options = LogOptions { cache_len: 1 << 20, segment_len: 1 << 20 };
-            LogStore(Log::open(disk.clone(), Path::new("/log"), options).unwrap())
+            LogStore(Log::open(disk.clone(), Path::new("/log"), options).unwrap(), Syncs::default())
         };
         let after_a_crash = async |votes: &[Vote], entry: Option<u64>| {
             let mut store = open();

@@ -5,8 +5,8 @@
 //! snapshot while it was still sending an older one. The entries that the receiver needs next would then be
 //! purged, and the receiver would need another snapshot. With a large state under full load, that would
 //! repeat for ever. `network` notes what is sent, and `machine` waits before it builds a snapshot.
-//! Holds: a snapshot is delayed by at most [`HELD_MAX`]. The delay ends earlier if the module `room` finds
-//! the log too long.
+//! Holds: a snapshot is delayed by at most [`HELD_MAX`] after a transfer has last moved. The delay ends
+//! earlier if the module `room` finds the log too long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::runtime::{self, Instant};
 
-/// Longest time that this node delays a new snapshot while it sends older snapshots to other servers.
+/// Longest time that this node delays a new snapshot for older ones that do not move towards other servers.
 const HELD_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The snapshots on their way. Clones share them.
@@ -31,6 +31,8 @@ struct Sent {
     until: Option<Instant>,
     /// True if the log has grown so large that the next snapshot must not wait for transfers.
     is_hurried: bool,
+    /// When a transfer was last seen moving.
+    moved: Option<Instant>,
 }
 
 impl Transfers {
@@ -51,7 +53,7 @@ impl Transfers {
         let mut changes = self.0.subscribe();
         let over = async {
             loop {
-                let Sent { count, until, is_hurried } = *changes.borrow_and_update();
+                let Sent { count, until, is_hurried, .. } = *changes.borrow_and_update();
                 let arrived = until.filter(|until| *until > runtime::now());
                 if count == 0 && arrived.is_none() {
                     return true;
@@ -72,7 +74,17 @@ impl Transfers {
                 }
             }
         };
-        let are_over = matches!(runtime::timeout(HELD_MAX, over).await, Ok(true));
+        let (mut over, mut since) = (std::pin::pin!(over), runtime::now());
+        let are_over = loop {
+            if let Ok(are_over) = runtime::timeout_at(since + HELD_MAX, &mut over).await {
+                break are_over;
+            }
+            let moved = self.0.borrow().moved;
+            match moved.filter(|moved| *moved > since) {
+                Some(moved) => since = moved,
+                None => break false,
+            }
+        };
         if !are_over {
             logs::warn!(
                 "this server builds a new snapshot while it still sends an older one: that transfer may \
@@ -87,6 +99,13 @@ impl Transfers {
 pub(super) struct Transfer {
     transfers: Transfers,
     began: Instant,
+}
+
+impl Transfer {
+    /// Notes that bytes of the snapshot have arrived.
+    pub(super) fn moved(&self) {
+        self.transfers.0.send_modify(|sent| sent.moved = Some(runtime::now()));
+    }
 }
 
 impl Drop for Transfer {

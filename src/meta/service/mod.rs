@@ -30,7 +30,7 @@ use super::coherence::leases::Recalls;
 use super::data_servers::{DataServers, bounded};
 use super::dumps::dump::Dumps;
 use super::dumps::restore::Restorer;
-use super::failover::{LEADER_PATIENCE, LEADER_POLL, another_leader, while_leading};
+use super::failover::{LEADER_POLL, another_leader, while_heard, while_leading};
 use super::jobs::retention::Retention;
 use super::jobs::rewrite::Post;
 use super::jobs::space::SpaceKeeper;
@@ -385,7 +385,7 @@ impl Service {
         // again while it is in progress. A step of a restore may have to wait until there is room for its
         // part of the dump.
         let is_long = matches!(request, MetaRequest::Members(_) | MetaRequest::Restore(_));
-        let patience = if is_long { Duration::MAX } else { LEADER_PATIENCE };
+        let caller_waits = deadline;
         let deadline =
             if is_long { deadline } else { deadline.min(runtime::now() + self.bounds.request_max) };
         let mut applied = Applied::No;
@@ -410,8 +410,11 @@ impl Service {
                 }
                 Some(leader) => {
                     self.counts.forwarded.fetch_add(1, Ordering::Relaxed);
-                    let left = deadline.saturating_duration_since(runtime::now());
-                    let asked = self.peers.forward(leader.node, bytes.clone(), left.min(patience));
+                    let left = caller_waits.saturating_duration_since(runtime::now());
+                    let asked = self.peers.forward(leader.node, bytes.clone(), left);
+                    let asked = Box::pin(async {
+                        if is_long { asked.await } else { while_heard(&self.consensus, asked).await }
+                    });
                     match while_leading(&self.consensus, leader, asked).await {
                         Ok(reply) => {
                             return codec::decode(&reply)

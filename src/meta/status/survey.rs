@@ -95,7 +95,8 @@ impl State {
 
 async fn ask_data_server(channel: &Channel) -> Result<ServerStatus, String> {
     let request = codec::encode(&DataRequest::Status).map_err(|e| e.to_string())?;
-    let reply = channel.call(kind::DATA, request, Bytes::new(), PATIENCE).await.map_err(|e| e.to_string())?;
+    let reply = channel.call_patiently(kind::DATA, request, Bytes::new(), None, PATIENCE).await;
+    let reply = reply.map_err(|e| e.to_string())?;
     match codec::decode(&reply.meta).map_err(|e| e.to_string())? {
         DataReply::Status(json) => parse(&json),
         other => Err(format!("unexpected answer {other:?}")),

@@ -49,7 +49,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
             super::trail::Trail::default(),
         )
         .unwrap();
-        Ok((dir, LogStore(log), machine))
+        Ok((dir, LogStore(log, super::syncs::Syncs::default()), machine))
     }
 }
 

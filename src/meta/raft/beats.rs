@@ -1,0 +1,100 @@
+//! When a leader sends heartbeats.
+//!
+//! A leader that has lost its majority, but still reaches some followers, would keep them from electing
+//! another. So it falls silent for the time of an election, tries again for as long, and so on. openraft can
+//! do that itself, but counts from the sending of the last acknowledged heartbeat, so a slow majority would
+//! count as lost. Here the time counts from the last acknowledgement.
+//!
+//! `watch` notes the acknowledgements, `stall` makes a leader resign, and `network` asks. Holds: silence
+//! never breaks a promise, because promises rest on acknowledgements alone (`promises`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::runtime::{self, Instant};
+
+/// The acknowledgements of this node's latest term as the leader. Clones share them.
+#[derive(Clone, Debug)]
+pub(super) struct Beats {
+    election_max: Duration,
+    term: Arc<Mutex<Option<Term>>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Term {
+    number: u64,
+    /// When a majority last acknowledged something, or else when the term began.
+    acknowledged: Instant,
+    /// How long that acknowledgement took.
+    lag: Duration,
+    /// Until then, this node sends nothing as the leader.
+    resigned_until: Option<Instant>,
+}
+
+impl Beats {
+    pub(super) fn new(election_max: Duration) -> Self {
+        Self { election_max, term: Arc::default() }
+    }
+
+    /// This node has won the term `number`, or a majority has acknowledged what it sent `lag` ago.
+    pub(super) fn note(&self, number: u64, lag: Duration) {
+        let mut term = self.term.lock();
+        let resigned_until = term.filter(|term| term.number == number).and_then(|term| term.resigned_until);
+        let lag = lag.min(self.election_max * 2);
+        *term = Some(Term { number, acknowledged: runtime::now(), lag, resigned_until });
+    }
+
+    fn of(&self, number: u64) -> Option<Term> {
+        self.term.lock().filter(|term| term.number == number)
+    }
+
+    /// How long the leader of this term has waited for a majority.
+    pub(super) fn unheard(&self, number: u64) -> Duration {
+        self.of(number).map_or(Duration::ZERO, |term| term.acknowledged.elapsed())
+    }
+
+    /// True if the leader of this term may send a heartbeat now.
+    pub(super) fn may_beat(&self, number: u64) -> bool {
+        let overdue = |term: Term| term.acknowledged.elapsed().checked_sub(self.election_max + term.lag);
+        // A follower campaigns after the leader's lease and its own timeout, each at most `election_max`.
+        let election = (self.election_max * 2).as_nanos().max(1);
+        self.of(number).and_then(overdue).is_none_or(|overdue| overdue.as_nanos() / election % 2 == 1)
+    }
+
+    /// Silences the leader of this term for `span`, so that the others elect another.
+    pub(super) fn resign(&self, number: u64, span: Duration) {
+        if let Some(term) = self.term.lock().as_mut().filter(|term| term.number == number) {
+            term.resigned_until = Some(runtime::now() + span);
+        }
+    }
+
+    /// True while the leader of this term may send neither heartbeats nor entries.
+    pub(super) fn has_resigned(&self, number: u64) -> bool {
+        self.of(number).and_then(|term| term.resigned_until).is_some_and(|until| runtime::now() < until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_leader_without_a_majority_is_silent_by_turns_and_a_slow_majority_gets_more_time() {
+        let beats = Beats::new(Duration::from_millis(400));
+        for (lag, silent_from) in [(0, 400), (300, 700)] {
+            beats.note(3, Duration::from_millis(lag));
+            for (wait, may) in [(silent_from - 10, true), (20, false), (780, false), (20, true), (800, false)]
+            {
+                runtime::sleep(Duration::from_millis(wait)).await;
+                assert_eq!((beats.may_beat(3), beats.may_beat(4)), (may, true), "{lag} {wait}");
+            }
+        }
+        beats.resign(3, Duration::from_secs(1));
+        beats.note(3, Duration::ZERO);
+        assert!(beats.has_resigned(3) && !beats.has_resigned(4));
+        runtime::sleep(Duration::from_secs(1)).await;
+        assert!(!beats.has_resigned(3));
+    }
+}
