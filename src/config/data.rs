@@ -103,7 +103,7 @@ pub enum DirectoryMode {
 pub struct DataTimers {
     /// Time between two reports to the metadata servers.
     pub heartbeat_ms: u64,
-    /// Longest wait for an answer when this server fetches a block from another data server.
+    /// Longest wait without progress when this server fetches a block from another data server.
     pub request_ms: u64,
     /// Time within which every block is read and compared with its checksum. 0: never.
     pub scrub_ms: u64,

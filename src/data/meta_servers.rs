@@ -10,14 +10,18 @@
 //! answers: that cluster may have been lost, and restored into the other one.
 //! Not here: what is asked and how often.
 
+use std::collections::HashMap;
+use std::mem::{Discriminant, discriminant};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::net::{Channel, ChannelOptions, Key};
-use crate::runtime;
+use crate::runtime::{self, Patience};
 use crate::types::{ClusterId, ClusterMap, NodeAddress, NodeId, NodeSpec, RetryClass, codec};
+use crate::wire::history::HistoryRequest;
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
 
@@ -25,6 +29,10 @@ use crate::wire::{Applied, Class, Hello, Role, RpcError};
 /// most elections. It is about half of `timers.suspect_ms`, the time after which the cluster suspects a
 /// silent data server.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(800);
+/// The timeout doubles after each round in which it has run out in vain, up to this.
+const ATTEMPT_MAX: Duration = Duration::from_secs(30);
+/// The same for heartbeats. They wait for no disk, and several servers must be asked within `timers.down_ms`.
+const HEARTBEAT_MAX: Duration = Duration::from_millis(3200);
 
 /// The metadata servers, and how to introduce this server to them.
 #[derive(Debug)]
@@ -43,6 +51,9 @@ struct State {
     answerer: Option<(NodeAddress, u64)>,
     /// See [`MetaChannels::take_interruption`].
     is_interrupted: bool,
+    /// The timeout of each kind of request: some wait for the disks of a majority, others for nothing. The
+    /// flag sets signatures, which are committed, apart from the other requests about the history.
+    patience: HashMap<(Discriminant<MetaRequest>, bool), Arc<Patience>>,
 }
 
 fn open(address: &NodeAddress, hello: &Hello, key: Option<&Key>) -> Channel {
@@ -62,7 +73,8 @@ impl MetaChannels {
         runtime::shuffle(&mut given);
         let hello = Hello { node: Some(node), cluster, ..Hello::new(Role::Data, name) };
         let channels = given.iter().map(|address| open(address, &hello, key.as_ref())).collect();
-        let state = State { hello, given, channels, answerer: None, is_interrupted: false };
+        let state =
+            State { hello, given, channels, answerer: None, is_interrupted: false, patience: HashMap::new() };
         Self { state: Mutex::new(state), key }
     }
 
@@ -112,7 +124,7 @@ impl MetaChannels {
     /// If no server answers, returns the error of one of them. If a server gives an error that all others
     /// would give too, returns that error without asking the others.
     pub(super) async fn ask(&self, request: &MetaRequest) -> Result<(MetaReply, NodeAddress), RpcError> {
-        self.ask_within(request, ATTEMPT_TIMEOUT).await
+        self.growing_round(request).await.map_err(|failed| failed.error)
     }
 
     /// As [`MetaChannels::ask`], with `timeout` for each server.
@@ -143,7 +155,7 @@ impl MetaChannels {
         formerly: &[ClusterId],
     ) -> Result<(MetaReply, NodeAddress), RpcError> {
         let request = |cluster| MetaRequest::Register { spec: spec.clone(), cluster };
-        let Failed { error, strangers } = match self.round(&request(cluster), ATTEMPT_TIMEOUT).await {
+        let Failed { error, strangers } = match self.growing_round(&request(cluster)).await {
             Ok(answer) => return Ok(answer),
             Err(failed) => failed,
         };
@@ -151,7 +163,7 @@ impl MetaChannels {
             let hello = Hello { cluster: None, ..self.state.lock().hello.clone() };
             let channel = open(&address, &hello, self.key.as_ref());
             for life in cluster.into_iter().chain(formerly.iter().copied()) {
-                match call(&channel, &request(Some(life)), ATTEMPT_TIMEOUT).await {
+                match call(&channel, &request(Some(life)), ATTEMPT_MAX).await {
                     Ok(reply) => return Ok((reply, address)),
                     Err(RpcError::WrongCluster { .. }) => {}
                     Err(e) => return Err(e),
@@ -159,6 +171,24 @@ impl MetaChannels {
             }
         }
         Err(error)
+    }
+
+    /// A round with the timeout that requests of this kind have lately needed.
+    async fn growing_round(&self, request: &MetaRequest) -> Result<(MetaReply, NodeAddress), Failed> {
+        let max = if matches!(request, MetaRequest::Heartbeat(_)) { HEARTBEAT_MAX } else { ATTEMPT_MAX };
+        let new = || Arc::new(Patience::new(ATTEMPT_TIMEOUT, max));
+        let kind =
+            (discriminant(request), matches!(request, MetaRequest::History(HistoryRequest::Sign { .. })));
+        let patience = self.state.lock().patience.entry(kind).or_insert_with(new).clone();
+        let (timeout, began) = (patience.get(), runtime::now());
+        let outcome = self.round(request, timeout).await;
+        match (&outcome, began.elapsed()) {
+            // A round may include the timeouts of dead servers, so it proves only that the time was enough.
+            (Ok(_), took) => patience.answered(took.min(timeout / 2)),
+            (Err(_), took) if took >= timeout => patience.ran_out(),
+            (Err(_), _) => {}
+        }
+        outcome
     }
 
     async fn round(
@@ -231,7 +261,7 @@ struct Failed {
 
 async fn call(channel: &Channel, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, RpcError> {
     let meta = codec::encode(request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
-    let reply = channel.call(kind::META, meta, Bytes::new(), timeout).await?;
+    let reply = channel.call_patiently(kind::META, meta, Bytes::new(), None, timeout).await?;
     let peer = || channel.address().clone();
     codec::decode(&reply.meta).map_err(|e| RpcError::BadFrame { peer: peer(), reason: e.to_string() })
 }

@@ -117,7 +117,9 @@ async fn has_any(core: &Core, member: &DataNode, after: Option<BlockId>, blocks:
     let limit = u32::try_from(BLOCKS_MAX).unwrap_or(u32::MAX);
     let Ok(meta) = codec::encode(&DataRequest::List { after, limit }) else { return false };
     let channel = core.peer(member);
-    let Ok(reply) = channel.call(kind::DATA, meta, Bytes::new(), ANSWER_MAX).await else { return false };
+    let Ok(reply) = channel.call_patiently(kind::DATA, meta, Bytes::new(), None, ANSWER_MAX).await else {
+        return false;
+    };
     let Ok(DataReply::List { blocks: held, .. }) = codec::decode(&reply.meta) else { return false };
     let is_it = |block: &BlockRef| held.contains(&(block.id, block.len, block.checksum));
     blocks.iter().any(is_it)

@@ -21,7 +21,7 @@ const STAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// At most this many servers are asked at a time whether they have a block.
 const STATS_MAX: usize = 64;
 
-/// Sends a request to another data server.
+/// Sends a request to another data server. `timeout` counts from the last progress on the link.
 pub(super) async fn call(
     core: &Core,
     server: &DataNode,
@@ -30,7 +30,7 @@ pub(super) async fn call(
     timeout: Duration,
 ) -> Result<(DataReply, Bytes), RpcError> {
     let meta = codec::encode(request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
-    let reply = core.peer(server).call(kind::DATA, meta, payload, timeout).await?;
+    let reply = core.peer(server).call_patiently(kind::DATA, meta, payload, None, timeout).await?;
     Ok((codec::decode(&reply.meta).map_err(|e| bad_answer(server, &e))?, reply.payload))
 }
 
