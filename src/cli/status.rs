@@ -121,7 +121,8 @@ async fn ask_one(
     request: Vec<u8>,
 ) -> Result<ClusterStatus, Unanswered> {
     let at = |e: &dyn std::fmt::Display| Unanswered { text: format!("{address}: {e}"), is_about_key: false };
-    let reply = channel.call(kind::META, request, Bytes::new(), ANSWER_TIMEOUT).await;
+    channel.settle().await;
+    let reply = channel.call_patiently(kind::META, request, Bytes::new(), None, ANSWER_TIMEOUT).await;
     let reply = reply.map_err(|e| Unanswered { text: e.to_string(), is_about_key: e.is_about_key() })?;
     match codec::decode::<MetaReply>(&reply.meta).map_err(|e| at(&e))? {
         MetaReply::Status(json) => serde_json::from_str(&json).map_err(|e| at(&e)),
