@@ -28,6 +28,7 @@ mod roll;
 mod run;
 mod seeded;
 mod shrink;
+mod slow_stories;
 mod stage;
 mod timer_stories;
 mod walk_stories;
