@@ -24,7 +24,7 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
     // This cluster has no grace period (`grace.rs` tests that). So blocks that the dump does not refer to are
     // deleted at once.
     let meta_timers = "reclaim_grace_ms = 0\n".into();
-    let mut cluster = Cluster::of(Shape { meta_timers, ..Shape::default() }).await;
+    let mut cluster = Cluster::of(Shape { meta_timers, ..Shape::keyless() }).await;
     let names = Load::creators(&cluster, "/names", 2).await;
     let files = Load::writers(&cluster, "/files", 2, 300_000).await;
     names.progress(20).await;
@@ -129,7 +129,7 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
 /// If only one metadata server is left, its state can still be dumped, without a majority.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_state_of_the_last_metadata_server_can_be_saved() {
-    let mut cluster = Cluster::of(Shape::default().meta_only()).await;
+    let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
     let names = Load::creators(&cluster, "/names", 2).await;
     names.progress(50).await;
     let names = names.stop().await;
@@ -152,7 +152,7 @@ async fn the_state_of_the_last_metadata_server_can_be_saved() {
 /// hear that nothing refers to them, and delete them all.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_from_a_lost_cluster_gets_no_answers_even_if_it_connects_early() {
-    let mut cluster = Cluster::prepare(Shape::default().meta_only()).await;
+    let mut cluster = Cluster::prepare(Shape::keyless().meta_only()).await;
     cluster.nodes[0].start();
     let (lost, address) = (ClusterId(0xdead), cluster.nodes[0].address.clone());
     let mut survivor =

@@ -76,7 +76,7 @@ async fn compare(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_goes_on_after_any_server_dies() {
-    let mut cluster = Cluster::of(Shape::default().meta_only().with_snapshots(200, 50)).await;
+    let mut cluster = Cluster::of(Shape::keyless().meta_only().with_snapshots(200, 50)).await;
     fill(&cluster).await;
     let file = cluster.root().join("metadata.dump");
     let value = dump(&cluster, &file);

@@ -73,7 +73,7 @@ async fn a_removal_right_after_a_restore_waits_for_the_servers_that_run() {
     lose_all_metadata(&mut cluster).await;
     restore(&cluster, &file);
     cluster.prepare_data();
-    let mut command = pohmelfs_kit::node::program();
+    let mut command = cluster.program();
     command.args(["--cluster", &cluster.nodes[0].address, "cluster", "drain", "101", "--timeout=60"]);
     let mut drain = command.spawn().unwrap();
     // The servers register a moment after the order.

@@ -37,7 +37,7 @@ fn block_of_level(level: u16) -> Vec<u8> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_that_is_not_empty_stays_as_it_is() {
-    let cluster = Cluster::of(Shape::default()).await;
+    let cluster = Cluster::of(Shape::keyless()).await;
     let load = Load::creators(&cluster, "/load", 2).await;
     let files = Load::writers(&cluster, "/files", 1, 100_000).await;
     load.progress(20).await;
@@ -146,7 +146,7 @@ async fn a_cluster_that_is_not_empty_stays_as_it_is() {
 /// A restore is refused if a new metadata server has the same id or name as a data server in the dump.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_is_refused_if_a_metadata_server_has_the_id_or_name_of_a_data_server() {
-    let mut cluster = Cluster::start(1, 1).await;
+    let mut cluster = Cluster::keyless(1, 1).await;
     let file = cluster.root().join("metadata.dump");
     dump(&cluster, &file);
     cluster.nodes[1].kill();

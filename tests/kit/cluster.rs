@@ -1,30 +1,21 @@
 //! A cluster of metadata and data servers on free ports of 127.0.0.1, with all files in one temporary
-//! directory.
+//! directory. Like a cluster that `pohmelfs init` makes, it has keys and its mounts write back.
 
 use std::collections::BTreeSet;
-use std::fs::{File, TryLockError};
+use std::ffi::OsString;
 use std::path::Path;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
+use std::process::Command;
 
-use pohmelfs_base::types::NodeAddress;
+use pohmelfs_base::types::{KeyRole, NodeAddress};
 use pohmelfs_base::wire::message::{MetaReply, MetaRequest};
 use pohmelfs_base::wire::status::{ClusterStatus, MetaStatus, ServerRole, ServerStatus};
 use pohmelfs_client::{Client, ClientOptions};
-use rand::RngExt;
 use tempfile::TempDir;
-use tokio::net::TcpSocket;
-use tokio::sync::{Mutex, MutexGuard};
 
 use super::node::{Node, Place};
+pub use super::turns::{SPARE_PORTS, Turn, free_ports};
 use super::wait::until;
-use super::{LONG, http};
-
-/// Ports of servers. They are below the range from which the kernel takes ports for outgoing connections, so
-/// the port of a killed server is still free when it restarts.
-const PORTS: std::ops::Range<u16> = 10_000..24_000;
-/// Ports for the servers of tests that take no [`Turn`].
-pub const SPARE_PORTS: std::ops::Range<u16> = 25_000..32_000;
+use super::{LONG, http, keyed};
 
 /// What a cluster consists of.
 #[derive(Clone, Debug)]
@@ -33,6 +24,10 @@ pub struct Shape {
     pub meta: usize,
     /// Data servers.
     pub data: usize,
+    /// True if the servers admit only holders of a key.
+    pub has_keys: bool,
+    /// True if mounts write back, unless they have `-o nowriteback`.
+    pub writes_back: bool,
     /// Lines of TOML at the top of each metadata server's configuration.
     pub meta_keys: String,
     /// Lines of TOML in the `[limits]` section of each metadata server.
@@ -48,6 +43,8 @@ impl Default for Shape {
         Self {
             meta: 3,
             data: 3,
+            has_keys: true,
+            writes_back: true,
             meta_keys: String::new(),
             // Small caches, because all servers share a small machine here.
             meta_limits: "cache_bytes = 33554432\nsled_cache_bytes = 16777216\n".into(),
@@ -58,6 +55,16 @@ impl Default for Shape {
 }
 
 impl Shape {
+    /// For tests that speak the protocol by themselves, bring their own keys, or run commands as other users.
+    pub fn keyless() -> Self {
+        Self { has_keys: false, ..Self::default() }
+    }
+
+    /// For tests of mounts that write through.
+    pub fn writing_through() -> Self {
+        Self { writes_back: false, ..Self::default() }
+    }
+
     /// Metadata servers only.
     pub fn meta_only(mut self) -> Self {
         self.data = 0;
@@ -94,79 +101,20 @@ pub struct Cluster {
     _turn: Turn,
 }
 
-/// Maximum number of clusters that run on this machine at the same time, over all test processes. More
-/// would starve each other on two processors. `.config/nextest.toml` has the same number.
-const TURNS: u16 = 2;
-/// The number of the [`Turn`] that this process holds, or held last. Each turn has its own range of ports, so
-/// that no other cluster takes the ports of a killed server.
-static TURN: AtomicU16 = AtomicU16::new(0);
-
-/// The right to run a cluster on this machine: one at a time in each process, and at most [`TURNS`] on the
-/// machine.
-pub struct Turn {
-    _locks: Option<(File, MutexGuard<'static, ()>)>,
-}
-
-impl Turn {
-    /// For a program that has a network of its own, and decides itself how many clusters run.
-    pub const UNLIMITED: Self = Self { _locks: None };
-
-    pub async fn take() -> Self {
-        static WITHIN: Mutex<()> = Mutex::const_new(());
-        let within = WITHIN.lock().await;
-        let open = |turn: u16| {
-            let path = std::env::temp_dir().join(format!("pohmelfs-turn-{turn}.lock"));
-            File::options().create(true).append(true).open(path).unwrap()
-        };
-        let mut locks: Vec<File> = (0..TURNS).map(open).collect();
-        loop {
-            for turn in 0..TURNS {
-                match locks[usize::from(turn)].try_lock() {
-                    Ok(()) => {
-                        TURN.store(turn, Ordering::Relaxed);
-                        return Self { _locks: Some((locks.swap_remove(usize::from(turn)), within)) };
-                    }
-                    Err(TryLockError::WouldBlock) => {}
-                    Err(TryLockError::Error(e)) => panic!("the lock of turn {turn}: {e}"),
-                }
-            }
-            // This wait needs no deadline: the tests that hold the turns have deadlines of their own.
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    }
-}
-
-/// True if no address of this machine has a listener on `port`. The probe itself does not listen.
-fn is_free(port: u16) -> bool {
-    let probe = TcpSocket::new_v4().unwrap();
-    probe.set_reuseaddr(true).unwrap();
-    probe.bind(([0; 4], port).into()).is_ok()
-}
-
-fn free_port() -> u16 {
-    let count = (PORTS.end - PORTS.start) / TURNS;
-    let first = PORTS.start + TURN.load(Ordering::Relaxed) * count;
-    loop {
-        let port = rand::rng().random_range(first..first + count);
-        if is_free(port) {
-            return port;
-        }
-    }
-}
-
-/// Ports that nobody listens on.
-pub fn free_ports(count: usize) -> Vec<u16> {
-    let mut ports = BTreeSet::new();
-    while ports.len() < count {
-        ports.insert(free_port());
-    }
-    ports.into_iter().collect()
-}
-
 impl Cluster {
     /// As many metadata and data servers as given, ready to serve.
     pub async fn start(meta: usize, data: usize) -> Self {
         Self::of(Shape { meta, data, ..Shape::default() }).await
+    }
+
+    /// As [`Cluster::start`], without keys: see [`Shape::keyless`].
+    pub async fn keyless(meta: usize, data: usize) -> Self {
+        Self::of(Shape { meta, data, ..Shape::keyless() }).await
+    }
+
+    /// As [`Cluster::start`], but mounts write back only with `-o writeback`.
+    pub async fn writing_through(meta: usize, data: usize) -> Self {
+        Self::of(Shape { meta, data, ..Shape::writing_through() }).await
     }
 
     /// A cluster of this shape, ready to serve.
@@ -207,7 +155,7 @@ impl Cluster {
         let strangers = BTreeSet::new();
         let cluster = Self {
             nodes,
-            key: None,
+            key: shape.has_keys.then(|| keyed::issue(&keyed::usual(KeyRole::Admin))),
             meta_count: shape.meta,
             shape,
             strangers,
@@ -288,14 +236,19 @@ impl Cluster {
 
     fn config_of(&self, node: &Node) -> String {
         let shape = &self.shape;
-        let head = format!(
+        let mut head = format!(
             "node = {}\nname = {:?}\nlisten = {:?}\nhttp_listen = {:?}\n",
             node.id, node.name, node.address, node.http
         );
+        if shape.has_keys {
+            head += &format!("key_file = {:?}\n", keyed::file(self.root(), &keyed::usual(KeyRole::Server)));
+        }
         match node.role {
             ServerRole::Meta => {
                 let joins = self.strangers.contains(&node.id);
                 let join = if joins { "join = true\n" } else { "" };
+                // The first release knows no such key.
+                let write_back = if shape.writes_back { "write_back = true\n" } else { "" };
                 let peers: String = self
                     .meta()
                     .iter()
@@ -311,7 +264,7 @@ impl Cluster {
                 let replicas = shape.data.clamp(1, 3);
                 let durable_min = replicas.min(2);
                 format!(
-                    "{head}{join}replicas = {replicas}\ndurable_min = {durable_min}\ndirectory = {:?}\n{}\n[limits]\n{}\n[timers]\n{}\n{peers}",
+                    "{head}{join}{write_back}replicas = {replicas}\ndurable_min = {durable_min}\ndirectory = {:?}\n{}\n[limits]\n{}\n[timers]\n{}\n{peers}",
                     node.dir, shape.meta_keys, shape.meta_limits, shape.meta_timers
                 )
             }
@@ -584,10 +537,29 @@ impl Cluster {
         }
     }
 
+    /// The environment variables that lead an admin's program to this cluster.
+    pub fn variables(&self) -> Vec<(OsString, OsString)> {
+        self.variables_for(KeyRole::Admin)
+    }
+
+    /// The same for a program whose key has the role `role`.
+    pub fn variables_for(&self, role: KeyRole) -> Vec<(OsString, OsString)> {
+        let servers: Vec<&str> = self.meta().iter().map(|m| m.address.as_str()).collect();
+        let mut variables = vec![("POHMELFS_CLUSTER".into(), servers.join(",").into())];
+        if self.shape.has_keys {
+            variables.push(("POHMELFS_KEY".into(), keyed::file(self.root(), &keyed::usual(role)).into()));
+        }
+        variables
+    }
+
+    /// The program under test, with [`Cluster::variables`].
+    pub fn program(&self) -> Command {
+        super::node::program_at(&Place { variables: self.variables(), ..Place::default() })
+    }
+
     /// Runs the program with `arguments` against this cluster.
     pub fn command(&self, arguments: &[&str]) -> std::process::Output {
-        let servers: Vec<&str> = self.meta().iter().map(|m| m.address.as_str()).collect();
-        super::node::program().env("POHMELFS_CLUSTER", servers.join(",")).args(arguments).output().unwrap()
+        self.program().args(arguments).output().unwrap()
     }
 }
 

@@ -23,6 +23,7 @@ pub mod node;
 pub mod raw;
 pub mod small_disk;
 pub mod stall;
+mod turns;
 pub mod wait;
 
 pub use cluster::{Cluster, Shape};

@@ -4,6 +4,7 @@ use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use pohmelfs_base::types::KeyRole;
 use rustix::process::{Pid, Signal};
 
 use super::node::{Place, program_at};
@@ -41,9 +42,8 @@ impl Mount {
         std::fs::create_dir_all(&dir).unwrap();
         let log = cluster.root().join(format!("{name}.log"));
         let out = OpenOptions::new().create(true).append(true).open(&log).unwrap();
-        let servers: Vec<&str> = cluster.meta().iter().map(|m| m.address.as_str()).collect();
-        let mut child = program_at(place)
-            .env("POHMELFS_CLUSTER", servers.join(","))
+        let variables = [cluster.variables_for(KeyRole::Client), place.variables.clone()].concat();
+        let mut child = program_at(&Place { variables, ..place.clone() })
             .args(["mount", "--foreground", "-o", "separate"])
             .args(flags)
             .arg(&dir)

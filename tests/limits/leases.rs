@@ -54,7 +54,7 @@ async fn create_time(address: &str, prefix: &str) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: run it with --release, and with `ulimit -n` above 2,000"]
 async fn a_thousand_sessions_hold_a_thousand_leases_each() {
-    let mut shape = Shape::default().meta_only();
+    let mut shape = Shape::keyless().meta_only();
     shape.meta_timers += "session_ttl_ms = 600000\n";
     let cluster = Cluster::of(shape).await;
     cluster.at_level(Level::NEWEST.0).await;

@@ -19,7 +19,7 @@ const MIB: u64 = 1 << 20;
 
 /// Small limits, so that the tests reach them.
 fn small() -> Shape {
-    let mut shape = Shape::default().meta_only().with_snapshots(200, 50);
+    let mut shape = Shape::keyless().meta_only().with_snapshots(200, 50);
     shape.meta_limits += "overlay_bytes = 16777216\n";
     shape
 }

@@ -38,7 +38,7 @@ async fn may_register(cluster: &Cluster, node: u64, name: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_mistake_is_refused_with_advice() {
-    let mut cluster = Cluster::of(Shape::default()).await;
+    let mut cluster = Cluster::of(Shape::keyless()).await;
     let third = cluster.nodes[2].address.clone();
     let data = cluster.data()[0].address.clone();
     let (index, fourth) = stranger(&mut cluster, 4).await;
@@ -124,7 +124,7 @@ async fn each_mistake_is_refused_with_advice() {
 /// Here the first change takes long, because the leader waits for a silent server.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_change_is_refused_with_a_message_that_names_the_first() {
-    let mut cluster = Cluster::of(Shape::default().meta_only()).await;
+    let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
     let (fourth, address) = stranger(&mut cluster, 4).await;
     // The leader contacts a new server before adding it. A paused server accepts the connection, but does not
     // answer.

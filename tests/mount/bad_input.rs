@@ -23,7 +23,7 @@ async fn an_impossible_mount_is_refused_with_advice() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 0).await;
+    let cluster = Cluster::keyless(1, 0).await;
     let servers = cluster.meta()[0].address.clone();
     let dir = cluster.root().join("dir");
     std::fs::create_dir(&dir).unwrap();
@@ -89,7 +89,7 @@ async fn the_error_names_a_missing_majority_and_a_missing_device() {
     if !possible() {
         return;
     }
-    let mut cluster = Cluster::start(3, 0).await;
+    let mut cluster = Cluster::keyless(3, 0).await;
     let dir = cluster.root().join("dir");
     std::fs::create_dir(&dir).unwrap();
     let log = cluster.root().join("mount.log");

@@ -30,7 +30,7 @@ async fn contents_are_fetched_once_and_no_cache_shows_wrong_bytes() {
     if !possible() {
         return;
     }
-    let mut cluster = Cluster::start(1, 1).await;
+    let mut cluster = Cluster::writing_through(1, 1).await;
     cluster.at_newest_level().await;
     let mut maker = Mount::start(&cluster, "maker", WRITE_BACK).await;
     for n in 0..SMALL_COUNT {
@@ -95,7 +95,7 @@ async fn the_end_of_a_long_scan_is_kept_only_if_it_is_repeated_or_warmed() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 1).await;
+    let cluster = Cluster::writing_through(1, 1).await;
     let scanner = Mount::start(&cluster, "scanner", &["-o", "memory=1G"]).await;
     let bytes = vec![7; usize::try_from(LEN).unwrap()];
     let file = File::create(scanner.path("long")).unwrap();

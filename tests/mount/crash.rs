@@ -15,7 +15,7 @@ async fn what_was_synced_survives_the_mount() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
+    let cluster = Cluster::of(Shape::writing_through().with_short_sessions()).await;
     let mut a = Mount::start(&cluster, "a", &[]).await;
     let b = Mount::start(&cluster, "b", &[]).await;
     // The name of each file, and how many of its bytes have been synced.

@@ -63,7 +63,7 @@ async fn open_files_on_two_mounts_equal_a_local_file_while_servers_die() {
     if !possible() {
         return;
     }
-    let mut cluster = Cluster::start(3, 3).await;
+    let mut cluster = Cluster::writing_through(3, 3).await;
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     let (paths, done) = ([a.path("f"), b.path("f")], Arc::new(AtomicU32::new(0)));
     let calls = tokio::task::spawn_blocking({
@@ -125,7 +125,7 @@ async fn mounts_that_write_in_turns_make_many_writes_without_a_claim() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 0).await;
+    let cluster = Cluster::writing_through(1, 0).await;
     cluster.at_newest_level().await;
     let mounts = [Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await];
     let files = mounts.each_ref().map(|mount| open(mount.path("f")));
@@ -146,7 +146,7 @@ async fn a_silent_writer_holds_its_files_only_until_its_session_ends() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
+    let cluster = Cluster::of(Shape::writing_through().with_short_sessions()).await;
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     let (theirs, ours) = (open(b.path("f")), open(a.path("f")));
     // Mount `a` gets a claim with this write, and keeps it after the fsync.

@@ -44,7 +44,7 @@ async fn options_of_a_mount_change_while_it_is_used() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 0).await;
+    let cluster = Cluster::keyless(1, 0).await;
     let mount = Mount::start(&cluster, "m", &["-o", "noexec,ro,rw"]).await;
     fs::write(mount.path("file"), "text").unwrap();
     let helper = cluster.root().join("mount.fuse.pohmelfs");
@@ -85,7 +85,7 @@ async fn users_can_mount_on_their_own_directories() {
     if !users_can_mount() {
         return;
     }
-    let cluster = Cluster::start(1, 0).await;
+    let cluster = Cluster::keyless(1, 0).await;
     fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();
     let (dir, log) = (cluster.root().join("own"), cluster.root().join("own.log"));
     fs::create_dir(&dir).unwrap();
@@ -128,7 +128,7 @@ async fn a_forced_unmount_by_a_user_leaves_the_other_directory_mounted() {
     if !users_can_mount() {
         return;
     }
-    let cluster = Cluster::start(1, 0).await;
+    let cluster = Cluster::keyless(1, 0).await;
     fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();
     let [first, second, log] = ["first", "second", "own.log"].map(|name| cluster.root().join(name));
     fs::create_dir(&first).unwrap();
@@ -172,7 +172,7 @@ async fn the_helper_mounts_what_fstab_says() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 0).await;
+    let cluster = Cluster::keyless(1, 0).await;
     let dir = cluster.root().join("dir");
     std::fs::create_dir(&dir).unwrap();
     let helper = cluster.root().join("mount.pohmelfs");

@@ -13,7 +13,7 @@ async fn a_hung_directory_does_not_stop_the_data_server() {
     if !possible() {
         return;
     }
-    let mut cluster = Cluster::start(1, 1).await;
+    let mut cluster = Cluster::writing_through(1, 1).await;
     let mount = Mount::start(&cluster, "remote", &[]).await;
     let hanging = mount.path("blocks");
     let ports = free_ports(2);

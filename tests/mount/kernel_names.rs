@@ -17,7 +17,7 @@ use super::write_back::WRITE_BACK;
 
 /// Two mounts of a small cluster; `flags` are for the first one.
 pub async fn two_machines(flags: &[&str]) -> (Cluster, Mount, Mount) {
-    let cluster = Cluster::start(1, 3).await;
+    let cluster = Cluster::writing_through(1, 3).await;
     cluster.at_newest_level().await;
     let (a, b) = (Mount::start(&cluster, "a", flags).await, Mount::start(&cluster, "b", &[]).await);
     (cluster, a, b)
@@ -146,7 +146,7 @@ async fn a_signal_that_does_not_kill_fails_no_call() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 0).await;
+    let cluster = Cluster::writing_through(1, 0).await;
     cluster.at_newest_level().await;
     let (b, mut a) = (Mount::start(&cluster, "b", &[]).await, Mount::start(&cluster, "a", WRITE_BACK).await);
     fs::create_dir(a.path("d")).unwrap();

@@ -81,7 +81,7 @@ async fn what_the_kernel_keeps_of_a_listing_is_never_outdated() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     let (here, there) = (a.path("dir"), b.path("dir"));
     let listing = {
@@ -117,7 +117,7 @@ async fn a_listing_by_root_gives_other_users_no_access() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     let mount = Mount::start(&cluster, "a", &[]).await;
     let root = mount.dir.clone();
     blocking(move || {

@@ -42,9 +42,8 @@ impl Drop for Place {
 }
 
 fn command(cluster: &Cluster, place: &Place, options: &str) -> Command {
-    let servers: Vec<&str> = cluster.meta().iter().map(|m| m.address.as_str()).collect();
-    let mut command = program();
-    command.env("POHMELFS_CLUSTER", servers.join(",")).arg("mount");
+    let mut command = cluster.program();
+    command.arg("mount");
     command.arg("--log-file").arg(place.0.with_extension("log"));
     // `rw` changes nothing. It only gives `-o` a value when `options` is empty.
     command.arg("-o").arg(format!("rw,{options}")).arg(&place.0);
@@ -264,7 +263,7 @@ async fn a_line_of_fstab_can_be_mounted_twice() {
     let source = format!("{}:/photos", cluster.meta()[0].address);
     for _ in 0..2 {
         let mut command = Command::new(&helper);
-        command.arg(&source).arg(&place.0).args(["-o", "rw,nofail"]);
+        command.envs(cluster.variables()).arg(&source).arg(&place.0).args(["-o", "rw,nofail"]);
         command.arg("-o").arg(format!("log={}", place.0.with_extension("log").display()));
         let output = blocking(move || command.output().unwrap()).await;
         // mount(8) prints nothing on success.

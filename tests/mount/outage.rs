@@ -15,7 +15,7 @@ async fn calls_fail_by_their_deadline_in_an_outage_and_work_again_after_it() {
     if !possible() {
         return;
     }
-    let mut cluster = Cluster::start(3, 3).await;
+    let mut cluster = Cluster::writing_through(3, 3).await;
     let mount = Mount::start(&cluster, "m", &["--timeout", "4"]).await;
     let other = Mount::start(&cluster, "patient", &[]).await;
     fs::write(mount.path("f"), vec![5; 200_000]).unwrap();
@@ -82,7 +82,7 @@ async fn a_mount_can_be_removed_by_force_while_no_server_answers() {
     if !possible() {
         return;
     }
-    let mut cluster = Cluster::start(3, 3).await;
+    let mut cluster = Cluster::writing_through(3, 3).await;
     let mount = Mount::start(&cluster, "m", &["--timeout", "4"]).await;
     let open = fs::File::create(mount.path("f")).unwrap();
     for node in &mut cluster.nodes {
@@ -107,7 +107,7 @@ async fn open_files_outlive_the_session() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
+    let cluster = Cluster::of(Shape::writing_through().with_short_sessions()).await;
     let mount = Mount::start(&cluster, "m", &[]).await;
     let file = fs::File::create(mount.path("f")).unwrap();
     std::io::Write::write_all(&mut &file, b"before ").unwrap();

@@ -79,7 +79,7 @@ async fn one_creator_wins_and_no_append_is_lost() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     let roots = [a.dir.clone(), b.dir.clone()];
     blocking(move || {

@@ -12,7 +12,7 @@ async fn writes_are_seen_without_a_sync_or_close() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     let (one, other) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     let (path, there) = (one.path("log"), other.path("log"));
     let open = blocking(move || {
@@ -48,7 +48,7 @@ async fn writes_through_a_mapping_are_seen_after_msync() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     let (one, other) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     let (path, there) = (one.path("f"), other.path("f"));
     blocking(move || {

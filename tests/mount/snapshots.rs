@@ -8,7 +8,7 @@ use pohmelfs_kit::Cluster;
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::node::program_path;
 
-use super::write_back::WRITE_BACK;
+use super::write_back::{WRITE_BACK, WRITE_THROUGH};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_has_all_that_had_returned_or_names_the_mount() {
@@ -18,11 +18,11 @@ async fn a_snapshot_has_all_that_had_returned_or_names_the_mount() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;
     let (mut a, mut b) =
-        (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", &[]).await);
+        (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", WRITE_THROUGH).await);
     let mut script = Command::new("python3");
     script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mount/snapshots.py"));
     script.args(["databases", "open_files", "schedules", "bad_input"]).current_dir(cluster.root());
-    script.env("PROGRAM", program_path()).env("POHMELFS_CLUSTER", &cluster.meta()[0].address);
+    script.env("PROGRAM", program_path()).envs(cluster.variables());
     assert!(blocking(move || script.status().unwrap()).await.success());
 
     let client = cluster.client().await;

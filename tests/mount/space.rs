@@ -11,13 +11,13 @@ use pohmelfs_kit::node::{Place, program_path};
 use pohmelfs_kit::small_disk::SmallDisk;
 use pohmelfs_kit::{Cluster, Shape};
 
-use super::write_back::WRITE_BACK;
+use super::write_back::{WRITE_BACK, WRITE_THROUGH};
 
 async fn play(cluster: &Cluster, place: Place, stories: &[&str]) {
     let mut script = Command::new("bash");
     script.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/mount/space.sh")).args(stories);
-    script.current_dir(cluster.root()).envs(place.variables).env("PROGRAM", program_path());
-    script.env("POHMELFS_CLUSTER", &cluster.meta()[0].address);
+    script.current_dir(cluster.root()).env("PROGRAM", program_path());
+    script.envs(cluster.variables()).envs(place.variables);
     assert!(blocking(move || script.status().unwrap()).await.success());
 }
 
@@ -30,7 +30,7 @@ async fn quotas_stop_the_write_itself_and_the_trash_brings_a_tree_back() {
     cluster.at_newest_level().await;
     let mut mounts = Vec::new();
     for (name, flags) in
-        [("a", WRITE_BACK), ("b", WRITE_BACK), ("c", WRITE_BACK), ("d", &["-o", "nowriteback"][..])]
+        [("a", WRITE_BACK), ("b", WRITE_BACK), ("c", WRITE_BACK), ("d", WRITE_THROUGH)]
     {
         mounts.push(Mount::start(&cluster, name, flags).await);
     }

@@ -42,7 +42,7 @@ async fn a_steady_reader_sees_the_change_of_another_mount_at_once() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     cluster.at_newest_level().await;
     let writer = Mount::start(&cluster, "writer", &[]).await;
     // The first reader has leases, the second one owns the files.
@@ -64,7 +64,7 @@ async fn a_steady_reader_sees_at_once_that_a_write_has_cleared_setuid() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     cluster.at_newest_level().await;
     let mount = Mount::start(&cluster, "a", &[]).await;
     let dir = mount.path("dir");

@@ -91,7 +91,7 @@ async fn tour_with(flags: &[&str]) {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     let mut mount = Mount::start(&cluster, "m", flags).await;
     let dir = mount.dir.clone();
     blocking(move || tour(&dir)).await;
@@ -119,7 +119,7 @@ async fn opening_and_closing_commits_nothing() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     let mount = Mount::start(&cluster, "m", &[]).await;
     let path = mount.path("f");
     fs::write(&path, b"text").unwrap();

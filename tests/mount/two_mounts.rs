@@ -258,7 +258,7 @@ async fn each_mount_sees_what_the_other_has_done() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     let (a, b) = on_two_servers(&cluster).await;
     let roots = dirs([&a, &b], "random");
     let seed = seed();
@@ -273,7 +273,7 @@ async fn mounts_agree_while_servers_die() {
     if !possible() {
         return;
     }
-    let mut cluster = Cluster::start(3, 3).await;
+    let mut cluster = Cluster::writing_through(3, 3).await;
     let (a, b) = on_two_servers(&cluster).await;
     let roots = dirs([&a, &b], "random");
     let seed = seed();
@@ -345,7 +345,7 @@ async fn a_file_removed_by_one_mount_stays_usable_on_the_other() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::writing_through(3, 3).await;
     let (a, b) = on_two_servers(&cluster).await;
     fs::write(a.path("f"), vec![3; 100_000]).unwrap();
     let open = OpenOptions::new().read(true).write(true).open(a.path("f")).unwrap();

@@ -51,7 +51,7 @@ pub(super) async fn small_cluster() -> Option<Cluster> {
     if !possible() {
         return None;
     }
-    let cluster = Cluster::start(1, 1).await;
+    let cluster = Cluster::keyless(1, 1).await;
     cluster.at_newest_level().await;
     Some(cluster)
 }

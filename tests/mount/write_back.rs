@@ -16,6 +16,7 @@ use pohmelfs_kit::{Cluster, Shape, until};
 use super::two_mounts::past;
 
 pub const WRITE_BACK: &[&str] = &["-o", "writeback"];
+pub const WRITE_THROUGH: &[&str] = &["-o", "nowriteback"];
 
 pub fn stats(cluster: &Cluster, mount: &Mount) -> MountStatus {
     serde_json::from_slice(&cluster.command(&["stats", "--json", mount.dir.to_str().unwrap()]).stdout)
@@ -59,11 +60,10 @@ async fn a_killed_owner_loses_only_its_last_changes_and_nothing_synced() {
     if !possible() {
         return;
     }
-    let shape = Shape { meta_keys: "write_back = true\n".into(), ..Shape::default() };
-    let cluster = Cluster::of(shape.with_short_sessions()).await;
+    let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
     cluster.at_newest_level().await;
     let mut a = Mount::start(&cluster, "a", &[]).await;
-    let b = Mount::start(&cluster, "b", &["-o", "nowriteback"]).await;
+    let b = Mount::start(&cluster, "b", WRITE_THROUGH).await;
     let (root, done) = (a.path("tree"), Arc::new([AtomicU32::new(0), AtomicU32::new(0)]));
     let unpacking = tokio::task::spawn_blocking({
         let done = done.clone();
@@ -119,7 +119,8 @@ async fn a_stopped_owner_returns_no_stale_data_and_keeps_its_closed_files() {
     }
     let mut cluster = Cluster::of(Shape::default().with_short_sessions()).await;
     cluster.at_newest_level().await;
-    let (a, b) = (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", &[]).await);
+    let (a, b) =
+        (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", WRITE_THROUGH).await);
     let dir = owned_dir(&cluster, &a, "stopped").await.join("0");
     let open = File::open(a.path(&dir)).unwrap();
     // The close returns without the data servers. But the batch that publishes the write must wait for them,

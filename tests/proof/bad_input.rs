@@ -106,7 +106,7 @@ fn behind_a_hello(random: &mut StdRng, data: bool) -> Vec<(&'static str, bool, V
 #[tokio::test(flavor = "multi_thread")]
 async fn noise_on_every_port_does_no_harm() {
     let mut random = StdRng::seed_from_u64(seed());
-    let mut cluster = Cluster::start(3, 1).await;
+    let mut cluster = Cluster::keyless(3, 1).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     let ports: Vec<String> = [0, 1, 2, 3].map(|i| cluster.nodes[i].address.clone()).into();
     for _ in 0..rounds(2) {
@@ -145,7 +145,7 @@ async fn noise_on_every_port_does_no_harm() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stranger_is_told_which_cluster_it_called() {
-    let cluster = Cluster::start(1, 0).await;
+    let cluster = Cluster::keyless(1, 0).await;
     let address = &cluster.nodes[0].address;
     // In a new cluster, the listener learns the id of the cluster only after a moment.
     let error: RpcError = until("an error", async || {
@@ -165,7 +165,7 @@ async fn a_stranger_is_told_which_cluster_it_called() {
 #[tokio::test(flavor = "multi_thread")]
 async fn noise_on_the_http_ports_does_no_harm() {
     let mut random = StdRng::seed_from_u64(seed());
-    let mut cluster = Cluster::start(1, 1).await;
+    let mut cluster = Cluster::keyless(1, 1).await;
     for node in [0, 1] {
         let address = cluster.nodes[node].http.clone();
         let mut noise = vec![0; 4_096];
@@ -211,7 +211,7 @@ async fn noise_on_the_http_ports_does_no_harm() {
 /// Names that a client would refuse are refused by the server too. They are put into a request by hand.
 #[tokio::test(flavor = "multi_thread")]
 async fn bad_names_are_refused_by_the_server_too() {
-    let mut cluster = Cluster::start(3, 0).await;
+    let mut cluster = Cluster::keyless(3, 0).await;
     let mut raw = Raw::connect(&cluster.nodes[1].address).await.unwrap();
     let session = raw.open_session().await.unwrap();
     let bad: [&[u8]; 7] = [b"", b".", b"..", b"a/b", b"/", b"a\0b", &[b'x'; 256]];
@@ -254,7 +254,7 @@ async fn names_of(client: &Client, dir: &str) -> Vec<Vec<u8>> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_accepts_exactly_the_names_that_posix_allows() {
-    let cluster = Cluster::start(3, 0).await;
+    let cluster = Cluster::keyless(3, 0).await;
     let client = cluster.client().await;
     let path = |name: &[u8]| Path::new("/").join(std::ffi::OsStr::from_bytes(name));
     const EINVAL: i32 = 22;
@@ -313,7 +313,7 @@ fn contains_all(text: &str, wanted: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_invalid_configuration_is_refused() {
-    let cluster = Cluster::prepare(pohmelfs_kit::Shape::default()).await;
+    let cluster = Cluster::prepare(pohmelfs_kit::Shape::keyless()).await;
     for index in [0, 3] {
         let text = refusal(variant(&cluster, index, |c| format!("lisen = \"127.0.0.1:1\"\n{c}"))).await;
         contains_all(&text, &["lisen", "did you mean `listen`"]);
@@ -329,7 +329,7 @@ async fn an_invalid_configuration_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_directory_that_cannot_be_used_is_refused() {
-    let mut cluster = Cluster::start(1, 1).await;
+    let mut cluster = Cluster::keyless(1, 1).await;
     let elsewhere = |c: String, key: &str| {
         // The new server gets addresses of its own, so that the directory is its only reason to fail.
         let c = c.replacen("listen = ", "listen = \"127.0.0.1:0\" #", 1);
@@ -380,7 +380,7 @@ async fn a_directory_that_cannot_be_used_is_refused() {
 /// cluster is founded, while the data server still belongs to the old cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_server_of_another_cluster_is_refused_and_keeps_its_blocks() {
-    let mut cluster = Cluster::start(1, 1).await;
+    let mut cluster = Cluster::keyless(1, 1).await;
     let old = cluster.cluster_status().await.unwrap().cluster;
     cluster.stop_all().await;
     let before = files_below(&cluster.nodes[1].dir);
@@ -409,7 +409,7 @@ async fn a_data_server_of_another_cluster_is_refused_and_keeps_its_blocks() {
 /// A metadata server that comes back with the disk of another cluster is kept out, and the others go on.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_metadata_server_of_another_cluster_is_kept_out() {
-    let mut cluster = Cluster::start(3, 0).await;
+    let mut cluster = Cluster::keyless(3, 0).await;
     let old = cluster.cluster_status().await.unwrap().cluster;
     cluster.stop_all().await;
     let root = cluster.root().to_owned();
@@ -469,7 +469,7 @@ fn files_below(dir: &Path) -> Vec<String> {
 /// Requests of an unknown session, and of a caller with too many groups, are refused.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_that_make_no_sense_are_refused() {
-    let mut cluster = Cluster::start(3, 0).await;
+    let mut cluster = Cluster::keyless(3, 0).await;
     let mut raw = Raw::connect(&cluster.nodes[2].address).await.unwrap();
     let make = |name: &str| {
         Update::Make(MakeNode {

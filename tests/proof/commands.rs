@@ -19,7 +19,7 @@ fn shell(cluster: &Cluster, on_terminal: bool, line: &str) -> Command {
     }
     command
         .env("PROGRAM", pohmelfs_kit::node::program_path())
-        .env("POHMELFS_CLUSTER", &cluster.addresses()[0].0);
+        .envs(cluster.variables());
     command.envs([("TZ", "JST-9"), ("TERM", "xterm"), ("SHELL", "/bin/sh")]);
     command
 }

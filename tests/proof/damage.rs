@@ -51,7 +51,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_block_is_never_returned() {
     let mut random = StdRng::seed_from_u64(seed());
-    let mut cluster = Cluster::start(3, 3).await;
+    let mut cluster = Cluster::keyless(3, 3).await;
     let client = cluster.client().await;
     let bytes = content_of("victim", 700_000);
     write_file(&client, "/victim", bytes.clone().into()).await.unwrap();
@@ -119,7 +119,7 @@ async fn a_damaged_block_is_never_returned() {
 /// it is then stored again.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_block_is_rebuilt_from_replicas_that_are_damaged_in_different_places() {
-    let mut cluster = Cluster::start(3, 2).await;
+    let mut cluster = Cluster::keyless(3, 2).await;
     let client = cluster.client().await;
     let bytes = content_of("victim", 700_000);
     write_file(&client, "/victim", bytes.clone().into()).await.unwrap();
@@ -150,7 +150,7 @@ async fn a_block_is_rebuilt_from_replicas_that_are_damaged_in_different_places()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_metadata_server_has_the_right_state_or_exits_and_names_the_damage() {
     let mut random = StdRng::seed_from_u64(seed());
-    let mut cluster = Cluster::of(Shape::default().meta_only().with_snapshots(200, 100)).await;
+    let mut cluster = Cluster::of(Shape::keyless().meta_only().with_snapshots(200, 100)).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     load.progress(100).await;
     let (stopped, _) = load.stop().await.forgive_failed();
@@ -253,7 +253,7 @@ async fn right_or_ended(cluster: &mut Cluster, victim: usize) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_log_is_never_taken_for_a_shorter_one() {
     let mut random = StdRng::seed_from_u64(seed());
-    let mut cluster = Cluster::start(3, 0).await;
+    let mut cluster = Cluster::keyless(3, 0).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     load.progress(50).await;
     load.finish(&cluster).await.assert_clean("load before the damage");

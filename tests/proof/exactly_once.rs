@@ -26,7 +26,7 @@ fn stubborn(cluster: &Cluster, first: usize) -> Stubborn {
 /// before the reply. Then the same request goes to all servers, twice.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_whose_reply_was_lost_takes_effect_once() {
-    let cluster = Cluster::start(3, 0).await;
+    let cluster = Cluster::keyless(3, 0).await;
     let name = |s: &str| Name::new(s).unwrap();
     for n in 0..20 {
         // Without keep-alives, this session lasts long enough for a few requests, even on a slow disk.
@@ -72,7 +72,7 @@ async fn a_request_whose_reply_was_lost_takes_effect_once() {
 /// If many copies of one request are sent to all servers at the same moment, only one copy is applied.
 #[tokio::test(flavor = "multi_thread")]
 async fn copies_sent_at_the_same_moment_take_effect_once() {
-    let cluster = Cluster::start(3, 0).await;
+    let cluster = Cluster::keyless(3, 0).await;
     let session = stubborn(&cluster, 0).open_session().await;
     for id in 1..=50 {
         let update = request(session, id, id, make(&format!("copy-{id}")));
@@ -100,7 +100,7 @@ async fn appends_under_leader_kills_add_up_exactly() {
     const WRITERS: u64 = 8;
     const RECORD_LEN: usize = 16;
     let seed = seed();
-    let mut cluster = Cluster::start(3, 0).await;
+    let mut cluster = Cluster::keyless(3, 0).await;
     let mut link = stubborn(&cluster, 0);
     let session = link.open_session().await;
     let made = link.update(&request(session, 1, 1, make("counter"))).await.unwrap();

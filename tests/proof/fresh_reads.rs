@@ -32,7 +32,7 @@ async fn sees(cluster: &Cluster, links: &mut [Option<Raw>], server: usize, name:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_through_another_server_never_misses_a_write() {
-    let cluster = Cluster::start(3, 0).await;
+    let cluster = Cluster::keyless(3, 0).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     let mut links: Vec<Option<Raw>> = Vec::new();
     for node in cluster.meta() {
@@ -72,7 +72,7 @@ async fn a_read_through_another_server_never_misses_a_write() {
 /// tested.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_through_the_library_never_misses_a_write() {
-    let cluster = Cluster::start(3, 0).await;
+    let cluster = Cluster::keyless(3, 0).await;
     let writer = cluster.client().await;
     let mut readers = Vec::new();
     for _ in 0..3 {
@@ -107,7 +107,7 @@ async fn a_read_through_the_library_never_misses_a_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_sees_a_write_although_the_leader_was_killed_in_between() {
-    let mut cluster = Cluster::start(3, 0).await;
+    let mut cluster = Cluster::keyless(3, 0).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     let client = cluster.client().await;
     for round in 0..2 * rounds(2) {

@@ -131,7 +131,7 @@ async fn round(cluster: &Cluster, through: usize, name: &str) -> Result<(), Stri
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_client_is_woken_and_delays_no_other_request() {
-    let cluster = Cluster::start(3, 0).await;
+    let cluster = Cluster::keyless(3, 0).await;
     let leader = cluster.leader().await;
     let follower = cluster.follower().await;
     for (what, through) in [("the leader", leader), ("a follower", follower)] {

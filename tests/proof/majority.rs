@@ -10,7 +10,7 @@ use pohmelfs_kit::{Cluster, LONG, Load};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_stop_without_a_majority_and_resume_when_it_is_back() {
-    let mut cluster = Cluster::start(3, 0).await;
+    let mut cluster = Cluster::keyless(3, 0).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     load.progress(20).await;
     let options = ClientOptions { call_timeout: Duration::from_secs(3), ..ClientOptions::default() };
@@ -53,7 +53,7 @@ async fn writes_stop_without_a_majority_and_resume_when_it_is_back() {
 /// when it took over.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_without_a_majority_confirms_no_session() {
-    let mut cluster = Cluster::start(3, 0).await;
+    let mut cluster = Cluster::keyless(3, 0).await;
     let leader = cluster.leader().await;
     let mut raw = Raw::connect(&cluster.nodes[leader].address).await.unwrap();
     let session = raw.open_session().await.unwrap();

@@ -71,7 +71,7 @@ async fn blocks_are(cluster: &Cluster, what: &str, wanted: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_orphan_lives_as_long_as_its_holder() {
-    let cluster = Cluster::start(3, 3).await;
+    let cluster = Cluster::keyless(3, 3).await;
     let remover = cluster.client().await;
     let mut holder = Mortal::start(&cluster).await;
     put(&remover, "held").await;

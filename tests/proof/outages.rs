@@ -31,7 +31,7 @@ impl Scene {
     fn new() -> Self {
         let of_owner = Builder::new_current_thread().enable_all().build().unwrap();
         let of_others = Runtime::new().unwrap();
-        let cluster = of_others.block_on(Cluster::start(1, 1));
+        let cluster = of_others.block_on(Cluster::keyless(1, 1));
         of_others.block_on(cluster.at_newest_level());
         let (owner, other) = (of_owner.block_on(cluster.client()), of_others.block_on(cluster.client()));
         owner.start_write_back();

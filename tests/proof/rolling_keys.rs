@@ -67,7 +67,7 @@ async fn writers(cluster: &Cluster, dir: &str) -> Load {
 #[tokio::test(flavor = "multi_thread")]
 async fn no_call_fails_while_keys_are_introduced_renewed_and_moved_to_a_new_authority() {
     let tcp = || "unix_socket = false\n".to_owned();
-    let mut cluster = Cluster::of(Shape { meta_keys: tcp(), data_keys: tcp(), ..Shape::default() }).await;
+    let mut cluster = Cluster::of(Shape { meta_keys: tcp(), data_keys: tcp(), ..Shape::keyless() }).await;
     run(&cluster, "keys --dir @/keys init --hosts meta-1,meta-2,meta-3,data-1,data-2,data-3").unwrap();
     run(&cluster, "keys --dir @/keys client load").unwrap();
     cluster.nodes.iter().for_each(|node| copy_key(&cluster, &node.name, &node.name));

@@ -38,7 +38,7 @@ fn shape() -> Shape {
     // after their policy changes.
     let meta_timers = "down_ms = 3000\nrepair_ms = 4000\nrewrite_ms = 1000\n".into();
     // Snapshots are taken, sent and installed many times an hour.
-    Shape { data: 4, meta_timers, ..Shape::default() }.with_snapshots(3_000, 1_000)
+    Shape { data: 4, meta_timers, ..Shape::keyless() }.with_snapshots(3_000, 1_000)
 }
 
 async fn siege(plan: Plan, hosts: Hosts, root: tempfile::TempDir, turn: Turn) {

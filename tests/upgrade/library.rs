@@ -80,7 +80,7 @@ async fn program(servers: Vec<NodeAddress>) -> Result<(), ClientError> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_of_the_first_release_works() {
-    let cluster = Cluster::start(3, 1).await;
+    let cluster = Cluster::keyless(3, 1).await;
     program(cluster.addresses()).await.unwrap();
 }
 
@@ -91,7 +91,7 @@ async fn a_raw_query_about_a_claimed_file_is_answered() {
     use pohmelfs::types::{Epoch, Query};
     use pohmelfs::wire::message::{MetaReply, MetaRequest, Reading};
 
-    let cluster = Cluster::start(1, 1).await;
+    let cluster = Cluster::keyless(1, 1).await;
     let addresses = cluster.addresses();
     let connect = async || Client::connect(&addresses, ClientOptions::default()).await.unwrap();
     let (writer, reader) = (connect().await, connect().await);

@@ -6,7 +6,7 @@ use super::{OLDER, cluster_of, fails_as, is_led_by, label, restart_as, says, upg
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
-    let mut cluster = cluster_of(Shape::default().with_snapshots(200, 50), OLDER).await;
+    let mut cluster = cluster_of(Shape::keyless().with_snapshots(200, 50), OLDER).await;
     cluster.at_level(1).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     let blocks = Load::writers(&cluster, "/blocks", 2, 300_000).await;

@@ -7,7 +7,7 @@ use super::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
-    let mut cluster = cluster_of(Shape::default().meta_only(), NEWER).await;
+    let mut cluster = cluster_of(Shape::keyless().meta_only(), NEWER).await;
     // A new cluster begins at the newest level that all its founders know.
     cluster.at_level(6).await;
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"));
@@ -38,7 +38,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
 /// itself, when an operator asks to add that server.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_program_is_not_added_to_a_newer_cluster() {
-    let mut cluster = Cluster::of(Shape::default().meta_only()).await;
+    let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
     cluster.at_level(5).await;
     let fourth = cluster.prepare_stranger(4);
     // Give the new server only a peer that does not exist. Otherwise its peers would tell it that its program
@@ -70,7 +70,7 @@ async fn an_older_program_is_not_added_to_a_newer_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
-    let mut cluster = Cluster::of(Shape::default().meta_only()).await;
+    let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
     let load = Load::creators(&cluster, "/load", 2).await;
     load.progress(10).await;
     // Pick a follower, but not server 0, because the test asks server 0 for the status.
@@ -104,7 +104,7 @@ async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
 /// to the first leader, which may die too early.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
-    let mut cluster = cluster_of(Shape::default().meta_only(), OLDER).await;
+    let mut cluster = cluster_of(Shape::keyless().meta_only(), OLDER).await;
     cluster.at_level(1).await;
     for node in &mut cluster.nodes {
         node.kill();
@@ -122,7 +122,7 @@ async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
 /// knows only level 1.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_cluster_in_use_gets_the_newest_level_when_its_last_founder_is_back() {
-    let mut cluster = Cluster::prepare(Shape::default().meta_only()).await;
+    let mut cluster = Cluster::prepare(Shape::keyless().meta_only()).await;
     cluster.nodes[2].pretend = Some(OLDER.into());
     cluster.start_all();
     cluster.client().await.mkdir("/used", 0o755).await.unwrap();

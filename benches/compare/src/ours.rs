@@ -47,6 +47,8 @@ impl Ours {
         }
         let shape =
             Shape { meta_keys: lines.clone(), data_keys: lines, meta_limits: plan.limit.join("\n"), ..shape };
+        // The plan decides on keys, and each mount on its mode.
+        let shape = Shape { has_keys: false, writes_back: false, ..shape };
         let variables = vec![("POHMELFS_THREADS".into(), threads().into())];
         let places = vec![Place { ip: HOST.into(), variables, ..Place::default() }; shape.meta + shape.data];
         let mut cluster = Cluster::prepare_at(shape, tempfile::tempdir().unwrap(), Turn::UNLIMITED, &places);

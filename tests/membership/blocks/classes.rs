@@ -48,7 +48,7 @@ async fn keepers(cluster: &Cluster) -> Vec<usize> {
 /// Runs `pohmelfs fs`. If `POHMELFS_BEFORE` is set, uses the older program that it names.
 fn fs(cluster: &Cluster, words: &[&str]) -> Vec<u8> {
     let mut command = std::env::var_os("POHMELFS_BEFORE").map_or_else(program, Command::new);
-    let output = command.args(["--cluster", &cluster.meta()[0].address, "fs"]).args(words).output().unwrap();
+    let output = command.envs(cluster.variables()).arg("fs").args(words).output().unwrap();
     assert!(output.status.success(), "{words:?}: {}", String::from_utf8_lossy(&output.stderr));
     output.stdout
 }

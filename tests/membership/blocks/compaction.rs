@@ -18,7 +18,7 @@ use super::{run, work};
 fn read(cluster: &Cluster, program: &Path, path: &str, bytes: &[u8]) {
     let mut cat = Command::new(program);
     let read =
-        cat.env("POHMELFS_CLUSTER", &cluster.addresses()[0].0).args(["fs", "cat", path]).output().unwrap();
+        cat.envs(cluster.variables()).args(["fs", "cat", path]).output().unwrap();
     assert!(read.stdout == bytes, "{path} differs: {}", String::from_utf8_lossy(&read.stderr));
 }
 

@@ -78,10 +78,10 @@ async fn blocks_that_are_published_after_their_server_has_gone_can_be_read() {
     let mut cluster = start(1, 1).await;
     let files = Files(1, 50_000).write(&cluster).await;
     let with_old_map = cluster.client().await;
-    let address = cluster.meta()[0].address.clone();
+    let variables = cluster.variables();
     let fs = |words: &[&str]| {
         let mut command = std::env::var_os("POHMELFS_BEFORE").map_or_else(program, Command::new);
-        command.args(["--cluster", &address, "fs"]).args(words);
+        command.envs(variables.clone()).arg("fs").args(words);
         command
     };
     let content = content_of("late", 9 << 20);

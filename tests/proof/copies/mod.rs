@@ -41,7 +41,7 @@ struct Sides {
 
 impl Sides {
     async fn start() -> Self {
-        let cluster = Cluster::start(1, 1).await;
+        let cluster = Cluster::keyless(1, 1).await;
         cluster.at_newest_level().await;
         Self::of(cluster).await
     }

@@ -61,7 +61,7 @@ async fn two_puts_leave_one_version() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_puts_leave_one_version_before_the_upgrade_too() {
-    let mut cluster = Cluster::prepare(Shape { meta: 1, data: 1, ..Shape::default() }).await;
+    let mut cluster = Cluster::prepare(Shape { meta: 1, data: 1, ..Shape::keyless() }).await;
     cluster.nodes[0].pretend = Some("0.2.0,1-3,1-2".into());
     cluster.start_all();
     cluster.ready().await;

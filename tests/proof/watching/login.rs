@@ -15,7 +15,7 @@ async fn names_of_files_need_a_login() {
         data: 1,
         meta_keys: keys.into(),
         data_keys: keys.into(),
-        ..Shape::default()
+        ..Shape::keyless()
     })
     .await;
     let dir = cluster.root().join("keys").display().to_string();

@@ -21,7 +21,7 @@ async fn the_page_tells_the_truth_while_servers_die() {
     let Some(program) = installed(&["chromium-headless-shell", "chromium"]) else { return };
     let keys = "http_files = true\n";
     let mut cluster =
-        Cluster::prepare(Shape { meta_keys: keys.into(), data_keys: keys.into(), ..Shape::default() }).await;
+        Cluster::prepare(Shape { meta_keys: keys.into(), data_keys: keys.into(), ..Shape::keyless() }).await;
     // `http_listen` alone must be enough: `peers` names no HTTP address.
     for node in cluster.meta() {
         let config = std::fs::read_to_string(&node.config).unwrap();

@@ -5,7 +5,7 @@ use std::io::Read;
 use std::process::Stdio;
 
 use pohmelfs::wire::status::Activity;
-use pohmelfs_kit::{Cluster, node, until};
+use pohmelfs_kit::{Cluster, until};
 
 use super::writer;
 
@@ -28,7 +28,7 @@ async fn top_says_who_reads_and_who_writes() {
     assert!(text.matches("writer").count() == 2 && !text.contains('\x1b'), "{text}");
 
     let endless = ["top", "--cluster", &cluster.meta()[0].address];
-    let mut top = node::program().args(endless).stdout(Stdio::piped()).spawn().unwrap();
+    let mut top = cluster.program().args(endless).stdout(Stdio::piped()).spawn().unwrap();
     top.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
     assert!(top.wait().unwrap().success(), "it ends with its reader");
 
