@@ -56,7 +56,9 @@ impl Keyed {
     pub async fn start(meta: usize, data: usize) -> (Self, Client) {
         // Without Unix sockets, as between machines.
         let [meta_keys, data_keys] = ["unix_socket = false\n"; 2].map(str::to_owned);
-        let keyed = Self { cluster: Cluster::of(Shape { meta, data, meta_keys, data_keys, ..Shape::default() }).await };
+        let keyed = Self {
+            cluster: Cluster::of(Shape { meta, data, meta_keys, data_keys, ..Shape::default() }).await,
+        };
         keyed.cluster.at_newest_level().await;
         let admin = keyed.client(&key(KeyRole::Admin)).await;
         admin.replace_signing_key().await.unwrap();

@@ -29,9 +29,7 @@ async fn quotas_stop_the_write_itself_and_the_trash_brings_a_tree_back() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;
     let mut mounts = Vec::new();
-    for (name, flags) in
-        [("a", WRITE_BACK), ("b", WRITE_BACK), ("c", WRITE_BACK), ("d", WRITE_THROUGH)]
-    {
+    for (name, flags) in [("a", WRITE_BACK), ("b", WRITE_BACK), ("c", WRITE_BACK), ("d", WRITE_THROUGH)] {
         mounts.push(Mount::start(&cluster, name, flags).await);
     }
     play(&cluster, Place::default(), &["bytes", "inodes", "owners", "trees", "bad_input", "clear_all"]).await;

@@ -17,9 +17,7 @@ fn shell(cluster: &Cluster, on_terminal: bool, line: &str) -> Command {
     } else {
         command.args(["-c", &line]);
     }
-    command
-        .env("PROGRAM", pohmelfs_kit::node::program_path())
-        .envs(cluster.variables());
+    command.env("PROGRAM", pohmelfs_kit::node::program_path()).envs(cluster.variables());
     command.envs([("TZ", "JST-9"), ("TERM", "xterm"), ("SHELL", "/bin/sh")]);
     command
 }

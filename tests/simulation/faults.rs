@@ -282,7 +282,7 @@ pub fn forgetful_voter(seed: u64, from: Duration, to: Duration) -> Option<Distur
 /// Mixed into the seed, so that `ambushes` and `much_rot` do not share random numbers with other faults.
 const AIMED_STREAM: u64 = 0x6169_6d65_6400_0000;
 
-/// Every eighth run has three ambushes: faults that strike just as a server wins an election (see
+/// Three ambushes: faults that strike just as a server wins an election (see
 /// [`Cluster::begin_ambush`]). Faults at random times would hardly ever hit the short gap between a vote and
 /// the first entry of the new term.
 pub fn ambushes(seed: u64, from: Duration, to: Duration) -> Vec<Disturbance> {
@@ -294,16 +294,16 @@ pub fn ambushes(seed: u64, from: Duration, to: Duration) -> Vec<Disturbance> {
         let events = [(at, Fault::BeginAmbush), (at, Fault::Transfer), (end, Fault::EndAmbush)];
         events.map(|(at, fault)| Timed { at, fault }).into()
     };
-    (0..if seed % 8 == 2 { 3 } else { 0 }).map(ambush).collect()
+    (0..3).map(ambush).collect()
 }
 
-/// In every eighth run, bits flip in many blocks, because a single damaged replica is seldom read. If the
+/// Bits flip in many blocks, because a single damaged replica is seldom read. If the
 /// plan already flips bits on a data server, `rotten` names that server, and the new flips hit it too.
-pub fn much_rot(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> Option<Disturbance> {
+pub fn much_rot(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> Disturbance {
     let mut dice = StdRng::seed_from_u64(seed ^ AIMED_STREAM);
     let host = rotten.unwrap_or_else(|| dice.random_range(META..META + DATA));
     let flip = |_| Timed { at: dice.random_range(from..to), fault: Fault::Rot(host, dice.random()) };
-    (seed % 8 == 6).then(|| (0..12).map(flip).collect())
+    (0..12).map(flip).collect()
 }
 
 /// The data server on which bits flip, if any.

@@ -14,6 +14,7 @@ mod cluster;
 mod disasters;
 mod distant;
 mod faults;
+mod features;
 mod host;
 mod lease_stories;
 mod loan_stories;
@@ -40,11 +41,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use pohmelfs_kit::judges::workload;
 use rand::RngExt;
 
+use features::Feature::{self, *};
+
 /// The allocator of the program, which is faster than the system's.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Seeds that once found a bug. The bugs were:
+/// Seeds that once found a bug, with the features that they had then. The bugs were:
 /// - A read returned half of a write.
 /// - A server that was added and became leader was missing from the cluster map.
 /// - A removed server knew no server that could tell it of its removal.
@@ -56,19 +59,19 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// - A new cluster stayed at the first format level, which repairs nothing.
 /// - Snapshots missed the writes of a client that had begun before a new cluster raised its level.
 /// - The first leader was wiped before another founder had the first entry, and nobody campaigned.
-const BROKE_ONCE: [u64; 12] = [
-    708_199_578,
-    708_200_553,
-    708_200_639,
-    708_199_805,
-    2_043_032_593,
-    2_575_048_814,
-    2_575_049_385,
-    9_122_027_908,
-    7_122_800_343,
-    7_122_801_324,
-    8_600_000_213,
-    8_700_000_330,
+const BROKE_ONCE: &[(u64, &[Feature])] = &[
+    (708_199_578, &[]),
+    (708_200_553, &[Newcomers]),
+    (708_200_639, &[Newcomers]),
+    (708_199_805, &[]),
+    (2_043_032_593, &[Newcomers]),
+    (2_575_048_814, &[Newcomers]),
+    (2_575_049_385, &[Newcomers]),
+    (9_122_027_908, &[]),
+    (7_122_800_343, &[Newcomers, Keys, Rewrites, Moves]),
+    (7_122_801_324, &[Moves]),
+    (8_600_000_213, &[Owners, UnequalTimers, Rewrites, SilentBorrower, Snapshots]),
+    (8_700_000_330, &[Keys, AccessTimes, UnequalTimers, Moves, Ambushes, SilentBorrower]),
 ];
 /// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.
 const FRESH: u64 = 6;
@@ -181,7 +184,7 @@ fn a_run() {
         plan.disturbances =
             all.into_iter().enumerate().filter(|(at, _)| keep.contains(at)).map(|(_, d)| d).collect();
     }
-    println!("seed {seed}: {} clients, {} calls, keys: {}", plan.clients, plan.calls, run::has_keys(seed));
+    println!("seed {seed}: {} clients, {} calls, {:?}", plan.clients, plan.calls, plan.features);
     for timed in plan.disturbances.iter().flatten() {
         println!("{timed}");
     }
@@ -238,10 +241,14 @@ fn make_smaller(seed: u64) {
     println!("fewest disturbances, after {} runs: {:?}", found.runs, found.list);
 }
 
+fn first_seed_with(feature: Feature) -> u64 {
+    (run::FULL_FROM..).find(|seed| run::Plan::of(*seed).has(feature)).unwrap()
+}
+
 #[test]
 fn the_same_seed_gives_the_same_trace() {
     // One seed below `FULL_FROM` and one above it. The second one runs with keys.
-    for seed in [18, run::FULL_FROM + 3] {
+    for seed in [18, first_seed_with(Keys)] {
         let [first, second] = [(); 2].map(|()| child(seed, None));
         assert!(first.status.success(), "seed {seed}:\n{}", printed(&first));
         let [first, second] = [first, second].map(|output| line(&printed(&output), "RUN ").to_owned());
@@ -253,7 +260,7 @@ fn the_same_seed_gives_the_same_trace() {
 /// The leader gives no lease while any member runs an older program, which could not recall leases.
 #[test]
 fn a_cluster_with_an_older_server_gives_no_lease() {
-    let seed = (run::FULL_FROM..).find(|seed| run::Plan::of(*seed).has_older_server).unwrap();
+    let seed = first_seed_with(OlderServer);
     let output = child(seed, Some(&[]));
     assert!(output.status.success(), "seed {seed} without its faults:\n{}", printed(&output));
 }
@@ -280,7 +287,7 @@ fn the_patches_of_broken_builds_still_apply() {
 
 #[test]
 fn seeds_that_once_found_a_bug_pass() {
-    assert_none_failed(run_all(BROKE_ONCE.into_iter(), |_| false));
+    assert_none_failed(run_all(BROKE_ONCE.iter().map(|(seed, _)| *seed), |_| false));
 }
 
 /// Runs consecutive seeds, starting at `POHMELFS_FROM`: either `POHMELFS_SEEDS` of them, or as many as fit

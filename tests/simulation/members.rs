@@ -20,8 +20,6 @@ use super::roll::{Order, Standing};
 pub const NEWCOMERS: usize = 3;
 /// How many of the new servers may enlarge the cluster, from three voters to at most five.
 const GROWN_MAX: usize = 2;
-/// One in this many runs has membership changes.
-const ONE_OF: u32 = 4;
 /// Mixed into the seed, so that this module has its own stream of random numbers.
 const STREAM: u64 = 0x6d65_6d62_6572_7300;
 
@@ -104,12 +102,11 @@ fn host_of(i: usize, clients: u32) -> HostId {
     META + DATA + clients as usize + i
 }
 
-/// The membership changes for a seed; most seeds have none.
+/// The membership changes for a seed.
 pub fn plan(seed: u64, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
     let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
-    if dice.random_range(0..ONE_OF) != 0 {
-        return Vec::new();
-    }
+    // The plans of `BROKE_ONCE` begin with the second number of the stream.
+    dice.random_range(0..4_u32);
     let mut times: Vec<Duration> =
         (0..dice.random_range(1..=4)).map(|_| dice.random_range(from..to)).collect();
     times.sort_unstable();

@@ -34,12 +34,9 @@ pub fn node_of(host: HostId) -> NodeId {
     NodeId((host - META) as u64 + 101)
 }
 
-/// Plans the events for a seed; only every third seed has any. `rotten` is the data server on which bits
+/// Plans the events for a seed. `rotten` is the data server on which bits
 /// flip, if any.
 pub fn plan(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> Vec<(Duration, Event)> {
-    if !seed.is_multiple_of(3) {
-        return Vec::new();
-    }
     let mut dice = StdRng::seed_from_u64(seed ^ STREAM);
     let mut events = vec![(from, Event::Join(DATA)), (dice.random_range(from..to), Event::Join(DATA + 1))];
     let [drained, lost] = [(); 2].map(|()| dice.random_range(META..META + DATA));

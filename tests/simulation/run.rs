@@ -17,15 +17,17 @@ use pohmelfs_kit::judges::invariants::{
     Watch, map_names_the_voters, removed_serve_nobody, true_health, whole_namespace, whole_replicas,
     whole_roll,
 };
-use pohmelfs_kit::judges::{Clock, judge, keys, snapshots, tenants};
+use pohmelfs_kit::judges::{Clock, copies, judge, keys, objects, snapshots, tenants};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{Cluster, DATA, META, address_of, meta_addresses};
 use super::distant::DistantReader;
 use super::faults::{self, Disturbance, Fault, Timed};
+use super::features::Feature::{self, *};
+use super::features::Features;
 use super::host::Program;
-use super::owners::{self, Owners};
+use super::owners;
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{borrowers, disasters, lease_stories, members, moves, owner_outage, rewrites, rights};
@@ -48,32 +50,6 @@ const FAULTS_UNTIL: Duration = Duration::from_secs(12);
 /// which once broke a rule still produces the same faults.
 pub const FULL_FROM: u64 = 1 << 32;
 
-/// False for the seeds that found their bugs without unequal timers and silent borrowers: the first ten.
-fn has_all_faults(seed: u64) -> bool {
-    seed >= FULL_FROM && !super::BROKE_ONCE[..10].contains(&seed)
-}
-
-/// True for the runs whose clients are in write-back mode and run the workload of the module `owners`.
-fn has_owners(seed: u64) -> bool {
-    seed >= FULL_FROM && seed % 6 == 5
-}
-
-/// True for the runs whose clients report some of their reads to the metadata servers, as mounts do to update
-/// access times.
-fn has_access_times(seed: u64) -> bool {
-    seed >= FULL_FROM && seed % 5 < 2
-}
-
-/// True for the runs in which the election timers of the metadata servers differ.
-fn has_unequal_timers(seed: u64) -> bool {
-    has_all_faults(seed) && seed % 7 < 2
-}
-
-/// True for the runs in which all servers and clients have keys.
-pub fn has_keys(seed: u64) -> bool {
-    seed >= FULL_FROM && seed % 4 >= 2
-}
-
 /// The plan of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -81,10 +57,7 @@ pub struct Plan {
     pub clients: u32,
     pub calls: usize,
     pub disturbances: Vec<Disturbance>,
-    /// True if metadata servers may be added and removed.
-    pub has_newcomers: bool,
-    /// True if an older server keeps the cluster below the newest format level.
-    pub has_older_server: bool,
+    pub features: Features,
 }
 
 impl Plan {
@@ -94,30 +67,34 @@ impl Plan {
         let clients = dice.random_range(2..=5);
         let calls = dice.random_range(100..=700);
         let mut disturbances = faults::plan(&mut dice, clients, FAULTS_FROM, FAULTS_UNTIL);
-        let changes = members::plan(seed, clients, FAULTS_FROM, FAULTS_UNTIL);
-        let has_newcomers = !changes.is_empty();
-        disturbances.extend(changes);
-        if seed >= FULL_FROM {
-            disturbances.extend(faults::cut_clients(seed, clients, FAULTS_FROM, FAULTS_UNTIL));
-            disturbances.extend(faults::stop_clients(seed, clients, FAULTS_FROM, FAULTS_UNTIL));
-            disturbances.push(faults::fast_clocks(seed, META + DATA + clients as usize));
-            disturbances.extend(faults::forgetful_voter(seed, FAULTS_FROM, FAULTS_UNTIL));
-            disturbances.extend(faults::ambushes(seed, FAULTS_FROM, FAULTS_UNTIL));
-            let rot = faults::much_rot(seed, faults::rotten(&disturbances), FAULTS_FROM, FAULTS_UNTIL);
-            disturbances.extend(rot);
-            let rotten = faults::rotten(&disturbances);
-            let moves = moves::plan(seed, rotten, FAULTS_FROM, FAULTS_UNTIL).into_iter();
-            let moves: Disturbance =
-                moves.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect();
-            disturbances.extend((!moves.is_empty()).then_some(moves));
+        let features = Features::of(seed);
+        let (from, to) = (FAULTS_FROM, FAULTS_UNTIL);
+        if features.has(Newcomers) {
+            disturbances.extend(members::plan(seed, clients, from, to));
         }
-        disturbances.extend(has_owners(seed).then(|| owners::stop_one(seed, FAULTS_FROM, FAULTS_UNTIL)));
-        disturbances
-            .extend(has_all_faults(seed).then(|| faults::silent_borrower(seed, FAULTS_FROM, FAULTS_UNTIL)));
-        // A run with an older server must have no keys, moves, rewrites or owners: these features need a
-        // format level that the older server does not know. Seeds with `seed % 12 == 8` have none of them.
-        let has_older_server = seed >= FULL_FROM && seed % 12 == 8 && !has_newcomers;
-        Self { seed, clients, calls, disturbances, has_newcomers, has_older_server }
+        if seed >= FULL_FROM {
+            disturbances.extend(faults::cut_clients(seed, clients, from, to));
+            disturbances.extend(faults::stop_clients(seed, clients, from, to));
+            disturbances.push(faults::fast_clocks(seed, META + DATA + clients as usize));
+            disturbances.extend(faults::forgetful_voter(seed, from, to));
+        }
+        if features.has(Ambushes) {
+            disturbances.extend(faults::ambushes(seed, from, to));
+        }
+        if features.has(MuchRot) {
+            disturbances.push(faults::much_rot(seed, faults::rotten(&disturbances), from, to));
+        }
+        if features.has(Moves) {
+            let moves = moves::plan(seed, faults::rotten(&disturbances), from, to).into_iter();
+            disturbances.push(moves.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect());
+        }
+        disturbances.extend(features.has(Owners).then(|| owners::stop_one(seed, from, to)));
+        disturbances.extend(features.has(SilentBorrower).then(|| faults::silent_borrower(seed, from, to)));
+        Self { seed, clients, calls, disturbances, features }
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.features.has(feature)
     }
 }
 
@@ -151,11 +128,11 @@ pub struct Verdict {
 pub fn run(plan: &Plan) -> Verdict {
     super::seeded::hold(plan.seed);
     pohmelfs::runtime::simulated::simulate(plan.seed);
-    has_keys(plan.seed).then(keys::begin);
+    plan.has(Keys).then(keys::begin);
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
-    let has_rewrites = plan.seed >= FULL_FROM && plan.seed % 2 == 1;
+    let has_rewrites = plan.has(Rewrites);
     let mut running = Running {
-        cluster: Cluster::new(has_moves, has_rewrites, plan.has_older_server, has_unequal_timers(plan.seed)),
+        cluster: Cluster::new(has_moves, has_rewrites, plan.has(OlderServer), plan.has(UnequalTimers)),
         watch: Watch::default(),
         verdict: Verdict::default(),
         trace: DefaultHasher::new(),
@@ -165,11 +142,11 @@ pub fn run(plan: &Plan) -> Verdict {
     for host in 0..running.cluster.hosts.len() {
         running.cluster.start(host);
     }
-    let owners = Owners::default();
+    let owners = owners::Owners::default();
     for number in 0..plan.clients {
-        running.cluster.add(&format!("client-{number}"), client(number, plan.seed, &work, &owners));
+        running.cluster.add(&format!("client-{number}"), client(number, plan, &work, &owners));
     }
-    if plan.has_newcomers {
+    if plan.has(Newcomers) {
         for _ in 0..members::NEWCOMERS {
             running.cluster.newcomer();
         }
@@ -178,30 +155,24 @@ pub fn run(plan: &Plan) -> Verdict {
         let program = move || rewrites::change_policies(FAULTS_UNTIL);
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
     }
-    let of_bounds = running.start_rights(plan.seed);
-    let of_stories = running.start_lease_stories(plan);
-    let of_outage = running.start_outage(plan.seed);
-    let of_tenants = running.start_tenants(plan.seed);
-    let of_snapshots = running.start_snapshots(plan.seed);
+    let stories = running.start_stories(plan);
     let is_over = Arc::new(AtomicBool::new(false));
     let of_health = (plan.seed >= FULL_FROM).then(|| running.watch_health(is_over.clone()));
     running.strike_and_mend(plan, &work);
     if has_moves {
         running.end_moves();
     }
-    of_bounds.iter().for_each(|found| running.collect("confined client", found));
-    of_stories.iter().for_each(|found| running.collect("clients of the stories", found));
-    of_outage.iter().for_each(|found| running.collect("cut-off owner", found));
-    of_tenants.iter().for_each(|found| running.collect("tenants", found));
-    of_snapshots.iter().for_each(|found| running.collect("taker of snapshots", found));
+    stories.iter().for_each(|(name, found)| running.collect(name, found));
     is_over.store(true, Ordering::Relaxed);
     of_health.iter().for_each(|found| running.collect("judge of health", found));
-    running.judge_owners(plan.seed, owners);
+    if plan.has(Owners) {
+        running.ask("judge of the owners", move || owners.clone().judge());
+    }
     running.judge(&work);
-    if plan.has_newcomers {
+    if plan.has(Newcomers) {
         running.judge_removed();
         running.judge_clients();
-    } else if plan.seed >= FULL_FROM && !has_moves && !plan.has_older_server {
+    } else if plan.seed >= FULL_FROM && !has_moves && !plan.has(OlderServer) {
         running.verdict.broken.extend(disasters::strike(&mut running.cluster, plan.seed, has_rewrites).err());
     }
     running.end(&work)
@@ -214,18 +185,18 @@ fn work_of(plan: &Plan, cluster: &Cluster) -> Work {
     let work = Work::new(clock, meta_addresses(), ROOT_INODE, plan.clients, plan.calls, FAULTS_UNTIL);
     match plan.seed {
         ..FULL_FROM => work.with_first_calls(),
-        seed if has_access_times(seed) => work.with_access_times(),
+        _ if plan.has(AccessTimes) => work.with_access_times(),
         _ => work,
     }
 }
 
 /// The program of client `number`.
-fn client(number: u32, seed: u64, work: &Work, owners: &Owners) -> Program {
-    let shared = (work.clone(), owners.clone());
+fn client(number: u32, plan: &Plan, work: &Work, owners: &owners::Owners) -> Program {
+    let (shared, seed, has_owners) = ((work.clone(), owners.clone()), plan.seed, plan.has(Owners));
     Box::new(move |_disk| {
         let (work, owners) = shared.clone();
         Box::pin(async move {
-            if has_owners(seed) {
+            if has_owners {
                 // The history does not record the calls of owners, so the judges could not explain the
                 // results of recorded calls in the same run. Therefore the usual workload makes no calls.
                 work.stop();
@@ -354,33 +325,43 @@ impl Running {
         })
     }
 
-    /// If the run has keys, starts the programs of the module `rights`: an operator who replaces the signing
-    /// key, and a confined client.
+    /// Starts the programs that run beside the clients, and returns those that report broken rules.
     ///
-    /// The confined client makes changes that the history does not record, so the judges could not explain
-    /// the results of the usual workload. Therefore this client takes part only in runs with owners, where
-    /// that workload is off. In those runs the signing key is replaced only once, so that the client's tokens
-    /// stay valid.
-    fn start_rights(&mut self, seed: u64) -> Option<Found> {
-        if !has_keys(seed) {
-            return None;
+    /// Most of them make changes that the history does not record, so the judges could not explain the
+    /// results of the usual workload. Therefore they take part only in runs with owners, where that workload
+    /// is off.
+    fn start_stories(&mut self, plan: &Plan) -> Vec<(&'static str, Found)> {
+        let mut stories = Vec::new();
+        macro_rules! begin_if {
+            ($is_wanted:expr, $name:literal, $program:expr) => {
+                stories.extend($is_wanted.then(|| ($name, self.begin($name, $program))));
+            };
         }
-        let count = if has_owners(seed) { 1 } else { 5 };
-        let program = move || rights::replace_signing_keys(count, FAULTS_UNTIL);
-        self.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
-        has_owners(seed).then(|| self.begin("confined client", || rights::use_bounds(FAULTS_UNTIL)))
-    }
-
-    /// Starts the programs of the module `lease_stories`. Most stories create names that the history does not
-    /// record, so the judges could not explain the results of the usual workload. Therefore these stories are
-    /// played only in runs with owners, where that workload is off.
-    fn start_lease_stories(&mut self, plan: &Plan) -> Option<Found> {
-        if plan.has_older_server {
-            return Some(self.begin("stories", lease_stories::beside_older_server));
+        if plan.has(Keys) {
+            // Beside the confined client, the signing key is replaced only once, so that its tokens stay
+            // valid.
+            let count = if plan.has(Owners) { 1 } else { 5 };
+            let program = move || rights::replace_signing_keys(count, FAULTS_UNTIL);
+            self.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
         }
-        let seed = plan.seed;
-        let distant = has_owners(seed).then(|| DistantReader::start(&mut self.cluster))?;
-        Some(self.begin("stories", move || lease_stories::run(seed, FAULTS_UNTIL, distant.clone())))
+        begin_if!(plan.has(Keys) && plan.has(Owners), "confined client", || rights::use_bounds(FAULTS_UNTIL));
+        begin_if!(plan.has(OlderServer), "stories", lease_stories::beside_older_server);
+        if plan.has(Owners) {
+            let (seed, distant) = (plan.seed, DistantReader::start(&mut self.cluster));
+            begin_if!(true, "stories", move || lease_stories::run(seed, FAULTS_UNTIL, distant.clone()));
+            let (network, host) = (self.cluster.network.clone(), self.cluster.hosts.len());
+            begin_if!(true, "cut-off owner", move || owner_outage::run(network.clone(), host));
+        }
+        let (servers, span) = (meta_addresses, FAULTS_UNTIL);
+        begin_if!(plan.has(Quotas), "tenants", move || tenants::run(servers(), "/tenants".into(), span));
+        begin_if!(plan.has(Snapshots), "snapshots", move || snapshots::run(
+            servers(),
+            "/past/files".into(),
+            span
+        ));
+        begin_if!(plan.has(Objects), "gateways", move || objects::run(servers(), "/bucket".into(), span));
+        begin_if!(plan.has(Copies), "backup", move || copies::run(servers(), "/copies".into(), span));
+        stories
     }
 
     /// Waits for the end of all moves, and then switches off the removed data servers for good.
@@ -442,30 +423,6 @@ impl Running {
         }
         self.verdict.broken.extend(broken);
         self.verdict.broken.extend(self.cluster.roll.broken());
-    }
-
-    fn start_outage(&mut self, seed: u64) -> Option<Found> {
-        let (network, host) = (self.cluster.network.clone(), self.cluster.hosts.len());
-        has_owners(seed)
-            .then(|| self.begin("cut-off owner", move || owner_outage::run(network.clone(), host)))
-    }
-
-    /// A third of the runs with owners has a quota and a trash.
-    fn start_tenants(&mut self, seed: u64) -> Option<Found> {
-        let program = || tenants::run(meta_addresses(), "/tenants".into(), FAULTS_UNTIL);
-        (has_owners(seed) && seed % 18 == 5).then(|| self.begin("tenants", program))
-    }
-
-    /// Two thirds of the runs with owners have snapshots.
-    fn start_snapshots(&mut self, seed: u64) -> Option<Found> {
-        let program = || snapshots::run(meta_addresses(), "/past/files".into(), FAULTS_UNTIL);
-        (has_owners(seed) && seed % 18 != 17).then(|| self.begin("snapshots", program))
-    }
-
-    fn judge_owners(&mut self, seed: u64, owners: Owners) {
-        if has_owners(seed) {
-            self.ask("judge of the owners", move || owners.clone().judge());
-        }
     }
 
     /// Checks that the removed servers which still run refuse requests that only a member may answer.

@@ -47,7 +47,8 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     let before = PathBuf::from(std::env::var_os("POHMELFS_BEFORE").expect("POHMELFS_BEFORE=PATH"));
     // Snapshots are frequent, so that the old and the new program each install snapshots that the other has
     // made.
-    let mut cluster = Cluster::prepare(Shape { writes_back: false, ..Shape::keyless() }.with_snapshots(200, 50)).await;
+    let mut cluster =
+        Cluster::prepare(Shape { writes_back: false, ..Shape::keyless() }.with_snapshots(200, 50)).await;
     for node in &mut cluster.nodes {
         node.program = Some(before.clone());
     }
@@ -105,7 +106,8 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
 #[ignore = "needs an older program: POHMELFS_BEFORE=PATH"]
 async fn a_dump_of_an_earlier_release_is_restored_and_gets_snapshots() {
     let before = PathBuf::from(std::env::var_os("POHMELFS_BEFORE").expect("POHMELFS_BEFORE=PATH"));
-    let mut cluster = Cluster::prepare(Shape { meta: 1, data: 1, writes_back: false, ..Shape::keyless() }).await;
+    let mut cluster =
+        Cluster::prepare(Shape { meta: 1, data: 1, writes_back: false, ..Shape::keyless() }).await;
     cluster.nodes[0].program = Some(before.clone());
     cluster.start_all();
     cluster.ready().await;

@@ -8,6 +8,7 @@
 
 pub mod content;
 pub mod contents;
+pub mod copies;
 pub mod explanation;
 pub mod files;
 pub mod footprint;
@@ -17,6 +18,7 @@ pub mod invariants;
 pub mod keys;
 pub mod linearizability;
 pub mod model;
+pub mod objects;
 pub mod overwrites;
 pub mod records;
 pub mod snapshots;

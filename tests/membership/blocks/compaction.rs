@@ -17,8 +17,7 @@ use super::{run, work};
 /// Reads a file with `program` and compares it.
 fn read(cluster: &Cluster, program: &Path, path: &str, bytes: &[u8]) {
     let mut cat = Command::new(program);
-    let read =
-        cat.envs(cluster.variables()).args(["fs", "cat", path]).output().unwrap();
+    let read = cat.envs(cluster.variables()).args(["fs", "cat", path]).output().unwrap();
     assert!(read.stdout == bytes, "{path} differs: {}", String::from_utf8_lossy(&read.stderr));
 }
 

@@ -15,7 +15,8 @@ fn upgrade(cluster: &mut Cluster, index: usize) {
 #[ignore = "needs an older program: POHMELFS_BEFORE=PATH"]
 async fn a_drain_completes_only_after_the_last_data_server_is_upgraded() {
     let before = PathBuf::from(std::env::var_os("POHMELFS_BEFORE").expect("POHMELFS_BEFORE=PATH"));
-    let mut cluster = Cluster::prepare(Shape { meta: 1, data: 3, writes_back: false, ..Shape::keyless() }).await;
+    let mut cluster =
+        Cluster::prepare(Shape { meta: 1, data: 3, writes_back: false, ..Shape::keyless() }).await;
     cluster.nodes.iter_mut().for_each(|node| node.program = Some(before.clone()));
     cluster.start_all();
     cluster.ready().await;

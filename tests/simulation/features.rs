@@ -1,0 +1,130 @@
+//! What a run has besides its faults at random times. Each feature is drawn by itself, so that any two of
+//! them meet, unless they exclude each other.
+
+use std::collections::BTreeSet;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::faults::Fault;
+use super::moves;
+use super::run::{FULL_FROM, Plan};
+
+/// Mixed into the seed, so that this module has its own stream of random numbers.
+const STREAM: u64 = 0x6665_6174_7572_6573;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feature {
+    /// A server of an older program keeps the cluster below the newest format level.
+    OlderServer,
+    /// Metadata servers are added and removed (`members`).
+    Newcomers,
+    /// All servers and clients have keys.
+    Keys,
+    /// Clients write back, and run the workload of `owners` in place of the recorded one.
+    Owners,
+    /// Clients report some of their reads, as mounts do to update access times.
+    AccessTimes,
+    /// The election timers of the metadata servers differ.
+    UnequalTimers,
+    /// Files are compacted and converted while clients write them (`rewrites`).
+    Rewrites,
+    /// Data servers join, are drained and are lost (`moves`).
+    Moves,
+    /// Faults strike just as a server wins an election.
+    Ambushes,
+    /// Bits flip in many blocks.
+    MuchRot,
+    /// A follower falls silent while it gives leases.
+    SilentBorrower,
+    /// A quota and a trash (`judges::tenants`).
+    Quotas,
+    /// Snapshots of files with unpublished writes (`judges::snapshots`).
+    Snapshots,
+    /// Conditional puts and removals of objects (`judges::objects`).
+    Objects,
+    /// Files of several users are sent, received and rolled back (`judges::copies`).
+    Copies,
+}
+
+use Feature::*;
+
+/// Each feature with its chance, in the order of the draw.
+const CHANCES: &[(Feature, f64)] = &[
+    (OlderServer, 0.06),
+    (Newcomers, 0.25),
+    (Keys, 0.5),
+    (Owners, 0.4),
+    (AccessTimes, 0.4),
+    (UnequalTimers, 0.3),
+    (Rewrites, 0.5),
+    (Moves, 0.35),
+    (Ambushes, 0.125),
+    (MuchRot, 0.125),
+    (SilentBorrower, 0.8),
+    (Quotas, 0.5),
+    (Snapshots, 0.5),
+    (Objects, 0.5),
+    (Copies, 0.5),
+];
+
+/// These make names that the history does not record, so the judges could not explain the recorded workload
+/// beside them. They need [`Owners`].
+const UNRECORDED: [Feature; 4] = [Quotas, Snapshots, Objects, Copies];
+/// These need a format level that the older server does not know.
+const NEWER: [Feature; 5] = [Newcomers, Keys, Owners, Rewrites, Moves];
+
+#[derive(Clone, Debug, Default)]
+pub struct Features(BTreeSet<Feature>);
+
+impl Features {
+    pub fn of(seed: u64) -> Self {
+        if let Some((_, features)) = super::BROKE_ONCE.iter().find(|(broke, _)| *broke == seed) {
+            return Self(features.iter().copied().collect());
+        }
+        let (mut dice, mut drawn) = (StdRng::seed_from_u64(seed ^ STREAM), Self::default());
+        for &(feature, chance) in CHANCES {
+            let fits = (seed >= FULL_FROM || feature == Newcomers)
+                && !(drawn.has(OlderServer) && NEWER.contains(&feature))
+                && (drawn.has(Owners) || !UNRECORDED.contains(&feature));
+            if dice.random_bool(chance) && fits {
+                drawn.0.insert(feature);
+            }
+        }
+        drawn
+    }
+
+    pub fn has(&self, feature: Feature) -> bool {
+        self.0.contains(&feature)
+    }
+}
+
+/// The names of the features of a plan, and of the kinds of its faults.
+fn traits(plan: &Plan) -> BTreeSet<String> {
+    let kinds = plan.disturbances.iter().flatten().map(|timed| match &timed.fault {
+        Fault::Moves(moves::Event::Order(order)) => ("Moves:", format!("{order:?}")),
+        Fault::Moves(event) => ("Moves:", format!("{event:?}")),
+        Fault::Members(_) => ("", format!("{Newcomers:?}")),
+        fault => ("", format!("{fault:?}")),
+    });
+    let kinds = kinds.map(|(family, text)| format!("{family}{}", text.split(['(', ' ']).next().unwrap()));
+    plan.features.0.iter().map(|feature| format!("{feature:?}")).chain(kinds).collect()
+}
+
+#[test]
+fn any_two_features_or_faults_meet_unless_an_older_server_lacks_one() {
+    let plans: Vec<_> = (FULL_FROM..FULL_FROM + 2000).map(|seed| traits(&Plan::of(seed))).collect();
+    let all: BTreeSet<&String> = plans.iter().flatten().collect();
+    assert!(CHANCES.iter().all(|(feature, _)| all.contains(&format!("{feature:?}"))), "{all:?}");
+    assert!(all.iter().any(|name| *name == "Moves:Drain") && all.iter().any(|name| *name == "Moves:Lose"));
+    let is_newer =
+        |name: &str| NEWER.iter().chain(&UNRECORDED).any(|newer| name.starts_with(&format!("{newer:?}")));
+    for one in &all {
+        let met: BTreeSet<&String> = plans.iter().filter(|plan| plan.contains(*one)).flatten().collect();
+        for other in &all {
+            let is_excluded =
+                [(one, other), (other, one)].iter().any(|(a, b)| **a == "OlderServer" && is_newer(b));
+            assert_eq!(met.contains(other), !is_excluded, "{one} with {other}");
+        }
+    }
+}
