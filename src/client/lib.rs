@@ -37,7 +37,6 @@ mod names;
 mod options;
 mod prefetch;
 mod reservations;
-mod updates;
 mod workers;
 
 #[doc(hidden)]

@@ -21,11 +21,11 @@ use super::blocks::abandoned;
 use super::calls::rights;
 use super::coherence::delegations::sender;
 use super::coherence::leases;
+use super::coherence::updates::ticket::Ticket;
 use super::connection::Connection;
 use super::connection::metadata::retry::Patience;
 use super::connection::metadata::session::Session;
 use super::core::{Core, recalls};
-use super::updates::ticket::Ticket;
 
 /// Number of keep-alives per ttl of a session. One is not enough: an election may take a second or two, and
 /// several keep-alives may be lost.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::jobs::rewrite;
+use super::jobs::schedules;
 use super::jobs::upkeep::{Patience, Upkeep};
 use super::leader::{Leader, NodeTimes};
 use super::notes;
@@ -109,7 +110,7 @@ async fn lead(
     };
     // If a step of the upkeep is dropped here, the next leader decides that step again.
     tokio::select! {
-        _ = Box::pin(super::jobs::schedules::run(service)) => {}
+        _ = Box::pin(schedules::run(schedules::Parts { reader: &service.reader, proposer: &service.proposer, claims: &service.claims })) => {}
         () = tick_through(term, service, config, &leader, failures, stop) => {}
         () = service.keeper.run() => {}
         ((), (), ()) = futures::future::join3(upkeep.run(), service.retention.run(), raising) => {}

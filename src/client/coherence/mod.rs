@@ -2,8 +2,10 @@
 //! part.
 //!
 //! `leases` cover records that many clients read. `claims` cover files with unpublished writes. `delegations`
-//! cover inodes that this client changes without asking.
+//! cover inodes that this client changes without asking. `updates` sends changes, and keeps the leased
+//! records in step.
 
 pub(crate) mod claims;
 pub(crate) mod delegations;
 pub(crate) mod leases;
+pub(crate) mod updates;

@@ -24,13 +24,13 @@ use super::coherence::claims::Claims;
 use super::coherence::delegations::Ownership;
 use super::coherence::delegations::sender::Sender;
 use super::coherence::leases::KeptRecords;
+use super::coherence::updates::Updates;
+use super::coherence::updates::ticket::Ticket;
 use super::connection::Connection;
 use super::connection::metadata::servers::MetaServers;
 use super::error::ClientError;
 use super::options::ClientOptions;
 use super::reservations::Loans;
-use super::updates::Updates;
-use super::updates::ticket::Ticket;
 use crate::runtime::{Handle, Instant};
 use crate::types::{InodeId, Policy};
 

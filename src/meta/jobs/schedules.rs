@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use chrono::DateTime;
 
+use crate::coherence::claims::Claims;
 use crate::namespace::{self, Op, snapshots};
+use crate::reads::reader::StateReader;
 use crate::runtime::{self, Failures};
-use crate::service::Service;
 use crate::types::snapshots::{Flush, NewSnapshot, Period, SnapshotStep};
 use crate::types::{Level, Timestamp};
+use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 
 /// Time between two looks for work.
@@ -22,9 +24,17 @@ const REST: u32 = 3;
 /// after a refusal, and publishes bytes that are 5 s old.
 const UNCLAIMED_MAX: Duration = Duration::from_secs(12);
 
+/// The parts of the server that this work needs.
+#[derive(Clone, Copy)]
+pub(crate) struct Parts<'a> {
+    pub(crate) reader: &'a StateReader,
+    pub(crate) proposer: &'a Proposer,
+    pub(crate) claims: &'a Claims,
+}
+
 /// Never returns. A step that is dropped is decided again by the next leader.
-pub(crate) async fn run(service: &Service) {
-    futures::future::join(repeat(|| take_due(service)), repeat(|| do_chores(service))).await;
+pub(crate) async fn run(parts: Parts<'_>) {
+    futures::future::join(repeat(|| take_due(parts)), repeat(|| do_chores(parts))).await;
 }
 
 async fn repeat<F: Future<Output = Result<(), RpcError>>>(work: impl Fn() -> F) {
@@ -43,16 +53,16 @@ async fn repeat<F: Future<Output = Result<(), RpcError>>>(work: impl Fn() -> F) 
     }
 }
 
-async fn commit(service: &Service, step: SnapshotStep) -> Result<(), RpcError> {
-    let outcome = service.proposer.submit(Op::Snapshots(step)).await?;
+async fn commit(parts: Parts<'_>, step: SnapshotStep) -> Result<(), RpcError> {
+    let outcome = parts.proposer.submit(Op::Snapshots(step)).await?;
     outcome.map(drop).map_err(|error| RpcError::Refused { reason: error.to_string() })
 }
 
 /// At level 2, mounts write without claims, so the leader cannot ask for their buffered bytes. Snapshots wait
 /// for the crawl of names, and the crawl waits here until the mounts have published those bytes.
-async fn outwait_unclaimed_writes(service: &Service) -> Result<(), RpcError> {
+async fn outwait_unclaimed_writes(parts: Parts<'_>) -> Result<(), RpcError> {
     let mut rest = Duration::ZERO;
-    while service.reader.read(|view, _| namespace::level(view))?.0 == Level::PACKED {
+    while parts.reader.read(|view, _| namespace::level(view))?.0 == Level::PACKED {
         rest = UNCLAIMED_MAX;
         runtime::sleep(PAUSE).await;
     }
@@ -60,19 +70,19 @@ async fn outwait_unclaimed_writes(service: &Service) -> Result<(), RpcError> {
     Ok(())
 }
 
-async fn do_chores(service: &Service) -> Result<(), RpcError> {
-    outwait_unclaimed_writes(service).await?;
-    while let Some(step) = service.reader.read(|view, _| snapshots::chore(view))? {
+async fn do_chores(parts: Parts<'_>) -> Result<(), RpcError> {
+    outwait_unclaimed_writes(parts).await?;
+    while let Some(step) = parts.reader.read(|view, _| snapshots::chore(view))? {
         let began = runtime::now();
-        commit(service, step).await?;
+        commit(parts, step).await?;
         runtime::sleep(PAUSE.min(began.elapsed() * REST)).await;
     }
     Ok(())
 }
 
-async fn take_due(service: &Service) -> Result<(), RpcError> {
+async fn take_due(parts: Parts<'_>) -> Result<(), RpcError> {
     let (now, mut wanted) = (runtime::wall_clock(), Vec::new());
-    for schedule in service.reader.read(|view, _| snapshots::schedules(view))? {
+    for schedule in parts.reader.read(|view, _| snapshots::schedules(view))? {
         let due = schedule.periods.iter().filter(|(period, due)| is_due(*period, *due, now));
         wanted.extend(due.map(|(period, due)| (schedule.dir, *period, *due)));
     }
@@ -81,7 +91,7 @@ async fn take_due(service: &Service) -> Result<(), RpcError> {
     }
     let mut flush = Flush { round: runtime::random_u64(), ..Flush::default() };
     while !flush.is_over() {
-        flush = service.claims.flush(flush).await?;
+        flush = parts.claims.flush(flush).await?;
     }
     for (dir, period, due) in wanted {
         let name =
@@ -95,7 +105,7 @@ async fn take_due(service: &Service) -> Result<(), RpcError> {
         });
         let len = i64::from(period.secs.max(1));
         let next = Timestamp::from_parts((now.secs().div_euclid(len) + 1) * len, 0);
-        commit(service, SnapshotStep::Take { new, period_secs: period.secs, due, next }).await?;
+        commit(parts, SnapshotStep::Take { new, period_secs: period.secs, due, next }).await?;
     }
     Ok(())
 }

@@ -16,7 +16,6 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::batch_timing::{ENTRY_OPS_MAX, Next, Pace};
 use super::prepare::Prepare;
-use crate::coherence::leases::Turn;
 use crate::namespace::{self, Command, Op, Reply, View};
 use crate::raft::{Consensus, ConsensusError};
 use crate::runtime::{self, Instant, Tasks};
@@ -41,7 +40,7 @@ struct Waiter {
     reply: oneshot::Sender<Result<Reply, RpcError>>,
     /// Keeps other clients from getting leases on what the operation touches. It is released when the outcome
     /// is known, even if the caller has gone away.
-    turn: Option<Turn>,
+    turn: Option<Box<dyn Send>>,
 }
 
 impl Waiter {
@@ -99,11 +98,16 @@ impl Proposer {
     /// This server does not lead (any more), or too much is queued. The error says whether the operation may
     /// have been applied.
     pub async fn submit(&self, op: Op) -> Result<Reply, RpcError> {
-        self.submit_in_turn(op, None).await
+        self.submit_in_turn(op, None::<()>).await
     }
 
     /// As [`Proposer::submit`], and keeps `turn` until the outcome of `op` is known.
-    pub(crate) async fn submit_in_turn(&self, op: Op, turn: Option<Turn>) -> Result<Reply, RpcError> {
+    pub(crate) async fn submit_in_turn(
+        &self,
+        op: Op,
+        turn: Option<impl Send + 'static>,
+    ) -> Result<Reply, RpcError> {
+        let turn = turn.map(|turn| Box::new(turn) as Box<dyn Send>);
         self.state.read(|view| check_level(view, &op))?;
         let (reply, answered) = oneshot::channel();
         self.queue.try_send(Item { op, waiter: Waiter { reply, turn } }).map_err(|e| match e {

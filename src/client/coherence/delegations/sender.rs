@@ -21,6 +21,7 @@ use super::{Ownership, State};
 use crate::ClientError;
 use crate::blocks::transfers::Transfers;
 use crate::blocks::upload::BlockIds;
+use crate::coherence::updates::Updates;
 use crate::connection::metadata::retry::Patience;
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, unexpected};
@@ -29,7 +30,6 @@ use crate::types::{
     BlockRef, Claim, Cred, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
     UpdateReply, codec,
 };
-use crate::updates::Updates;
 use crate::wire::Applied;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::owners::{OwnerReply, OwnerRequest};

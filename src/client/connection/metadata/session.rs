@@ -449,8 +449,8 @@ impl Drop for Making {
 mod tests {
     use super::super::retry::Watch;
     use super::*;
+    use crate::coherence::updates::ticket::Ticket;
     use crate::types::{Cred, SetAttr, SetAttrs, Update};
-    use crate::updates::ticket::Ticket;
     use std::future::Future;
     use std::pin::pin;
     use std::task::{Context, Poll, Waker};

@@ -26,6 +26,7 @@ use super::Ownership;
 use super::log::BATCH_LEN_MAX;
 use crate::ClientError;
 use crate::blocks::transfers::Transfers;
+use crate::coherence::updates::Updates;
 use crate::connection::Connection;
 use crate::connection::metadata::majority_read::Answer;
 use crate::connection::metadata::session::Session;
@@ -34,7 +35,6 @@ use crate::runtime::{self, Failures, Instant};
 use crate::types::{
     Attr, Cred, Expected, FsError, InodeId, Query, QueryReply, Resend, Resent, Update, UpdateReply, codec,
 };
-use crate::updates::Updates;
 use crate::wire::Applied;
 
 /// Pause after a round that the cluster has not answered.

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::coherence::leases::KeptRecords;
-use super::connection::metadata::retry::{Patience, Watch};
-use super::connection::metadata::session::Session;
-use super::connection::{Connection, put_off, unexpected};
-use super::error::ClientError;
-use super::updates::ticket::Ticket;
+use self::ticket::Ticket;
+use crate::coherence::leases::KeptRecords;
+use crate::connection::metadata::retry::{Patience, Watch};
+use crate::connection::metadata::session::Session;
+use crate::connection::{Connection, put_off, unexpected};
+use crate::error::ClientError;
 use crate::runtime::{self, Instant};
 use crate::types::{Cred, FsError, Update, UpdateReply};
 use crate::wire::message::MetaReply;
@@ -31,11 +31,11 @@ const NO_ROOM_PAUSE: Duration = Duration::from_millis(20);
 const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
 
 /// The way of a client's updates to the cluster.
-pub(super) struct Updates {
-    pub(super) connection: Arc<Connection>,
-    pub(super) records: Arc<KeptRecords>,
+pub(crate) struct Updates {
+    pub(crate) connection: Arc<Connection>,
+    pub(crate) records: Arc<KeptRecords>,
     /// Takes the tickets of dropped calls to the settling worker.
-    pub(super) settle: mpsc::UnboundedSender<Ticket>,
+    pub(crate) settle: mpsc::UnboundedSender<Ticket>,
 }
 
 impl Updates {
@@ -43,7 +43,7 @@ impl Updates {
     ///
     /// # Errors
     /// When the namespace refuses the update; when the session is gone; when `deadline` has passed.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         session: &Arc<Session>,
         cred: &Cred,
@@ -63,7 +63,7 @@ impl Updates {
     }
 
     /// As [`Updates::send`], without a deadline: returns only with an answer, or when the session is gone.
-    pub(super) async fn send_for_sure(
+    pub(crate) async fn send_for_sure(
         &self,
         session: &Arc<Session>,
         cred: &Cred,
@@ -94,7 +94,7 @@ impl Updates {
     ///
     /// # Errors
     /// As [`Updates::send`].
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &self,
         ticket: &mut Ticket,
         deadline: Instant,
