@@ -14,6 +14,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
 use super::identity::Identity;
 use super::leader::NodeTimes;
 use super::leading::LeaderConfig;
@@ -88,13 +90,23 @@ impl MetaServer {
             );
         }
         let tasks = Tasks::new();
-        match Box::pin(Self::start_in(disk, config, key, &tasks)).await {
+        match Self::start_boxed(disk, config, key, &tasks).await {
             Ok(server) => Ok(server),
             Err(e) => {
                 tasks.stop().await;
                 Err(e)
             }
         }
+    }
+
+    /// An `async fn` is compiled anew in each crate that awaits it, with all that it calls. This one is not.
+    fn start_boxed(
+        disk: Arc<dyn Disk>,
+        config: MetaConfig,
+        key: Option<Key>,
+        tasks: &Tasks,
+    ) -> BoxFuture<'_, Result<Self, StoreError>> {
+        Box::pin(Self::start_in(disk, config, key, tasks))
     }
 
     async fn start_in(

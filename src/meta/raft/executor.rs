@@ -38,7 +38,8 @@ impl AsyncRuntime for Executor {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        // Boxed for the same reason as in `runtime::spawn`.
+        TokioRuntime::spawn(Box::pin(future) as std::pin::Pin<Box<dyn Future<Output = T::Output> + Send>>)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -3,6 +3,9 @@
 //! Each part of a server owns one [`Tasks`]; the owner of a single task holds a [`Task`].
 //! Holds: a panic is logged with the name of its task and ends only that task; after [`Tasks::stop`] no task
 //! of the group runs any more.
+//!
+//! Work is boxed before tokio gets it. Otherwise the compiler would copy all of tokio's code for tasks at
+//! each place that spawns one.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -14,6 +17,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio_util::sync::CancellationToken;
@@ -84,6 +88,10 @@ impl Tasks {
     /// Starts a task of this group. The task should end soon after [`Tasks::stopping`] signals the stop. If
     /// the group has stopped already, `future` is dropped and never runs.
     pub fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(name, Box::pin(future));
+    }
+
+    fn spawn_boxed(&self, name: &'static str, future: BoxFuture<'static, ()>) {
         if self.group.tracker.is_closed() && self.group.stop.is_cancelled() {
             logs::debug!(task = name, "task not started: its group has stopped");
             return;
@@ -162,7 +170,7 @@ pub fn spawn<T: Send + 'static>(
     name: &'static str,
     future: impl Future<Output = T> + Send + 'static,
 ) -> Task<T> {
-    Task { handle: tokio::spawn(guarded(name, future)), detached: false }
+    Task { handle: tokio::spawn(guarded(name, Box::pin(future))), detached: false }
 }
 
 impl<T> Task<T> {
@@ -213,12 +221,12 @@ pub async fn blocking<T: Send + 'static>(name: &'static str, f: impl FnOnce() ->
         super::sleep(BLOCKING_TIME * u32::try_from(super::random_below(8)).unwrap_or(0)).await;
         return f();
     }
-    let job = move || {
+    let job: Box<dyn FnOnce() -> T + Send> = Box::new(move || {
         let value = f();
         #[cfg(feature = "server")]
         super::trim_heap();
         value
-    };
+    });
     match tokio::task::spawn_blocking(job).await {
         Ok(value) => value,
         Err(e) => match e.try_into_panic() {
@@ -237,7 +245,7 @@ pub async fn yield_now() {
     tokio::task::yield_now().await;
 }
 
-async fn guarded<T>(name: &'static str, future: impl Future<Output = T>) -> Option<T> {
+async fn guarded<T>(name: &'static str, future: BoxFuture<'static, T>) -> Option<T> {
     // Unwind safety: the future's own data is dropped with it. Shared data is behind locks, which are never
     // held over an await, so no half-done change is left there.
     match AssertUnwindSafe(future).catch_unwind().await {
