@@ -9,7 +9,7 @@ if [ "${1:-}" = --help ] || [ "${1:-}" = -h ]; then
 usage: scripts/check.sh [--no-tests]
 
 Stops at the first rule that is broken, and changes no source file. --no-tests skips the rules that are
-written as tests. scripts/test uses that option, because it runs those tests with all the others.
+written as tests. scripts/test --all uses that option, because it runs those tests with all the others.
 TEXT
     exit 0
 fi

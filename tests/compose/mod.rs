@@ -280,7 +280,7 @@ fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
     let compose = match compose_command() {
         Ok(compose) => compose,
         Err(why) => {
-            eprintln!("skipped: {why}");
+            pohmelfs_kit::skip(why);
             return;
         }
     };

@@ -48,7 +48,7 @@ impl Fixture {
 fn can_mount() -> bool {
     let can = Path::new("/dev/fuse").exists() && rustix::process::geteuid().is_root();
     if !can {
-        eprintln!("skipped: needs /dev/fuse and root");
+        pohmelfs_kit::skip("needs /dev/fuse and root");
     }
     can
 }

@@ -30,6 +30,15 @@ pub use cluster::{Cluster, Shape};
 pub use load::{Load, content_of};
 pub use wait::{LONG, until};
 
+/// Says that a test, or a part of it, is left out because this machine lacks something.
+///
+/// # Panics
+/// If `POHMELFS_SKIP_NOTHING` is set, as under `scripts/test --all`.
+pub fn skip(why: impl std::fmt::Display) {
+    assert!(std::env::var_os("POHMELFS_SKIP_NOTHING").is_none(), "this test cannot run: {why}");
+    eprintln!("skipped: {why}");
+}
+
 /// How many rounds a test should run: `POHMELFS_ROUNDS` if it is set. The default is `short`, so that a
 /// normal run is brief.
 pub fn rounds(short: usize) -> usize {

@@ -15,7 +15,7 @@ pub fn possible() -> bool {
     let root = rustix::process::geteuid().is_root();
     let device = Path::new("/dev/fuse").exists();
     if !root || !device {
-        eprintln!("skipped: mounting needs root ({root}) and /dev/fuse ({device})");
+        crate::skip(format!("mounting needs root ({root}) and /dev/fuse ({device})"));
     }
     root && device
 }

@@ -11,7 +11,7 @@ pub struct SmallDisk(TempDir);
 impl SmallDisk {
     pub fn mount(mib: usize) -> Option<Self> {
         if !rustix::process::geteuid().is_root() {
-            eprintln!("skipped: a small disk is mounted, which needs root");
+            crate::skip("a small disk is mounted, which needs root");
             return None;
         }
         let dir = TempDir::new().unwrap();

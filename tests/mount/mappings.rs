@@ -249,7 +249,7 @@ async fn bytes_being_written_are_not_a_hole() {
         if tar.status.success() {
             assert!(tar.stdout == [7; 100_000], "{} bytes", tar.stdout.len());
         } else {
-            eprintln!("skipped: no GNU tar here");
+            pohmelfs_kit::skip("no GNU tar here");
         }
     })
     .await;

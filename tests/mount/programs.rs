@@ -35,7 +35,7 @@ fn is_there(program: &str, argument: &str) -> bool {
     let done = Command::new(program).arg(argument).stdout(Stdio::null()).stderr(Stdio::null()).status();
     let there = done.is_ok_and(|status| status.success());
     if !there {
-        eprintln!("skipped: no {program} here");
+        pohmelfs_kit::skip(format!("no {program} here"));
     }
     there
 }
@@ -223,7 +223,7 @@ async fn programs_do_not_notice_that_servers_die() {
     if sqlite(Path::new(""), "").is_some() {
         jobs.push(("sqlite", databases));
     } else {
-        eprintln!("skipped: neither sqlite3 nor python3 with its module sqlite3 is here");
+        pohmelfs_kit::skip("neither sqlite3 nor python3 with its module sqlite3 is here");
     }
     if cargo().arg("--version").output().is_ok_and(|out| out.status.success()) {
         jobs.push(("cargo", build));

@@ -16,7 +16,7 @@ async fn boto3_and_a_mount_share_the_files_through_three_gateways() {
             .is_ok_and(|status| status.success())
     };
     if !python(&["-c", "import boto3"]) {
-        return eprintln!("skipped: `scripts/setup --test` installs boto3");
+        return pohmelfs_kit::skip("`scripts/setup --test` installs boto3");
     }
     let _turn = Turn::take().await;
     assert!(python(&["-B", "-m", "unittest", "--verbose"]));

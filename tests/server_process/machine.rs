@@ -209,7 +209,7 @@ async fn clients_that_wait_for_the_first_start_are_served() {
 #[test]
 fn a_mount_names_the_data_server_that_it_cannot_reach() {
     if !rustix::process::geteuid().is_root() || !Path::new("/dev/fuse").exists() {
-        return eprintln!("skipped: it needs root and /dev/fuse");
+        return pohmelfs_kit::skip("it needs root and /dev/fuse");
     }
     let folder = Folder::new();
     let port = folder.init_one();
@@ -366,7 +366,10 @@ fn the_package_is_installed_upgraded_removed_and_purged_and_the_files_stay() {
     const SKIPPED: i32 = 77;
     let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/package/run.sh"));
     let status = script.env("POHMELFS_BIN", pohmelfs_kit::node::program_path()).status().unwrap();
-    assert!(matches!(status.code(), Some(0 | SKIPPED)), "{status}");
+    if status.code() == Some(SKIPPED) {
+        return pohmelfs_kit::skip("the machines of the test cannot be made here");
+    }
+    assert!(status.success(), "{status}");
 }
 
 #[test]

@@ -19,7 +19,7 @@ fn list() -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn owners_and_attributes_are_kept_or_named() {
     if !is_root() {
-        return println!("skipped: needs root");
+        return pohmelfs_kit::skip("needs root");
     }
     let sides = Sides::start().await;
     sides.run("mkdir tree; touch tree/{listed,group,program}; chown -R 4321:9 tree; chmod 640 tree/group");

@@ -70,7 +70,7 @@ async fn a_user_gets_the_trees_that_rsync_makes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn root_gets_the_trees_that_rsync_makes() {
     if !is_root() {
-        return println!("skipped: needs root");
+        return pohmelfs_kit::skip("needs root");
     }
     let (sides, mut dice) = (Sides::start().await, StdRng::seed_from_u64(seed()));
     (0..rounds(8)).for_each(|_| sides.run(&round(&mut dice, "--preserve")));
