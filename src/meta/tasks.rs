@@ -60,6 +60,7 @@ pub(super) fn start_tasks(
         reader: service.reader.clone(),
         data_servers: service.data_servers.clone(),
         desk: service.desk(),
+        exposed: service.exposed.clone(),
     };
     tasks.spawn(
         "offer-rewrites",

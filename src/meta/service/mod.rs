@@ -101,6 +101,7 @@ pub struct Service {
     post: Arc<Mutex<Post>>,
     counts: Arc<Counts>,
     status: RwLock<Option<Arc<MetaStatusSource>>>,
+    pub(super) exposed: Arc<super::jobs::rewrite::Exposed>,
 }
 
 /// Bounds that the configuration sets.
@@ -180,6 +181,7 @@ impl Service {
             upkeep: Arc::default(),
             post: Arc::default(),
             counts: Arc::default(),
+            exposed: Arc::default(),
             status: RwLock::new(None),
         }
     }
@@ -203,6 +205,7 @@ impl Service {
             pulses: self.pulses.clone(),
             data_servers: self.data_servers.clone(),
             counts: self.counts.clone(),
+            exposed: self.exposed.clone(),
             leader: self.leader.subscribe(),
             upkeep: self.upkeep.clone(),
         }

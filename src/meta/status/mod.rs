@@ -294,6 +294,7 @@ impl MetaStatusSource {
                 .consensus
                 .troubles()
                 .into_iter()
+                .chain(parts.exposed.trouble())
                 .map(|t| TroubleStatus::new(parts.node, t))
                 .collect(),
             address: self.address.clone(),

@@ -37,6 +37,7 @@ pub(crate) struct Observed {
     pub leader: watch::Receiver<Option<Arc<Leader>>>,
     /// The upkeep, while this server leads.
     pub upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
+    pub exposed: Arc<crate::jobs::rewrite::Exposed>,
 }
 
 /// Requests answered since the start.

@@ -159,12 +159,13 @@ impl FileScan {
         }
         let rewrite = choose(private, &target).map(|(reason, chosen)| {
             let (mut len, mut parts) = (0, Vec::new());
+            let adds_safety = chosen.iter().any(|extent| target.exposes(extent));
             for extent in chosen {
                 let block_offset = len;
                 len += short_len(&extent);
                 parts.push(Part { inode, extent, block_offset, clone_count });
             }
-            Rewrite { reason, class: target.class, len, parts, shared: None }
+            Rewrite { reason, class: target.class, len, parts, shared: None, adds_safety }
         });
         Ok(Some(Window { rewrite, shared }))
     }

@@ -32,6 +32,9 @@ pub struct Rewrite {
     pub parts: Vec<Part>,
     /// If the bytes come from a shared block: the id of that block, and the number of references to it.
     pub(super) shared: Option<(BlockId, u64)>,
+    /// Until it is done, some bytes are less safe than their policy says.
+    #[doc(hidden)]
+    pub adds_safety: bool,
 }
 
 impl Rewrite {

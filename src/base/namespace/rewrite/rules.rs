@@ -77,6 +77,13 @@ impl Target {
         )
     }
 
+    /// True if the bytes of `extent` would not survive as many lost servers as this target asks for.
+    pub(super) fn exposes(&self, extent: &Extent) -> bool {
+        let losses = |class| losses_max(class, self.cluster);
+        block_of(extent)
+            .is_some_and(|block| losses(block.group.class()) < losses(self.class).min(losses(self.also)))
+    }
+
     /// The reason to rewrite a block of which `live` bytes are in use. The length of the block is not checked
     /// here.
     pub(super) fn flaw(&self, block: &BlockRef, live: u64) -> Option<Reason> {

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::plan::{Part, Rewrite, short_len};
-use super::rules::{Target, block_of};
+use super::rules::{Reason, Target, block_of};
 use crate::types::{BlockId, Extent, ExtentSource, InodeId};
 
 /// A reference to a shared block.
@@ -21,6 +21,15 @@ pub struct SharedUse {
     pub(super) target: Target,
     /// True if the block would be rewritten if it belonged to this file alone.
     pub is_suspect: bool,
+}
+
+impl SharedUse {
+    /// True if its bytes are less safe than the policy of its file says.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_exposed(&self) -> bool {
+        self.target.exposes(&self.extent)
+    }
 }
 
 /// The references that a crawl has found so far.
@@ -48,6 +57,15 @@ impl SharedBlocks {
     /// replace the block.
     pub fn add(&mut self, found: SharedUse) -> Vec<Rewrite> {
         self.gather(found).and_then(replacements).unwrap_or_default()
+    }
+
+    /// Ends the crawl. The references that are still missing belong to snapshots or to removed files, which
+    /// keep their blocks anyway. So compaction would free nothing, but live bytes must get their class.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn finish(self) -> Vec<Rewrite> {
+        let all = self.open.into_values().filter_map(replacements).flatten();
+        all.filter(|rewrite| rewrite.reason == Reason::Class).collect()
     }
 
     fn gather(&mut self, found: SharedUse) -> Option<Vec<SharedUse>> {
@@ -88,9 +106,9 @@ fn range(found: &SharedUse) -> (u32, u32) {
     }
 }
 
-/// The rewrites that a block needs. `uses` are all references to it.
+/// The rewrites that a block needs. `uses` are the references of all files that have a name.
 fn replacements(mut uses: Vec<SharedUse>) -> Option<Vec<Rewrite>> {
-    let (block, refs) = (*block_of(&uses.first()?.extent)?, uses.len() as u64);
+    let (block, refs) = (*block_of(&uses.first()?.extent)?, uses.first()?.refs.max(uses.len() as u64));
     uses.sort_by_key(range);
     // References that overlap form a run, which moves as a whole.
     let (mut runs, mut end, mut live) = (Vec::<Vec<SharedUse>>::new(), 0, 0);
@@ -115,6 +133,7 @@ fn replacements(mut uses: Vec<SharedUse>) -> Option<Vec<Rewrite>> {
             len: 0,
             parts: Vec::new(),
             shared,
+            adds_safety: target.exposes(&run.first()?.extent),
         });
         let (base, start) = (new.len, range(run.first()?).0);
         for found in run {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::desk::Desk;
+use super::exposed::Exposed;
 use crate::client::{Client, ClientError};
 use crate::data_servers::DataServers;
 use crate::division::Errand;
@@ -42,6 +43,7 @@ pub(crate) struct Tools {
     pub(crate) reader: Arc<StateReader>,
     pub(crate) data_servers: Arc<DataServers>,
     pub(crate) desk: Desk,
+    pub(crate) exposed: Arc<Exposed>,
 }
 
 /// How a rewrite has ended.

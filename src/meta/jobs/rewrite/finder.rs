@@ -39,12 +39,29 @@ const CRAWL_PAGES: usize = 64;
 pub(super) struct Amount {
     pub(super) block_count: u64,
     pub(super) len: u64,
+    /// The blocks whose bytes are less safe than their policy says.
+    pub(super) exposed_count: u64,
 }
 
 impl Amount {
-    pub(super) fn add(&mut self, len: u32) {
-        self.block_count += 1;
-        self.len += u64::from(len);
+    pub(super) fn of(rewrite: &Rewrite) -> Self {
+        Self { block_count: 1, len: rewrite.len.into(), exposed_count: rewrite.adds_safety.into() }
+    }
+
+    pub(super) fn plus(self, more: Self) -> Self {
+        self.join(more, u64::saturating_add)
+    }
+
+    pub(super) fn minus(self, less: Self) -> Self {
+        self.join(less, u64::saturating_sub)
+    }
+
+    fn join(self, other: Self, by: fn(u64, u64) -> u64) -> Self {
+        Self {
+            block_count: by(self.block_count, other.block_count),
+            len: by(self.len, other.len),
+            exposed_count: by(self.exposed_count, other.exposed_count),
+        }
     }
 }
 
@@ -80,6 +97,8 @@ pub(super) struct Finder {
     /// Files take turns: the next batch begins with this one.
     turn: InodeId,
     shared: VecDeque<Rewrite>,
+    /// References to shared blocks that are less safe than their policy says, and that wait for a crawl.
+    exposed_count: u64,
     /// Time spent reading since the last pause. The next field, `busy`, is the total time spent reading.
     slice: Duration,
     busy: Duration,
@@ -99,6 +118,7 @@ impl Finder {
             files: BTreeMap::new(),
             turn: InodeId(0),
             shared: VecDeque::new(),
+            exposed_count: 0,
             slice: Duration::ZERO,
             busy: Duration::ZERO,
         }
@@ -110,12 +130,15 @@ impl Finder {
         self.crawl.is_some() && self.files.len().max(parts()) < resources::fit(QUEUED_MAX)
     }
 
+    /// True until a crawl has seen all files.
+    pub(super) const fn is_searching(&self) -> bool {
+        self.crawl.is_some()
+    }
+
     /// The work in the queues.
     pub(super) fn left(&self) -> Amount {
-        let block_count = self.files.values().map(|(_, amount)| amount.block_count).sum();
-        let mut left = Amount { block_count, len: self.files.values().map(|(_, amount)| amount.len).sum() };
-        self.shared.iter().for_each(|rewrite| left.add(rewrite.len));
-        left
+        let queued = self.files.values().map(|(_, amount)| *amount).chain(self.shared.iter().map(Amount::of));
+        queued.fold(Amount { exposed_count: self.exposed_count, ..Amount::default() }, Amount::plus)
     }
 
     /// Asks for a crawl that checks anew which directory's policy each file follows.
@@ -166,6 +189,7 @@ impl Finder {
             self.doubtful = Some(BTreeSet::new());
         }
         self.crawl_count += 1;
+        self.exposed_count = 0;
         self.crawl = Some(Crawl {
             after_dentry: adopts.then_some((InodeId(0), Cookie(0))),
             after_inode: InodeId(0),
@@ -195,6 +219,7 @@ impl Finder {
                 if crawl.shared.rest.is_some() {
                     self.agenda.want_crawl(runtime::now());
                 }
+                self.shared.extend(crawl.shared.finish());
                 return Ok(());
             };
             crawl.after_inode = next;
@@ -216,11 +241,14 @@ impl Finder {
         let Some(mut scan) = self.begin_scan(file).await? else { return Ok(()) };
         let mut amount = Amount::default();
         while let Some(window) = self.read(|view| scan.step(view)).await? {
-            window.rewrite.iter().for_each(|rewrite| amount.add(rewrite.len));
+            amount = window.rewrite.iter().map(Amount::of).fold(amount, Amount::plus);
             for found in window.shared {
                 match &mut crawl {
                     Some(crawl) => self.shared.extend(crawl.shared.add(found)),
-                    None if found.is_suspect => self.agenda.want_crawl(runtime::now()),
+                    None if found.is_suspect => {
+                        self.exposed_count += u64::from(found.is_exposed());
+                        self.agenda.want_crawl(runtime::now());
+                    }
                     None => {}
                 }
             }
@@ -272,8 +300,7 @@ impl Finder {
             scan.offset = offset;
             while let Some(window) = self.read(|view| scan.step(view)).await? {
                 let Some(rewrite) = window.rewrite else { continue };
-                left.block_count = left.block_count.saturating_sub(1);
-                left.len = left.len.saturating_sub(rewrite.len.into());
+                left = left.minus(Amount::of(&rewrite));
                 part_count += rewrite.parts.len();
                 batch.push(rewrite);
                 if batch.len() >= BATCH_BLOCKS || part_count >= BATCH_PARTS {

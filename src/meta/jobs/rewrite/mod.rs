@@ -8,6 +8,7 @@
 mod agenda;
 mod copier;
 mod desk;
+mod exposed;
 mod finder;
 mod post;
 
@@ -21,6 +22,7 @@ use tokio::sync::watch;
 pub(crate) use self::copier::Tools;
 use self::copier::{Copier, Outcome};
 pub(crate) use self::desk::Desk;
+pub(crate) use self::exposed::Exposed;
 use self::finder::{Amount, Finder};
 pub(crate) use self::post::Post;
 use self::post::SILENCE_MAX;
@@ -83,6 +85,7 @@ pub(crate) async fn offer(tools: Tools, own: MetaNode, delay: Duration, stop: St
         } else if let Some(mut rewriter) = running.take_if(|_| !has_job) {
             rewriter.cancel().await;
             *tools.state.changed() = None;
+            tools.exposed.note(0, true);
             logs::info!("this server no longer rewrites files");
         }
     }
@@ -209,6 +212,8 @@ impl Rewriter {
         let batch =
             if orders.paused.contains(&Job::Rewrite) { Vec::new() } else { self.finder.batch().await? };
         if batch.is_empty() {
+            let left = self.finder.left().plus(self.progress.stuck);
+            self.tools.exposed.note(left.exposed_count, !self.finder.is_searching());
             self.progress.show(self.finder.left(), self.finder.is_crawling());
             return Ok(self.finder.is_crawling());
         }
@@ -225,8 +230,7 @@ impl Rewriter {
     }
 
     async fn copy(&mut self, batch: Vec<Rewrite>) -> Result<(), RpcError> {
-        let mut left = self.finder.left();
-        batch.iter().for_each(|rewrite| left.add(rewrite.len));
+        let mut left = batch.iter().map(Amount::of).fold(self.finder.left(), Amount::plus);
         let client = match self.client.take() {
             Some(client) => client,
             None => self.connect().await?,
@@ -236,16 +240,17 @@ impl Rewriter {
         let copier = &Copier { tools, client: self.client.insert(client), map, next_at, refusing };
         let carry_out = |rewrite: Rewrite| async move {
             let files: BTreeSet<InodeId> = rewrite.parts.iter().map(|part| part.inode).collect();
-            (files, rewrite.len, copier.carry_out(rewrite).await)
+            (files, Amount::of(&rewrite), copier.carry_out(rewrite).await)
         };
         let mut outcomes = stream::iter(batch).map(carry_out).buffer_unordered(IN_FLIGHT);
         let (began, mut done_len) = (runtime::now(), 0);
         progress.show(left, true);
-        while let Some((files, len, outcome)) = outcomes.next().await {
-            (left.block_count, left.len) = (left.block_count - 1, left.len - u64::from(len));
+        tools.exposed.note(left.plus(progress.stuck).exposed_count, false);
+        while let Some((files, amount, outcome)) = outcomes.next().await {
+            left = left.minus(amount);
             let waits_for = match outcome? {
                 Outcome::Done => {
-                    done_len += u128::from(len);
+                    done_len += u128::from(amount.len);
                     None
                 }
                 Outcome::Outdated => None,
@@ -256,7 +261,7 @@ impl Rewriter {
                 }
             };
             if let Some(waits_for) = waits_for {
-                progress.stuck.add(len);
+                progress.stuck = progress.stuck.plus(amount);
                 progress.line.waits_for = waits_for;
                 finder.agenda.want_crawl(runtime::now());
             } else {
