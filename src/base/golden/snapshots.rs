@@ -51,8 +51,10 @@ fn flush() -> Flush {
     Flush { round: 1, wait_count: 2, waiting, failed }
 }
 
-pub(super) fn updates() -> [Update; 6] {
-    use SnapshotUpdate::{Create, ForceRemove, Hold, MarkSent, Remove, Schedule};
+pub(super) fn updates() -> [Update; 9] {
+    use SnapshotUpdate::{
+        BeginRebuild, Create, FinishRebuild, ForceRemove, Hold, Inherit, MarkSent, Remove, Schedule,
+    };
     let (dir, number) = (DIR, 2);
     [
         Create(new()),
@@ -61,6 +63,9 @@ pub(super) fn updates() -> [Update; 6] {
         ForceRemove(2),
         Hold(2, true),
         Schedule(dir, vec![PERIOD]),
+        BeginRebuild(new()),
+        FinishRebuild(new()),
+        Inherit { dir, number, removed: InodeId(301) },
     ]
     .map(|update| Update::Snapshot(Box::new(update)))
 }
@@ -80,6 +85,7 @@ pub(super) fn requests() -> Vec<MetaRequest> {
             PastQuery::Paths { number: 2, inodes: vec![DIR] },
             PastQuery::Schedules { after: DIR },
             PastQuery::Notes { number: 2, inode: DIR },
+            PastQuery::Removed { number: 2, after: DIR },
         ]);
     queries
         .map(|query| MetaRequest::Past { cred: Cred::root(), query })
@@ -94,9 +100,10 @@ pub(super) fn replies() -> Vec<MetaReply> {
         PastAnswer::At(QueryReply::Target(Bytes::from_static(b"t"))),
         PastAnswer::Skipped(3),
         PastAnswer::Touched((vec![Touch::Inode(DIR), Touch::Name(DIR, name.clone())], None)),
-        PastAnswer::Paths(vec![vec![vec![name]]]),
+        PastAnswer::Paths(vec![vec![vec![name.clone()]]]),
         PastAnswer::Schedules(vec![schedule()], Some(DIR)),
         PastAnswer::Notes(vec![(Note::Tags, Bytes::from_static(b"t"))]),
+        PastAnswer::Removed(vec![(DIR, vec![name])], Some(DIR)),
     ];
     answers
         .into_iter()

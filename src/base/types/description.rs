@@ -260,15 +260,23 @@ const NOTHING: Reach<'static> =
     Reach { subject: None, read: None, locked: None, names: [None; 2], targets: false, makes: false };
 
 const fn of_snapshot(update: &SnapshotUpdate) -> Description<'_> {
-    use SnapshotUpdate::{Create, ForceRemove, Hold, MarkSent, Remove, Schedule};
-    let (space, need, reach) = match update {
-        Create(new) => (Space::Grows, Need::Write, reads(new.dir, Use::Checked)),
-        Remove { dir, .. } | MarkSent { dir, .. } => (Space::Stays, Need::Write, reads(*dir, Use::Checked)),
-        Schedule(dir, _) => (Space::Stays, Need::Admin, reads(*dir, Use::Checked)),
-        ForceRemove(_) | Hold(..) => (Space::Stays, Need::Admin, NOTHING),
+    use SnapshotUpdate::{
+        BeginRebuild, Create, FinishRebuild, ForceRemove, Hold, Inherit, MarkSent, Remove, Schedule,
+    };
+    let (level, space, need, reach) = match update {
+        Create(new) => (4, Space::Grows, Need::Write, reads(new.dir, Use::Checked)),
+        Remove { dir, .. } | MarkSent { dir, .. } => {
+            (4, Space::Stays, Need::Write, reads(*dir, Use::Checked))
+        }
+        Schedule(dir, _) => (4, Space::Stays, Need::Admin, reads(*dir, Use::Checked)),
+        ForceRemove(_) | Hold(..) => (4, Space::Stays, Need::Admin, NOTHING),
+        BeginRebuild(new) | FinishRebuild(new) => {
+            (5, Space::Grows, Need::Write, reads(new.dir, Use::Checked))
+        }
+        Inherit { dir, .. } => (5, Space::Stays, Need::Write, reads(*dir, Use::Checked)),
     };
     let payload = Payload::Plain(update.weight());
-    Description { level: Level(4), space, need, delivery: Delivery::Sent, reach, payload }
+    Description { level: Level(level), space, need, delivery: Delivery::Sent, reach, payload }
 }
 
 /// The update changes an inode, and the namespace checks the permission.

@@ -51,6 +51,10 @@ impl Level {
     /// From this level on, the state has the records that guard against the loss of acknowledged changes.
     #[doc(hidden)]
     pub const SAFEGUARDS: Self = Self(4);
+    /// From this level on, the cluster watches over receives and rollbacks, and snapshots share more of the
+    /// blocks that a rewrite makes.
+    #[doc(hidden)]
+    pub const REBUILDS: Self = Self(5);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(5);
 }

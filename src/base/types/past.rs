@@ -21,6 +21,8 @@ pub enum PastQuery {
     Schedules { after: InodeId },
     /// The notes of an inode; none if the caller may not read it.
     Notes { number: u32, inode: InodeId },
+    /// A page of the directories of a snapshot that had settings when they were removed.
+    Removed { number: u32, after: InodeId },
 }
 
 impl PastQuery {
@@ -40,4 +42,6 @@ pub enum PastAnswer {
     /// With the `after` of the next page.
     Schedules(Vec<Schedule>, Option<InodeId>),
     Notes(Notes),
+    /// Each directory with its path, and the `after` of the next page.
+    Removed(Vec<(InodeId, Vec<Name>)>, Option<InodeId>),
 }

@@ -39,7 +39,7 @@ pub struct Snapshot {
     pub kept_bytes: u64,
     /// The number of metadata records that were changed in that time.
     pub kept_records: u64,
-    /// The running time of the cluster when it was taken (`namespace/backups`).
+    /// The running time of the cluster when it was taken (`namespace/backups`), or [`Snapshot::ELSEWHERE`].
     pub(crate) ran_ms: u64,
     /// If the last stream of this snapshot was incremental: the number of that stream's base.
     pub(crate) sent_since: Option<u32>,
@@ -54,6 +54,28 @@ impl Snapshot {
     pub const NAME_LEN_MAX: usize = 200;
     /// Most bytes of [`Snapshot::path`].
     pub const PATH_LEN_MAX: usize = 1024;
+    /// The running time of a received snapshot: this cluster has not taken it.
+    pub(crate) const ELSEWHERE: u64 = u64::MAX;
+
+    /// True if a stream has brought it, at format level 5 or later.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_received(&self) -> bool {
+        self.ran_ms == Self::ELSEWHERE
+    }
+
+    /// The time of each directory's last backup, from snapshots with the newest first. Where streams arrive,
+    /// only they count: a copy that is sent on must not hide that they have stopped.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn last_backups(newest_first: &[Self]) -> BTreeMap<InodeId, Timestamp> {
+        let oldest_first = || newest_first.iter().rev();
+        let (all, received) =
+            (oldest_first().filter(|one| one.is_backup), oldest_first().filter(|one| one.is_received()));
+        let mut last = BTreeMap::new();
+        last.extend(all.chain(received).map(|one| (one.dir, one.taken)));
+        last
+    }
 
     /// What is wrong with `name` as the name of a snapshot, if anything.
     #[must_use]
@@ -164,13 +186,24 @@ pub enum SnapshotUpdate {
     Hold(u32, bool),
     /// No periods end the schedule.
     Schedule(InodeId, Vec<Period>),
+    /// Takes a snapshot, and begins the session's rebuild of its directory. `WouldBlock` during another one.
+    BeginRebuild(NewSnapshot),
+    /// Takes a snapshot, and ends the rebuild. `WouldBlock` if another session has changed the tree.
+    FinishRebuild(NewSnapshot),
+    /// Gives the settings of a `removed` directory of a snapshot to the directory that has its path now, as
+    /// far as that has none.
+    Inherit {
+        dir: InodeId,
+        number: u32,
+        removed: InodeId,
+    },
 }
 
 impl SnapshotUpdate {
     /// About how many bytes it takes in the log.
     pub(super) const fn weight(&self) -> usize {
         match self {
-            Self::Create(new) => {
+            Self::Create(new) | Self::BeginRebuild(new) | Self::FinishRebuild(new) => {
                 let (mut len, mut rest) = (new.name.len(), new.silent.as_slice());
                 while let [label, others @ ..] = rest {
                     (len, rest) = (len + 1 + label.len(), others);
@@ -178,7 +211,11 @@ impl SnapshotUpdate {
                 len
             }
             Self::Schedule(_, periods) => size_of_val(periods.as_slice()),
-            Self::Remove { .. } | Self::MarkSent { .. } | Self::ForceRemove(_) | Self::Hold(..) => 0,
+            Self::Remove { .. }
+            | Self::MarkSent { .. }
+            | Self::ForceRemove(_)
+            | Self::Hold(..)
+            | Self::Inherit { .. } => 0,
         }
     }
 }

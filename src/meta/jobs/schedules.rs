@@ -84,7 +84,11 @@ async fn take_due(parts: Parts<'_>) -> Result<(), RpcError> {
     let (now, mut wanted) = (runtime::wall_clock(), Vec::new());
     for schedule in parts.reader.read(|view, _| snapshots::schedules(view))? {
         let due = schedule.periods.iter().filter(|(period, due)| is_due(*period, *due, now));
-        wanted.extend(due.map(|(period, due)| (schedule.dir, *period, *due)));
+        for &(period, due) in due {
+            if !parts.reader.read(|view, _| snapshots::is_delayed(view, schedule.dir, due, now))? {
+                wanted.push((schedule.dir, period, due));
+            }
+        }
     }
     if wanted.is_empty() {
         return Ok(());

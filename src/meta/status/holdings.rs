@@ -3,7 +3,6 @@
 //! Holds: the state is read page by page, so no report keeps the log from being applied.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::Observed;
@@ -61,11 +60,8 @@ async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
     all.sort_by(|a, b| b.fill.total_cmp(&a.fill));
     let snapshots = snapshots(parts, Which::All).await?;
     let schedule_late = schedule_late(parts).await?;
-    let backups = snapshots.iter().rev().filter(|snapshot| snapshot.is_backup);
     Ok(Holdings {
-        backups: BTreeMap::from_iter(backups.map(|newer| (newer.dir.0, newer.taken.secs())))
-            .into_iter()
-            .collect(),
+        backups: Snapshot::last_backups(&snapshots).iter().map(|(dir, at)| (dir.0, at.secs())).collect(),
         quota_count: all.len() as u64,
         quotas: all.into_iter().take(ROWS_MAX.into()).collect(),
         trash_inodes: trash.inodes,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::super::lookup::usable_dir;
+use super::super::lookup::{inode_of, usable_dir};
 use super::super::store::keys::{self, Range};
 use super::super::store::records::{Record, Slot, read};
 use super::super::store::view::page;
@@ -12,14 +12,17 @@ use super::super::txn::{Before, Step, Stop};
 use super::super::{Touched, Txn, View, ViewError, access, bounds, notes};
 use super::past::Past;
 use super::records::{
-    self, COMMON, ENTRY, HEAD, Head, List, SCHEDULE, State, saved_for, snapshot_key, wrong,
+    self, COMMON, ENTRY, HEAD, Head, List, OLD, SCHEDULE, STATE, State, old_key, saved_for, settings_key,
+    snapshot_key, split_old, wrong,
 };
 use super::sight::{Asker, Sight};
-use super::{olds, walk};
+use super::{olds, rebuilds, walk};
 use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Schedule, Snapshot, SnapshotStep, Touch, Touches, Which};
-use crate::types::{Access, Cred, FsError, FsResult, InodeId, KeyInfo, Payload, Query, QueryReply, Update};
+use crate::types::{
+    Access, Cred, FsError, FsResult, InodeId, KeyInfo, Payload, Query, QueryReply, Timestamp, Update,
+};
 
 const PAGE: usize = if cfg!(test) { 3 } else { PastQuery::PAGE };
 /// Most paths of one inode. An answer also ends when it has so many.
@@ -50,6 +53,7 @@ pub fn answer(
         PastQuery::Paths { number, inodes } => paths(asker, *number, inodes),
         PastQuery::Schedules { after } => schedules_of(asker, *after),
         PastQuery::Notes { number, inode } => notes_of(asker, *number, *inode),
+        PastQuery::Removed { number, after } => removed(asker, *number, *after),
     };
     match answer {
         Ok(answer) => Ok(Ok(answer)),
@@ -226,6 +230,26 @@ fn paths(asker: Asker<'_>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> 
     Ok(PastAnswer::Paths(all))
 }
 
+fn removed(asker: Asker<'_>, number: u32, after: InodeId) -> Step<PastAnswer> {
+    let (sight, mut found, mut last) = (whole(asker, number)?, Vec::new(), after);
+    let range = Range::prefix(&[OLD, STATE]).behind(&old_key(&settings_key(after), u32::MAX));
+    let olds = page(asker.live, &range, PAGE)?;
+    for (old, _) in &olds {
+        let id = saved_for(&split_old(old)?.0).ok_or_else(|| wrong(old))?;
+        if std::mem::replace(&mut last, id) != id
+            && sight.past.get(&settings_key(id))?.is_some()
+            && inode_of(asker.live, id)?.is_none_or(|dir| dir.nlink == 0)
+        {
+            match sight.reach(id, asker.cred, 1) {
+                Ok(reached) => found.extend(reached.and_then(|(_, mut paths)| Some((id, paths.pop()?)))),
+                Err(Stop::Fs(_)) => {}
+                Err(unreadable) => return Err(unreadable),
+            }
+        }
+    }
+    Ok(PastAnswer::Removed(found, (olds.len() == PAGE).then_some(last)))
+}
+
 fn schedules_of(asker: Asker<'_>, after: InodeId) -> Step<PastAnswer> {
     let (all, mut found) = (schedules_after(asker.live, after, PAGE)?, Vec::new());
     let next = all.get(PAGE - 1).map(|last| last.dir);
@@ -246,6 +270,14 @@ fn schedules_after(view: &dyn View, after: InodeId, limit: usize) -> Result<Vec<
 /// When the view cannot be read.
 pub fn schedules(view: &dyn View) -> Result<Vec<Schedule>, ViewError> {
     schedules_after(view, InodeId(0), usize::MAX)
+}
+
+/// True if the snapshot of `dir` that is `due` waits for the end of a receive or a rollback.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn is_delayed(view: &dyn View, dir: InodeId, due: Timestamp, now: Timestamp) -> Result<bool, ViewError> {
+    rebuilds::delays(&mut Txn::new(view), dir, due, now)
 }
 
 /// All snapshots, the newest first.

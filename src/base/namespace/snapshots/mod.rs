@@ -6,15 +6,18 @@
 //! No operation knows of this: `apply` runs each command through `saving`, which looks at what was written.
 //! Holds: a cluster without snapshots pays one cached read for each command.
 //!
-//! Reading order: `records`, `past`, `walk`, `olds`, `save`, `updates`, `sight`, `answers`, `verify`.
+//! Reading order: `records`, `past`, `walk`, `olds`, `rebuilds`, `settings`, `save`, `updates`,
+//! `sight`, `answers`, `verify`.
 
 mod answers;
 #[cfg(test)]
 mod model;
 mod olds;
 mod past;
+mod rebuilds;
 mod records;
 mod save;
+mod settings;
 mod sight;
 #[cfg(test)]
 mod tests;
@@ -22,7 +25,7 @@ mod updates;
 mod verify;
 mod walk;
 
-pub use answers::{all, answer, chore, in_the_way, schedules};
+pub use answers::{all, answer, chore, in_the_way, is_delayed, schedules};
 pub(super) use records::TAGS;
 pub(super) use save::saving;
 pub(super) use updates::{step, update};

@@ -403,6 +403,8 @@ fn snapshots_equal_full_copies_and_leave_nothing_behind() {
             world.step();
             if step == 80 {
                 world.run(Op::RaiseLevel(Level::SAFEGUARDS)).unwrap();
+            } else if step == 90 + seed % 3 * 70 {
+                world.run(Op::RaiseLevel(Level::NEWEST)).unwrap();
             } else if step % 50 == 0 {
                 world.judge();
                 judged += world.copies.len();

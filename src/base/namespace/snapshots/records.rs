@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! 23                       state
+//! 23 01                    rebuilds
+//! 23 dir:8                 settings of a removed directory; only as the key of an old record
 //! 24 number:4              snapshot
 //! 25 dir:8 !number:4       head of a list; directory 0 has the common list of each snapshot
 //! 26 dir:8 !number:4 key   entry of a list: the era of the key's old record
@@ -21,11 +23,13 @@ use super::super::store::keys::{self, Range};
 use super::super::store::records::{Record, read};
 use super::super::store::view::{corrupt, page};
 use super::super::{View, ViewError, extents};
-use crate::types::snapshots::{Schedule, Snapshot};
-use crate::types::{BlockRef, ExtentSource, InodeId};
+use crate::types::snapshots::{Period, Schedule, Snapshot};
+use crate::types::space::Limit;
+use crate::types::{BlockRef, ExtentSource, InodeId, Policy, SessionId};
 
 pub(crate) const TAGS: RangeInclusive<u8> = STATE..=SCHEDULE;
 pub(super) const STATE: u8 = 0x23;
+pub(super) const REBUILDS: &[u8] = &[STATE, 1];
 pub(super) const SNAPSHOT: u8 = 0x24;
 pub(super) const HEAD: u8 = 0x25;
 pub(super) const ENTRY: u8 = 0x26;
@@ -155,6 +159,29 @@ impl Ties {
     }
 }
 
+/// A receive or a rollback.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Rebuild {
+    pub(super) dir: InodeId,
+    pub(super) session: SessionId,
+    pub(super) uid: u32,
+    /// Another session has changed the tree.
+    pub(super) is_disturbed: bool,
+}
+
+/// All rebuilds, also those whose sessions have ended lately.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Rebuilds(pub(super) Vec<Rebuild>);
+
+/// What admins have set on a directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Settings {
+    pub(super) limit: Limit,
+    pub(super) keep_ms: Option<u64>,
+    pub(super) policy: Policy,
+    pub(super) periods: Vec<Period>,
+}
+
 macro_rules! named {
     ($($record:ty = $name:literal;)*) => { $(impl Record for $record { const NAME: &'static str = $name; })* };
 }
@@ -168,6 +195,8 @@ named! {
     Ties = "ties";
     List = "removed list";
     Schedule = "schedule";
+    Rebuilds = "rebuilds";
+    Settings = "settings of a removed directory";
 }
 
 pub(super) fn wrong(key: &[u8]) -> ViewError {
@@ -178,6 +207,10 @@ pub(super) fn snapshot_key(number: u32) -> Vec<u8> {
     [&[SNAPSHOT][..], &number.to_be_bytes()].concat()
 }
 
+pub(super) fn settings_key(dir: InodeId) -> [u8; 9] {
+    keys::one(STATE, dir.0)
+}
+
 /// The snapshots of a directory, the newest first.
 pub(super) fn of_dir(view: &dyn View, dir: InodeId) -> Result<Vec<Snapshot>, ViewError> {
     let lists = List { dir, number: u32::MAX }.and_older(view, usize::MAX)?;
@@ -186,7 +219,10 @@ pub(super) fn of_dir(view: &dyn View, dir: InodeId) -> Result<Vec<Snapshot>, Vie
 
 /// The inode of a record, if snapshots save its table.
 pub(super) fn saved_for(key: &[u8]) -> Option<InodeId> {
-    if key.first() == Some(&keys::PLACE) { keys::first(key).map(InodeId) } else { keys::subject(key) }
+    match key.first() {
+        Some(&(keys::PLACE | STATE)) => keys::first(key).map(InodeId),
+        _ => keys::subject(key),
+    }
 }
 
 /// Where the old records of the keys from `key` on begin. The name of an attribute has no fixed length, so

@@ -6,14 +6,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::super::ops::level;
 use super::super::store::keys;
 use super::super::store::records::Inode;
 use super::super::store::view::page;
 use super::super::txn::{Before, Step, Stop};
 use super::super::{Key, Op, Txn, View, ViewError};
-use super::records::{COMMON, List, State, TIES, eras, old_key, saved_for};
-use super::{olds, walk};
-use crate::types::{InodeId, RewriteStep, UpdateReply};
+use super::records::{COMMON, List, State, TIES, eras, old_key, saved_for, settings_key, split_old};
+use super::{olds, rebuilds, settings, walk};
+use crate::types::{InodeId, Level, RewriteStep, UpdateReply};
 
 /// What a command has done to one inode.
 #[derive(Default)]
@@ -31,26 +32,73 @@ pub(crate) fn saving(
     run: &dyn Fn(&mut Txn<'_>) -> Step<UpdateReply>,
 ) -> Step<UpdateReply> {
     let state = State::of(&txn.records)?;
-    if state.count == 0 || matches!(op, Op::Restore(_)) {
+    let is_watched = state.era > 0 && rebuilds::may_exist(&txn.records)?;
+    if (state.count == 0 && !is_watched) || matches!(op, Op::Restore(_)) {
         return run(txn);
     }
     let (reply, before) = txn.noting_writes(run);
-    let is_invisible = matches!(op, Op::Rewrite(RewriteStep::Swap { .. })) && !has_old_extents(txn, &before)?;
-    if !is_invisible && !matches!(reply, Err(Stop::View(_))) {
-        save(txn, &before, state)?;
+    if matches!(reply, Err(Stop::View(_))) {
+        return reply;
+    }
+    if is_watched && let Op::Client { session, .. } = op {
+        let changed = changed_inodes(txn, &before)?;
+        rebuilds::follow(txn, *session, changed)?;
+    }
+    match op {
+        _ if state.count == 0 => {}
+        Op::Rewrite(RewriteStep::Swap { .. }) => save_swap(txn, &before, state)?,
+        _ => save(txn, &before, state)?,
     }
     reply
 }
 
-/// A swap changes no byte of a file. So snapshots share its new block, unless they have old records under its
-/// keys, which would not fit between the new extents.
-fn has_old_extents(txn: &Txn<'_>, before: &Before) -> Result<bool, ViewError> {
-    for key in before.records.keys().filter(|key| key[0] == keys::EXTENT) {
-        if !page(&txn.records, &eras(key, 0), 1)?.is_empty() {
-            return Ok(true);
+/// The inodes that a copy of their tree would show differently now. A new inode counts by its directory.
+fn changed_inodes(txn: &mut Txn<'_>, before: &Before) -> Result<Vec<InodeId>, ViewError> {
+    let mut changed = Vec::new();
+    for (&id, old) in &before.inodes {
+        let (Some(old), Some(now)) = (old, txn.any_inode(id)?) else { continue };
+        changed.extend(differs(old, now).then_some(id));
+    }
+    // The notes of S3 change no attribute.
+    for (key, old) in before.records.iter().filter(|(key, _)| key[0] == keys::XATTR) {
+        if txn.records.get(key)? != *old {
+            changed.extend(keys::subject(key));
         }
     }
-    Ok(false)
+    Ok(changed)
+}
+
+/// A swap changes no byte of a file, so snapshots share its new block. But an old record under one of its
+/// keys would not fit between the new extents. So the snapshots up to the era of the newest such record keep
+/// all their extents, as if the swap had happened in that era.
+fn save_swap(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), ViewError> {
+    let extents = || before.records.iter().filter(|(key, _)| key[0] == keys::EXTENT);
+    let mut newest = BTreeMap::<InodeId, u32>::new();
+    for (key, _) in extents() {
+        if let Some((old, _)) = page(&txn.records, &eras(key, 0), usize::MAX)?.pop()
+            && let Some(id) = keys::subject(key)
+        {
+            let era = newest.entry(id).or_default();
+            *era = split_old(&old)?.1.max(*era);
+        }
+    }
+    if !newest.is_empty() && !level::is_reached(txn, Level::REBUILDS)? {
+        return save(txn, before, state);
+    }
+    for (id, era) in newest {
+        let mut lists = Vec::new();
+        for (list, _) in walk::lists(txn, before, id)? {
+            let older = List { number: list.number.min(era), ..list }.or_older(&txn.records)?;
+            lists.extend(older.filter(|(_, head)| id < head.next_inode).map(|(list, _)| list));
+        }
+        for (key, old) in extents().filter(|(key, _)| keys::subject(key) == Some(id)) {
+            if txn.records.get(key)? != *old && txn.records.get(&old_key(key, era))?.is_none() {
+                olds::save(&txn.records, key, era, old.clone(), &lists)?;
+            }
+            olds::tidy(&txn.records, key)?;
+        }
+    }
+    Ok(())
 }
 
 fn save(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), ViewError> {
@@ -105,6 +153,7 @@ fn changes(
         if now.is_some_and(|now| has_moved(now) && (is_older || may_hold_older(now))) {
             all.entry(id).or_default().has_moved = true;
         }
+        let is_removed_dir = old.is_dir() && old.nlink > 0 && now.is_none_or(|now| now.nlink == 0);
         let key = keys::inode(id);
         if is_older
             && now.is_none_or(|now| differs(old, now))
@@ -112,6 +161,14 @@ fn changes(
         {
             let old = Inode { claim: None, grant: None, ..old.clone() };
             all.entry(id).or_default().unsaved.push((key.into(), Some(old.encode())));
+        }
+        if is_older
+            && is_removed_dir
+            && level::is_reached(txn, Level::REBUILDS)?
+            && let Some(lost) = settings::lost(&txn.records, before, id)?
+            && txn.records.get(&old_key(&settings_key(id), state.era))?.is_none()
+        {
+            all.entry(id).or_default().unsaved.push((settings_key(id).into(), Some(lost)));
         }
     }
     for (key, old) in &before.records {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::super::ops::fixture::{Bench, T0, name};
+use super::super::rewrite::{FileScan, Looked, Rewrite, SharedBlocks};
 use super::super::store::keys;
 use super::super::store::records::{Inode, Record};
 use super::super::{BackupStep, Op, Reply, check, dump_record};
@@ -20,7 +21,7 @@ fn make(bench: &mut Bench, parent: InodeId, text: &str, kind: FileKind, mode: u3
 /// The directories `/a` and `/b`, each with its file `f`.
 fn two_trees() -> (Bench, [(InodeId, InodeId); 2]) {
     let mut bench = Bench::new();
-    bench.command(Op::RaiseLevel(Level::SAFEGUARDS)).unwrap();
+    bench.command(Op::RaiseLevel(Level::NEWEST)).unwrap();
     let trees = ["a", "b"].map(|text| {
         let dir = make(&mut bench, ROOT_INODE, text, FileKind::Dir, 0o755);
         let file = make(&mut bench, dir, "f", FileKind::File, 0o600);
@@ -160,6 +161,143 @@ fn a_jumping_clock_removes_no_snapshot_before_its_time() {
     }
 }
 
+/// Lets the schedule of `dir` take its next snapshot. Returns the numbers of all snapshots.
+fn take_due(bench: &mut Bench, dir: InodeId) -> Vec<u32> {
+    let due = schedules(&bench.view).unwrap()[0].periods[0].1;
+    let (new, next) = (Box::new(new(dir, &due.to_string())), due.plus_millis(1000));
+    bench.command(Op::Snapshots(SnapshotStep::Take { new, period_secs: 1, due, next })).unwrap();
+    all(&bench.view).unwrap().iter().map(|kept| kept.number).collect()
+}
+
+/// Goes on in a new session. Returns the one before.
+fn switch_session(bench: &mut Bench) -> SessionId {
+    let open = Update::OpenSession(OpenSession { ttl_ms: 9_000, label: String::new() });
+    let Ok(UpdateReply::Session { session, .. }) = bench.update(open) else { panic!() };
+    std::mem::replace(&mut bench.session, session)
+}
+
+#[test]
+fn a_schedule_spares_a_snapshot_until_its_reader_is_gone() {
+    let (mut bench, [(dir, _), _]) = two_trees();
+    run(&mut bench, SnapshotUpdate::Schedule(dir, vec![Period { secs: 1, keep: 1 }])).unwrap();
+    take_due(&mut bench, dir);
+    let (owner, range) = (LockOwner { kind: LockKind::Posix, id: 1 }, LockRange { first: 1, last: 1 });
+    bench.update(Update::Lock(Lock { inode: dir, owner, pid: 1, range, write: false, wait: false })).unwrap();
+    assert_eq!([(); 2].map(|()| take_due(&mut bench, dir)), [[2, 1], [3, 1]]);
+    assert_eq!(check(&bench.view).unwrap(), [""; 0]);
+    bench.command(Op::ExpireSessions(vec![bench.session])).unwrap();
+    assert_eq!(take_due(&mut bench, dir), [4]);
+}
+
+#[test]
+fn a_schedule_waits_for_a_rebuild_but_not_for_ever() {
+    let (mut bench, [(dir, _), _]) = two_trees();
+    run(&mut bench, SnapshotUpdate::Schedule(ROOT_INODE, vec![Period { secs: 1, keep: 9 }])).unwrap();
+    run(&mut bench, SnapshotUpdate::BeginRebuild(new(dir, "before"))).unwrap();
+    assert_eq!(take_due(&mut bench, ROOT_INODE), [1]);
+    let ended = switch_session(&mut bench);
+    assert_eq!(run(&mut bench, SnapshotUpdate::BeginRebuild(new(dir, "other"))), Err(FsError::WouldBlock));
+    bench.command(Op::ExpireSessions(vec![ended])).unwrap();
+    assert_eq!(take_due(&mut bench, ROOT_INODE), [2, 1]);
+    run(&mut bench, SnapshotUpdate::BeginRebuild(new(dir, "other"))).unwrap();
+    bench.now = bench.now.plus_millis(2 * 3_600_000);
+    assert_eq!(take_due(&mut bench, ROOT_INODE), [4, 3, 2, 1]);
+}
+
+#[test]
+fn a_rebuild_is_disturbed_by_the_changes_of_others_in_its_tree_alone() {
+    let write = |bench: &mut Bench, file| bench.write(file, 0, b"new");
+    let tag = |bench: &mut Bench, file| {
+        let note = objects::ObjectUpdate::Note(file, objects::Note::Tags, Bytes::from_static(b"t"));
+        bench.update(Update::Object(Box::new(note))).unwrap();
+    };
+    let claim = |bench: &mut Bench, inode| drop(bench.update(Update::Claim { inode, number: 1 }).unwrap());
+    let changes: [(fn(&mut Bench, InodeId), bool); 3] = [(write, true), (tag, true), (claim, false)];
+    for (change, is_change) in changes {
+        for place in ["inside", "linked", "outside"] {
+            let (mut bench, [(dir, _), (_, outside)]) = two_trees();
+            run(&mut bench, SnapshotUpdate::BeginRebuild(new(dir, "before"))).unwrap();
+            let inside = make(&mut bench, dir, "new", FileKind::File, 0o600);
+            if place == "linked" {
+                bench.update(Update::Link(Link { inode: outside, parent: dir, name: name("g") })).unwrap();
+            }
+            let own = switch_session(&mut bench);
+            change(&mut bench, if place == "inside" { inside } else { outside });
+            bench.session = own;
+            let refusal = run(&mut bench, SnapshotUpdate::FinishRebuild(new(dir, "after"))).err();
+            assert_eq!(refusal, (is_change && place != "outside").then_some(FsError::WouldBlock), "{place}");
+        }
+    }
+}
+
+#[test]
+fn a_copy_that_is_sent_on_does_not_hide_that_no_stream_arrives() {
+    let (mut bench, [(far, _), (near, _)]) = two_trees();
+    let received = NewSnapshot { received: Some(Timestamp(5)), ..new(far, "night") };
+    run(&mut bench, SnapshotUpdate::Create(received)).unwrap();
+    for (dir, number) in [(far, 2), (near, 3)] {
+        take(&mut bench, dir, "own").unwrap();
+        run(&mut bench, SnapshotUpdate::MarkSent { dir, number, since: None }).unwrap();
+    }
+    let all = all(&bench.view).unwrap();
+    assert_eq!(Snapshot::last_backups(&all), [(far, Timestamp(5)), (near, all[0].taken)].into());
+}
+
+const BLOCK_LEN: u32 = 1 << 20;
+
+fn block(bench: &Bench, index: u64, group: GroupId) -> BlockRef {
+    BlockRef { id: BlockId { session: bench.session, index }, group, len: BLOCK_LEN, checksum: Checksum(0) }
+}
+
+/// `/a/f` gets its first block between two snapshots, and then `/a` gets a policy of more replicas.
+fn file_under_snapshots() -> (Bench, InodeId) {
+    let (mut bench, [(dir, inode), _]) = two_trees();
+    bench.with_groups();
+    take(&mut bench, dir, "monday").unwrap();
+    let source = ExtentSource::Block { block: block(&bench, 1, GroupId(1)), block_offset: 0 };
+    let extents = vec![Extent { offset: 0, len: BLOCK_LEN.into(), source }];
+    bench
+        .update(Update::Publish(Publish { inode, extents, grow_to: None, append: false, mtime: None }))
+        .unwrap();
+    take(&mut bench, dir, "tuesday").unwrap();
+    let (old, new) = (Policy::default(), Policy { replica_count: Some(5), ..Policy::default() });
+    bench.command(Op::Rewrite(RewriteStep::Order(FilesOrder::Policy { dir, old, new }))).unwrap();
+    (bench, inode)
+}
+
+fn rewrites(bench: &Bench, file: InodeId) -> Vec<Rewrite> {
+    let Looked::File(mut scan) = FileScan::begin(&bench.view, file, bench.now).unwrap() else { panic!() };
+    let (mut all, mut shared) = (Vec::new(), SharedBlocks::new(None, 9));
+    while let Some(window) = scan.step(&bench.view).unwrap() {
+        all.extend(window.rewrite);
+        all.extend(window.shared.into_iter().flat_map(|found| shared.add(found)));
+    }
+    all.extend(shared.finish());
+    all.into_iter().filter_map(|plan| plan.confirm(&bench.view).unwrap()).collect()
+}
+
+#[test]
+fn a_block_that_a_snapshot_keeps_too_gets_the_class_of_the_live_file() {
+    let (mut bench, file) = file_under_snapshots();
+    bench.write(file, 0, b"header");
+    let plans = rewrites(&bench, file);
+    assert_eq!(
+        Vec::from_iter(plans.iter().map(|plan| (plan.len, plan.adds_safety))),
+        [(BLOCK_LEN - 6, true)]
+    );
+}
+
+#[test]
+fn a_snapshot_shares_a_new_block_whatever_older_snapshots_show() {
+    let (mut bench, file) = file_under_snapshots();
+    for step in rewrites(&bench, file)[0].swaps(block(&bench, 2, GroupId(1))) {
+        bench.command(Op::Rewrite(step)).unwrap();
+    }
+    let is_kept =
+        |index| bench.view.records.contains_key(&keys::block(block(&bench, index, GroupId(1)).id)[..]);
+    assert_eq!(([1, 2].map(is_kept), check(&bench.view).unwrap()), ([false, true], Vec::new()));
+}
+
 #[test]
 fn old_records_of_attributes_sort_like_their_names() {
     let keys =
@@ -174,6 +312,13 @@ fn old_records_of_attributes_sort_like_their_names() {
 fn golden_snapshots() {
     let (list, key) = (List { dir: InodeId(300), number: 2 }, keys::xattr(InodeId(3), b"a\0"));
     let inode = Inode { hint: Some(0x0102), ..Inode::new(FileKind::File, Timestamp(T0)) };
+    let rebuild = Rebuild { dir: list.dir, session: SessionId(4), uid: 5, is_disturbed: true };
+    let settings = Settings {
+        limit: space::Limit::new(Some(1), Some(2)),
+        keep_ms: Some(3),
+        policy: Policy { replica_count: Some(4), ..Policy::default() },
+        periods: vec![Period { secs: 5, keep: 6 }],
+    };
     let all = [
         ("state", vec![STATE], State { era: 1, count: 2, next_inode: InodeId(3) }.encode()),
         ("snapshot", snapshot_key(2), golden::snapshots::snapshot().encode()),
@@ -183,6 +328,12 @@ fn golden_snapshots() {
         ("ties", keys::one(TIES, 3).to_vec(), Ties([(list.dir, 2)].into()).encode()),
         ("removed", list.key(REMOVED), list.encode()),
         ("schedule", keys::one(SCHEDULE, 300).to_vec(), golden::snapshots::schedule().encode()),
+        ("rebuilds", REBUILDS.to_vec(), Rebuilds(vec![rebuild]).encode()),
+        (
+            "old settings",
+            old_key(&settings_key(list.dir), 4),
+            Old { value: Some(settings.encode()), lists: vec![list] }.encode(),
+        ),
         ("inode with a hint", keys::inode(InodeId(3)).to_vec(), inode.encode()),
     ];
     assert!(all.iter().all(|(_, key, value)| dump_record(key, value).is_ok()));

@@ -4,37 +4,39 @@
 
 use super::super::backups::Backups;
 use super::super::command::Caller;
+use super::super::locks::Table;
+use super::super::ops::{level, rewrite};
 use super::super::store::keys;
 use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
-use super::super::{Txn, ViewError, access, names};
-use super::records::{HEAD, Head, List, REMOVED, SCHEDULE, STATE, State, of_dir, snapshot_key};
-use super::{olds, walk};
+use super::super::{Txn, ViewError, access, names, space};
+use super::records::{HEAD, Head, List, REMOVED, SCHEDULE, STATE, Settings, State, of_dir, snapshot_key};
+use super::{olds, rebuilds, settings, walk};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};
-use crate::types::{FsError, InodeId, Timestamp, UpdateReply};
+use crate::types::space::{Account, SpaceUpdate};
+use crate::types::{
+    FilesOrder, FsError, InodeId, Level, LockKind, LockRange, RewriteStep, Timestamp, UpdateReply,
+};
 
 /// Leaders commit the running time once a minute, so it is behind by less than this.
 const RAN_LAG_MS: u64 = 120_000;
+/// Most snapshots of a period that stay because they are in use. Readers must not fill the cluster.
+const IN_USE_MAX: usize = 64;
 
 pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SnapshotUpdate) -> Step<UpdateReply> {
     match *update {
-        SnapshotUpdate::Create(ref new) => {
-            access::require_owner(&txn.dir(new.dir)?, caller.rights)?;
-            let others = of_dir(&txn.records, new.dir)?;
-            if others.iter().any(|other| other.name == new.name) {
-                return Err(FsError::Exists.into());
-            }
-            let manual = others.iter().filter(|other| other.period_secs.is_none()).count();
-            if manual >= Snapshot::OF_DIR_MAX || State::of(&txn.records)?.count >= Snapshot::OF_CLUSTER_MAX {
-                return Err(FsError::TooManyLinks.into());
-            }
-            return Ok(UpdateReply::Snapshot(Box::new(create(
-                txn,
-                new.clone(),
-                caller.at,
-                caller.cred.uid,
-                None,
-            )?)));
+        SnapshotUpdate::Create(ref new) => return create_for(txn, caller, new),
+        SnapshotUpdate::BeginRebuild(ref new) => {
+            return rebuilds::begin(txn, caller, new.dir, |txn| create_for(txn, caller, new));
+        }
+        SnapshotUpdate::FinishRebuild(ref new) => {
+            return rebuilds::finish(txn, caller, new.dir, |txn| create_for(txn, caller, new));
+        }
+        SnapshotUpdate::Inherit { dir, number, removed } => {
+            access::require_owner(&txn.dir(dir)?, caller.rights)?;
+            let snapshot = find(txn, number, Some(dir))?;
+            let (heir, settings) = settings::heir(txn, &snapshot, removed)?;
+            inherit(txn, caller, heir, &settings)?;
         }
         SnapshotUpdate::Remove { dir, number } => {
             let snapshot = find(txn, number, Some(dir))?;
@@ -78,6 +80,19 @@ fn find(txn: &Txn<'_>, number: u32, dir: Option<InodeId>) -> Step<Snapshot> {
     Ok(found.filter(|found| dir.is_none_or(|dir| dir == found.dir)).ok_or(FsError::NotFound)?)
 }
 
+fn create_for(txn: &mut Txn<'_>, caller: &Caller<'_>, new: &NewSnapshot) -> Step<UpdateReply> {
+    access::require_owner(&txn.dir(new.dir)?, caller.rights)?;
+    let others = of_dir(&txn.records, new.dir)?;
+    if others.iter().any(|other| other.name == new.name) {
+        return Err(FsError::Exists.into());
+    }
+    let manual = others.iter().filter(|other| other.period_secs.is_none()).count();
+    if manual >= Snapshot::OF_DIR_MAX || State::of(&txn.records)?.count >= Snapshot::OF_CLUSTER_MAX {
+        return Err(FsError::TooManyLinks.into());
+    }
+    Ok(UpdateReply::Snapshot(Box::new(create(txn, new.clone(), caller.at, caller.cred.uid, None)?)))
+}
+
 fn create(
     txn: &mut Txn<'_>,
     new: NewSnapshot,
@@ -98,6 +113,7 @@ fn create(
         return Err(FsError::TooManyLinks.into());
     }
     let (number, next_inode, path) = (state.era + 1, txn.founded()?.next_inode, path_of(txn, dir)?);
+    let is_received = received.is_some() && level::is_reached(txn, Level::REBUILDS)?;
     let snapshot = Snapshot {
         number,
         id,
@@ -108,7 +124,7 @@ fn create(
         uid,
         period_secs,
         is_backup: received.is_some(),
-        ran_ms: ran_ms(&txn.records)?,
+        ran_ms: if is_received { Snapshot::ELSEWHERE } else { ran_ms(&txn.records)? },
         silent,
         ..Snapshot::default()
     };
@@ -174,6 +190,26 @@ fn schedule(txn: &mut Txn<'_>, at: Timestamp, dir: InodeId, periods: &[Period]) 
     Ok(txn.records.put(&key, &schedule)?)
 }
 
+/// Gives `dir` each of the `old` settings for which it has none of its own.
+fn inherit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId, old: &Settings) -> Step<()> {
+    let (own, unset) = (settings::of(&txn.records, dir)?, Settings::default());
+    if own.limit == unset.limit && old.limit != unset.limit {
+        let set = SpaceUpdate::SetLimit { account: Account::Dir(dir), limit: old.limit, force: true };
+        space::update(txn, caller, &set)?;
+    }
+    if own.keep_ms.is_none() && old.keep_ms.is_some() {
+        space::update(txn, caller, &SpaceUpdate::SetTrash { dir, keep_ms: old.keep_ms })?;
+    }
+    if own.policy == unset.policy && old.policy != unset.policy {
+        let order = FilesOrder::Policy { dir, old: own.policy, new: old.policy };
+        rewrite::rewrite(txn, caller.at, &RewriteStep::Order(order))?;
+    }
+    if own.periods.is_empty() && !old.periods.is_empty() {
+        schedule(txn, caller.at, dir, &old.periods)?;
+    }
+    Ok(())
+}
+
 fn take(
     txn: &mut Txn<'_>,
     at: Timestamp,
@@ -188,6 +224,9 @@ fn take(
         return Ok(());
     };
     let Some(nlink) = txn.any_inode(dir)?.map(|dir| dir.nlink) else { return Ok(txn.records.delete(&key)?) };
+    if rebuilds::delays(txn, dir, due, at)? {
+        return Ok(());
+    }
     rule.1 = next;
     // The schedule of a removed directory rests, because the directory may come back from the trash.
     if nlink > 0 {
@@ -202,10 +241,11 @@ fn take(
         let bases = sent.map_or([None; 2], |sent| [Some(sent.number), sent.sent_since]);
         let own = others.iter().filter(|other| other.period_secs == Some(secs));
         let now_ms = ran_ms(&txn.records)?;
-        let (expired, young): (Vec<_>, Vec<_>) = own
+        let (mut expired, young): (Vec<_>, Vec<_>) = own
             .skip(usize::from(rule.0.keep).saturating_sub(1))
             .filter(|old| !old.is_held && !bases.contains(&Some(old.number)))
             .partition(|old| has_served(old, rule.0, now_ms));
+        spare_those_in_use(txn, dir, &mut expired)?;
         // A clock that never stops jumping must not use up the snapshots of the cluster.
         if young.len() < Snapshot::OF_DIR_MAX {
             schedule.path = create(txn, new, at, 0, Some(secs))?.path;
@@ -213,6 +253,22 @@ fn take(
         expired.into_iter().try_for_each(|old| remove(&txn.records, old))?;
     }
     Ok(txn.records.put(&key, &schedule)?)
+}
+
+/// Whoever reads a snapshot for long holds a lock on its directory, at the offset of its number. `expired`
+/// has the newest first.
+fn spare_those_in_use(txn: &Txn<'_>, dir: InodeId, expired: &mut Vec<&Snapshot>) -> Result<(), ViewError> {
+    if level::is_reached(txn, Level::REBUILDS)? {
+        let locks = Table::load(&txn.records, dir)?;
+        let is_used = |number: u32| {
+            let range = LockRange { first: number.into(), last: number.into() };
+            locks.holders().any(|lock| lock.owner.kind != LockKind::Flock && lock.range == range)
+        };
+        let numbers = expired.iter().rev().map(|old| old.number);
+        let spared = Vec::from_iter(numbers.filter(|number| is_used(*number)).take(IN_USE_MAX));
+        expired.retain(|old| !spared.contains(&old.number));
+    }
+    Ok(())
 }
 
 /// True if the cluster has run for as long as the period's snapshots should reach back. Their count does not

@@ -9,8 +9,8 @@ use super::super::store::records::{Inode, Record, Slot};
 use super::super::store::view::scan;
 use super::super::{View, ViewError};
 use super::records::{
-    ENTRY, Era, HEAD, Head, List, OLD, Old, REMOVED, SCHEDULE, SNAPSHOT, STATE, State, TIES, Ties, old_key,
-    saved_for, snapshot_key, split_old, wrong,
+    ENTRY, Era, HEAD, Head, List, OLD, Old, REBUILDS, REMOVED, Rebuilds, SCHEDULE, SNAPSHOT, STATE, Settings,
+    State, TIES, Ties, old_key, saved_for, snapshot_key, split_old, wrong,
 };
 use crate::types::BlockRef;
 use crate::types::snapshots::{Schedule, Snapshot};
@@ -18,6 +18,7 @@ use crate::types::snapshots::{Schedule, Snapshot};
 /// Fails unless the record can be read.
 pub(crate) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
     let fits = match key.first().copied() {
+        Some(STATE) if key == REBUILDS => Rebuilds::decode(value).map(|_| true)?,
         Some(STATE) => State::decode(value).map(|_| key.len() == 1)?,
         Some(SNAPSHOT) => key == snapshot_key(Snapshot::decode(value)?.number),
         Some(HEAD) => Head::decode(value).and_then(|_| List::split(key))?.1.is_empty(),
@@ -27,6 +28,7 @@ pub(crate) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
             match (of.first().copied(), &old.value) {
                 (Some(keys::INODE), Some(value)) => Inode::decode(value).map(drop)?,
                 (Some(keys::DENTRY), Some(value)) => Slot::decode(value).map(drop)?,
+                (Some(STATE), Some(value)) => Settings::decode(value).map(drop)?,
                 (Some(keys::PLACE), Some(value)) => {
                     names::place_in(&of).and_then(|_| NameCount::decode(value)).map(drop)?
                 }

@@ -111,3 +111,13 @@ pub(super) fn step(txn: &mut Txn<'_>, at: Timestamp, step: SpaceStep) -> Step<Up
     }
     Ok(UpdateReply::Done)
 }
+
+/// The limit of a directory, and for how long its own rule of the trash keeps things.
+pub(super) fn settings_of(
+    view: &dyn super::View,
+    dir: crate::types::InodeId,
+) -> Result<(crate::types::space::Limit, Option<u64>), super::ViewError> {
+    let limit = records::of(view, records::LIMIT, crate::types::space::Account::Dir(dir))?;
+    let rule = super::store::records::read::<records::Rule>(view, &records::key(records::RULE, dir.0))?;
+    Ok((limit, rule.map(|rule| rule.keep_ms)))
+}
