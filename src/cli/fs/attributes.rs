@@ -1,7 +1,7 @@
 //! The owner, mode, times and extended attributes of a copy, for `put` and `get` alike.
 //!
-//! Holds: a copy is at no moment open to more users than its source. So the mode comes last, and loses the
-//! bits that would mean other users on the copy. Whatever is not kept is counted, and told at the end.
+//! Holds: a copy is at no moment open to more users than its source. So the mode comes last, and
+//! `types/copies` decides it. Whatever is not kept is counted, and told at the end.
 
 use std::fs::Metadata;
 use std::io;
@@ -15,9 +15,9 @@ use rustix::io::Errno;
 use super::super::text;
 use super::clash::refusal;
 use crate::client::ClientError;
+use crate::types::copies::{ACCESS_LIST, Original, for_any_group};
 use crate::types::{Attr, FileKind, MODE_BITS, Timestamp};
 
-pub(super) const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
 pub(super) const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
 
 /// The attributes of a local file, or of a file in the cluster.
@@ -60,41 +60,15 @@ impl From<&Metadata> for Attributes {
 }
 
 impl Attributes {
-    /// The mode for a copy that lacks the access list. With a list, the group bits are only its mask, and
-    /// an entry may keep out a user whom the other bits would let in.
-    fn mode_without_list(&self) -> u32 {
-        const USER: u8 = 2;
-        const OWN_GROUP: u8 = 4;
-        const GROUP: u8 = 8;
-        let list =
-            self.xattrs.iter().find(|(name, _)| name == ACCESS_LIST).and_then(|(_, list)| list.get(4..));
-        // After its version, the list has entries of 8 bytes: tag (2), rights (2), id (4).
-        list.unwrap_or_default().chunks_exact(8).fold(self.mode, |mode, entry| {
-            let denied = !(u32::from(entry[2]) & (self.mode >> 3)) & 7;
-            match entry[0] {
-                USER => mode & !(denied * 0o11),
-                OWN_GROUP => mode & !(denied * 0o10),
-                GROUP => mode & !denied,
-                _ => mode,
-            }
-        })
+    fn original(&self) -> Original<'_> {
+        let list = self.xattrs.iter().find(|(name, _)| name == ACCESS_LIST).map(|(_, list)| &list[..]);
+        Original { kind: self.kind, mode: self.mode, uid: self.uid, gid: self.gid, list }
     }
 
-    /// The rights that depend on whether a user is in the group.
-    fn rights_by_group(&self) -> u32 {
-        let mode = self.mode_without_list();
-        ((mode >> 3) ^ mode) & 7
-    }
-
-    /// True if the group decides who may read or search. A foreign access list would then let more users in.
+    /// See [`Original::is_for_its_group`].
     pub(super) fn is_for_its_group(&self) -> bool {
-        self.rights_by_group() & 5 != 0
+        self.original().is_for_its_group()
     }
-}
-
-/// `mode`, in which group and others keep only the rights that both have.
-pub(super) const fn for_any_group(mode: u32) -> u32 {
-    (mode & !0o77) | (((mode >> 3) & mode & 7) * 0o11)
 }
 
 /// False for the label of SELinux, which the policy of each machine gives.
@@ -151,17 +125,14 @@ impl Keeper {
         self.uid == 0 || self.uid == uid
     }
 
-    /// True if a copy in the group `gid` can have the permission bits of its source. A group that the target
-    /// gives, such as that of a team's directory, may take over the right to write, but not that to read.
+    /// See [`Original::suits_group`].
     pub(super) fn suits_group(&self, source: &Attributes, gid: u32) -> bool {
-        gid == source.gid || source.rights_by_group() == 0 || (gid != self.gid && !source.is_for_its_group())
+        source.original().suits_group(gid, self.gid)
     }
 
     /// The mode of a copy with this owner and group, and without the access list of its source.
     pub(super) fn mode(&self, source: &Attributes, uid: u32, gid: u32) -> u32 {
-        let mode = source.mode_without_list();
-        let mode = if self.suits_group(source, gid) { mode } else { for_any_group(mode) };
-        without_foreign_ids(mode, source, uid, gid)
+        source.original().mode_of_copy(uid, gid, self.gid)
     }
 
     /// The mode of an existing directory while it is filled: open to its owner, and to no more other users
@@ -216,17 +187,17 @@ impl Keeper {
                 }
             }
         }
-        let mut mode = self.mode(source, uid, gid);
+        let (mut mode, with_list) = (self.mode(source, uid, gid), source.original().mode_with_list(uid, gid));
         // The access list comes last: it sets the mode, which may forbid the owner to set other attributes.
         let (list, others): (Vec<_>, Vec<_>) =
             source.xattrs.iter().partition(|(name, _)| name == ACCESS_LIST);
         for (name, value) in others.into_iter().chain(list).filter(|_| self.preserves) {
-            let set = match name == ACCESS_LIST && gid != source.gid {
+            let set = match name == ACCESS_LIST && with_list.is_none() {
                 true => Err(refusal("the copy has another group")),
                 false => copy.set_xattr(name, Some(value)).await,
             };
             match set {
-                Ok(()) if name == ACCESS_LIST => mode = without_foreign_ids(source.mode, source, uid, gid),
+                Ok(()) if name == ACCESS_LIST => mode = with_list.unwrap_or(mode),
                 Ok(()) => {}
                 Err(error) => kept = Err(refusal(format!("cannot keep {}: {error}", text::shown(name)))),
             }
@@ -265,47 +236,5 @@ impl Keeper {
         if !told.is_empty() {
             text::complain(&format!("not kept: {told}{advice}"));
         }
-    }
-}
-
-/// A file loses setuid if its copy has another user, and setgid if it has another group. Otherwise anybody
-/// could set these bits on a program of their own, and a copy made by root would run as root. On a directory,
-/// these bits grant no rights.
-fn without_foreign_ids(mode: u32, source: &Attributes, uid: u32, gid: u32) -> u32 {
-    let lost = (u32::from(uid != source.uid) * 0o4000) | (u32::from(gid != source.gid) * 0o2000);
-    if source.kind == FileKind::Dir { mode } else { mode & !lost }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn source(kind: FileKind, mode: u32) -> Attributes {
-        Attributes {
-            kind,
-            mode,
-            uid: 7,
-            gid: 7,
-            atime: Timestamp(0),
-            mtime: Timestamp(0),
-            xattrs: Vec::new(),
-        }
-    }
-
-    #[test]
-    fn a_copy_loses_the_bits_that_would_mean_other_users() {
-        let keeper = Keeper::new(false, 1, 1);
-        for (mode, uid, gid, of_copy) in [
-            (0o6750, 7, 7, 0o6750),
-            (0o6755, 1, 1, 0o755),
-            (0o6755, 7, 1, 0o4755),
-            (0o640, 1, 2, 0o600),
-            (0o604, 1, 1, 0o600),
-            (0o664, 1, 1, 0o644),
-            (0o664, 1, 2, 0o664),
-        ] {
-            assert_eq!(keeper.mode(&source(FileKind::File, mode), uid, gid), of_copy, "{mode:o}");
-        }
-        assert_eq!(keeper.mode(&source(FileKind::Dir, 0o2755), 1, 1), 0o2755);
     }
 }

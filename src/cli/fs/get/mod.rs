@@ -26,13 +26,14 @@ use self::target::{Temporary, begin_dir, dir_of, existing, open_dir};
 use super::super::Failure;
 use super::super::interrupt::unless_interrupted;
 use super::super::progress::{self, Counted};
-use super::attributes::{ACCESS_LIST, Attributes, Keeper, is_copied};
+use super::attributes::{Attributes, Keeper, is_copied};
 use super::clash::{check_named, is_descriptor, noun, overrides_protection, refusal};
 use super::local::{LocalFile, Output, sync};
 use super::tree::{self, Entry};
 use super::{CopyBars, FILES_IN_FLIGHT, Failures, unwrap_io};
 use crate::client::{Client, ClientError};
 use crate::runtime;
+use crate::types::copies::ACCESS_LIST;
 use crate::types::{Attr, FileKind, FsError, InodeId};
 
 #[derive(Clone, Debug, Args)]

@@ -11,9 +11,10 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use rustix::fs::{self, AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, XattrFlags};
 
-use super::super::attributes::{ACCESS_LIST, Attributes, Keeper, Settable, local_names};
+use super::super::attributes::{Attributes, Keeper, Settable, local_names};
 use crate::client::ClientError;
 use crate::runtime;
+use crate::types::copies::ACCESS_LIST;
 use crate::types::{FileKind, Timestamp};
 
 /// The directory in which the kernel names the open files of this process.

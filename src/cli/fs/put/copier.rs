@@ -11,11 +11,12 @@ use bytes::Bytes;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
 
-use super::super::attributes::{ACCESS_LIST, Attributes, DEFAULT_LIST, Keeper, Settable};
+use super::super::attributes::{Attributes, DEFAULT_LIST, Keeper, Settable};
 use super::super::clash::{check_named, overrides_protection};
 use super::sources::{self, Opened, Source, identity};
 use crate::client::{Client, ClientError, PutOptions, Replaced};
 use crate::runtime;
+use crate::types::copies::ACCESS_LIST;
 use crate::types::{
     Access, Attr, FileKind, FsError, InodeId, Name, Rename, RenameMode, SetAttr, SetTime, XattrMode,
 };

@@ -28,11 +28,12 @@ use super::super::Failure;
 use super::super::interrupt::unless_interrupted;
 use super::super::progress::{self, Counted};
 use super::super::text;
-use super::attributes::{Keeper, for_any_group};
+use super::attributes::Keeper;
 use super::clash::{is_descriptor, refusal};
 use super::{CopyBars, FILES_IN_FLIGHT, Failures, into_dir, join, require_dir};
 use crate::client::{Client, ClientError, PutOptions, SYMLINKS_MAX};
 use crate::runtime;
+use crate::types::copies::for_any_group;
 use crate::types::{FileKind, FsError, Name};
 
 /// How long an interrupted command tries to remove its temporary names. The cluster may be away.
