@@ -178,6 +178,22 @@ impl Client {
         Self { cred: Arc::new(cred), ..self.clone() }
     }
 
+    /// The same client as the user that the cluster takes it for: a key may stand for another one.
+    pub(crate) fn as_key_user(&self) -> Self {
+        self.key().map_or_else(|| self.clone(), |key| self.with_cred(key.info().users.map(&self.cred)))
+    }
+
+    /// Another client like this one, which opens no second session. So its changes end with its locks.
+    pub(crate) async fn with_only_session(&self) -> Result<Self, ClientError> {
+        let connection = &self.core.connection;
+        connection.check_open()?;
+        let addresses = Vec::from_iter(connection.servers.list().iter().map(|one| one.address().clone()));
+        let options = ClientOptions { cred: Cred::clone(&self.cred), ..connection.options.clone() };
+        let client = Self::connect_with_key(&addresses, options, self.key().cloned()).await?;
+        client.core.connection.is_session_final.store(true, std::sync::atomic::Ordering::Relaxed);
+        Ok(client)
+    }
+
     /// The same client with a umask. New files and directories lack these permission bits, unless their
     /// directory has a default access control list.
     #[must_use]

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -79,6 +79,8 @@ pub struct World {
     pub dice: Mutex<Option<Dice>>,
     /// Updates received, including repeated ones.
     pub update_count: AtomicU64,
+    /// True if the servers answer questions about snapshots and quotas.
+    pub knows_snapshots: AtomicBool,
     /// The leader that all servers report.
     pub leader: Mutex<Option<NodeId>>,
 }
@@ -153,6 +155,16 @@ impl World {
                 MetaReply::Checked { violations, at: LogIndex(1), inode_count, block_count }
             }
             MetaRequest::FilesFree => MetaReply::FilesFree(None),
+            MetaRequest::Past { cred, query } => {
+                let result = namespace::snapshots::answer(&*self.view.lock(), None, &cred, &query).unwrap();
+                MetaReply::Past { result, epoch: self.epoch() }
+            }
+            MetaRequest::Space { cred, query } => {
+                MetaReply::Space(namespace::space::answer(&*self.view.lock(), &cred, query).unwrap())
+            }
+            MetaRequest::Flush(flush) => {
+                MetaReply::Flush(crate::types::snapshots::Flush { wait_count: 1, ..flush })
+            }
             other => panic!("the fake does not answer {other:?}"),
         }
     }
@@ -204,8 +216,9 @@ impl Handler for MetaHandler {
             matches!(update.update, Update::Claim { .. } | Update::MakeClaimed { .. })
         };
         if matches!(&request, MetaRequest::Update(update) if claims(update))
-            || matches!(request, MetaRequest::Abandon(_) | MetaRequest::Space { .. })
-            || matches!(request, MetaRequest::Past { .. })
+            || matches!(request, MetaRequest::Abandon(_))
+            || (matches!(request, MetaRequest::Past { .. } | MetaRequest::Space { .. })
+                && !self.world.knows_snapshots.load(Ordering::Relaxed))
             || matches!(request, MetaRequest::Records(_) | MetaRequest::Policy(_) | MetaRequest::Claims(_))
         {
             return Err(RpcError::Refused {
@@ -378,6 +391,7 @@ impl Fake {
             told: Mutex::default(),
             dice: Mutex::default(),
             update_count: AtomicU64::new(0),
+            knows_snapshots: AtomicBool::new(false),
             leader: Mutex::default(),
         });
         let replica_count = u8::try_from(data_count.clamp(1, 3)).unwrap();

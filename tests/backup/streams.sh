@@ -128,6 +128,7 @@ rm m/copy/big
 p snapshot create /src three
 p send /src@three --since two | tee third | p receive --force /copy
 fails 'needs the base two' p receive --verify full third
+fails 'needs the base two' p receive --verify third full
 same m/copy two
 is "$(names /copy)" 'one before-rollback-1 before-rollback-2 two before-rollback-3 three'
 
@@ -156,6 +157,13 @@ user_p send /src/own@mine | user_p receive /inside
 user_p send /src/own@mine | user_p receive --unpack mine
 same m/inside own
 same mine own
+# An unpacked copy keeps the group if the user is in it. Otherwise the user's own group gets no rights.
+mkdir m/team && touch m/team/{kept,closed} && chmod 640 m/team/*
+chown 7:50 m/team/kept && chown 7:51 m/team/closed
+p snapshot create /team one
+install -d -o 1000 -g 1000 team
+p send /team@one | setpriv --reuid 1000 --regid 1000 --groups 50 /proc/self/fd/9 receive --unpack team 9<"$program"
+is "$(stat -c %a:%g team/{kept,closed} | xargs)" '640:50 600:1000'
 
 echo 'a receive that meets a quota is taken back, and resumes without a byte'
 mkdir m/small

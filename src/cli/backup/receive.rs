@@ -100,16 +100,11 @@ async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
         let kind = base.map_or("full".into(), |base| format!("since {base}"));
         done(json, &format!("{name} of {}, {kind}, is whole", text::time(taken)), &progress)?;
     }
-    // The first stream may continue what a target has already.
-    for (file, header) in files.iter().zip(&headers).skip(1) {
-        if let Some(base) = &header.base
-            && headers.iter().all(|other| other.snapshot.id != base.id)
-        {
-            return Err(about(
-                file,
-                format!("the stream needs the base {}, which none of these streams has", base.name),
-            ));
-        }
+    if let Some(at) = backup::gap(&headers)
+        && let Some(base) = &headers[at].base
+    {
+        let text = format!("the stream needs the base {}, which none of these streams has", base.name);
+        return Err(about(&files[at], text));
     }
     Ok(ExitCode::SUCCESS)
 }

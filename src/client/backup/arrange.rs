@@ -82,6 +82,22 @@ pub(super) async fn arrange(
     Ok(())
 }
 
+/// Sends the jobs for the inodes of both trees, with their paths in `old`.
+pub(super) async fn kept_in_place(
+    old: &Frozen,
+    new: &Frozen,
+    mut jobs: Sender<Job>,
+) -> Result<(), ClientError> {
+    let kept = Changes::between(old, new).await?.kept;
+    let old_paths = old.paths(&Vec::from_iter(kept.keys().copied())).await?;
+    for (kept, mut paths) in kept.into_values().zip(old_paths) {
+        if let Some(path) = paths.pop() {
+            jobs.send(Job::Kept(Kept { path, ..kept })).await.map_err(|_| ClientError::Closed)?;
+        }
+    }
+    Ok(())
+}
+
 impl Arranger<'_> {
     async fn attach(&mut self, mut walk: Walk<'_>) -> Result<(), ClientError> {
         while let Some(visit) = walk.next().await? {

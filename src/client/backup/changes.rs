@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use futures::future::{try_join, try_join_all};
 
-use super::frozen::{Frozen, QUERIES_IN_FLIGHT, is_staging};
+use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
 use super::step::{Names, child};
 use crate::ClientError;
 use crate::types::{InodeId, Name, Seen};
@@ -56,7 +56,8 @@ impl Changes {
             for ((dir, name), (was, is)) in names.iter().zip(found) {
                 let (old_path, new_path) = (child(&places[dir].0, name), child(&places[dir].1, name));
                 let inode = |seen: &Option<Seen>| seen.as_ref().map(|seen| seen.attr.inode);
-                if inode(&was) != inode(&is) && !is_staging(&new_path) {
+                let (was, is) = (was.filter(|_| !old.hides(&old_path)), is.filter(|_| !new.hides(&new_path)));
+                if inode(&was) != inode(&is) {
                     changes.lost.extend(was.map(|was| (old_path, was)));
                     changes.gained.extend(is.map(|is| (new_path, is)));
                 }

@@ -97,7 +97,8 @@ pub(super) async fn diff(old: &Frozen, new: &Frozen) -> Result<Vec<Difference>, 
     Ok(all)
 }
 
-/// The path of some difference that concerns none of the `expected` inodes.
+/// The path of some difference that concerns none of the `expected` inodes. Below format level 5, this is all
+/// that a receive can learn of the changes of others.
 pub(super) async fn unexpected_change(
     old: &Frozen,
     new: &Frozen,
@@ -134,8 +135,7 @@ async fn is_modified(old: &Frozen, new: &Frozen, pair: &Kept) -> Result<bool, Cl
         return Ok(old.read_link(was.inode).await? != new.read_link(is.inode).await?);
     }
     // A program may have set the old time again after a write.
-    let (plan, mut next) =
-        (Plan { old: Some(old.clone()), new: new.clone(), write_len_max: u64::MAX }, Some(0));
+    let (plan, mut next) = (Plan::new(Some(old.clone()), new.clone()), Some(0));
     while let Some(from) = next {
         let (actions, later) = plan.window(Some(was), is, from).await?;
         if !actions.is_empty() {

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Deref;
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use super::step::{Attributes, Names};
 use super::stream::Origin;
 use super::view::SnapshotView;
@@ -16,11 +18,14 @@ use crate::{Client, ClientError};
 
 /// Queries that wait together share the round in which a server makes sure that it is up to date.
 pub(super) const QUERIES_IN_FLIGHT: usize = 128;
-/// The name under which a stream waits inside its target. It is no part of the tree.
+/// The names of the directories in which streams wait begin so. Release 0.3 used it inside a target.
 pub(super) const STAGING: &str = ".pohmelfs-receive";
+/// The attribute of the file `steps` in such a directory.
+pub(super) const CHECKPOINT: &str = "user.checkpoint";
 
-pub(super) fn is_staging(path: &[Name]) -> bool {
-    path.first().is_some_and(|name| name.as_bytes() == STAGING.as_bytes())
+/// The name under which a stream waits inside its target. It fits no other directory, and no copy.
+pub(super) fn staging_inside(target: InodeId) -> Result<Name, ClientError> {
+    Ok(Name::new(format!("{STAGING}-in-{:016x}", xxh3_64(&target.0.to_le_bytes())))?)
 }
 
 #[derive(Clone, Debug)]
@@ -28,6 +33,8 @@ pub(super) struct Frozen {
     view: SnapshotView,
     top: InodeId,
     origin: Origin,
+    /// The names at the top that are no part of the tree, because streams wait there.
+    hidden: Vec<Name>,
 }
 
 impl Deref for Frozen {
@@ -39,9 +46,26 @@ impl Deref for Frozen {
 }
 
 impl Frozen {
-    pub(super) fn new(client: &Client, snapshot: &Snapshot) -> Self {
+    pub(super) async fn open(client: &Client, snapshot: &Snapshot) -> Result<Self, ClientError> {
         let origin = Origin { id: snapshot.id, name: snapshot.name.clone(), at: snapshot.taken };
-        Self { view: client.view_of(snapshot.number), top: snapshot.dir, origin }
+        let (view, top) = (client.as_key_user().view_of(snapshot.number), snapshot.dir);
+        let (mut hidden, older) = (vec![staging_inside(top)?], Name::new(STAGING)?);
+        // A user may have chosen that name too.
+        let proof = async {
+            let dir = view.child(top, &older).await?.ok_or(FsError::NotFound)?.attr.inode;
+            let steps = view.child(dir, &Name::new("steps")?).await?.ok_or(FsError::NotFound)?;
+            view.xattr(steps.attr.inode, CHECKPOINT.into()).await
+        };
+        match Box::pin(proof).await {
+            Ok(_) => hidden.push(older),
+            Err(error) if error.fs().is_some() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(Self { view, top, origin, hidden })
+    }
+
+    pub(super) fn hides(&self, path: &[Name]) -> bool {
+        path.first().is_some_and(|name| self.hidden.contains(name))
     }
 
     pub(super) const fn top(&self) -> InodeId {
@@ -77,7 +101,7 @@ impl Frozen {
     /// The paths of each inode; none if the tree lacks it.
     pub(super) async fn paths(&self, inodes: &[InodeId]) -> Result<Vec<Vec<Names>>, ClientError> {
         let mut all = Box::pin(self.client.paths_at(self.number, inodes)).await?;
-        all.iter_mut().for_each(|paths| paths.retain(|path| !is_staging(path)));
+        all.iter_mut().for_each(|paths| paths.retain(|path| !self.hides(path)));
         Ok(all)
     }
 

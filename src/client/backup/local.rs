@@ -15,8 +15,9 @@ use rustix::fs::{self, AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Uid
 use rustix::io::Errno;
 
 use super::progress::Progress;
-use super::step::{Action, Attributes, SET_IDS, Step, private_mode, relative};
+use super::step::{Action, Attributes, Step, private_mode, relative};
 use super::stream::bad;
+use crate::types::copies::ACCESS_LIST;
 use crate::types::{FileKind, Name, Timestamp};
 
 const NO_FOLLOW: AtFlags = AtFlags::SYMLINK_NOFOLLOW;
@@ -134,8 +135,13 @@ impl LocalTree {
     fn set(&self, dir: &OwnedFd, name: &[u8], set: &Attributes) -> io::Result<()> {
         let kind = unlock(dir, name)?;
         let (uid, gid) = (Some(Uid::from_raw(set.uid)), Some(Gid::from_raw(set.gid)));
-        let is_owned = self.if_possible(fs::chownat(dir, name, uid, gid, NO_FOLLOW))?;
-        let mut mode = if is_owned { set.mode } else { set.mode & !SET_IDS };
+        if !self.if_possible(fs::chownat(dir, name, uid, gid, NO_FOLLOW))? {
+            is_possible(fs::chownat(dir, name, None, gid, NO_FOLLOW))?;
+        }
+        let now = fs::statat(dir, name, NO_FOLLOW)?;
+        let original = set.original(if kind == FileType::Directory { FileKind::Dir } else { FileKind::File });
+        let with_list = original.mode_with_list(now.st_uid, now.st_gid);
+        let mut mode = original.mode_of_copy(now.st_uid, now.st_gid, now.st_gid);
         // Before Linux 6.13, no call for extended attributes takes a directory and a name.
         let path = [format!("/proc/self/fd/{}/", dir.as_raw_fd()).as_bytes(), name].concat();
         let mut list = vec![0u8; 64 << 10];
@@ -149,11 +155,12 @@ impl LocalTree {
             self.if_possible(fs::lremovexattr(&path[..], old))?;
         }
         for (key, value) in &set.xattrs {
-            let is_set =
-                self.if_possible(fs::lsetxattr(&path[..], &key[..], value, fs::XattrFlags::empty()))?;
-            // These bits are the mask of the list. Without it, they would open the file to its group.
-            if !is_set && key == "system.posix_acl_access" {
-                mode &= !0o070;
+            let stored = match key == ACCESS_LIST && with_list.is_none() {
+                true => Err(Errno::PERM),
+                false => fs::lsetxattr(&path[..], &key[..], value, fs::XattrFlags::empty()),
+            };
+            if self.if_possible(stored)? && key == ACCESS_LIST {
+                mode = with_list.unwrap_or(mode);
             }
         }
         let time = |at: Timestamp| fs::Timespec { tv_sec: at.secs(), tv_nsec: at.nanos().into() };
@@ -165,14 +172,13 @@ impl LocalTree {
         Ok(())
     }
 
-    /// False if the caller or the filesystem cannot set an attribute. EINVAL means an id that the user
-    /// namespace lacks, and ext4 says ENOSPC when the attributes of an inode fill one block.
+    /// Like [`is_possible`], and counts what is left out.
     fn if_possible(&self, result: Result<(), Errno>) -> io::Result<bool> {
-        if let Err(Errno::PERM | Errno::NOTSUP | Errno::INVAL | Errno::NOSPC) = result {
+        let is_set = is_possible(result)?;
+        if !is_set {
             self.progress.leave_out();
-            return Ok(false);
         }
-        Ok(result.map(|()| true)?)
+        Ok(is_set)
     }
 
     fn take_back(&self, undo: Undo) -> io::Result<()> {
@@ -191,6 +197,15 @@ impl Drop for LocalTree {
         if let Some(Err(error)) = self.undo.take().map(|undo| self.take_back(undo)) {
             logs::warn!(%error, "cannot remove what was unpacked so far");
         }
+    }
+}
+
+/// False if the caller or the filesystem cannot set an attribute. EINVAL means an id that the user namespace
+/// lacks, and ext4 says ENOSPC when the attributes of an inode fill one block.
+fn is_possible(result: Result<(), Errno>) -> io::Result<bool> {
+    match result {
+        Err(Errno::PERM | Errno::NOTSUP | Errno::INVAL | Errno::NOSPC) => Ok(false),
+        other => Ok(other.map(|()| true)?),
     }
 }
 

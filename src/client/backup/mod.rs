@@ -15,11 +15,14 @@ mod arrange;
 mod changes;
 mod diff;
 mod frozen;
+mod in_use;
 mod local;
 mod offline;
+mod origins;
 mod plan;
 mod progress;
 mod ranges;
+mod rebuild;
 mod receive;
 #[doc(hidden)]
 pub mod samples;
@@ -28,12 +31,16 @@ mod staging;
 mod step;
 mod stream;
 mod target;
+#[cfg(test)]
+mod tests;
 mod trees;
 mod view;
 mod walk;
 
 pub use self::diff::{Change, Difference};
-pub use self::offline::{Unpacker, good_part, verify};
+#[doc(hidden)]
+pub use self::in_use::InUse;
+pub use self::offline::{Unpacker, gap, good_part, verify};
 pub use self::progress::{Progress, Totals};
 pub use self::receive::IfChanged;
 pub use self::send::{Output, Sending};

@@ -1,5 +1,6 @@
 //! What can be done with a stream without a cluster: verify it, unpack it, find the end of a partial one.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
@@ -18,6 +19,38 @@ pub async fn verify(input: Input<'_>, progress: &Progress) -> io::Result<Header>
         progress.count(&step);
     }
     Ok(header)
+}
+
+/// The index of a stream whose base is lost, in streams of any order. They may continue one snapshot that a
+/// target has already; beside a full stream, that snapshot must be older than all others.
+#[doc(hidden)]
+#[must_use]
+pub fn gap(streams: &[Header]) -> Option<usize> {
+    let unreached = |given: Option<u128>| {
+        let (mut reached, mut left) =
+            (BTreeSet::from_iter(given), Vec::from_iter(streams.iter().enumerate()));
+        left.sort_by_key(|(_, stream)| stream.snapshot.at);
+        loop {
+            let len = left.len();
+            left.retain(|(_, stream)| {
+                let follows = stream.base.as_ref().is_none_or(|base| reached.contains(&base.id));
+                reached.extend(follows.then_some(stream.snapshot.id));
+                !follows
+            });
+            if left.len() == len {
+                return left;
+            }
+        }
+    };
+    let is_lost = |base: &&Origin| streams.iter().all(|stream| stream.snapshot.id != base.id);
+    let bases = Vec::from_iter(unreached(None).into_iter().filter_map(|(_, stream)| stream.base.as_ref()));
+    let first =
+        bases.iter().copied().filter(is_lost).min_by_key(|base| base.at).or(bases.first().copied())?;
+    let may_be_given = streams.iter().all(|stream| stream.base.is_some())
+        || streams.iter().all(|stream| first.at < stream.snapshot.at);
+    let left = unreached(may_be_given.then_some(first.id));
+    let orphan = left.iter().find(|(_, stream)| stream.base.as_ref().filter(is_lost).is_some());
+    orphan.or(left.first()).map(|(at, _)| *at)
 }
 
 /// The place behind the last good step of a partial stream, and the number of bytes up to there.

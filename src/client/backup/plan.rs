@@ -9,7 +9,7 @@ use futures::future::{ready, try_join};
 use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt};
 
-use super::arrange::{Job, arrange};
+use super::arrange::{Job, arrange, kept_in_place};
 use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
 use super::ranges;
 use super::step::{Action, Names, Step, relative};
@@ -35,6 +35,8 @@ pub(super) struct Plan {
     pub(super) new: Frozen,
     /// Most bytes of one write.
     pub(super) write_len_max: u64,
+    /// The steps are only those for the inodes of both trees, at their old paths.
+    pub(super) only_kept: bool,
 }
 
 /// An inode whose steps are not all planned.
@@ -51,6 +53,10 @@ struct Rest {
 type Part = (Vec<(Step, Written)>, Option<Rest>);
 
 impl Plan {
+    pub(super) const fn new(old: Option<Frozen>, new: Frozen) -> Self {
+        Self { old, new, write_len_max: u64::MAX, only_kept: false }
+    }
+
     /// The steps. A task of their own plans them, so that no query times out behind a slow consumer.
     pub(super) fn steps(&self) -> BoxStream<'static, Planned> {
         let (plan, (sender, steps)) = (self.clone(), channel(STEPS_AHEAD));
@@ -80,7 +86,11 @@ impl Plan {
             }
             Ok(())
         };
-        try_join(Box::pin(arrange(self.old.as_ref(), &self.new, sender)), expand).await.map(drop)
+        let arranging = match self.old.as_ref().filter(|_| self.only_kept) {
+            Some(old) => kept_in_place(old, &self.new, sender).boxed(),
+            None => arrange(self.old.as_ref(), &self.new, sender).boxed(),
+        };
+        try_join(arranging, expand).await.map(drop)
     }
 
     async fn begin(&self, job: Job) -> Result<Part, ClientError> {

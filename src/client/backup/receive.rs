@@ -1,27 +1,29 @@
 //! Turns a stream into a snapshot of a directory.
 //!
 //! ```text
-//! check the target -> store the whole stream -> check again -> snapshot UNFINISHED -> steps -> snapshot
+//! check the target -> store the whole stream -> snapshot UNFINISHED -> check that -> steps -> snapshot
 //! ```
 //!
-//! Holds: the target changes only after the last checksum. If a step fails, the target is rolled back to
-//! [`UNFINISHED`]; after a crash, the next receive does that.
+//! Holds: the target changes only after the last checksum, and only for a stream that fits. If a step fails,
+//! or somebody else changes the target meanwhile, the target is rolled back to [`UNFINISHED`]; after a crash,
+//! the next receive does that.
 
 use std::io;
 use std::path::Path;
 
 use futures::FutureExt;
 
-use super::diff::unexpected_change;
-use super::frozen::{Frozen, is_staging};
+use super::diff::{Change, Difference, unexpected_change};
+use super::frozen::{Frozen, staging_inside};
 use super::progress::Progress;
+use super::rebuild::{Rebuilder, partial};
 use super::staging::{self, Staging};
 use super::stream::{Header, Input, Position, Reader};
 use super::target::Target;
-use super::trees::partial;
 use crate::error::At;
+use crate::types::objects::UPLOADS;
 use crate::types::snapshots::{Snapshot, Which};
-use crate::types::{Cookie, FsError, InodeId, SetAttr, SetTime};
+use crate::types::{Cookie, FsError, InodeId, Name, ROOT_INODE, SetAttr, SetTime};
 use crate::{Client, ClientError};
 
 /// The name of the snapshot that exists while a receive changes its target.
@@ -39,15 +41,17 @@ pub enum IfChanged {
 
 /// How a stream fits its target.
 enum Fit {
-    Absent,
-    Ready(InodeId),
-    /// The target differs from this base.
+    Ready,
+    /// The target differs from this base only by the cluster's housekeeping.
+    Tidied(Snapshot),
+    /// Somebody has changed the target since this base.
     Changed(Snapshot),
     /// An earlier receive has made this snapshot.
     Done(Snapshot),
 }
 
 struct Receiver<'a> {
+    rebuilder: &'a Rebuilder,
     client: &'a Client,
     target: &'a Path,
     header: Header,
@@ -69,10 +73,12 @@ impl Client {
         progress: &Progress,
     ) -> Result<Snapshot, ClientError> {
         let (header, reader) = Reader::open(input).await?;
-        Receiver { client: self, target: target.as_ref(), header, if_changed, progress }
-            .run(reader)
-            .boxed()
-            .await
+        let rebuilder = Rebuilder::connect(self).await?;
+        let (client, target) = (&rebuilder.client, target.as_ref());
+        let receiver = Receiver { rebuilder: &rebuilder, client, target, header, if_changed, progress };
+        let received = receiver.run(reader).boxed().await;
+        rebuilder.client.close().await;
+        received
     }
 
     /// How much of a stream has arrived for `target`: the argument for [`Client::send_snapshot`].
@@ -88,28 +94,66 @@ impl Client {
     /// # Errors
     /// If the caller could not receive there, or the receive still runs.
     pub async fn abort_receive(&self, target: impl AsRef<Path>) -> Result<(), ClientError> {
-        let mut staging = Staging::lock(self, target.as_ref()).boxed().await?;
-        recover(self, target.as_ref()).boxed().await?;
-        staging.remove().boxed().await
+        let (rebuilder, target) = (Rebuilder::connect(self).await?, target.as_ref());
+        let abort = async {
+            let mut staging = Staging::lock(&rebuilder.client, target).await?;
+            recover(&rebuilder, target).await?;
+            staging.remove().await
+        };
+        let aborted = abort.boxed().await;
+        rebuilder.client.close().await;
+        aborted
+    }
+
+    /// True if a receive has begun to change `dir`, or a directory above it, and has not ended.
+    #[doc(hidden)]
+    pub async fn is_being_received(&self, mut dir: InodeId) -> Result<bool, ClientError> {
+        while self.list_snapshots(Which::Of(dir), Some(UNFINISHED)).await?.is_empty() {
+            if dir == ROOT_INODE {
+                return Ok(false);
+            }
+            dir = self.parent_of(dir).await?.attr.inode;
+        }
+        Ok(true)
     }
 }
 
-/// Takes back what a receive has left unfinished. Returns the target, if it exists.
-async fn recover(client: &Client, target: &Path) -> Result<Option<InodeId>, ClientError> {
-    let dir = match client.stat(target).await {
-        Err(error) if error.is_not_found() => return Ok(None),
-        found => found?.inode,
-    };
-    let all = client.list_snapshots(Which::Of(dir), None).await.at(target)?;
-    if let Some(mark) = all.iter().find(|one| one.name == UNFINISHED) {
-        if !all.iter().any(|one| one.number > mark.number && one.is_backup && one.period_secs.is_none()) {
-            // The snapshot stays, because somebody may have written since the crash.
-            let kept = client.roll_back(mark, &Progress::default()).await?;
-            logs::warn!(kept = %kept.name, "took back an unfinished receive; a snapshot keeps what the target had");
+/// The target, if it exists, and its snapshots.
+async fn look(client: &Client, target: &Path) -> Result<(Option<InodeId>, Vec<Snapshot>), ClientError> {
+    match client.stat(target).await {
+        Err(error) if error.is_not_found() => Ok((None, Vec::new())),
+        found => {
+            let dir = found?.inode;
+            Ok((Some(dir), client.list_snapshots(Which::Of(dir), None).await.at(target)?))
         }
-        client.remove_snapshot(mark).await?;
     }
-    Ok(Some(dir))
+}
+
+/// The state before a receive that has not got as far as its own snapshot.
+fn unfinished(all: &[Snapshot]) -> Option<&Snapshot> {
+    let mark = all.iter().find(|one| one.name == UNFINISHED)?;
+    // Below format level 5, only its time tells a received snapshot from one that was taken here and sent.
+    let is_received = |one: &Snapshot| one.is_received() || (one.is_backup && one.taken < mark.taken);
+    (!all.iter().any(|one| one.number > mark.number && is_received(one))).then_some(mark)
+}
+
+/// Takes back what a receive has left unfinished. Returns the target, if it exists.
+async fn recover(rebuilder: &Rebuilder, target: &Path) -> Result<Option<InodeId>, ClientError> {
+    let (dir, all) = look(&rebuilder.client, target).await?;
+    if let Some(mark) = unfinished(&all) {
+        // The snapshot stays, because somebody may have written since the crash.
+        let kept = rebuilder.roll_back(mark, &Progress::default()).boxed().await?;
+        logs::warn!(kept = %kept.name, "took back an unfinished receive; a snapshot keeps what the target had");
+    }
+    if let Some(mark) = all.iter().find(|one| one.name == UNFINISHED) {
+        rebuilder.client.remove_snapshot(mark).await?;
+    }
+    Ok(dir)
+}
+
+/// S3 gateways remove abandoned uploads, in a copy of a bucket as in the original.
+fn is_housekeeping(difference: &Difference) -> bool {
+    difference.change == Change::Removed && difference.path.iter().any(|name| name == UPLOADS)
 }
 
 impl Receiver<'_> {
@@ -141,21 +185,19 @@ impl Receiver<'_> {
         reader: &mut Reader<'_>,
         staging: &mut Staging<'_>,
     ) -> Result<Snapshot, ClientError> {
-        if let Fit::Done(snapshot) = self.fit().boxed().await? {
+        if let Fit::Done(snapshot) = self.fit(staging).boxed().await? {
             // The sender succeeds only if its stream is read to the end.
             while reader.next().await?.is_some() {}
-            return Ok(snapshot);
+            return recover(self.rebuilder, self.target).boxed().await.map(|_| snapshot);
         }
         staging.fill(reader, self.progress).boxed().await?;
-        let (dir, is_new) = match self.fit().boxed().await? {
-            Fit::Done(snapshot) => return Ok(snapshot),
-            Fit::Absent => (self.client.mkdir(self.target, 0o700).await?.inode, true),
-            Fit::Ready(dir) => (dir, false),
-            Fit::Changed(base) => {
-                let kept = self.client.roll_back(&base, &Progress::default()).await?;
-                logs::warn!(kept = %kept.name, "the target had changed; a snapshot keeps these changes");
-                (base.dir, false)
-            }
+        // The transfer may have taken hours, and a stream that no longer fits must take nothing back.
+        if unfinished(&look(self.client, self.target).await?.1).is_some() {
+            self.fit(staging).boxed().await?;
+        }
+        let (dir, is_new) = match recover(self.rebuilder, self.target).boxed().await? {
+            Some(dir) => (dir, false),
+            None => (self.client.mkdir(self.target, 0o700).await?.inode, true),
         };
         let applied = self.apply_or_undo(dir, is_new, staging).boxed().await;
         if applied.is_err()
@@ -174,21 +216,27 @@ impl Receiver<'_> {
         staging: &mut Staging<'_>,
     ) -> Result<Snapshot, ClientError> {
         let client = self.client;
-        let mark = client.create_snapshot_of(dir, UNFINISHED, None).await.at(self.target)?;
-        let error = match self.apply(&mark, staging).boxed().await {
+        let mark = self.rebuilder.begin(dir, UNFINISHED).await.at(self.target)?;
+        let fit = match self.fit(staging).boxed().await {
+            Ok(Fit::Done(snapshot)) => return client.remove_snapshot(&mark).await.map(|()| snapshot),
+            Err(refusal) => return client.remove_snapshot(&mark).await.and(Err(refusal)),
+            Ok(fit) => fit,
+        };
+        let error = match self.apply(&mark, fit, staging).boxed().await {
             Ok(snapshot) => return client.remove_snapshot(&mark).await.map(|()| snapshot),
             Err(error) => error,
         };
+        // Somebody may have written meanwhile, but a new directory is closed to other users until the end.
+        let is_all_ours = is_new && error.kind() != io::ErrorKind::ResourceBusy;
         let undo = async {
-            let kept = client.roll_back(&mark, &Progress::default()).await?;
-            // Somebody may have written meanwhile, but a new directory is closed to other users.
-            if is_new {
+            let kept = self.rebuilder.roll_back(&mark, &Progress::default()).await?;
+            if is_all_ours {
                 client.remove_snapshot(&kept).await?;
             }
             client.remove_snapshot(&mark).await.map(|()| kept.name)
         };
-        Err(match undo.await {
-            Ok(_) if is_new => error,
+        Err(match undo.boxed().await {
+            Ok(_) if is_all_ours => error,
             Ok(kept) => partial(
                 error,
                 format!("the target is as before, and the snapshot {kept} keeps what was undone"),
@@ -199,24 +247,49 @@ impl Receiver<'_> {
         })
     }
 
-    async fn apply(&self, mark: &Snapshot, staging: &mut Staging<'_>) -> Result<Snapshot, ClientError> {
-        let (client, origin, dir) = (self.client, &self.header.snapshot, mark.dir);
-        let target = Target::new(client, dir, self.progress).collecting(self.header.base.is_some());
+    async fn apply(
+        &self,
+        mark: &Snapshot,
+        fit: Fit,
+        staging: &mut Staging<'_>,
+    ) -> Result<Snapshot, ClientError> {
+        let (rebuilder, client, dir, unseen) = (self.rebuilder, self.client, mark.dir, Progress::default());
+        let mut began_with = mark.clone();
+        staging.make_room().boxed().await?;
+        match fit {
+            Fit::Tidied(base) => {
+                rebuilder.turn(mark, &base, &unseen).boxed().await?;
+                began_with = base;
+            }
+            Fit::Changed(base) => {
+                let kept = rebuilder.roll_back(&base, &unseen).boxed().await?;
+                logs::warn!(kept = %kept.name, "the target had changed; a snapshot keeps these changes");
+                began_with = base;
+            }
+            Fit::Ready | Fit::Done(_) => {}
+        }
+        let is_incremental = self.header.base.is_some();
+        if is_incremental {
+            staging.prepare(&Target::new(client, dir, &unseen).preparing()).boxed().await?;
+        }
+        let target =
+            Target::new(client, dir, self.progress).collecting(is_incremental && !rebuilder.is_watched());
         staging.play(&target).boxed().await?;
+        rebuilder.pass_settings_on(mark).boxed().await?;
         if staging.parent == dir {
             let mtime = Some(SetTime::At(client.getattr(dir).await?.mtime));
             staging.remove().boxed().await?;
             client.setattr_at(dir, SetAttr { mtime, ..SetAttr::default() }, false).await?;
         }
-        let made = client.create_snapshot_of(dir, &origin.name, Some((origin.id, origin.at))).await?;
+        let made = rebuilder.finish(dir, &self.header.snapshot).await?.ok_or_else(|| self.disturbed("it"))?;
         let Some(reached) = target.into_reached() else { return Ok(made) };
-        // No later stream would correct what somebody else has brought into this snapshot.
-        let [old, new] = [mark, &made].map(|snapshot| Frozen::new(client, snapshot));
-        let error = match unexpected_change(&old, &new, &reached).boxed().await {
+        let check = async {
+            let (old, new) = (Frozen::open(client, &began_with).await?, Frozen::open(client, &made).await?);
+            unexpected_change(&old, &new, &reached).await
+        };
+        let error = match check.boxed().await {
             Ok(None) => return Ok(made),
-            Ok(Some(path)) => self.refusal(format!(
-                "somebody has changed {path:?} in the target during the receive: stop that, and receive again"
-            )),
+            Ok(Some(path)) => self.disturbed(&format!("{path:?}")),
             // The stream may have closed a directory to a receiver that is not root.
             Err(error) if error.fs() == Some(FsError::Denied) => {
                 logs::warn!(%error, "cannot check whether others have changed the target meanwhile");
@@ -227,16 +300,14 @@ impl Receiver<'_> {
         client.remove_snapshot(&made).await.and(Err(error))
     }
 
-    async fn fit(&self) -> Result<Fit, ClientError> {
+    /// Judges the target as it would be after [`recover`], and changes nothing.
+    async fn fit(&self, staging: &Staging<'_>) -> Result<Fit, ClientError> {
         let (client, Header { snapshot: new, base, .. }) = (self.client, &self.header);
-        let dir = recover(client, self.target).boxed().await?;
-        let all = match dir {
-            Some(dir) => client.list_snapshots(Which::Of(dir), None).await?,
-            None => Vec::new(),
-        };
+        let (dir, all) = look(client, self.target).await?;
+        let present = unfinished(&all);
         if let Some(same) = all.iter().find(|one| one.name == new.name) {
             let text = match same.id == new.id {
-                true if client.diff_snapshots(same, None).await?.is_empty() => {
+                true if client.diff_snapshots(same, present).await?.iter().all(is_housekeeping) => {
                     return Ok(Fit::Done(same.clone()));
                 }
                 true => {
@@ -248,31 +319,53 @@ impl Receiver<'_> {
             return Err(self.refusal(format!("the target has a snapshot {} {text}", new.name)));
         }
         let Some(base) = base else {
-            let Some(dir) = dir else { return Ok(Fit::Absent) };
-            let (entries, _) = client.readdir_page(dir, Cookie(0), 2, false).await.at(self.target)?;
-            if entries.into_iter().all(|entry| is_staging(&[entry.name])) {
-                return Ok(Fit::Ready(dir));
+            let Some(dir) = dir else { return Ok(Fit::Ready) };
+            let inside = staging_inside(dir)?;
+            let is_ours = |name: &Name| *name == inside || (staging.parent, &staging.name) == (dir, name);
+            if self.first_names(dir, present).await.at(self.target)?.iter().all(is_ours) {
+                return Ok(Fit::Ready);
             }
             return Err(self
                 .refusal("a full stream needs a new or empty directory: name one, or send --since".into()));
         };
         let Some(ours) = all.iter().rfind(|one| one.id == base.id) else {
-            let advice = all
-                .iter()
-                .rfind(|one| one.is_backup)
-                .map_or("without --since".into(), |one| format!("--since {}", one.name));
+            let newest = all.iter().rfind(|one| one.is_received()).or(all.iter().rfind(|one| one.is_backup));
+            let advice = newest.map_or("without --since".into(), |one| format!("--since {}", one.name));
             return Err(
                 self.refusal(format!("the target lacks the base {} of the stream: send {advice}", base.name))
             );
         };
-        match client.diff_snapshots(ours, None).await?.first() {
-            None => Ok(Fit::Ready(ours.dir)),
+        let differences = client.diff_snapshots(ours, present).await?;
+        match differences.iter().find(|one| !is_housekeeping(one)) {
+            None if differences.is_empty() => Ok(Fit::Ready),
+            None => Ok(Fit::Tidied(ours.clone())),
             Some(_) if self.if_changed == IfChanged::RollBack => Ok(Fit::Changed(ours.clone())),
             Some(first) => Err(self.refusal(format!(
                 "the target has changed since the base {}, for instance {:?}: --force rolls it back first",
                 ours.name, first.path
             ))),
         }
+    }
+
+    /// Up to three names of a directory, now or in a snapshot.
+    async fn first_names(&self, dir: InodeId, of: Option<&Snapshot>) -> Result<Vec<Name>, ClientError> {
+        let Some(snapshot) = of else {
+            let (entries, _) = self.client.readdir_page(dir, Cookie(0), 3, false).await?;
+            return Ok(entries.into_iter().map(|entry| entry.name).collect());
+        };
+        let (view, mut names, mut next) = (self.client.view_of(snapshot.number), Vec::new(), Some(Cookie(0)));
+        while let Some(after) = next.filter(|_| names.len() < 3) {
+            let (entries, end) = view.list(dir, after, 3).await?;
+            next = entries.last().filter(|_| !end).map(|last| last.cookie);
+            names.extend(entries.into_iter().map(|entry| entry.name));
+        }
+        Ok(names)
+    }
+
+    /// No later stream would correct what somebody else has brought into a received snapshot.
+    fn disturbed(&self, what: &str) -> ClientError {
+        let text = format!("somebody has changed {what} during the receive: stop that, and receive again");
+        ClientError::from(io::Error::new(io::ErrorKind::ResourceBusy, text)).at(self.target)
     }
 
     fn refusal(&self, text: String) -> ClientError {

@@ -11,6 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::frozen::Frozen;
+use super::in_use::InUse;
 use super::plan::{Plan, Planned};
 use super::progress::Progress;
 use super::step::{DEPTH_MAX, Step, relative};
@@ -33,6 +34,7 @@ pub struct Sending {
     header: Header,
     tree: Frozen,
     steps: BoxStream<'static, Planned>,
+    _in_use: Vec<InUse>,
 }
 
 impl fmt::Debug for Sending {
@@ -53,9 +55,13 @@ impl Client {
         since: Option<&Snapshot>,
         resume: Position,
     ) -> Result<Sending, ClientError> {
-        let (old, tree) = (since.map(|since| Frozen::new(self, since)), Frozen::new(self, snapshot));
+        let in_use = self.use_scheduled([Some(snapshot), since]).await;
+        let (mut old, tree) = (None, Frozen::open(self, snapshot).await?);
+        if let Some(since) = since {
+            old = Some(Frozen::open(self, since).await?);
+        }
         let mut header = Header::new(tree.origin().clone(), old.as_ref().map(|old| old.origin().clone()));
-        let plan = Plan { old, new: tree.clone(), write_len_max: DATA_LEN_MAX };
+        let plan = Plan { write_len_max: DATA_LEN_MAX, ..Plan::new(old, tree.clone()) };
         let (mut steps, mut at) = (plan.steps().fuse().boxed(), header.start);
         if resume.stream == at.stream {
             while at.step_count < resume.step_count
@@ -70,7 +76,7 @@ impl Client {
                 steps = plan.steps();
             }
         }
-        Ok(Sending { header, tree, steps })
+        Ok(Sending { header, tree, steps, _in_use: in_use })
     }
 }
 

@@ -12,17 +12,23 @@ use bytes::{Buf, Bytes};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::frozen::STAGING;
+use super::frozen::{CHECKPOINT, Frozen, STAGING, staging_inside};
+use super::origins::Origins;
 use super::progress::Progress;
+use super::rebuild::busy;
 use super::step::Step;
 use super::stream::{Position, Reader, bad, encode};
 use super::target::{self, Source, Target};
+use crate::connection::unexpected;
+use crate::types::snapshots::Which;
+use crate::types::space::{Account, SpaceAnswer, SpaceQuery};
 use crate::types::{
-    Access, FsError, InodeId, KeyUsers, Lock, LockKind, LockOwner, LockRange, Name, XattrMode, codec,
+    Access, FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name, ROOT_INODE, XattrMode, codec,
 };
 use crate::{Client, ClientError, File, OpenOptions, runtime};
 
-const CHECKPOINT: &str = "user.checkpoint";
+/// The name of the snapshot of [`Staging::make_room`].
+const SEAL: &str = "received-stream";
 /// A receiver that is killed loses at most this many bytes of the stream.
 const CHECKPOINT_DISTANCE: u64 = 128 << 20;
 /// A batch of steps ends at about this many bytes.
@@ -37,41 +43,89 @@ struct Checkpoint {
     bytes_len: u64,
 }
 
-/// The locked directory of one target.
+/// The locked directory of one target. The lock ends with the session of its client.
 pub(super) struct Staging<'a> {
     client: &'a Client,
-    /// The directory that contains it: the parent of the target, or the target itself.
+    /// The directory that contains it: the target itself, or one above it.
     pub(super) parent: InodeId,
-    name: Name,
+    pub(super) name: Name,
+    dir: InodeId,
+    is_inside: bool,
     steps: File,
     bytes: File,
-    owner: LockOwner,
     stored: Checkpoint,
+    /// The snapshot that has the stream in place of the live files: see [`Staging::make_room`].
+    sealed: Option<Frozen>,
     is_removed: bool,
 }
 
-/// The directory lies next to the target, so that the target stays untouched. Only if the caller cannot
-/// write there, as for `/`, does it lie inside.
-async fn place(client: &Client, target: &Path) -> Result<(InodeId, Name), ClientError> {
-    let beside = async {
-        let spot = client.spot(target).await?;
-        client.access(spot.parent, Access::WRITE).await?;
-        let name = Name::new(format!("{STAGING}-{:016x}", xxh3_64(spot.name.as_bytes())))?;
-        // A bound key may see its parent directory, but no other name there.
-        client.child(spot.parent, &name).await?;
-        Ok::<_, ClientError>((spot.parent, name))
+/// The directory lies outside the target, so that the target stays untouched. Only if the caller cannot
+/// write next to the target, as for `/`, does it lie inside. Returns its parent, its name, and if so.
+async fn place(client: &Client, target: &Path) -> Result<(InodeId, Name, bool), ClientError> {
+    let error = match place_outside(client, target).await {
+        Err(error) if is_refusal(&error) => error,
+        place => return place.map(|(parent, name)| (parent, name, false)),
     };
-    match beside.await {
-        Err(error) if error.fs().is_some() || error.is_about_key() => {
-            Ok((client.stat(target).await.map_err(|_| error)?.inode, Name::new(STAGING)?))
+    let (top, older) = (client.stat(target).await.map_err(|_| error)?.inode, Name::new(STAGING)?);
+    // Release 0.3 has left a stream under this name, or a user has chosen it.
+    let proof = async {
+        let steps = client.lookup(client.lookup(top, &older).await?.attr.inode, &Name::new("steps")?).await?;
+        client.getxattr_at(steps.attr.inode, CHECKPOINT).await
+    };
+    match proof.await {
+        Ok(_) => Ok((top, older, true)),
+        Err(error) if is_refusal(&error) => Ok((top, staging_inside(top)?, true)),
+        Err(error) => Err(error),
+    }
+}
+
+fn is_refusal(error: &ClientError) -> bool {
+    error.fs().is_some() || error.is_about_key() || error.is_unknown_to_servers()
+}
+
+/// Where an earlier receive has left the directory. Otherwise the nearest directory above the target that no
+/// quota covers, and failing that the target's parent.
+async fn place_outside(client: &Client, target: &Path) -> Result<(InodeId, Name), ClientError> {
+    let named = |of: &[u8]| Name::new(format!("{STAGING}-{:016x}", xxh3_64(of)));
+    let spot = client.spot(target).await?;
+    client.access(spot.parent, Access::WRITE).await?;
+    let beside = (spot.parent, named(spot.name.as_bytes())?);
+    // A bound key may see its parent directory, but no other name there.
+    if client.child(beside.0, &beside.1).await?.is_some() {
+        return Ok(beside);
+    }
+    let name = named(&[&spot.parent.0.to_le_bytes()[..], b"/", spot.name.as_bytes()].concat())?;
+    let (mut dir, mut free) = (spot.parent, None);
+    let climb = async {
+        loop {
+            if client.child(dir, &name).await?.is_some() {
+                free = Some(dir);
+            } else if free.is_none() && room_below(client, dir).await?.is_none() {
+                free = client.access(dir, Access::WRITE).await.is_ok().then_some(dir);
+            }
+            if dir == ROOT_INODE {
+                return Ok::<(), ClientError>(());
+            }
+            dir = client.parent_of(dir).await?.attr.inode;
         }
-        place => place,
+    };
+    match Box::pin(climb).await {
+        Err(error) if !is_refusal(&error) => Err(error),
+        _ => Ok(free.filter(|free| *free != spot.parent).map_or(beside, |free| (free, name))),
+    }
+}
+
+/// The bytes that the quotas of `dir` and of the directories above it leave; `None` without such a quota.
+async fn room_below(client: &Client, dir: InodeId) -> Result<Option<u64>, ClientError> {
+    match client.ask_space(SpaceQuery::Room(dir)).await? {
+        SpaceAnswer::Room(room) => Ok(room.bytes.map(|(_, free)| free).or(room.inodes.map(|_| u64::MAX))),
+        other => Err(unexpected(&other)),
     }
 }
 
 /// How far a stream for `target` has arrived.
 pub(super) async fn position(client: &Client, target: &Path) -> Result<Position, ClientError> {
-    let (parent, name) = place(client, target).await?;
+    let (parent, name, _) = place(client, target).await?;
     let Some(dir) = client.child(parent, &name).await? else { return Ok(Position::default()) };
     let Some(steps) = client.child(dir.inode, &Name::new("steps")?).await? else {
         return Ok(Position::default());
@@ -88,14 +142,13 @@ async fn checkpoint(client: &Client, steps: InodeId) -> Result<Checkpoint, Clien
 
 impl<'a> Staging<'a> {
     pub(super) async fn lock(client: &'a Client, target: &Path) -> Result<Self, ClientError> {
-        let (parent, name) = place(client, target).await?;
+        let (parent, name, is_inside) = place(client, target).await?;
         let dir = match client.mkdir_at(parent, name.clone(), 0o700).await {
             Err(error) if error.is_exists() => client.lookup(parent, &name).await?.attr,
             made => made?,
         };
         // Otherwise another user could slip steps in.
-        let caller = client.key().map_or(KeyUsers::Any, |key| key.info().users).map(client.cred());
-        if dir.uid != caller.uid || dir.mode & 0o077 != 0 {
+        if dir.uid != client.cred().uid || dir.mode & 0o077 != 0 {
             let text =
                 format!("other users may change the directory {name} of an earlier receive: remove it");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text).into());
@@ -107,12 +160,6 @@ impl<'a> Staging<'a> {
         let (inode, owner) = (steps.inode(), LockOwner { kind: LockKind::Flock, id: runtime::random_u64() });
         let lock =
             Lock { inode, owner, pid: std::process::id(), range: LockRange::WHOLE, write: true, wait: true };
-        let busy = || {
-            io::Error::new(
-                io::ErrorKind::ResourceBusy,
-                "another receive uses this target: try again after its end",
-            )
-        };
         // The lock of a receiver that was killed ends with its session.
         let patience = runtime::sleep(client.core.connection.options.session_ttl * 2);
         match Box::pin(client.lock_unless(lock, patience)).await {
@@ -123,16 +170,19 @@ impl<'a> Staging<'a> {
             client,
             parent,
             name,
+            dir: dir.inode,
+            is_inside,
             steps,
             bytes,
-            owner,
             stored: Checkpoint::default(),
+            sealed: None,
             is_removed: false,
         };
         if client.getattr(inode).await?.nlink == 0 {
             return Err(busy().into());
         }
         staging.stored = checkpoint(client, inode).await?;
+        staging.remove_seal().await?;
         Ok(staging)
     }
 
@@ -159,6 +209,7 @@ impl<'a> Staging<'a> {
                 let before = reader.offset;
                 match reader.next().await {
                     Ok(Some((step, data))) => {
+                        self.check(&step)?;
                         if !data.is_empty() {
                             Box::pin(self.bytes.write_at(now.bytes_len, data)).await?;
                         }
@@ -192,22 +243,55 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
+    fn check(&self, step: &Step) -> io::Result<()> {
+        if !step.is_valid() || (self.is_inside && step.paths().any(|path| path.first() == Some(&self.name))) {
+            return Err(bad(format!("the stream uses the name {}: run `receive --abort` first", self.name)));
+        }
+        Ok(())
+    }
+
+    /// If a quota has no room for both the stream and its files, leaves the stream to a snapshot, which no
+    /// quota counts. It cannot be resumed then.
+    pub(super) async fn make_room(&mut self) -> Result<(), ClientError> {
+        let (client, attr) = (self.client, self.client.getattr(self.dir).await?);
+        let mut room = room_below(client, self.dir).await?.unwrap_or(u64::MAX);
+        for account in [Account::User(attr.uid), Account::Group(attr.gid)] {
+            let quota = match client.quota(account).await {
+                Err(error) if is_refusal(&error) => continue,
+                quota => quota?,
+            };
+            let free = quota.limit.bytes.zip(quota.usage).map(|(max, usage)| max.saturating_sub(usage.used));
+            room = room.min(free.unwrap_or(u64::MAX));
+        }
+        if room < self.stored.steps_len + self.stored.bytes_len {
+            let snapshot = Box::pin(client.create_snapshot_of(self.dir, SEAL, None)).await?;
+            self.sealed = Some(Frozen::open(client, &snapshot).await?);
+            self.empty().await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a [preparing](Target::preparing) target its steps.
+    pub(super) async fn prepare(&self, target: &Target<'_>) -> Result<(), ClientError> {
+        let (mut origins, mut at) = (Origins::default(), 0);
+        while let Some(batch) = self.batch(&mut at).await? {
+            let kept = batch.into_iter().filter_map(|step| Some((origins.follow(step)?, Source::None)));
+            let kept = Vec::from_iter(kept);
+            target.run(kept).await?;
+        }
+        Ok(())
+    }
+
     /// Does all stored steps.
     pub(super) async fn play(&self, target: &Target<'_>) -> Result<(), ClientError> {
-        let (mut steps_at, mut bytes_at) = (0, 0);
-        let changed =
-            || bad(format!("somebody has changed the directory {}: send the stream again", self.name));
-        while steps_at < self.stored.steps_len {
-            let len = self.steps.read_at(steps_at, 8).await?.try_get_u64_le().map_err(|_| changed())?;
-            let len = usize::try_from(len.min(codec::ENCODED_LEN_MAX)).map_err(|_| changed())?;
-            let batch = self.steps.read_at(steps_at + 8, len).await?;
-            steps_at += 8 + len as u64;
+        let (file, mut steps_at, mut bytes_at) = (self.bytes.inode(), 0, 0);
+        while let Some(batch) = self.batch(&mut steps_at).await? {
             let mut steps = Vec::new();
-            for step in codec::decode::<Vec<Step>>(&batch).map_err(|_| changed())? {
-                if !step.is_valid() || step.paths().any(|path| super::frozen::is_staging(path)) {
-                    return Err(bad(format!("the stream uses the reserved name {STAGING}")).into());
-                }
-                let source = Source::File(self.bytes.inode(), bytes_at);
+            for step in batch {
+                let source = match &self.sealed {
+                    Some(tree) => Source::OldFile(tree, file, bytes_at),
+                    None => Source::File(file, bytes_at),
+                };
                 bytes_at += step.data_len();
                 steps.push((step, source));
             }
@@ -216,9 +300,31 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
+    /// The batch of steps at the offset `at`, which moves behind it.
+    async fn batch(&self, at: &mut u64) -> Result<Option<Vec<Step>>, ClientError> {
+        if *at >= self.stored.steps_len {
+            return Ok(None);
+        }
+        let changed =
+            || bad(format!("somebody has changed the directory {}: send the stream again", self.name));
+        let len = self.read_steps(*at, 8).await?.try_get_u64_le().map_err(|_| changed())?;
+        let len = u32::try_from(len.min(codec::ENCODED_LEN_MAX)).map_err(|_| changed())?;
+        let steps: Vec<Step> = codec::decode(&self.read_steps(*at + 8, len).await?).map_err(|_| changed())?;
+        steps.iter().try_for_each(|step| self.check(step))?;
+        *at += 8 + u64::from(len);
+        Ok(Some(steps))
+    }
+
+    async fn read_steps(&self, at: u64, len: u32) -> Result<Bytes, ClientError> {
+        match &self.sealed {
+            Some(tree) => Ok(Box::pin(tree.read(self.steps.inode(), at, len)).await?.concat().into()),
+            None => Box::pin(self.steps.read_at(at, len as usize)).await,
+        }
+    }
+
     /// True if enough has arrived for a later resumption.
     pub(super) const fn is_worth_keeping(&self) -> bool {
-        self.stored.steps_len + self.stored.bytes_len >= KEPT_LEN_MIN
+        self.sealed.is_none() && self.stored.steps_len + self.stored.bytes_len >= KEPT_LEN_MIN
     }
 
     /// Removes the directory. Its files are emptied first, so that no trash keeps their bytes.
@@ -226,25 +332,24 @@ impl<'a> Staging<'a> {
         if std::mem::replace(&mut self.is_removed, true) {
             return Ok(());
         }
-        let empty = encode(&Checkpoint::default())?;
-        self.client.setxattr_at(self.steps.inode(), CHECKPOINT, empty, XattrMode::Any).await?;
         self.stored = Checkpoint::default();
-        self.steps.truncate(0).await?;
-        self.bytes.truncate(0).await?;
+        self.empty().await?;
+        self.remove_seal().await?;
         target::remove(self.client, self.parent, self.name.clone()).await
     }
-}
 
-impl Drop for Staging<'_> {
-    /// Gives up the lock, also if the receive was cancelled.
-    fn drop(&mut self) {
-        let (client, inode, owner) = (self.client.clone(), self.steps.inode(), self.owner);
-        if client.has_locked(inode, owner) {
-            self.client.core.connection.tasks.spawn("backup-unlock", async move {
-                if let Err(error) = client.release_owner(inode, owner).await {
-                    logs::debug!(%error, "the lock of a receive stays until the session ends");
-                }
-            });
+    async fn empty(&self) -> Result<(), ClientError> {
+        let empty = encode(&Checkpoint::default())?;
+        self.client.setxattr_at(self.steps.inode(), CHECKPOINT, empty, XattrMode::Any).await?;
+        Box::pin(self.steps.truncate(0)).await?;
+        Box::pin(self.bytes.truncate(0)).await?;
+        Ok(())
+    }
+
+    async fn remove_seal(&self) -> Result<(), ClientError> {
+        for seal in self.client.list_snapshots(Which::Of(self.dir), Some(SEAL)).await? {
+            self.client.remove_snapshot(&seal).await?;
         }
+        Ok(())
     }
 }

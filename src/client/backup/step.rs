@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::types::copies::{ACCESS_LIST, Original};
 use crate::types::objects::{NOTES_LEN_MAX, Note};
 use crate::types::{FileKind, INLINE_LEN_MAX, MODE_BITS, Name, Timestamp};
 
@@ -19,8 +20,6 @@ use crate::types::{FileKind, INLINE_LEN_MAX, MODE_BITS, Name, Timestamp};
 pub(super) const DEPTH_MAX: usize = 4096;
 /// Maximum number of ranges in one step of a stream.
 pub(super) const RANGES_MAX: usize = 1024;
-/// The setuid and setgid bits. A copy that cannot have the owner of its original loses them.
-pub(super) const SET_IDS: u32 = 0o6000;
 
 /// A path below the top of a tree. The top itself has no names.
 pub(super) type Names = Vec<Name>;
@@ -70,6 +69,14 @@ pub(super) struct Attributes {
     pub(super) mtime: Timestamp,
     /// Names and values. Access lists come last, because they may take away the permission to set the others.
     pub(super) xattrs: Vec<(Bytes, Bytes)>,
+}
+
+impl Attributes {
+    /// The rights of the inode that is copied.
+    pub(super) fn original(&self, kind: FileKind) -> Original<'_> {
+        let list = self.xattrs.iter().find(|(name, _)| name == ACCESS_LIST).map(|(_, list)| &list[..]);
+        Original { kind, mode: self.mode, uid: self.uid, gid: self.gid, list }
+    }
 }
 
 impl Step {

@@ -13,14 +13,15 @@ use parking_lot::Mutex;
 
 use super::frozen::Frozen;
 use super::progress::Progress;
-use super::step::{Action, Attributes, Names, SET_IDS, Step, private_mode, relative, waves};
+use super::step::{Action, Attributes, Names, Step, private_mode, relative, waves};
 use super::stream::bad;
 use crate::connection::unexpected;
 use crate::error::At;
+use crate::types::copies::ACCESS_LIST;
 use crate::types::objects::ObjectUpdate;
 use crate::types::{
-    Access, CloneRange, Extent, FallocateMode, FileKind, FsError, InodeId, MakeNode, Name, Publish,
-    RangeChange, Rename, RenameMode, Seen, SetAttr, SetTime, Update, UpdateReply, XattrMode,
+    Access, Attr, CloneRange, Cred, Extent, FallocateMode, FileKind, FsError, InodeId, MakeNode, Name,
+    Publish, RangeChange, Rename, RenameMode, Seen, SetAttr, SetTime, Update, UpdateReply, XattrMode,
 };
 use crate::{Client, ClientError, Spot};
 
@@ -38,13 +39,18 @@ pub(super) enum Source<'a> {
     Snapshot(&'a Frozen, InodeId, Vec<Extent>),
     /// In a live file, from this offset on.
     File(InodeId, u64),
+    /// In a file of a snapshot, from this offset on.
+    OldFile(&'a Frozen, InodeId, u64),
 }
 
 /// A directory that is being changed.
 pub(super) struct Target<'a> {
     client: &'a Client,
+    /// The user for whom the cluster takes the client.
+    caller: Cred,
     top: InodeId,
     progress: &'a Progress,
+    is_preparing: bool,
     known: Mutex<BTreeMap<Names, Seen>>,
     /// The inodes that steps have made, or had in their paths. `None` unless the target collects inodes.
     reached: Option<Mutex<BTreeSet<InodeId>>>,
@@ -52,7 +58,15 @@ pub(super) struct Target<'a> {
 
 impl<'a> Target<'a> {
     pub(super) fn new(client: &'a Client, top: InodeId, progress: &'a Progress) -> Self {
-        Self { client, top, progress, known: Mutex::default(), reached: None }
+        let caller = client.as_key_user().cred().clone();
+        Self { client, caller, top, progress, is_preparing: false, known: Mutex::default(), reached: None }
+    }
+
+    /// Makes the target do only what takes room or rights away. It gets the steps for the inodes that stay,
+    /// at their old paths, before any step is done. Afterwards the use of each quota only falls and then only
+    /// rises, so a result that fits is reached. And no old mode lets anybody read the new contents.
+    pub(super) fn preparing(self) -> Self {
+        Self { is_preparing: true, ..self }
     }
 
     /// Makes the target collect the inodes for [`Target::into_reached`], if `collects` is true.
@@ -94,8 +108,38 @@ impl<'a> Target<'a> {
 
     async fn counted_step(&self, step: &Step, source: &Source<'_>) -> Result<(), ClientError> {
         self.progress.go_on()?;
+        if self.is_preparing {
+            return Box::pin(self.prepare(step)).await.at(relative(&step.path));
+        }
         self.step(step, source).await.at(relative(&step.path))?;
         self.progress.count_inode(step);
+        Ok(())
+    }
+
+    async fn prepare(&self, step: &Step) -> Result<(), ClientError> {
+        let set = match &step.action {
+            Action::Punch(_) | Action::Resize(_) => return self.step(step, &Source::None).await,
+            Action::Set(set) => set,
+            _ => return Ok(()),
+        };
+        let attr = self.find(&step.path).await?.attr;
+        // Root holds an inode that changes hands, so that it counts for neither of its owners.
+        let moves = self.caller.is_root() && !step.path.is_empty();
+        let between = |old: u32, new: u32| if moves && old != new { 0 } else { old };
+        let (uid, gid) = (between(attr.uid, set.uid), between(attr.gid, set.gid));
+        let original = set.original(attr.kind);
+        let allowed = original.mode_with_list(uid, gid).unwrap_or(original.mode_of_copy(uid, gid, gid));
+        let mode = attr.mode & (allowed | 0o1700 | if attr.kind == FileKind::Dir { 0o6000 } else { 0 });
+        if (uid, gid, mode) != (attr.uid, attr.gid, attr.mode)
+            && (self.caller.is_root() || self.caller.uid == uid)
+        {
+            let (uid, gid) =
+                (Some(uid).filter(|uid| *uid != attr.uid), Some(gid).filter(|gid| *gid != attr.gid));
+            let mode = (attr.kind != FileKind::Symlink).then_some(mode);
+            self.client
+                .setattr_at(attr.inode, SetAttr { mode, uid, gid, ..SetAttr::default() }, false)
+                .await?;
+        }
         Ok(())
     }
 
@@ -177,6 +221,16 @@ impl<'a> Target<'a> {
                 }
                 published => published,
             },
+            Source::OldFile(tree, from, mut from_offset) => {
+                for range in ranges {
+                    let end = from_offset + (range.end - range.start);
+                    let (mut extents, _) = tree.extents(from, from_offset..end, end).await?;
+                    extents.iter_mut().for_each(|one| one.offset = one.offset - from_offset + range.start);
+                    self.publish(to, &extents).await?;
+                    from_offset = end;
+                }
+                Ok(())
+            }
             Source::File(from, mut from_offset) => {
                 for ranges in ranges.chunks(UPDATES_IN_FLIGHT / 16) {
                     let mut clones = Vec::new();
@@ -216,26 +270,46 @@ impl<'a> Target<'a> {
 
     /// The owner comes first, because a new owner costs the file its capabilities and its setuid bit.
     async fn set(&self, Seen { attr, bare, .. }: &Seen, set: &Attributes) -> Result<(), ClientError> {
-        let (client, inode, mut mode) = (self.client, attr.inode, set.mode);
-        let owner = SetAttr { uid: Some(set.uid), gid: Some(set.gid), ..SetAttr::default() };
-        if (attr.uid, attr.gid) != (set.uid, set.gid)
-            && !self.if_permitted(client.setattr_at(inode, owner, false).await)?
-        {
-            mode &= !SET_IDS;
-        }
+        let (client, inode, original) = (self.client, attr.inode, set.original(attr.kind));
+        let (uid, gid) = self.give(attr, set).await?;
+        let with_list = original.mode_with_list(uid, gid);
+        let is_wanted = |name: &[u8]| name != ACCESS_LIST || with_list.is_some();
         if !bare {
             for old in client.listxattr_at(inode).await? {
-                if set.xattrs.iter().all(|(name, _)| *name != old) {
+                if !is_wanted(&old) || set.xattrs.iter().all(|(name, _)| *name != old) {
                     self.if_permitted(client.removexattr_at(inode, old).await)?;
                 }
             }
         }
+        let mut mode = original.mode_of_copy(uid, gid, gid);
         for (name, value) in &set.xattrs {
-            self.if_permitted(client.setxattr_at(inode, name.clone(), value.clone(), XattrMode::Any).await)?;
+            if !is_wanted(name) {
+                self.progress.leave_out();
+                continue;
+            }
+            let stored = client.setxattr_at(inode, name.clone(), value.clone(), XattrMode::Any).await;
+            if self.if_permitted(stored)? && name == ACCESS_LIST {
+                mode = with_list.unwrap_or(mode);
+            }
         }
         let (atime, mtime) = (Some(SetTime::At(set.atime)), Some(SetTime::At(set.mtime)));
         let mode = (attr.kind != FileKind::Symlink).then_some(mode);
         client.setattr_at(inode, SetAttr { mode, atime, mtime, ..SetAttr::default() }, false).await.map(drop)
+    }
+
+    /// Sets owner and group, or at least the group, as far as the caller may. Returns those that result.
+    async fn give(&self, attr: &Attr, set: &Attributes) -> Result<(u32, u32), ClientError> {
+        let group = SetAttr { gid: Some(set.gid), ..SetAttr::default() };
+        let both = SetAttr { uid: Some(set.uid), ..group };
+        if (attr.uid, attr.gid) == (set.uid, set.gid)
+            || self.if_permitted(self.client.setattr_at(attr.inode, both, false).await)?
+        {
+            return Ok((set.uid, set.gid));
+        }
+        if attr.gid == set.gid || !self.caller.in_group(set.gid) {
+            return Ok((attr.uid, attr.gid));
+        }
+        self.client.setattr_at(attr.inode, group, false).await.map(|now| (now.uid, now.gid))
     }
 
     fn if_permitted<T>(&self, result: Result<T, ClientError>) -> Result<bool, ClientError> {
@@ -251,7 +325,7 @@ impl<'a> Target<'a> {
     /// A file that the caller may write. The updates that write check no permission themselves.
     async fn file(&self, path: &[Name]) -> Result<InodeId, ClientError> {
         let attr = self.unlocked(path).await?.attr;
-        if !self.client.cred.is_root() && attr.uid != self.client.cred.uid {
+        if !self.caller.is_root() && attr.uid != self.caller.uid {
             self.client.access(attr.inode, Access::WRITE).await?;
         }
         Ok(attr.inode)
@@ -269,7 +343,7 @@ impl<'a> Target<'a> {
     async fn unlocked(&self, path: &[Name]) -> Result<Seen, ClientError> {
         let mut seen = self.find(path).await?;
         let mode = seen.attr.mode | 0o200;
-        if mode != seen.attr.mode && !self.client.cred.is_root() && seen.attr.uid == self.client.cred.uid {
+        if mode != seen.attr.mode && !self.caller.is_root() && seen.attr.uid == self.caller.uid {
             let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
             seen.attr = self.client.setattr_at(seen.attr.inode, set, false).await?;
             self.remember(path, seen.clone());

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::frozen::{Frozen, is_staging};
+use super::frozen::Frozen;
 use super::step::{Names, child, relative};
 use crate::ClientError;
 use crate::error::At;
@@ -45,7 +45,7 @@ impl<'a> Walk<'a> {
         while let Some(open) = self.open.last_mut() {
             if let Some(entry) = open.page.pop_front() {
                 let path = child(&open.path, &entry.name);
-                if !is_staging(&path) {
+                if !self.tree.hides(&path) {
                     return Ok(Some(Visit::Entry(path, entry.seen)));
                 }
             } else if let Some(after) = open.after {

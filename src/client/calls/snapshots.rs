@@ -36,12 +36,22 @@ impl Client {
         name: &str,
         received: Option<(u128, Timestamp)>,
     ) -> Result<Snapshot, ClientError> {
+        self.create_snapshot_by(SnapshotUpdate::Create, dir, name, received).await
+    }
+
+    pub(crate) async fn create_snapshot_by(
+        &self,
+        update: fn(NewSnapshot) -> SnapshotUpdate,
+        dir: InodeId,
+        name: &str,
+        received: Option<(u128, Timestamp)>,
+    ) -> Result<Snapshot, ClientError> {
         refuse(Snapshot::flaw_of_name(name))?;
         let silent = self.flush_mounts().await?;
         let (id, received) = received.unzip();
         let id = id.unwrap_or_else(runtime::random_u128);
         let new = NewSnapshot { dir, name: name.to_owned(), id, received, silent };
-        match self.update_snapshots(SnapshotUpdate::Create(new)).await? {
+        match self.update_snapshots(update(new)).await? {
             UpdateReply::Snapshot(snapshot) => Ok(*snapshot),
             other => Err(unexpected(&other)),
         }
@@ -273,8 +283,11 @@ impl Client {
         self.core.connection.request(&request, Patience::Short, self.core.deadline()).await
     }
 
-    async fn update_snapshots(&self, update: SnapshotUpdate) -> Result<UpdateReply, ClientError> {
-        let creates = matches!(update, SnapshotUpdate::Create(_));
+    pub(crate) async fn update_snapshots(&self, update: SnapshotUpdate) -> Result<UpdateReply, ClientError> {
+        let creates = !matches!(
+            update,
+            SnapshotUpdate::Remove { .. } | SnapshotUpdate::ForceRemove(_) | SnapshotUpdate::MarkSent { .. }
+        );
         let result = Box::pin(self.core.update(&self.cred, Update::Snapshot(Box::new(update)))).await;
         let Err(ClientError::Fs(error)) = result else { return result };
         let advice = match error {

@@ -76,6 +76,8 @@ pub(super) struct Connection {
     session: RwLock<Option<Arc<Session>>>,
     renewing: tokio::sync::Mutex<()>,
     closed: AtomicBool,
+    /// True if the present session is the last one: see `Client::with_only_session`.
+    pub(super) is_session_final: AtomicBool,
     /// The client avoids [`Query::Here`] until this moment, because an older server refused that query.
     here_unknown: Mutex<Option<Instant>>,
 }
@@ -123,6 +125,7 @@ impl Connection {
             session: RwLock::new(None),
             renewing: tokio::sync::Mutex::new(()),
             closed: AtomicBool::new(false),
+            is_session_final: AtomicBool::new(false),
             here_unknown: Mutex::default(),
         }
     }
@@ -260,6 +263,10 @@ impl Connection {
                 return Ok(session);
             }
             self.check_open()?;
+            if self.is_session_final.load(Ordering::Relaxed) {
+                let text = "the session has expired, and its locks with it: repeat the command";
+                return Err(std::io::Error::other(text).into());
+            }
             let ttl_ms = u32::try_from(self.options.session_ttl.as_millis()).unwrap_or(u32::MAX);
             let open = OpenSession { ttl_ms, label: label(&self.options.label) };
             // If the reply is lost and the request is sent again, the cluster opens a second session. The
@@ -314,7 +321,8 @@ impl Connection {
     /// True if files are open but the client has no session. Without a session, the cluster cannot ask the
     /// client which files it has open.
     pub(crate) fn lacks_session(&self) -> bool {
-        self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
+        !self.is_session_final.load(Ordering::Relaxed)
+            && self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
     }
 
     /// Checks that this client's key has the rights in `need`. If not, returns the error that a server would

@@ -166,6 +166,10 @@ async fn remove_empty_home(client: &Client, bucket: InodeId) -> Result<()> {
 /// Removes the uploads of a bucket that have got no part since `since`.
 pub(super) async fn remove_older(client: &Client, bucket: InodeId, since: Timestamp) -> Result<()> {
     let Some(home) = home(client, bucket).await? else { return Ok(()) };
+    // A receive fails if anybody else changes its target.
+    if Box::pin(client.is_being_received(bucket)).await? {
+        return Ok(());
+    }
     let mut entries = Entries::new(client, home, "", false);
     while let Some((id, entry)) = entries.next(usize::MAX).await? {
         if entry.attr.mtime < since

@@ -154,6 +154,20 @@ impl MountFs {
         self.shared.past.numbers.lock().mounted.map(|tree| tree.snapshot)
     }
 
+    /// Keeps schedules from removing the snapshot that the whole filesystem shows, until `stop`.
+    pub(crate) async fn use_shown_snapshot(self, stop: crate::runtime::StopSignal) {
+        let Some(number) = self.shown_snapshot() else { return };
+        let using = async {
+            let _in_use = self.shared.client.use_snapshot(self.shared.options.root, number).await;
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = stop.stopped() => {}
+            // The lock is released in the background.
+            () = using => {}
+        }
+    }
+
     /// `None` for a lookup that finds a real entry called `.snapshot`.
     pub(super) async fn answer_from_past(
         &self,

@@ -1,0 +1,73 @@
+//! Keeps a schedule from removing a snapshot that somebody reads.
+//!
+//! The reader holds a shared lock on the snapshot's directory, at the offset of the snapshot's number. So the
+//! use ends with the reader's session at the latest. Schedules heed such locks from format level 5 on.
+
+use std::time::Duration;
+
+use crate::runtime::{self, Task};
+use crate::types::snapshots::Snapshot;
+use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange};
+use crate::{Client, ClientError};
+
+/// Pause between two looks whether the lock has ended with a session.
+const LOOK_PAUSE: Duration = Duration::from_secs(1);
+
+/// While it lives, no schedule removes the snapshot.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct InUse {
+    client: Client,
+    lock: Lock,
+    _renewal: Task<()>,
+}
+
+impl Client {
+    /// Begins to use the snapshot `number` of `dir`. A failure only leaves the snapshot unprotected: whoever
+    /// reads it gets an error if it is removed.
+    #[doc(hidden)]
+    pub async fn use_snapshot(&self, dir: InodeId, number: u32) -> InUse {
+        let owner = LockOwner { kind: LockKind::Posix, id: runtime::random_u64() };
+        let range = LockRange { first: number.into(), last: number.into() };
+        let lock = Lock { inode: dir, owner, pid: std::process::id(), range, write: false, wait: false };
+        let (client, mut is_possible) = (self.clone(), take(self, lock).await);
+        let renewal = runtime::spawn("snapshot-in-use", async move {
+            while is_possible {
+                runtime::sleep(LOOK_PAUSE).await;
+                is_possible = client.has_locked(dir, owner) || take(&client, lock).await;
+            }
+        });
+        InUse { client: self.clone(), lock, _renewal: renewal }
+    }
+
+    /// Begins to use those of `snapshots` that a schedule has taken.
+    pub(super) async fn use_scheduled(&self, snapshots: [Option<&Snapshot>; 2]) -> Vec<InUse> {
+        let mut all = Vec::new();
+        for snapshot in snapshots {
+            if let Some(Snapshot { dir, number, period_secs: Some(_), .. }) = snapshot {
+                all.push(self.use_snapshot(*dir, *number).await);
+            }
+        }
+        all
+    }
+}
+
+/// Takes the lock. False if no later attempt could succeed either.
+async fn take(client: &Client, lock: Lock) -> bool {
+    let Err(error) = Box::pin(client.lock(lock)).await else { return true };
+    logs::debug!(%error, dir = %lock.inode, "cannot tell schedules that a snapshot is in use");
+    matches!(error, ClientError::Rpc { .. }) && !error.is_about_key()
+}
+
+impl Drop for InUse {
+    fn drop(&mut self) {
+        let (client, Lock { inode, owner, .. }) = (self.client.clone(), self.lock);
+        if client.has_locked(inode, owner) {
+            self.client.core.connection.tasks.spawn("snapshot-unused", async move {
+                if let Err(error) = client.release_owner(inode, owner).await {
+                    logs::debug!(%error, "a snapshot stays in use until the session ends");
+                }
+            });
+        }
+    }
+}

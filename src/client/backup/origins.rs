@@ -1,0 +1,34 @@
+//! Finds out, from the steps of a stream, where an inode lay before the first step.
+//!
+//! Holds for the order of `arrange`: nothing moves or goes after it has got a name below it.
+
+use std::collections::HashMap;
+
+use super::step::{Action, Names, Step};
+use crate::types::Name;
+
+/// The old path of each name that steps have made, at the edge of the old tree. `None` for a new inode.
+#[derive(Default)]
+pub(super) struct Origins(HashMap<Names, Option<Names>>);
+
+impl Origins {
+    /// Notes the next step. If it changes an inode of the old tree, returns it with that inode's old path.
+    pub(super) fn follow(&mut self, Step { path, action }: Step) -> Option<Step> {
+        let origin = match &action {
+            Action::Make { .. } if self.of(&path).is_none() => return None,
+            Action::Make { .. } => None,
+            Action::MoveFrom(from) | Action::LinkFrom(from) => self.of(from),
+            Action::Remove => return None,
+            _ => return Some(Step { path: self.of(&path)?, action }),
+        };
+        self.0.insert(path, origin);
+        None
+    }
+
+    fn of(&self, path: &[Name]) -> Option<Names> {
+        match (1..=path.len()).rev().find_map(|len| Some((self.0.get(&path[..len])?, len))) {
+            Some((origin, len)) => Some([origin.as_deref()?, &path[len..]].concat()),
+            None => Some(path.to_vec()),
+        }
+    }
+}

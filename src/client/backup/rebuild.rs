@@ -1,0 +1,188 @@
+//! Turns a live directory into another state: what a receive and a rollback have in common.
+//!
+//! Holds: a rebuild has a session of its own, and never opens another. So its updates end with its locks, and
+//! from format level 5 on the cluster tells them from those of all others (`namespace/snapshots/rebuilds`).
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use futures::{FutureExt, StreamExt};
+
+use super::frozen::Frozen;
+use super::plan::{Plan, STEPS_AHEAD};
+use super::progress::Progress;
+use super::step::relative;
+use super::stream::Origin;
+use super::target::{Source, Target};
+use crate::connection::unexpected;
+use crate::types::past::{PastAnswer, PastQuery};
+use crate::types::snapshots::{Snapshot, SnapshotUpdate, Which};
+use crate::types::{FsError, InodeId};
+use crate::{Client, ClientError, runtime};
+
+/// Pause between two attempts to begin while another rebuild runs.
+const BUSY_PAUSE: Duration = Duration::from_millis(500);
+
+/// One receive or rollback.
+pub(super) struct Rebuilder {
+    pub(super) client: Client,
+    is_watched: AtomicBool,
+}
+
+impl Rebuilder {
+    pub(super) async fn connect(like: &Client) -> Result<Self, ClientError> {
+        let client = like.as_key_user().with_only_session().boxed().await?;
+        Ok(Self { client, is_watched: AtomicBool::new(true) })
+    }
+
+    /// False once the cluster has turned out to be below format level 5.
+    pub(super) fn is_watched(&self) -> bool {
+        self.is_watched.load(Ordering::Relaxed)
+    }
+
+    /// Takes the snapshot from which a rebuild begins.
+    pub(super) async fn begin(&self, dir: InodeId, name: &str) -> Result<Snapshot, ClientError> {
+        // The rebuild of a command that was killed ends with its session.
+        let until = runtime::now() + self.client.core.connection.options.session_ttl * 2;
+        while self.is_watched() {
+            match self.client.create_snapshot_by(SnapshotUpdate::BeginRebuild, dir, name, None).boxed().await
+            {
+                Err(error) if error.is_unknown_to_servers() => {
+                    self.is_watched.store(false, Ordering::Relaxed)
+                }
+                Err(error) if error.fs() == Some(FsError::WouldBlock) && runtime::now() < until => {
+                    runtime::sleep(BUSY_PAUSE).await;
+                }
+                Err(error) if error.fs() == Some(FsError::WouldBlock) => return Err(busy().into()),
+                begun => return begun,
+            }
+        }
+        self.client.create_snapshot_of(dir, name, None).boxed().await
+    }
+
+    /// Takes the received snapshot. `None` if the cluster has seen somebody else change the directory.
+    pub(super) async fn finish(&self, dir: InodeId, of: &Origin) -> Result<Option<Snapshot>, ClientError> {
+        let update = if self.is_watched() { SnapshotUpdate::FinishRebuild } else { SnapshotUpdate::Create };
+        match self.client.create_snapshot_by(update, dir, &of.name, Some((of.id, of.at))).boxed().await {
+            Err(error) if error.fs() == Some(FsError::WouldBlock) => Ok(None),
+            made => made.map(Some),
+        }
+    }
+
+    /// See [`Client::roll_back`].
+    pub(super) async fn roll_back(
+        &self,
+        to: &Snapshot,
+        progress: &Progress,
+    ) -> Result<Snapshot, ClientError> {
+        let _in_use = self.client.use_scheduled([Some(to), None]).await;
+        let present = self.begin_rollback(to.dir).await?;
+        let Err(error) = self.turn(&present, to, progress).boxed().await else { return Ok(present) };
+        // Another attempt would meet the quota again, and what moves would stay in its temporary directory.
+        if error.fs() == Some(FsError::Quota) {
+            let undo = async {
+                self.turn(&self.begin_rollback(to.dir).await?, &present, &Progress::default()).await
+            };
+            match undo.boxed().await {
+                Ok(()) => return Err(partial(error, "the directory is as before: raise the quota".into())),
+                Err(error) => logs::warn!(%error, "cannot take back a rollback that has met a quota"),
+            }
+        }
+        Err(partial(
+            error,
+            format!("the rollback is incomplete: repeat it, or roll back to {}", present.name),
+        ))
+    }
+
+    async fn begin_rollback(&self, dir: InodeId) -> Result<Snapshot, ClientError> {
+        for name in free_names(&self.client, dir, "before-rollback").await? {
+            match self.begin(dir, &name).await {
+                Err(error) if error.is_exists() => {}
+                begun => return begun,
+            }
+        }
+        Err(FsError::Busy.into())
+    }
+
+    /// Turns the directory of two snapshots, which is equal to `old`, into `new`.
+    pub(super) async fn turn(
+        &self,
+        old: &Snapshot,
+        new: &Snapshot,
+        progress: &Progress,
+    ) -> Result<(), ClientError> {
+        let client = &self.client;
+        let mut plan = Plan::new(Some(Frozen::open(client, old).await?), Frozen::open(client, new).await?);
+        plan.only_kept = true;
+        run(&plan, &Target::new(client, new.dir, progress).preparing(), &Progress::default()).boxed().await?;
+        plan.only_kept = false;
+        run(&plan, &Target::new(client, new.dir, progress), progress).boxed().await?;
+        self.pass_settings_on(old).await?;
+        self.pass_settings_on(new).await
+    }
+
+    /// Gives the settings of the removed directories of a snapshot to those that have their paths now.
+    pub(super) async fn pass_settings_on(&self, of: &Snapshot) -> Result<(), ClientError> {
+        let (dir, number, mut next) = (of.dir, of.number, self.is_watched().then_some(InodeId(0)));
+        while let Some(after) = next {
+            let answer = self.client.ask_past(PastQuery::Removed { number, after }).boxed().await?;
+            let PastAnswer::Removed(page, rest) = answer else { return Err(unexpected(&answer)) };
+            for (removed, path) in page {
+                match self.client.update_snapshots(SnapshotUpdate::Inherit { dir, number, removed }).await {
+                    Err(error) if error.is_not_found() => logs::warn!(
+                        directory = ?relative(&path),
+                        snapshot = %of.name,
+                        "a directory with a quota, policy, trash rule or schedule is removed; \
+                         a rollback to the snapshot brings it back with them"
+                    ),
+                    inherited => drop(inherited?),
+                }
+            }
+            next = rest;
+        }
+        Ok(())
+    }
+}
+
+/// Does the steps of a plan, and counts their bytes in `progress`.
+pub(super) async fn run(plan: &Plan, target: &Target<'_>, progress: &Progress) -> Result<(), ClientError> {
+    let mut batches = plan.steps().chunks(STEPS_AHEAD);
+    let mut next = batches.next().await;
+    while let Some(batch) = next {
+        let mut steps = Vec::new();
+        for planned in batch {
+            let (step, written) = planned?;
+            progress.count_bytes(&step);
+            steps.push((
+                step,
+                written.map_or(Source::None, |(file, all)| Source::Snapshot(&plan.new, file, all)),
+            ));
+        }
+        let (done, planned) = futures::future::join(target.run(steps), batches.next()).await;
+        done?;
+        next = planned;
+    }
+    Ok(())
+}
+
+/// Names for a snapshot: `stem` and a number above those in use.
+pub(super) async fn free_names(
+    client: &Client,
+    dir: InodeId,
+    stem: &str,
+) -> Result<Vec<String>, ClientError> {
+    let (all, stem) = (client.list_snapshots(Which::Of(dir), None).boxed().await?, format!("{stem}-"));
+    let used = all.iter().filter_map(|one| one.name.strip_prefix(&stem)?.parse::<u32>().ok()).max();
+    let numbers = (u64::from(used.unwrap_or(0)) + 1..).take(Snapshot::OF_DIR_MAX);
+    Ok(numbers.map(|number| format!("{stem}{number}")).collect())
+}
+
+pub(super) fn busy() -> io::Error {
+    let text = "another receive or rollback uses this target: try again after its end";
+    io::Error::new(io::ErrorKind::ResourceBusy, text)
+}
+
+pub(super) fn partial(error: ClientError, left: String) -> ClientError {
+    ClientError::Partial { left, source: Box::new(error) }
+}

@@ -1,0 +1,287 @@
+//! Receives, rollbacks and clones in the fake cluster, where a test can act between any two updates.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use futures::FutureExt;
+
+use super::{Header, IfChanged, Origin, Position, Progress, gap};
+use crate::namespace::{self, Op};
+use crate::testing::{Fake, Fault, World};
+use crate::types::snapshots::{Period, Snapshot};
+use crate::types::space::{Account, Limit};
+use crate::types::*;
+use crate::{Client, ClientError};
+
+const ANN: Cred = Cred { uid: 7, gid: 7, groups: Vec::new() };
+
+async fn cluster(level: Level) -> (Fake, Client) {
+    let fake = Fake::start(1, 1).await;
+    fake.world.apply(Op::RaiseLevel(level)).unwrap();
+    fake.world.knows_snapshots.store(true, Ordering::Relaxed);
+    let client = fake.client().await;
+    client.mkdir("/home", 0o755).await.unwrap();
+    (fake, client)
+}
+
+async fn write(client: &Client, path: &str, len: usize) {
+    client.mkdir_all(path.rsplit_once('/').unwrap().0, 0o755).boxed().await.unwrap();
+    client.write(path, Vec::from_iter(path.bytes().cycle().take(len))).boxed().await.unwrap();
+}
+
+async fn set(client: &Client, path: &str, mode: u32, uid: u32, gid: u32) {
+    let set = SetAttr { mode: Some(mode), uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
+    client.setattr(path, set, false).await.unwrap();
+}
+
+async fn limit(client: &Client, account: Account, bytes: u64) {
+    client.set_quota(account, Limit::new(Some(bytes), None), true).await.unwrap();
+}
+
+async fn dir(client: &Client, path: &str) -> Account {
+    Account::Dir(client.stat(path).await.unwrap().inode)
+}
+
+/// Takes a snapshot of `/home`, and returns it with its stream.
+async fn night(client: &Client, name: &str, since: Option<&Snapshot>) -> (Snapshot, Vec<u8>) {
+    let (snapshot, mut stream) = (client.create_snapshot("/home", name).await.unwrap(), Vec::new());
+    let sending = client.send_snapshot(&snapshot, since, Position::default()).boxed().await.unwrap();
+    sending.write(&mut stream, &Progress::default()).boxed().await.unwrap();
+    (snapshot, stream)
+}
+
+async fn receive(client: &Client, target: &str, mut stream: &[u8]) -> Result<Snapshot, ClientError> {
+    client.receive_snapshot(&mut stream, target, IfChanged::Refuse, &Progress::default()).boxed().await
+}
+
+async fn assert_same(client: &Client, path: &str, target: &str) {
+    let [original, copy] = ["/home", target].map(|top| client.read(format!("{top}/{path}")).boxed());
+    assert!(original.await.unwrap() == copy.await.unwrap(), "{target}/{path} differs");
+}
+
+fn find(world: &World, path: &str) -> Option<InodeId> {
+    let view = world.view();
+    path.split('/').skip(1).try_fold(ROOT_INODE, |parent, name| {
+        let query = Query::Lookup { parent, name: Name::new(name).unwrap() };
+        Some(namespace::query(&view, &Cred::root(), &query).unwrap().ok()?.attrs()[0].inode)
+    })
+}
+
+/// Calls `act` once, before the first update that finds `path`.
+fn once_there(fake: &Fake, path: &'static str, act: impl FnOnce(&World, InodeId) + Send + 'static) {
+    let (world, mut act) = (Arc::downgrade(&fake.world), Some(act));
+    *fake.world.dice.lock() = Some(Box::new(move || {
+        let world = world.upgrade().unwrap();
+        if let Some(inode) = find(&world, path)
+            && let Some(act) = act.take()
+        {
+            act(&world, inode);
+        }
+        Fault::None
+    }));
+}
+
+fn end_sessions(world: &World) {
+    let all = namespace::sessions(&world.view()).unwrap().into_iter().map(|one| one.session);
+    world.apply(Op::ExpireSessions(all.collect())).unwrap();
+}
+
+#[tokio::test]
+async fn a_receive_ends_with_its_lock_and_only_a_fitting_stream_takes_it_back() {
+    for level in [Level::SAFEGUARDS, Level::NEWEST] {
+        let (fake, client) = cluster(level).await;
+        let (mon, full) = night(&client, "mon", None).await;
+        write(&client, "/home/new/file", 9).await;
+        let (tue, step) = night(&client, "tue", Some(&mon)).await;
+        let (_, later) = night(&client, "wed", Some(&tue)).await;
+        receive(&client, "/far", &full).await.unwrap();
+        once_there(&fake, "/far/new", |world, _| end_sessions(world));
+        assert!(receive(&client, "/far", &step).await.unwrap_err().to_string().contains("has expired"));
+        assert_eq!(find(&fake.world, "/far/new/file"), None);
+        let client = fake.client().await;
+        assert!(client.is_being_received(find(&fake.world, "/far/new").unwrap()).await.unwrap());
+        write(&client, "/far/work", 9).await;
+        let own = client.create_snapshot("/far", "own").await.unwrap();
+        client.mark_snapshot_sent(&own, None).await.unwrap();
+        for refused in [&later[..], &step[..step.len() - 1]] {
+            receive(&client, "/far", refused).await.unwrap_err();
+            assert!(find(&fake.world, "/far/work").is_some());
+        }
+        receive(&client, "/far", &step).await.unwrap();
+        assert_same(&client, "new/file", "/far").await;
+        assert_eq!((find(&fake.world, "/far/work"), fake.violations()), (None, Vec::new()));
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_with_the_bytes_of_another_writer_does_not_get_its_name() {
+    let (fake, client) = cluster(Level::NEWEST).await;
+    write(&client, "/home/new/file", 9).await;
+    let ((_, full), session) = (night(&client, "mon", None).await, fake.client().await);
+    let (id, request) = (session.session_id().unwrap(), RequestId(1));
+    once_there(&fake, "/far/new/file", move |world, inode| {
+        let set = SetAttr { size: Some(3), ..SetAttr::default() };
+        let (cred, update) = (Cred::root(), Update::SetAttrs(SetAttrs { inode, set, by_handle: false }));
+        world.apply(Op::Client { session: id, request, lowest_unanswered: request, cred, update }).unwrap();
+    });
+    assert!(receive(&client, "/far", &full).await.unwrap_err().to_string().contains("somebody has changed"));
+    client.snapshot("/far", "mon").await.unwrap_err();
+    receive(&client, "/far", &full).await.unwrap();
+    assert_same(&client, "new/file", "/far").await;
+}
+
+#[tokio::test]
+async fn every_name_of_a_user_arrives_and_an_expired_upload_is_no_change() {
+    let (_fake, root) = cluster(Level::NEWEST).await;
+    root.mkdir("/far", 0o755).await.unwrap();
+    for top in ["/home", "/far"] {
+        set(&root, top, 0o755, ANN.uid, ANN.gid).await;
+    }
+    // Ann cannot write next to her target, so the streams wait inside it.
+    let ann = root.with_cred(ANN);
+    write(&ann, "/home/.pohmelfs-receive/steps", 9).await;
+    write(&ann, "/home/bucket/.s3-uploads/id/1", 9).await;
+    let (mon, full) = night(&ann, "mon", None).await;
+    receive(&ann, "/far", &full).await.unwrap();
+    write(&ann, "/home/bucket/.s3-uploads/id/2", 9).await;
+    root.remove_tree("/far/bucket/.s3-uploads").await.unwrap();
+    receive(&ann, "/far", &night(&ann, "tue", Some(&mon)).await.1).await.unwrap();
+    for path in [".pohmelfs-receive/steps", "bucket/.s3-uploads/id/1", "bucket/.s3-uploads/id/2"] {
+        assert_same(&root, path, "/far").await;
+    }
+    assert_eq!(root.snapshots("/far").await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn a_result_that_fits_the_quotas_is_reached() {
+    const LEN: usize = 100_000;
+    let (fake, client) = cluster(Level::NEWEST).await;
+    let (bytes, progress) = (LEN as u64 * 3 / 2, Progress::default());
+    write(&client, "/home/ann/a/log", LEN).await;
+    write(&client, "/home/given", LEN).await;
+    set(&client, "/home/given", 0o644, ANN.uid, ANN.gid).await;
+    let (mon, full) = night(&client, "mon", None).await;
+    let log = client.stat("/home/ann/a/log").await.unwrap().inode;
+    client.setattr_at(log, SetAttr { size: Some(1), ..SetAttr::default() }, false).await.unwrap();
+    client.rename("/home/ann/a", "/home/ann/b", RenameMode::Replace).await.unwrap();
+    write(&client, "/home/ann/mail", LEN).await;
+    set(&client, "/home/given", 0o644, 8, 8).await;
+    set(&client, "/home/ann/mail", 0o644, ANN.uid, ANN.gid).await;
+    let (tue, step) = night(&client, "tue", Some(&mon)).await;
+    limit(&client, dir(&client, "/home/ann").await, bytes).await;
+    limit(&client, Account::User(ANN.uid), bytes).await;
+    for snapshot in [&mon, &tue] {
+        client.roll_back(snapshot, &progress).await.unwrap();
+    }
+    // A quota above the target does not count the stream.
+    client.set_quota(Account::User(ANN.uid), Limit::default(), true).await.unwrap();
+    client.mkdir("/site", 0o755).await.unwrap();
+    limit(&client, dir(&client, "/site").await, bytes + LEN as u64).await;
+    for stream in [&full, &step] {
+        receive(&client, "/site/far", stream).await.unwrap();
+    }
+    assert_same(&client, "ann/mail", "/site/far").await;
+    // A result that does not fit leaves nothing in a temporary directory.
+    limit(&client, dir(&client, "/home/ann").await, LEN as u64 + 9).await;
+    write(&client, "/home/ann/small", 1).await;
+    let before = client.create_snapshot("/home", "before").await.unwrap();
+    client.set_quota(dir(&client, "/home").await, Limit::new(None, Some(6)), true).await.unwrap();
+    assert_eq!(client.roll_back(&mon, &progress).await.unwrap_err().fs(), Some(FsError::Quota));
+    assert_eq!(client.diff_snapshots(&before, None).await.unwrap(), []);
+    assert_eq!(fake.violations(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_users_quota_does_not_count_a_stream_beside_its_files() {
+    let (_fake, root) = cluster(Level::NEWEST).await;
+    write(&root, "/home/one", 70_000).await;
+    write(&root, "/home/two", 30_000).await;
+    root.mkdir("/tmp", 0o777).await.unwrap();
+    limit(&root, Account::User(ANN.uid), 110_000).await;
+    receive(&root.with_cred(ANN), "/tmp/far", &night(&root, "mon", None).await.1).await.unwrap();
+    assert_same(&root, "one", "/tmp/far").await;
+    assert_same(&root, "two", "/tmp/far").await;
+    assert_eq!(root.all_snapshots().await.unwrap().len(), 2);
+}
+
+#[tokio::test]
+async fn a_directory_that_comes_back_or_is_replaced_keeps_its_settings() {
+    let (fake, client) = cluster(Level::NEWEST).await;
+    write(&client, "/home/srv/db/rows", 9).await;
+    limit(&client, dir(&client, "/home/srv/db").await, 99).await;
+    client.set_snapshot_schedule("/home/srv/db", &[Period { secs: 60, keep: 2 }]).await.unwrap();
+    let (mon, full) = night(&client, "mon", None).await;
+    receive(&client, "/far", &full).await.unwrap();
+    limit(&client, dir(&client, "/far/srv/db").await, 77).await;
+    client.remove_tree("/home/srv").await.unwrap();
+    client.roll_back(&mon, &Progress::default()).await.unwrap();
+    receive(&client, "/far", &night(&client, "tue", Some(&mon)).await.1).await.unwrap();
+    for (path, bytes) in [("/home/srv/db", 99), ("/far/srv/db", 77)] {
+        assert_eq!(client.quota(dir(&client, path).await).await.unwrap().limit.bytes, Some(bytes));
+    }
+    let db = find(&fake.world, "/home/srv/db").unwrap();
+    assert!(client.snapshot_schedules().await.unwrap().iter().any(|schedule| schedule.dir == db));
+    assert_eq!(fake.violations(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_clone_keeps_the_group_or_its_rights_are_taken_away() {
+    let (_fake, root) = cluster(Level::NEWEST).await;
+    root.mkdir("/tmp", 0o777).await.unwrap();
+    let cases = [
+        ("team", 0o640, 50, (0o640, 50)),
+        ("other", 0o664, 51, (0o644, 7)),
+        ("barred", 0o604, 51, (0o600, 7)),
+    ];
+    for (name, mode, gid, _) in cases {
+        write(&root, &format!("/home/{name}"), 9).await;
+        set(&root, &format!("/home/{name}"), mode, 8, gid).await;
+    }
+    let (snapshot, member) = (night(&root, "mon", None).await.0, Cred { groups: vec![50], ..ANN });
+    root.with_cred(member).clone_snapshot(&snapshot, "/tmp/clone", &Progress::default()).await.unwrap();
+    for (name, _, _, wanted) in cases {
+        let attr = root.stat(format!("/tmp/clone/{name}")).await.unwrap();
+        assert_eq!((attr.mode, attr.gid), wanted, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_rollback_closes_a_directory_before_its_secrets_come_back() {
+    let (fake, client) = cluster(Level::NEWEST).await;
+    write(&client, "/home/private/secret", 9).await;
+    set(&client, "/home/private", 0o700, 0, 0).await;
+    let (mon, _) = night(&client, "mon", None).await;
+    client.unlink("/home/private/secret").await.unwrap();
+    set(&client, "/home/private", 0o755, 0, 0).await;
+    once_there(&fake, "/home/private/secret", |world, _| end_sessions(world));
+    client.roll_back(&mon, &Progress::default()).await.unwrap_err();
+    assert_eq!(client.stat("/home/private").await.unwrap().mode, 0o700);
+}
+
+#[test]
+fn a_gap_is_found_in_any_order() {
+    let origin = |day: u8| Origin { id: day.into(), name: day.to_string(), at: Timestamp(day.into()) };
+    // Each stream is its base, or 0, and its snapshot.
+    let cases: [(&[(u8, u8)], Option<u8>); 8] = [
+        (&[(0, 1), (1, 2), (2, 3)], None),
+        (&[(0, 1), (1, 2), (3, 4), (4, 5)], Some(4)),
+        (&[(1, 2), (2, 3)], None),
+        (&[(1, 2), (3, 4)], Some(4)),
+        (&[(1, 2), (1, 3)], None),
+        (&[(2, 1)], None),
+        (&[(1, 2), (0, 3), (3, 4)], None),
+        (&[(0, 1), (3, 2), (2, 3)], Some(2)),
+    ];
+    for (streams, lacking) in cases {
+        let header = |&(base, day): &(u8, u8)| Header::new(origin(day), (base > 0).then(|| origin(base)));
+        let mut headers = Vec::from_iter(streams.iter().map(header));
+        for _ in 0..headers.len() {
+            headers.rotate_left(1);
+            assert_eq!(
+                gap(&headers).map(|at| headers[at].snapshot.id),
+                lacking.map(u128::from),
+                "{streams:?}"
+            );
+        }
+    }
+}
