@@ -19,7 +19,7 @@ use crate::types::codec;
 use crate::wire::frame::{Decoder, Flags, FrameError, Header, KIND_HELLO, widest};
 use crate::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError};
 
-use super::connector::{Connection, Shared};
+use super::connection::{Connection, Shared};
 use super::handshake::{self, Failed, Shown};
 use super::link::{Broken, Link};
 use super::outbox::Outbox;

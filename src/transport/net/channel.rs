@@ -24,7 +24,8 @@ use crate::wire::{Applied, Class, Hello, Program, RpcError};
 use super::Reply;
 use super::calls::{Answer, Wait};
 use super::channel_options::ChannelOptions;
-use super::connector::{self, Connection, Shared, Standing};
+use super::connection::{Connection, Shared, Standing};
+use super::connector;
 
 /// The first protocol version with a flag for requests that wait. A peer with an older version would break
 /// the connection if it saw this flag. So such a peer gets these requests without the flag.

@@ -13,149 +13,37 @@
 //! breaks, all its calls fail at once.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::Waker;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, watch};
 
-use crate::runtime::{Instant, now, random_below, sleep, sleep_until, timeout};
-use crate::types::{ClusterId, NodeAddress, NodeId, codec};
-use crate::wire::frame::{Flags, Frame, FrameError, Header, WAITS_MAX};
-use crate::wire::{Applied, Class, Hello, Program, RpcError};
+use crate::runtime::{now, random_below, sleep, sleep_until, timeout};
+use crate::types::codec;
+use crate::wire::frame::{Flags, Frame, FrameError};
+use crate::wire::{Applied, Class, RpcError};
 
+use super::Reply;
 use super::attempt::{Attempt, Established};
-use super::calls::{Answer, Calls, Moved};
+use super::calls::{Answer, Moved};
+use super::connection::{Connection, Shared, Standing};
 use super::handshake::{self, Shown};
 use super::link::{Broken, Link, Side};
-use super::outbox::Outbox;
-use super::{ChannelOptions, Reply};
 
 /// How long an attempt to connect goes on after it was reported as late.
 const LATE_MAX: Duration = Duration::from_secs(8);
 /// When a connection was given up for silence although its peer was there, the next one allows twice the
-/// silence, up to this many times [`ChannelOptions::silence_timeout`].
+/// silence, up to this many times [`super::ChannelOptions::silence_timeout`].
 const SILENCES_MAX: u32 = 4;
 /// Wait after the first failed attempt to connect. It doubles after each further one, up to
-/// [`ChannelOptions::backoff_max`].
+/// [`super::ChannelOptions::backoff_max`].
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// Shortest time between two sweeps for expired calls. Deadlines are seconds long, so callers do not notice
 /// if a call expires a few milliseconds late.
 const SWEEP_GAP: Duration = Duration::from_millis(5);
-
-/// State of a channel.
-#[derive(Clone, Debug)]
-pub(super) enum Standing {
-    /// Not connected, and no attempt is under way. The next call starts one.
-    Idle,
-    /// An attempt to connect is running; calls wait for it.
-    Connecting,
-    /// Connected.
-    Up(Arc<Connection>),
-    /// The peer is known to be unreachable; calls fail with this error.
-    Down(RpcError),
-}
-
-/// What a channel and its task share.
-#[derive(Debug)]
-pub(super) struct Shared {
-    pub(super) address: NodeAddress,
-    pub(super) class: Class,
-    pub(super) options: ChannelOptions,
-    pub(super) hello: Mutex<Hello>,
-    pub(super) standing: watch::Sender<Standing>,
-    pub(super) wanted: AtomicBool,
-    pub(super) wake: Notify,
-    /// Number of failed attempts to connect. If the peer's name has several addresses, each attempt begins
-    /// with the next address.
-    pub(super) turn: AtomicUsize,
-    pub(super) connection_count: AtomicU64,
-    pub(super) peer: Mutex<(Option<ClusterId>, Option<NodeId>, Option<Program>)>,
-    /// Moving average of the time from request to reply, in nanoseconds; 0 before the first reply.
-    pub(super) latency_nanos: AtomicU64,
-    /// Bytes received from the peer, over all connections.
-    pub(super) received: AtomicU64,
-    /// Bytes that the peer has acknowledged, over all connections.
-    pub(super) delivered: AtomicU64,
-    /// The round trip that the last connect has shown.
-    pub(super) round_trip: Mutex<Duration>,
-    /// True while an attempt waits for DNS.
-    pub(super) is_looking_up: AtomicBool,
-}
-
-/// An established connection, as callers see it.
-#[derive(Debug)]
-pub(super) struct Connection {
-    pub(super) outbox: Outbox,
-    pub(super) calls: Calls,
-    credits: Semaphore,
-    /// Separate credits for the requests that the peer answers only after some event.
-    waits: Semaphore,
-    pub(super) rearm: Notify,
-    pub(super) version: u16,
-    /// True for a Unix socket.
-    pub(super) is_local: bool,
-    /// When the last bytes arrived.
-    heard: Mutex<Instant>,
-    /// True if the last bytes received belong to an incomplete reply.
-    is_amid: AtomicBool,
-    /// When the peer last acknowledged bytes; `None` while it has all of them.
-    delivering: Mutex<Option<Instant>>,
-}
-
-impl Connection {
-    pub(super) fn new(outbox: Outbox, credits: u32, version: u16, is_local: bool) -> Self {
-        Self {
-            outbox,
-            calls: Calls::default(),
-            credits: Semaphore::new(credits as usize),
-            waits: Semaphore::new(WAITS_MAX as usize),
-            rearm: Notify::new(),
-            version,
-            is_local,
-            heard: Mutex::new(now()),
-            is_amid: AtomicBool::new(false),
-            delivering: Mutex::default(),
-        }
-    }
-
-    /// True if bytes have moved in either direction within the last `moment`.
-    pub(super) fn is_working(&self, moment: Duration) -> bool {
-        self.heard.lock().elapsed() < moment || self.is_delivering(moment)
-    }
-
-    /// The window of requests in flight from which a request takes its credit.
-    pub(super) fn window(&self, waits: bool) -> &Semaphore {
-        if waits { &self.waits } else { &self.credits }
-    }
-
-    /// True if a reply is partly received and bytes arrived within the last `moment`.
-    pub(super) fn is_receiving(&self, moment: Duration) -> bool {
-        self.is_amid.load(Ordering::Relaxed) && self.heard.lock().elapsed() < moment
-    }
-
-    /// True if bytes are on their way to the peer, and it has acknowledged some within the last `moment`.
-    pub(super) fn is_delivering(&self, moment: Duration) -> bool {
-        self.delivering.lock().is_some_and(|at| at.elapsed() < moment)
-    }
-
-    /// The answer to `id` is no longer wanted. Withdraws the request, or else tells the peer so.
-    pub(super) fn cancel(&self, id: u64) -> Applied {
-        if self.outbox.withdraw(id) {
-            return Applied::No;
-        }
-        let flags = Flags::CANCEL.and(Flags::ONE_WAY);
-        if let Some(header) = Header::over(self.version, 0, flags, id, &[], &[]) {
-            self.outbox.push(&header, Bytes::new(), Bytes::new());
-        }
-        Applied::Maybe
-    }
-}
 
 /// Runs as long as the channel exists.
 pub(super) async fn run(shared: Arc<Shared>) {

@@ -9,6 +9,7 @@ mod attempt;
 mod calls;
 mod channel;
 mod channel_options;
+mod connection;
 mod connector;
 mod handshake;
 #[cfg(feature = "server")]
