@@ -86,13 +86,20 @@ impl Stage {
         let servers = servers.into_iter().enumerate().collect();
         let mut stage = Self { network, hosts, servers, at: Duration::ZERO };
         stage.pass(timers[0] + 2000);
-        let from = node_of(stage.leader());
-        if from != node_of(0) {
-            let client = stage.client(0);
-            let request = MetaRequest::Members(MembersRequest::TransferLeader { from, to: Some(node_of(0)) });
-            stage.run(async move { client.request(&request, STEP_MAX).await }).unwrap();
+        // A new cluster refuses the transfer while it raises its format level.
+        for _ in 0..3 {
+            let from = node_of(stage.leader());
+            if from != node_of(0) {
+                let client = stage.client(0);
+                let request =
+                    MetaRequest::Members(MembersRequest::TransferLeader { from, to: Some(node_of(0)) });
+                stage.run(async move { client.request(&request, STEP_MAX).await }).unwrap();
+            }
+            stage.pass(2000);
+            if stage.leader() == 0 {
+                break;
+            }
         }
-        stage.pass(2000);
         assert_eq!(stage.leader(), 0);
         stage
     }
