@@ -16,19 +16,28 @@ pub(super) fn updates() -> Vec<Update> {
     let parent = InodeId(3);
     let put = |expect, body| {
         let notes = vec![(Note::Head, "h".into())];
-        ObjectUpdate::Put(Put { parent, name: name(), below: vec![name()], expect, body, umask: 0o22, notes })
+        Put { parent, name: name(), below: vec![name()], expect, body, umask: 0o22, notes }
     };
     let names = vec![Unlink { parent, name: name(), dir: false }];
     let objects = [
-        put(Expect::Any, Body::Dir),
-        put(Expect::Absent, Body::Extents(vec![Extent { offset: 0, len: 2, source: ExtentSource::Zero }])),
-        put(Expect::Unchanged(InodeId(4), Version(2)), Body::Unnamed(InodeId(5))),
+        ObjectUpdate::Put(put(Expect::Any, Body::Dir)),
+        ObjectUpdate::Put(put(
+            Expect::Absent,
+            Body::Extents(vec![Extent { offset: 0, len: 2, source: ExtentSource::Zero }]),
+        )),
+        ObjectUpdate::Put(put(Expect::Unchanged(InodeId(4), Version(2)), Body::Unnamed(InodeId(5)))),
         ObjectUpdate::Remove { names, expect: Expect::Any, unless_last: true },
         ObjectUpdate::Note(parent, Note::Tags, "t".into()),
         ObjectUpdate::Sort(parent),
     ];
     let keys = [AccessKeyUpdate::Add(Box::new(access_key())), AccessKeyUpdate::Revoke("n".into())];
-    objects.into_iter().map(Box::new).map(Update::Object).chain(keys.map(Update::AccessKey)).collect()
+    let sources = vec![Source { mode: 0o640, uid: 5, gid: 6, list: Some("l".into()) }];
+    let later = [Clearing::ForKey, Clearing::InBucket, Clearing::Bucket]
+        .map(|clearing| ObjectUpdate::Clear(Unlink { parent, name: name(), dir: true }, clearing))
+        .into_iter()
+        .chain([ObjectUpdate::Copy(put(Expect::Any, Body::Unnamed(InodeId(5))), sources)]);
+    let objects = objects.into_iter().chain(later);
+    objects.map(Box::new).map(Update::Object).chain(keys.map(Update::AccessKey)).collect()
 }
 
 pub(super) fn find() -> Query {

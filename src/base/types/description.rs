@@ -242,7 +242,7 @@ const fn of_space(update: &SpaceUpdate) -> Description<'_> {
 
 const fn of_object(update: &ObjectUpdate) -> Description<'_> {
     let (space, reach, payload) = match update {
-        ObjectUpdate::Put(put) => {
+        ObjectUpdate::Put(put) | ObjectUpdate::Copy(put, _) => {
             let file = if let Body::Unnamed(file) = put.body { changes(file) } else { NOTHING };
             let reach =
                 Reach { names: [Some((put.parent, &put.name)), None], targets: true, makes: true, ..file };
@@ -252,8 +252,11 @@ const fn of_object(update: &ObjectUpdate) -> Description<'_> {
         ObjectUpdate::Note(inode, _, bytes) => (Space::Grows, changes(*inode), Payload::Plain(bytes.len())),
         // Neither leases nor grants cover sorted names.
         ObjectUpdate::Sort(_) => (Space::Grows, NOTHING, Payload::Plain(0)),
+        ObjectUpdate::Clear(name, _) => (Space::Stays, removes(name), Payload::Plain(0)),
     };
-    Description { level: Level(4), space, need: Need::WholeWrite, delivery: Delivery::Sent, reach, payload }
+    let is_later = matches!(update, ObjectUpdate::Copy(..) | ObjectUpdate::Clear(..));
+    let level = if is_later { Level::OBJECTS_KEEP } else { Level(4) };
+    Description { level, space, need: Need::WholeWrite, delivery: Delivery::Sent, reach, payload }
 }
 
 const NOTHING: Reach<'static> =

@@ -55,6 +55,10 @@ impl Level {
     /// blocks that a rewrite makes.
     #[doc(hidden)]
     pub const REBUILDS: Self = Self(5);
+    /// From this level on, an object keeps the rights of the file that it replaces or copies, and a directory
+    /// that loses its last key keeps its settings.
+    #[doc(hidden)]
+    pub const OBJECTS_KEEP: Self = Self(5);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(5);
 }

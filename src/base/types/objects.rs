@@ -22,6 +22,24 @@ pub const HEAD_LISTED: usize = 20;
 pub const PAGE_MAX: u16 = 1024;
 /// The directory in a bucket that holds unfinished uploads. Listings skip this name.
 pub const UPLOADS: &str = ".s3-uploads";
+/// The umask of new files and directories.
+pub const UMASK: u32 = 0o022;
+/// Most sources of one [`ObjectUpdate::Copy`].
+pub const SOURCES_MAX: usize = 8;
+/// A flag in [`Note::Implied`]: the directory exists only for the keys below it, and goes with the last one.
+pub const IMPLIED: u8 = 1;
+/// A flag in [`Note::Implied`]: a removal has left this directory or one below it without keys. Such a
+/// directory is *hollow* while it has no head, and only hollow directories are in it.
+pub const EMPTIED: u8 = 2;
+/// A listing appends this byte to the key of a hollow directory. The result is no UTF-8, so gateways of all
+/// releases skip it, and it sorts behind all that is in the directory.
+pub const HOLLOW: u8 = 0xff;
+
+/// The flags in the bytes of a [`Note::Implied`].
+#[must_use]
+pub fn flags_in(note: &[u8]) -> u8 {
+    note.first().copied().unwrap_or(0)
+}
 
 /// The kinds of notes. The numbers are part of the stored keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,7 +52,7 @@ pub enum Note {
     Tags = 3,
     /// CORS rules of a bucket.
     Cors = 4,
-    /// The directory exists only for the keys below it, and goes with the last one.
+    /// One byte of a directory, with the flags [`IMPLIED`] and [`EMPTIED`].
     Implied = 5,
     /// The directory holds the parts of this upload.
     Upload = 6,
@@ -89,13 +107,37 @@ pub struct Put {
     pub notes: Notes,
 }
 
+/// The rights of a file whose bytes are copied.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Source {
+    /// Its mode.
+    pub mode: u32,
+    /// Its owner.
+    pub uid: u32,
+    /// Its group.
+    pub gid: u32,
+    /// The value of the attribute with its access list.
+    pub list: Option<Bytes>,
+}
+
+/// Why a directory without keys is removed, and so which of its settings may end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Clearing {
+    /// A file is to get its name. No setting may end.
+    ForKey,
+    /// Its bucket is removed. Rights and attributes may end.
+    InBucket,
+    /// It is the bucket. Only root may end its quota, policy, schedule or rule of the trash.
+    Bucket,
+}
+
 /// A change of an object. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectUpdate {
     /// See [`Put`]. The reply is `Attr`.
     Put(Put),
-    /// Removes a name, and the implied directories that this leaves empty. A directory that has a head and
-    /// entries becomes an implied one instead.
+    /// Removes a name, and the implied directories without settings that this leaves empty. A directory that
+    /// has entries or settings only ceases to be a key.
     Remove {
         /// The name, and then the names of the directories above it, upwards.
         names: Vec<Unlink>,
@@ -109,6 +151,10 @@ pub enum ObjectUpdate {
     Note(InodeId, Note, Bytes),
     /// One step in sorting the names of a large directory.
     Sort(InodeId),
+    /// A put of a file that is open to no more users than any of at most [`SOURCES_MAX`] sources.
+    Copy(Put, Vec<Source>),
+    /// Removes an empty directory that is no key. Fails with `Exists` if a setting keeps it.
+    Clear(Unlink, Clearing),
 }
 
 /// A question about objects. The answer is encoded in a `QueryReply::Xattr`. New variants go to the end.

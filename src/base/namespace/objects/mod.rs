@@ -4,7 +4,10 @@
 //! Not here: how notes and sorted names are stored (`notes`, `sorted`).
 
 pub(super) mod access_keys;
+mod conditions;
 pub(super) mod queries;
+mod removals;
+mod rights;
 #[cfg(test)]
 mod tests;
 pub(super) mod updates;

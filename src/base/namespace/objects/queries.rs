@@ -1,8 +1,8 @@
 //! Finds an object, and lists keys.
 //!
 //! Holds: the work for a page depends on its length and on the depth of its keys, not on the size of a
-//! directory. A directory that the caller may not read fails the listing: a tool that syncs would take
-//! missing keys for deleted ones.
+//! directory; only a directory that a removal has marked is searched for keys. A directory that the caller
+//! may not read fails the listing: a tool that syncs would take missing keys for deleted ones.
 
 use std::ops::ControlFlow;
 
@@ -18,8 +18,8 @@ use super::super::txn::Step;
 use super::super::{View, access, dentry, extents, notes};
 use super::UNSORTED_MAX;
 use crate::types::objects::{
-    Answer, DEPTH_MAX, HEAD_LISTED, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note, ObjectQuery, PAGE_MAX,
-    Trail, UPLOADS,
+    Answer, DEPTH_MAX, EMPTIED, HEAD_LISTED, HOLLOW, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note,
+    ObjectQuery, PAGE_MAX, Trail, UPLOADS, flags_in,
 };
 use crate::types::{Access, Claim, Cookie, Cred, FileKind, FsError, InodeId, Name, QueryReply, codec};
 
@@ -27,6 +27,9 @@ use crate::types::{Access, Claim, Cookie, Cred, FileKind, FsError, InodeId, Name
 const EXTENTS_MAX: usize = 16;
 /// Most notes that one query asks for.
 const NOTES_MAX: usize = 8;
+/// Most directories in which one page searches for keys: some tens of milliseconds. A larger tree counts as
+/// one with keys.
+const SEARCHED_MAX: u32 = 16_384;
 
 pub(crate) fn answer(view: &dyn View, cred: &Cred, dir: InodeId, query: &ObjectQuery) -> Step<QueryReply> {
     let encoded = match query {
@@ -85,7 +88,7 @@ type Keys = Vec<(Vec<u8>, InodeId)>;
 fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<Answer<KeyPage>> {
     let from = &(&listing.from).max(&listing.prefix)[..];
     let limit = usize::from(listing.limit.clamp(1, PAGE_MAX));
-    let (mut page, mut claims) = (KeyPage::default(), Vec::new());
+    let (mut page, mut claims, mut effort) = (KeyPage::default(), Vec::new(), SEARCHED_MAX);
     usable_dir(view, top)?;
     // The keys that are still to be visited, the next one last.
     let mut coming: Keys = vec![(Vec::new(), top)];
@@ -97,6 +100,15 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
         }
         let inode = named(view, id)?;
         if id != top && &key[..] >= from {
+            match is_hollow(view, id, &inode, &mut effort)? {
+                Some(true) => {
+                    let key = [&key[..], &[HOLLOW]].concat().into();
+                    page.keys.push(ListedKey { key, attr: inode.attr(id), head: Bytes::new() });
+                    continue;
+                }
+                None if !page.keys.is_empty() => return Ok((page, claims)),
+                Some(false) | None => {}
+            }
             let may_read = access::may(&inode, cred, Access::READ);
             let mut head = if may_read { notes::get(view, id, &inode, Note::Head)? } else { Bytes::new() };
             head.truncate(HEAD_LISTED);
@@ -118,6 +130,31 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
         }
     }
     Ok((KeyPage { end: true, ..page }, claims))
+}
+
+/// Whether an inode is a hollow directory. `None` if more than `effort` directories would have to be read.
+fn is_hollow(view: &dyn View, top: InodeId, inode: &Inode, effort: &mut u32) -> Step<Option<bool>> {
+    let may_be = |id, dir: &Inode| -> Step<bool> {
+        let has_only_dirs = dir.is_dir() && dir.size + 2 == u64::from(dir.nlink);
+        Ok(has_only_dirs
+            && flags_in(&notes::get(view, id, dir, Note::Implied)?) & EMPTIED != 0
+            && notes::get(view, id, dir, Note::Head)?.is_empty())
+    };
+    if !may_be(top, inode)? {
+        return Ok(Some(false));
+    }
+    // One entry at a time, because the first key ends the search.
+    let mut coming = vec![(top, Cookie(0))];
+    while let Some((dir, after)) = coming.pop() {
+        let Some(entry) = dentries(view, dir, after, 1)?.0.pop() else { continue };
+        let Some(rest) = effort.checked_sub(1) else { return Ok(None) };
+        *effort = rest;
+        if !may_be(entry.inode, &named(view, entry.inode)?)? {
+            return Ok(Some(false));
+        }
+        coming.extend([(dir, entry.cookie), (entry.inode, Cookie(0))]);
+    }
+    Ok(Some(true))
 }
 
 /// Up to `count` sorted names from `first` on. `None` if the directory must be sorted first.

@@ -6,20 +6,31 @@ use bytes::Bytes;
 
 use super::super::ops::fixture::{Bench, name};
 use super::super::{Op, Owned, Recorder, Reply, check, owned_records, query};
+use crate::types::copies::ACCESS_LIST;
 use crate::types::objects::*;
+use crate::types::snapshots::{Period, SnapshotUpdate};
+use crate::types::space::{Account, Limit, SpaceUpdate};
 use crate::types::*;
 
 fn bench() -> Bench {
+    bench_at(Level::NEWEST)
+}
+
+fn bench_at(level: Level) -> Bench {
     let mut bench = Bench::new();
-    bench.command(Op::RaiseLevel(Level::NEWEST)).unwrap();
+    bench.command(Op::RaiseLevel(level)).unwrap();
     bench
 }
 
 /// Lets the namespace forget earlier replies, so that a test may send any number of updates.
 fn send(bench: &mut Bench, update: Update) -> Reply {
+    send_as(bench, Cred::root(), update)
+}
+
+fn send_as(bench: &mut Bench, cred: Cred, update: Update) -> Reply {
     bench.request = bench.request.next();
     let (session, request) = (bench.session, bench.request);
-    bench.command(Op::Client { session, request, lowest_unanswered: request, cred: Cred::root(), update })
+    bench.command(Op::Client { session, request, lowest_unanswered: request, cred, update })
 }
 
 fn change(bench: &mut Bench, update: ObjectUpdate) -> Reply {
@@ -208,5 +219,158 @@ fn an_owner_changes_objects_in_a_sorted_directory_by_itself() {
         .unwrap();
     assert_eq!(listed(&bench, 100).last().unwrap(), "d/z");
     assert_eq!(find(&bench, "d/z").notes[0].1, "");
+    assert_eq!(check(&bench.view).unwrap(), [""; 0]);
+}
+
+fn inode_at(bench: &Bench, key: &str) -> Option<InodeId> {
+    find(bench, key).steps.get(key.split('/').count()).map(|attr| attr.inode)
+}
+
+/// The names of a key and of the directories above it.
+fn names_of(bench: &Bench, key: &str) -> Vec<Unlink> {
+    let steps = find(bench, key).steps;
+    let unlink = |(text, pair): (&str, &[Attr])| Unlink {
+        parent: pair[0].inode,
+        name: name(text),
+        dir: pair[1].kind == FileKind::Dir,
+    };
+    let mut names = Vec::from_iter(key.split('/').zip(steps.windows(2)).map(unlink));
+    names.reverse();
+    names
+}
+
+fn delete(bench: &mut Bench, key: &str) {
+    let names = names_of(bench, key);
+    change(bench, ObjectUpdate::Remove { names, expect: Expect::Any, unless_last: false }).unwrap();
+}
+
+fn attrs(inode: InodeId, set: SetAttr) -> Update {
+    Update::SetAttrs(SetAttrs { inode, set, by_handle: false })
+}
+
+fn xattr(inode: InodeId, name: &'static [u8], value: Bytes) -> Update {
+    Update::SetXattr(SetXattr { inode, name: name.into(), value, mode: XattrMode::Any })
+}
+
+/// A list that lets the owner do all, user 9 read, and nobody else anything.
+fn list_for_user_9() -> Bytes {
+    let entries = [[1, 7, 0], [2, 4, 9], [4, 0, 0], [0x10, 4, 0], [0x20, 0, 0]];
+    let entries = entries.into_iter().flat_map(|[tag, rights, id]| [tag, 0, rights, 0, id, 0, 0, 0]);
+    [2, 0, 0, 0].into_iter().chain(entries).collect()
+}
+
+/// The keys of a listing, with a question mark behind that of a hollow directory.
+fn shown(bench: &Bench) -> Vec<String> {
+    let text = |listed: &ListedKey| String::from_utf8_lossy(&listed.key).replace('\u{fffd}', "?");
+    page(bench, b"", 100).0.keys.iter().map(text).collect()
+}
+
+#[test]
+fn an_emptied_directory_with_a_setting_stays_and_is_not_listed() {
+    let settings: [fn(InodeId) -> Update; 8] = [
+        |dir| attrs(dir, SetAttr { mode: Some(0o700), ..SetAttr::default() }),
+        |dir| attrs(dir, SetAttr { uid: Some(7), ..SetAttr::default() }),
+        |dir| xattr(dir, b"user.a", "b".into()),
+        |dir| xattr(dir, b"system.posix_acl_default", list_for_user_9()),
+        |dir| Update::Space(SpaceUpdate::SetTrash { dir, keep_ms: Some(5) }),
+        |dir| {
+            let limit = Limit { bytes: Some(1 << 20), ..Limit::default() };
+            Update::Space(SpaceUpdate::SetLimit { account: Account::Dir(dir), limit, force: false })
+        },
+        |dir| {
+            Update::Snapshot(Box::new(SnapshotUpdate::Schedule(dir, vec![Period { secs: 86_400, keep: 1 }])))
+        },
+        |dir| xattr(dir, ACCESS_LIST, list_for_user_9()),
+    ];
+    for (index, setting) in settings.into_iter().enumerate() {
+        for (level, stays) in [(Level(4), false), (Level::OBJECTS_KEEP, true)] {
+            let mut bench = bench_at(level);
+            put(&mut bench, "a/b/c/f");
+            put(&mut bench, "a/g");
+            let dir = inode_at(&bench, "a/b").unwrap();
+            send(&mut bench, setting(dir)).unwrap();
+            delete(&mut bench, "a/b/c/f");
+            assert_eq!(inode_at(&bench, "a/b"), stays.then_some(dir), "setting {index}");
+            if stays {
+                assert_eq!(shown(&bench), ["a/", "a/b/?", "a/g"]);
+                delete(&mut bench, "a/g");
+                assert_eq!(shown(&bench), ["a/?"]);
+                put(&mut bench, "a/b/new");
+                assert_eq!(shown(&bench)[..2], ["a/", "a/b/"]);
+            }
+            assert_eq!(check(&bench.view).unwrap(), [""; 0]);
+        }
+    }
+}
+
+#[test]
+fn a_directory_of_a_mount_outlives_its_keys_until_it_is_cleared() {
+    let mut bench = bench();
+    let make = MakeNode { kind: FileKind::Dir, mode: 0o755, ..bench.file("d") };
+    let dir = bench.made(make);
+    put(&mut bench, "d/implied/f");
+    delete(&mut bench, "d/implied/f");
+    assert_eq!((shown(&bench), bench.attr(dir).size), (vec!["d/?".to_owned()], 0));
+    let clear = |bench: &mut Bench, clearing| {
+        let name = names_of(bench, "d").remove(0);
+        change(bench, ObjectUpdate::Clear(name, clearing)).map(drop)
+    };
+    send(&mut bench, attrs(dir, SetAttr { mode: Some(0o700), ..SetAttr::default() })).unwrap();
+    assert_eq!(clear(&mut bench, Clearing::ForKey), Err(FsError::Exists));
+    for (keep_ms, result) in [(Some(5), Err(FsError::Exists)), (None, Ok(()))] {
+        send(&mut bench, Update::Space(SpaceUpdate::SetTrash { dir, keep_ms })).unwrap();
+        assert_eq!(clear(&mut bench, Clearing::InBucket), result);
+    }
+    assert_eq!(shown(&bench), [""; 0]);
+}
+
+#[test]
+fn a_replacement_is_no_more_open_than_its_predecessor() {
+    for (level, user, mode, expected) in [
+        (Level(4), (7, 7), 0o600, (7, 7, 0o644)),
+        (Level::OBJECTS_KEEP, (7, 7), 0o600, (7, 8, 0o600)),
+        (Level::OBJECTS_KEEP, (0, 0), 0o4750, (7, 8, 0o750)),
+        (Level::OBJECTS_KEEP, (5, 8), 0o660, (7, 8, 0o660)),
+        (Level::OBJECTS_KEEP, (5, 8), 0o640, (5, 8, 0o640)),
+        (Level::OBJECTS_KEEP, (5, 5), 0o640, (5, 5, 0o600)),
+    ] {
+        let mut bench = bench_at(level);
+        let old = put(&mut bench, "f").inode;
+        send(&mut bench, attrs(ROOT_INODE, SetAttr { mode: Some(0o777), ..SetAttr::default() })).unwrap();
+        let set = SetAttr { uid: Some(7), gid: Some(8), mode: Some(mode), ..SetAttr::default() };
+        send(&mut bench, attrs(old, set)).unwrap();
+        let update = Update::Object(Box::new(ObjectUpdate::Put(putting(&bench, "f"))));
+        let reply = send_as(&mut bench, Cred { uid: user.0, gid: user.1, groups: Vec::new() }, update);
+        let Ok(UpdateReply::Attr(new)) = reply else { panic!("{reply:?}") };
+        assert_eq!((new.uid, new.gid, new.mode), expected, "{user:?} replaces {mode:o}");
+    }
+}
+
+#[test]
+fn a_copy_is_no_more_open_than_its_source_and_lists_outlive_a_replacement() {
+    let mut bench = bench();
+    put(&mut bench, "team/first");
+    let team = inode_at(&bench, "team").unwrap();
+    send(&mut bench, xattr(team, b"system.posix_acl_default", list_for_user_9())).unwrap();
+    let of_team = Source { mode: 0o640, uid: 0, gid: 0, list: Some(list_for_user_9()) };
+    let plain = |mode, gid| Source { mode, uid: 0, gid, list: None };
+    for (key, source, mode) in [
+        ("a", plain(0o644, 5), 0o644),
+        ("b", plain(0o640, 0), 0o640),
+        ("c", plain(0o640, 5), 0o600),
+        ("a", plain(0o400, 0), 0o600),
+        ("d", of_team.clone(), 0o600),
+        ("team/a", plain(0o640, 0), 0o600),
+        ("team/b", of_team, 0o640),
+    ] {
+        let update = ObjectUpdate::Copy(putting(&bench, key), vec![source]);
+        let Ok(UpdateReply::Attr(copy)) = change(&mut bench, update) else { panic!("{key} was refused") };
+        assert_eq!(copy.mode, mode, "{key}");
+    }
+    let old = inode_at(&bench, "b").unwrap();
+    send(&mut bench, xattr(old, ACCESS_LIST, list_for_user_9())).unwrap();
+    let list_of = |bench: &Bench, inode| bench.ask(&Query::GetXattr { inode, name: ACCESS_LIST.into() });
+    let (list, new) = (list_of(&bench, old).unwrap(), put(&mut bench, "b").inode);
+    assert_eq!(list_of(&bench, new), Ok(list));
     assert_eq!(check(&bench.view).unwrap(), [""; 0]);
 }

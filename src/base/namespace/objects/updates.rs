@@ -1,5 +1,5 @@
-//! Puts and removes objects. Each is several operations, so all that could refuse a later one is checked
-//! before the first.
+//! Puts objects. A put is several operations, so all that could refuse a later one is checked before the
+//! first.
 
 use bytes::Bytes;
 
@@ -8,29 +8,29 @@ use super::super::ops::xattr_record::XATTR_COUNT_MAX;
 use super::super::sorted::{self, Progress, Target};
 use super::super::store::keys;
 use super::super::store::records::{Inode, Orphan, read};
-use super::super::txn::{Step, Stop};
+use super::super::txn::Step;
 use super::super::{Txn, access, lookup, notes, ops};
-use super::UNSORTED_MAX;
-use crate::types::objects::{Body, DEPTH_MAX, Expect, NOTES_LEN_MAX, Note, ObjectUpdate, Put};
+use super::conditions::expected;
+use super::{UNSORTED_MAX, removals, rights};
+use crate::types::objects::{
+    Body, DEPTH_MAX, Expect, IMPLIED, NOTES_LEN_MAX, Note, ObjectUpdate, Put, SOURCES_MAX, Source,
+};
 use crate::types::{
-    Access, Cookie, Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Link, MakeNode, Name, Publish,
-    Unlink, UpdateReply,
+    Access, Cookie, Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Level, Link, MakeNode, Name,
+    Publish, Unlink, UpdateReply,
 };
 
 /// Names that one command sorts, within a few milliseconds.
 const SORT_STEP: u32 = 1024;
-/// The bytes of [`Note::Implied`].
-const IMPLIED: &[u8] = &[1];
 
 pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &ObjectUpdate) -> Step<UpdateReply> {
     match update {
-        ObjectUpdate::Put(asked) => {
-            let id = put(txn, caller, asked)?;
-            return Ok(UpdateReply::Attr(txn.named(id)?.attr(id)));
-        }
+        ObjectUpdate::Put(asked) => return put_from(txn, caller, asked, &[]),
+        ObjectUpdate::Copy(asked, sources) => return put_from(txn, caller, asked, sources),
         ObjectUpdate::Remove { names, expect, unless_last } => {
-            remove(txn, caller, names, *expect, *unless_last)?
+            removals::remove(txn, caller, names, *expect, *unless_last)?
         }
+        ObjectUpdate::Clear(name, clearing) => removals::clear(txn, caller, name, *clearing)?,
         ObjectUpdate::Note(id, note, bytes) => {
             let notes = [(*note, bytes.clone())];
             require_notes(&txn.inode(*id)?, caller, &notes)?;
@@ -39,25 +39,6 @@ pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &ObjectUpda
         ObjectUpdate::Sort(dir) => sort(txn, *dir)?,
     }
     Ok(UpdateReply::Done)
-}
-
-/// The inode under a name, if it meets the condition.
-fn expected(
-    txn: &mut Txn<'_>,
-    parent: InodeId,
-    name: &Name,
-    expect: Expect,
-) -> Step<Option<(InodeId, Inode)>> {
-    let found = match txn.child(parent, name)? {
-        Some((_, entry)) => Some((entry.inode, txn.named(entry.inode)?)),
-        None => None,
-    };
-    let holds = match (expect, &found) {
-        (Expect::Any, _) | (Expect::Absent, None) => true,
-        (_, Some((id, inode))) => expect == Expect::Unchanged(*id, inode.version) && inode.claim.is_none(),
-        (Expect::Unchanged(..), None) => false,
-    };
-    if holds { Ok(found) } else { Err(FsError::Busy.into()) }
 }
 
 fn require_room(xattr_count: u16, notes: &[(Note, Bytes)]) -> Result<(), FsError> {
@@ -84,6 +65,17 @@ fn set_notes(txn: &mut Txn<'_>, id: InodeId, notes: &[(Note, Bytes)]) -> Step<()
     Ok(())
 }
 
+fn put_from(txn: &mut Txn<'_>, caller: &Caller<'_>, asked: &Put, sources: &[Source]) -> Step<UpdateReply> {
+    if sources.len() > SOURCES_MAX || (asked.body == Body::Dir && !sources.is_empty()) {
+        return Err(FsError::Invalid.into());
+    }
+    let id = put(txn, caller, asked)?;
+    for source in sources {
+        txn.with_inode(id, |copy| rights::narrow(copy, source))?;
+    }
+    Ok(UpdateReply::Attr(txn.named(id)?.attr(id)))
+}
+
 fn put(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
     let dir = txn.dir(put.parent)?;
     access::require(&dir, caller.rights, Access::EXEC)?;
@@ -97,7 +89,7 @@ fn put(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
     }
     access::require_change(&dir, caller.rights)?;
     admit(txn, caller, put)?;
-    match old.map(|(_, old)| old.kind) {
+    match old.as_ref().map(|(_, old)| old.kind) {
         None => {}
         Some(FileKind::File | FileKind::Dir) => {
             ops::unlink::unlink(
@@ -111,6 +103,11 @@ fn put(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
     }
     // An inherited access list may deny the caller the new directories, which must not stop the put halfway.
     let id = store(txn, &Caller { rights: &Cred::root(), ..*caller }, put)?;
+    if let Some((_, old)) = old
+        && ops::level::is_reached(txn, Level::OBJECTS_KEEP)?
+    {
+        txn.with_inode(id, |new| rights::succeed(new, &old, &dir, caller))?;
+    }
     if dir.size == u64::from(UNSORTED_MAX) {
         sort(txn, put.parent)?;
     }
@@ -148,7 +145,7 @@ fn store(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
     let (mut parent, mut name) = (put.parent, &put.name);
     for next in &put.below {
         (parent, name) = (make(txn, parent, name, FileKind::Dir, Bytes::new())?, next);
-        notes::add(txn, parent, Note::Implied, IMPLIED)?;
+        notes::add(txn, parent, Note::Implied, &[IMPLIED])?;
     }
     let id = match &put.body {
         Body::Dir => make(txn, parent, name, FileKind::Dir, Bytes::new())?,
@@ -168,42 +165,6 @@ fn store(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
         }
     };
     set_notes(txn, id, &put.notes).map(|()| id)
-}
-
-fn remove(
-    txn: &mut Txn<'_>,
-    caller: &Caller<'_>,
-    names: &[Unlink],
-    expect: Expect,
-    unless_last: bool,
-) -> Step<()> {
-    let (first, above) = names.split_first().ok_or(FsError::Invalid)?;
-    let dir = txn.dir(first.parent)?;
-    let (id, inode) = expected(txn, first.parent, &first.name, expect)?.ok_or(FsError::NotFound)?;
-    access::require_remove(&dir, &inode, caller.rights)?;
-    if first.dir && inode.is_dir() && inode.size > 0 {
-        if notes::remove(txn, id, Note::Head)? {
-            set_notes(txn, id, &[(Note::Tags, Bytes::new()), (Note::Implied, IMPLIED.into())])?;
-        }
-        return Ok(());
-    }
-    if unless_last && dir.size == 1 {
-        return Err(FsError::Busy.into());
-    }
-    ops::unlink::unlink(txn, caller, first)?;
-    for (emptied, name) in names.iter().map(|name| name.parent).zip(above) {
-        let inode = txn.named(emptied)?;
-        let is_there = txn.child(name.parent, &name.name)?.is_some_and(|(_, entry)| entry.inode == emptied);
-        if !is_there || notes::get(&txn.records, emptied, &inode, Note::Implied)?.is_empty() {
-            break;
-        }
-        match ops::unlink::unlink(txn, caller, name) {
-            // The directory has other entries, or the caller may not remove it.
-            Err(Stop::Fs(_)) => break,
-            removed => removed?,
-        };
-    }
-    Ok(())
 }
 
 fn sort(txn: &mut Txn<'_>, dir: InodeId) -> Step<()> {

@@ -23,7 +23,11 @@ pub(super) enum Which {
 }
 
 /// The default list of a directory.
-pub(super) fn default_of(view: &dyn View, id: InodeId, inode: &Inode) -> Result<Option<Acl>, ViewError> {
+pub(in crate::namespace) fn default_of(
+    view: &dyn View,
+    id: InodeId,
+    inode: &Inode,
+) -> Result<Option<Acl>, ViewError> {
     if inode.xattr_count == 0 {
         return Ok(None);
     }

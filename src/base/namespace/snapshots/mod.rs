@@ -26,7 +26,7 @@ mod verify;
 mod walk;
 
 pub use answers::{all, answer, chore, in_the_way, is_delayed, schedules};
-pub(super) use records::TAGS;
+pub(super) use records::{TAGS, has_any, is_scheduled};
 pub(super) use save::saving;
 pub(super) use updates::{step, update};
 pub(super) use verify::{old_blocks, validate, verify};

@@ -217,6 +217,15 @@ pub(super) fn of_dir(view: &dyn View, dir: InodeId) -> Result<Vec<Snapshot>, Vie
     lists.iter().filter_map(|(list, _)| read(view, &snapshot_key(list.number)).transpose()).collect()
 }
 
+/// True if a directory has a snapshot of its own.
+pub(crate) fn has_any(view: &dyn View, dir: InodeId) -> Result<bool, ViewError> {
+    Ok(!List { dir, number: u32::MAX }.and_older(view, 1)?.is_empty())
+}
+
+pub(crate) fn is_scheduled(view: &dyn View, dir: InodeId) -> Result<bool, ViewError> {
+    Ok(view.get(&keys::one(SCHEDULE, dir.0))?.is_some())
+}
+
 /// The inode of a record, if snapshots save its table.
 pub(super) fn saved_for(key: &[u8]) -> Option<InodeId> {
     match key.first() {

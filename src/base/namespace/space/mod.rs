@@ -17,7 +17,7 @@ mod verify;
 
 pub use answers::{Outlook, answer, outlook};
 pub(super) use quotas::session_ended;
-pub(super) use records::{TAGS, is_in_trash, survives_restore};
+pub(super) use records::{TAGS, is_governed, is_in_trash, survives_restore};
 pub(super) use verify::verify;
 
 use self::records::State;

@@ -315,6 +315,11 @@ pub(super) fn forget_dir(records: &Overlay<'_>, dir: InodeId) -> Result<(), View
     put_rule(records, dir, None)
 }
 
+/// True if a directory has a quota or a rule of the trash.
+pub(crate) fn is_governed(view: &dyn View, dir: InodeId) -> Result<bool, ViewError> {
+    Ok(has_limit(view, Account::Dir(dir))? || view.get(&key(RULE, dir.0))?.is_some())
+}
+
 pub(crate) fn is_in_trash(view: &dyn View, inode: InodeId) -> Result<bool, ViewError> {
     Ok(view.get(&key(KEPT, inode.0))?.is_some())
 }

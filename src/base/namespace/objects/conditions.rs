@@ -1,0 +1,26 @@
+//! Decides the condition of a put or a removal.
+
+use super::super::Txn;
+use super::super::store::records::Inode;
+use super::super::txn::Step;
+use crate::types::objects::Expect;
+use crate::types::{FsError, InodeId, Name};
+
+/// The inode under a name, if it meets the condition.
+pub(super) fn expected(
+    txn: &mut Txn<'_>,
+    parent: InodeId,
+    name: &Name,
+    expect: Expect,
+) -> Step<Option<(InodeId, Inode)>> {
+    let found = match txn.child(parent, name)? {
+        Some((_, entry)) => Some((entry.inode, txn.named(entry.inode)?)),
+        None => None,
+    };
+    let holds = match (expect, &found) {
+        (Expect::Any, _) | (Expect::Absent, None) => true,
+        (_, Some((id, inode))) => expect == Expect::Unchanged(*id, inode.version) && inode.claim.is_none(),
+        (Expect::Unchanged(..), None) => false,
+    };
+    if holds { Ok(found) } else { Err(FsError::Busy.into()) }
+}
