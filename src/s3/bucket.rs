@@ -4,15 +4,21 @@
 //! client came between, the command fails, and the change looks again.
 //! Holds: no symlink is followed; all calls have the rights of the access key's user.
 
+use std::ops::Range;
+
 use crate::client::{Client, ClientError, Draft};
 use crate::head::{self, Head};
 use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Error, Result};
-use crate::types::objects::{Body, Expect, KEY_LEN_MAX, Note, Notes, ObjectUpdate, Put, Trail, UPLOADS};
-use crate::types::{Attr, FileKind, FsError, InodeId, Name, NameError, ROOT_INODE, Unlink, Update};
+use crate::types::copies::ACCESS_LIST;
+use crate::types::objects::{
+    Body, EMPTIED, Expect, KEY_LEN_MAX, Note, Notes, ObjectUpdate, Put, Source, Trail, UMASK, UPLOADS,
+    flags_in,
+};
+use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, NameError, ROOT_INODE, Unlink, Update};
 
-/// The umask of new files and directories.
-pub(crate) const UMASK: u32 = 0o022;
+/// Mounts show snapshots under this name, unless a real entry has it.
+const SNAPSHOTS: &[u8] = b".snapshot";
 /// How often a request looks again before it gives way to other writers.
 pub(crate) const LOOKS_MAX: usize = 16;
 
@@ -54,6 +60,23 @@ pub(crate) fn size_of(attr: &Attr) -> u64 {
     if attr.kind == FileKind::File { attr.size } else { 0 }
 }
 
+/// The rights of an inode, which bound those of its copies.
+pub(crate) async fn rights_of(client: &Client, attr: &Attr) -> Result<Source> {
+    let list = match client.getxattr_at(attr.inode, ACCESS_LIST).await {
+        Err(ClientError::Fs(FsError::NoXattr)) => None,
+        list => Some(list?),
+    };
+    Ok(Source { mode: attr.mode, uid: attr.uid, gid: attr.gid, list })
+}
+
+/// All that a put stores beside the bytes.
+#[derive(Clone)]
+pub(crate) struct Described {
+    pub(crate) notes: Notes,
+    /// The files from which the bytes were copied.
+    pub(crate) sources: Vec<Source>,
+}
+
 /// True if a call has failed because its path or file has changed since the last look.
 pub(crate) fn is_outdated(error: &ClientError) -> bool {
     matches!(error.fs(), Some(FsError::Busy | FsError::NotFound))
@@ -61,6 +84,7 @@ pub(crate) fn is_outdated(error: &ClientError) -> bool {
 }
 
 /// What a key led to at one moment.
+#[derive(Clone)]
 pub(crate) struct Look {
     pub(crate) key: Key,
     /// Its steps begin with the bucket.
@@ -81,9 +105,22 @@ impl Look {
         (self.trail.steps[depth].inode, depth)
     }
 
-    fn existing(&self) -> Option<&Attr> {
-        let head = head::raw(&self.trail, Note::Head);
-        self.end().filter(|end| is_object(end, head) && self.key.is_dir == (end.kind == FileKind::Dir))
+    /// The directories from the bucket down to [`Look::parent`].
+    pub(crate) fn dirs(&self) -> Vec<InodeId> {
+        self.trail.steps[..=self.parent().1].iter().map(|dir| dir.inode).collect()
+    }
+
+    /// The inode of the object, if there is one.
+    pub(crate) fn existing(&self) -> Option<&Attr> {
+        let [head, flags] = [Note::Head, Note::Implied].map(|note| head::raw(&self.trail, note));
+        let is_hollow = head.is_empty() && flags_in(flags) & EMPTIED != 0;
+        let has_kind = |end: &Attr| self.key.is_dir == (end.kind == FileKind::Dir);
+        self.end().filter(|end| is_object(end, head) && has_kind(end) && !is_hollow)
+    }
+
+    pub(crate) fn require_writable(&self) -> Result<()> {
+        Code::AccessDenied
+            .unless(self.trail.may_change, "the user of this access key may not write the directory")
     }
 
     /// The object, if the caller may read it.
@@ -116,8 +153,12 @@ impl Look {
             Some(_) => return Err(FsError::Exists.into()),
             None => {}
         }
-        Code::AccessDenied
-            .unless(self.trail.may_change, "the user of this access key may not write the directory")?;
+        let mut new_names = self.key.names.iter().skip(self.trail.steps.len() - 1);
+        Code::InvalidArgument.unless(
+            new_names.all(|name| name.as_bytes() != SNAPSHOTS),
+            "the name .snapshot is reserved: it would hide the snapshots from mounts",
+        )?;
+        self.require_writable()?;
         self.expect(conditions)
     }
 }
@@ -131,7 +172,8 @@ pub(crate) struct Bucket {
 impl Bucket {
     /// Looks at a key, with its head and the notes in `more`. The default key is the bucket itself.
     pub(crate) async fn look(&self, key: Key, more: &[Note], with_extents: bool) -> Result<Look> {
-        let (path, notes) = ([&self.path[..], &key.names].concat(), [&[Note::Head], more].concat());
+        let own: &[Note] = if key.is_dir { &[Note::Head, Note::Implied] } else { &[Note::Head] };
+        let (path, notes) = ([&self.path[..], &key.names].concat(), [own, more].concat());
         let mut trail = Box::pin(self.client.find_object(ROOT_INODE, &path, &notes, with_extents)).await?;
         let exists = trail.steps.get(self.path.len()).is_some_and(|bucket| bucket.kind == FileKind::Dir);
         Code::NoSuchBucket.unless(exists, "there is no such bucket")?;
@@ -149,27 +191,55 @@ impl Bucket {
 
     pub(crate) async fn put(
         &self,
+        look: Look,
+        conditions: &Conditions,
+        draft: Draft,
+        described: Described,
+    ) -> Result<Attr> {
+        self.put_draft(look, conditions, (draft, false), described).await
+    }
+
+    /// Replaces a file by ranges of files, where a quota has no room for both. The draft belongs to root and
+    /// to the root directory until the put, which gives it the rights of the old file and counts the
+    /// difference.
+    pub(crate) async fn put_in_place(
+        &self,
+        look: Look,
+        conditions: &Conditions,
+        ranges: Vec<(Attr, Range<u64>)>,
+        described: Described,
+    ) -> Result<Attr> {
+        look.existing().ok_or(FsError::Quota)?;
+        let draft = Box::pin(self.client.with_cred(Cred::root()).draft_of(ranges, &[ROOT_INODE])).await?;
+        self.put_draft(look, conditions, (draft, true), described).await
+    }
+
+    async fn put_draft(
+        &self,
         mut look: Look,
         conditions: &Conditions,
-        mut draft: Draft,
-        notes: Notes,
+        (mut draft, only_replaces): (Draft, bool),
+        Described { notes, mut sources }: Described,
     ) -> Result<Attr> {
         for _ in 0..LOOKS_MAX {
-            let (expect, (parent, depth)) = (look.admit(conditions)?, look.parent());
+            let (mut expect, (parent, depth)) = (look.admit(conditions)?, look.parent());
+            if only_replaces {
+                let old = look.existing().ok_or(FsError::Quota)?;
+                expect = Expect::Unchanged(old.inode, old.version);
+            }
             let (name, below) = (look.key.names[depth].clone(), look.key.names[depth + 1..].to_vec());
             let body = if look.key.is_dir { Body::Dir } else { draft.body() };
-            match Box::pin(draft.put(Put {
-                parent,
-                name,
-                below,
-                expect,
-                body,
-                umask: UMASK,
-                notes: notes.clone(),
-            }))
-            .await
-            {
+            let put = Put { parent, name, below, expect, body, umask: UMASK, notes: notes.clone() };
+            let is_copy = only_replaces || !(sources.is_empty() || look.key.is_dir);
+            let update =
+                if is_copy { ObjectUpdate::Copy(put, sources.clone()) } else { ObjectUpdate::Put(put) };
+            match Box::pin(draft.send(&self.client, update)).await {
                 Err(error) if is_outdated(&error) => look = self.look(look.key, &[], false).await?,
+                // Below format level 5, a file takes no rights from others.
+                Err(error) if only_replaces && error.is_unknown_to_servers() => {
+                    return Err(FsError::Quota.into());
+                }
+                Err(error) if is_copy && error.is_unknown_to_servers() => sources.clear(),
                 done => return Ok(done?),
             }
         }

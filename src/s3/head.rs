@@ -13,7 +13,7 @@ use crate::protocol::error::{Code, Result};
 use crate::protocol::request::Request;
 use crate::protocol::response::Response;
 use crate::protocol::xml::Xml;
-use crate::types::objects::{HEAD_LISTED, Note, Trail};
+use crate::types::objects::{HEAD_LISTED, Note, Source, Trail};
 use crate::types::{Attr, codec};
 
 const VERSION: u8 = 1;
@@ -28,6 +28,9 @@ pub(crate) const KEPT: [&str; 6] = [
 ];
 /// Most bytes of these headers together. S3 allows as many in a whole request.
 const HEADERS_LEN_MAX: usize = 8 << 10;
+
+/// A part keeps no headers. One that was copied has the rights of its source under this name.
+const SOURCE: &str = "source";
 
 /// Headers or tags.
 pub(crate) type Pairs = BTreeMap<String, String>;
@@ -100,6 +103,19 @@ pub(crate) const fn checksum_type(is_composite: bool) -> &'static str {
 impl Head {
     pub(crate) fn new(Sums { md5, checksum }: Sums, headers: Pairs) -> Self {
         Self { stamp: Some((md5, [0; 2])), checksum, headers, ..Self::default() }
+    }
+
+    /// The head of a part that was copied.
+    pub(crate) fn of_copied_part(sums: Sums, source: &Source) -> Result<Self> {
+        let bytes = codec::encode(source).map_err(|e| Code::InternalError.because(e.to_string()))?;
+        Ok(Self::new(sums, Pairs::from([(SOURCE.to_owned(), BASE64.encode(&bytes))])))
+    }
+
+    /// The rights of the file from which a part was copied.
+    pub(crate) fn source_of_part(&self) -> Result<Option<Source>> {
+        let Some(text) = self.headers.get(SOURCE) else { return Ok(None) };
+        let source = BASE64.decode(text.as_bytes()).ok().and_then(|bytes| codec::decode(&bytes).ok());
+        source.map(Some).ok_or_else(|| Code::InternalError.because("the note of a part is damaged"))
     }
 
     /// As much of a head as a listing has.

@@ -4,7 +4,8 @@
 //! checksums have matched, and that command decides the request's conditions.
 //!
 //! Reading order: `protocol` (S3 on the wire), `head` (what is stored with an object), `credentials`,
-//! `bucket` (keys as paths), `calls` (the operations), `service` (one request), `server` (connections).
+//! `bucket` (keys as paths), `hollow` (directories without keys), `calls` (the operations), `service` (one
+//! request), `server` (connections).
 
 use pohmelfs_base::types;
 use pohmelfs_client as client;
@@ -15,6 +16,7 @@ mod calls;
 mod credentials;
 pub mod fuzz;
 mod head;
+mod hollow;
 mod metrics;
 mod protocol;
 mod server;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use hyper::http::Extensions;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -24,6 +25,7 @@ use tokio_util::either::Either;
 
 use crate::client::Client;
 use crate::net::Lobby;
+use crate::protocol::spelling;
 use crate::runtime::{self, Failures, Tasks};
 use crate::service::Service;
 
@@ -33,6 +35,11 @@ const CONNECTIONS_MAX: usize = 4096;
 const STRANGERS_MAX: usize = 1024;
 /// Most bytes that a connection buffers, and so the longest head of a request.
 const BUFFER_LEN: usize = 128 << 10;
+/// Most headers in a request. The 8 KiB of headers that an object keeps are at most 682.
+const HEADERS_MAX: usize = 768;
+/// Most bytes that the kernel keeps for a connection without sending them. With its default of several MiB,
+/// a slow reader would seem to pause for minutes.
+const UNSENT_MAX: u32 = 512 << 10;
 /// Longest wait for a handshake, for the head of a request, and for a peer that takes no bytes.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Pause after accept has failed, for instance for lack of descriptors.
@@ -62,6 +69,7 @@ pub struct Gateway {
 struct Shared {
     options: Options,
     service: Service,
+    spelling: Extensions,
     tls: Mutex<Option<TlsAcceptor>>,
     tasks: Tasks,
 }
@@ -76,11 +84,14 @@ impl Gateway {
         let bound = TcpListener::bind(options.listen).await;
         let listener =
             bound.map_err(|e| runtime::cannot_listen(format_args!("{} for S3", options.listen), &e))?;
-        let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, listener.local_addr()?);
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let url = format!("{scheme}://{}", listener.local_addr()?);
         // With leases, each write through another gateway would wait for a recall.
         client.pause_caching(Duration::MAX);
-        let service = Service::new(client, &options.domain);
-        let shared = Arc::new(Shared { options, service, tls: Mutex::new(tls), tasks: Tasks::new() });
+        let (service, spelling) =
+            (Service::new(client, scheme, &options.domain), spelling::extensions().await?);
+        let shared =
+            Arc::new(Shared { options, service, spelling, tls: Mutex::new(tls), tasks: Tasks::new() });
         let (own, stop) = (shared.clone(), shared.tasks.stopping());
         shared.tasks.spawn("s3", async move {
             // A sweep that is cut off leaves parts for the next one.
@@ -169,6 +180,7 @@ impl Connection {
     async fn serve(self: &Arc<Self>, stream: TcpStream) -> io::Result<()> {
         stream.set_nodelay(true)?;
         socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(IDLE_MAX))?;
+        socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_MAX)?;
         let tls = self.shared.tls.lock().clone();
         let stream = match tls {
             None => Either::Left(stream),
@@ -181,8 +193,10 @@ impl Connection {
         let service = service_fn(|request| {
             let (own, (sender, answer)) = (self.clone(), oneshot::channel());
             self.shared.tasks.spawn("s3-request", async move {
+                let mut response = own.shared.service.answer(request, &own.signed).await;
+                response.extensions_mut().clone_from(&own.shared.spelling);
                 // If the connection is gone, nobody needs the answer.
-                let _ = sender.send(own.shared.service.answer(request, &own.signed).await);
+                let _ = sender.send(response);
             });
             answer
         });
@@ -191,6 +205,7 @@ impl Connection {
             .timer(TokioTimer::new())
             .header_read_timeout(IDLE_MAX)
             .max_buf_size(BUFFER_LEN)
+            .max_headers(HEADERS_MAX)
             .half_close(true);
         let (mut serving, stop) =
             (pin!(builder.serve_connection(TokioIo::new(stream), service)), self.shared.tasks.stopping());

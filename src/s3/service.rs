@@ -11,7 +11,7 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::bucket::{self, Bucket, UMASK};
+use crate::bucket::{self, Bucket};
 use crate::calls::call::Call;
 use crate::calls::{self, cors, parts};
 use crate::client::Client;
@@ -23,27 +23,35 @@ use crate::protocol::request::Request;
 use crate::protocol::response::{Payload, Response};
 use crate::protocol::signature::Signature;
 use crate::runtime::{self, Failures};
+use crate::types::objects::UMASK;
 use crate::types::{Cred, Timestamp};
 
 /// Bytes of XML that may be arriving at one time.
 const DOCUMENTS_LEN_MAX: usize = 64 << 20;
 /// In how many directories of buckets a preflight that names no access key is looked up.
 const PREFLIGHT_PATHS_MAX: usize = 32;
+/// How many reads pass their blocks on without a copy. Each may keep two blocks beyond the gateway's memory.
+const SHARING_MAX: usize = 16;
+/// Longest wait of `/readyz` for the cluster. Probes give up after a few seconds.
+const READY_TIME: Duration = Duration::from_secs(2);
 
 pub(crate) struct Service {
     /// It has the rights of root.
     client: Client,
+    scheme: &'static str,
     domain: String,
     credentials: Credentials,
     documents: Semaphore,
+    sharing: Arc<Semaphore>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
 impl Service {
-    pub(crate) fn new(client: &Client, domain: &str) -> Self {
+    pub(crate) fn new(client: &Client, scheme: &'static str, domain: &str) -> Self {
         let client = client.with_cred(Cred::root()).with_umask(UMASK);
         let (credentials, documents) = (Credentials::new(client.clone()), Semaphore::new(DOCUMENTS_LEN_MAX));
-        Self { client, domain: domain.to_ascii_lowercase(), credentials, documents, metrics: Arc::default() }
+        let (domain, sharing) = (domain.to_ascii_lowercase(), Arc::new(Semaphore::new(SHARING_MAX)));
+        Self { client, scheme, domain, credentials, documents, sharing, metrics: Arc::default() }
     }
 
     /// Notifies `signed` if the signature is right.
@@ -91,7 +99,9 @@ impl Service {
             ("OPTIONS", ..) => return self.preflight(&request).await,
             ("GET" | "HEAD", "/healthz", None, None) => return Ok(Response::empty(200)),
             ("GET" | "HEAD", "/readyz", None, None) => {
-                return self.credentials.paths().await.map(|_| Response::empty(200));
+                let late = |_| Code::ServiceUnavailable.because("the cluster does not answer in time");
+                runtime::timeout(READY_TIME, self.credentials.paths()).await.map_err(late)??;
+                return Ok(Response::empty(200));
             }
             ("GET", "/metrics", None, None) => {
                 let payload = Payload { first: self.metrics.to_string().into(), rest: None };
@@ -106,7 +116,8 @@ impl Service {
         signed.notify_one();
         request.restore_headers()?;
         let client = self.client.with_cred(Cred { uid: access.uid, gid: access.gid, groups: Vec::new() });
-        let call = Call { request: &request, access: &access, client, documents: &self.documents };
+        let (scheme, documents, sharing) = (self.scheme, &self.documents, &self.sharing);
+        let call = Call { request: &request, access: &access, client, scheme, documents, sharing };
         if request.header("origin").is_some() && !request.bucket.is_empty() {
             *cors = cors::permission(call.bucket()?, &request).await?;
         }

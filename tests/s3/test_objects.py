@@ -10,7 +10,7 @@ import zlib
 from concurrent.futures import ThreadPoolExecutor
 
 from botocore.exceptions import BotoCoreError, ClientError
-from world import MIB, PROGRAM, Case, client, gateway, needs_mount, run, until, world
+from world import MIB, PROGRAM, ROUNDS, Case, client, gateway, needs_mount, run, until, world
 
 
 class Objects(Case):
@@ -65,6 +65,31 @@ class Objects(Case):
             self.assertEqual(crc, zlib.crc32(first + b"234"))
         self.assertEqual((self.get("d/big"), self.get("d/big", PartNumber=2)), (first + b"234", b"234"))
         self.assertNotIn(".s3-uploads", run("fs", "ls", "-a", f"/{self.bucket}"))
+
+    def test_completions_succeed_while_a_neighbour_makes_their_directory_come_and_go(self) -> None:
+        stop = threading.Event()
+
+        def churn() -> None:
+            while not stop.is_set():
+                self.tls.put_object(**self.at("d/e/other"))
+                self.tls.delete_object(**self.at("d/e/other"))
+
+        with ThreadPoolExecutor() as pool:
+            churning = pool.submit(churn)
+            try:
+                for _ in range(4 * ROUNDS):
+                    at = self.at("d/e/big")
+                    at["UploadId"] = self.s3.create_multipart_upload(**at)["UploadId"]
+                    part = {
+                        "PartNumber": 1,
+                        "ETag": self.s3.upload_part(**at, PartNumber=1, Body=b"x")["ETag"],
+                    }
+                    self.s3.complete_multipart_upload(**at, MultipartUpload={"Parts": [part]})
+                    self.s3.delete_object(**self.at("d/e/big"))
+            finally:
+                stop.set()
+            churning.result()
+        self.assertEqual(self.keys(), [])
 
     def test_clones_streams_and_rollbacks_keep_etags_headers_and_tags(self) -> None:
         def facts(bucket: str) -> list[object]:

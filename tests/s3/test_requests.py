@@ -9,7 +9,7 @@ import socket
 import subprocess
 import time
 
-from world import MIB, Case, until, world
+from world import MIB, Case, client, gateway, until, world
 
 BODY, CRC32C = b"123456789", "4waSgw=="
 SIGNED_CHUNKS = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
@@ -94,11 +94,12 @@ class Requests(Case):
 
     def test_bad_keys_headers_and_documents(self) -> None:
         top = f"/{self.bucket}"
-        for key in ["../a", "a/%2e%2e/b", "a//b", "./a", "a%00", ".s3-uploads/a", "full/"]:
+        for key in ["../a", "a/%2e%2e/b", "a//b", "./a", "a%00", ".s3-uploads/a", "d/.snapshot/a", "full/"]:
             self.assertEqual(code(Signed("PUT", f"{top}/{key}").send()), "InvalidArgument", key)
         self.assertEqual(code(Signed("PUT", f"{top}/{'n' * 256}").send()), "KeyTooLongError")
         self.assertEqual(code(Signed("PUT", "/../a").send()), "InvalidBucketName")
         self.assertEqual(code(Signed("DELETE", f"{top}?policy=").send()), "NotImplemented")
+        self.assertEqual(code(Signed("GET", f"{top}?encoding-type=rot13").send(b"")), "InvalidArgument")
         for expected, name, value in [
             ("BadDigest", "content-md5", "A" * 22 + "=="),
             ("InvalidDigest", "content-md5", "x"),
@@ -107,6 +108,9 @@ class Requests(Case):
             ("XAmzContentSHA256Mismatch", "x-amz-content-sha256", sha256(b"")),
             ("EntityTooLarge", "x-amz-decoded-content-length", str(6 << 30)),
             ("MetadataTooLarge", "x-amz-meta-a", "a" * 9000),
+            ("InvalidRequest", "x-amz-sdk-checksum-algorithm", "SHA256"),
+            ("InvalidRequest", "content-range", "bytes 0-8/20"),
+            ("InvalidArgument", "x-amz-checksum-type", "OTHER"),
             ("NotImplemented", "x-amz-acl", "public-read"),
             ("NotImplemented", "x-amz-server-side-encryption", "AES256"),
         ]:
@@ -171,3 +175,49 @@ class Requests(Case):
                 allowed = sent.getresponse().getheader("access-control-allow-origin")
                 sent.close()
                 self.assertEqual(allowed, origin if is_allowed else None)
+
+    def test_a_plus_in_a_source_is_a_space_unless_only_the_plus_exists(self) -> None:
+        request = Signed("PUT", f"/{self.bucket}/copy", {"x-amz-copy-source": f"{self.bucket}/a+b"})
+        for key in ["a+b", "a b"]:
+            self.put(key, key.encode())
+            self.assertEqual((code(request.send(b"")), self.get("copy")), ("200", key.encode()))
+
+    def test_answers_have_the_form_that_clients_expect(self) -> None:
+        headers = {f"x-amz-meta-{number}": "v" for number in range(150)} | {"expect": "100-continue"}
+        sent = Signed("PUT", f"/{self.bucket}/many", headers).send(b"")
+        answer = sent.getresponse()
+        self.assertIn("ETag", dict(answer.getheaders()))
+        # No `100 Continue` comes for an empty body, and botocore would misread the next answer.
+        self.assertEqual((answer.status, answer.getheader("connection")), (200, "close"))
+        sent.close()
+        self.put("empty")
+        self.assertEqual(self.get("empty", Range="bytes=-5"), b"")
+        at = self.at("a b")
+        at["UploadId"] = self.s3.create_multipart_upload(**at, ChecksumAlgorithm="CRC32")["UploadId"]
+        part = {"PartNumber": 1, "ETag": self.s3.upload_part(**at, PartNumber=1, Body=b"")["ETag"]}
+        with self.refused("InvalidPart"):
+            self.s3.complete_multipart_upload(**at, MultipartUpload={"Parts": [part | {"ChecksumSHA1": "A"}]})
+        with self.refused("InvalidRequest"):
+            self.s3.complete_multipart_upload(
+                **at, MultipartUpload={"Parts": [part]}, ChecksumType="FULL_OBJECT"
+            )
+        done = self.tls.complete_multipart_upload(**at, MultipartUpload={"Parts": [part]})
+        self.assertEqual(done["Location"], f"{self.tls.meta.endpoint_url}/{self.bucket}/a%20b")
+        self.assertEqual(self.get("a b"), b"")
+
+    def test_clients_that_pause_keep_no_memory_from_others(self) -> None:
+        body, url = os.urandom(20 * MIB), gateway("--memory=16MiB")[1]
+        s3 = client(url)
+        self.put("long", body)
+        readers = [s3.get_object(**self.at("long"))["Body"] for _ in range(3)]
+        writers = [http.client.HTTPConnection(url.removeprefix("http://"), timeout=120) for _ in range(5)]
+        for number, writer in enumerate(writers):
+            request = Signed("PUT", f"/{self.bucket}/{number}", {"content-length": "400000"})
+            writer.request("PUT", request.target, body[:100_000], request.headers)
+        # Had this waited for the others, the gateway would have given up on them.
+        s3.put_object(**self.at("short"), Body=body[:100_000])
+        for writer in writers:
+            writer.send(body[100_000:400_000])
+        self.assertEqual([code(writer) for writer in writers], ["200"] * 5)
+        self.assertTrue(all(self.get(str(number)) == body[:400_000] for number in range(5)))
+        self.assertTrue(all(reader.read() == body for reader in readers))

@@ -262,7 +262,8 @@ async fn a_rollback_closes_a_directory_before_its_secrets_come_back() {
 fn a_gap_is_found_in_any_order() {
     let origin = |day: u8| Origin { id: day.into(), name: day.to_string(), at: Timestamp(day.into()) };
     // Each stream is its base, or 0, and its snapshot.
-    let cases: [(&[(u8, u8)], Option<u8>); 8] = [
+    type Streams = &'static [(u8, u8)];
+    let cases: [(Streams, Option<u8>); 8] = [
         (&[(0, 1), (1, 2), (2, 3)], None),
         (&[(0, 1), (1, 2), (3, 4), (4, 5)], Some(4)),
         (&[(1, 2), (2, 3)], None),

@@ -117,7 +117,7 @@ impl Client {
         Ok(contents.make_room_for(reader.skipped_holes()).ok_or_else(misfit)?)
     }
 
-    async fn upload_blocks(
+    pub(super) async fn upload_blocks(
         &self,
         mut head: &[u8],
         reader: &mut impl BlockReader,

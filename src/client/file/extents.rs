@@ -89,7 +89,7 @@ pub(super) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
 }
 
 /// One page of the plan for a read.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PlanPage {
     pub(crate) attr: Attr,
     pub(crate) pieces: Vec<Piece>,

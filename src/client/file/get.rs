@@ -25,6 +25,7 @@ use super::extents::{Piece, PlanPage, Planned, Source};
 const SURVEYS_MAX: usize = 4;
 
 /// A file as it was when a get began.
+#[derive(Clone)]
 pub(super) struct Begun {
     pub(super) attr: Attr,
     /// The end and the [`digest`] of each page of the plan. The pages themselves could fill the memory.

@@ -18,6 +18,7 @@ use crate::types::{
     Update, UpdateReply, codec,
 };
 
+use super::super::blocks::budget;
 use super::super::blocks::stream::{BlockReader, BlockWriter};
 use super::super::coherence::claims::exchange;
 use super::super::connection::metadata::session::Handle;
@@ -50,10 +51,28 @@ impl Draft {
         }
     }
 
+    /// Stores the bytes of `reader` behind the present ones, which must be too many to be inline.
+    pub async fn extend(&mut self, mut reader: impl BlockReader, dir: InodeId) -> Result<(), ClientError> {
+        self.client.upload_blocks(&[], &mut reader, dir, &mut self.contents).await
+    }
+
+    /// Ends the contents of [`Client::draft_from`]. `dirs` lead down to the place of the file.
+    pub async fn finish(mut self, dirs: &[InodeId]) -> Result<Self, ClientError> {
+        if self.contents.extents.len() > PUBLISH_EXTENTS_MAX {
+            let file = self.unnamed.insert(self.client.unnamed_in(dirs).await?).inode();
+            self.client.publish_all(file, &self.contents, None).await?;
+        }
+        Ok(self)
+    }
+
     /// Sends a put of these contents. After a refusal, another put may take them.
     pub async fn put(&mut self, put: Put) -> Result<Attr, ClientError> {
-        let update = Update::Object(Box::new(ObjectUpdate::Put(put)));
-        let attr = self.client.send_with(&self.contents, update).await?;
+        self.send(&self.client.clone(), ObjectUpdate::Put(put)).await
+    }
+
+    /// Sends a put or a copy of these contents, with the rights of `user`.
+    pub async fn send(&mut self, user: &Client, update: ObjectUpdate) -> Result<Attr, ClientError> {
+        let attr = user.send_with(&self.contents, Update::Object(Box::new(update))).await?;
         self.contents.extents.clear();
         Ok(attr)
     }
@@ -76,6 +95,8 @@ pub struct Survey {
     client: Client,
     begun: Begun,
     first: PlanPage,
+    /// Where the first page begins.
+    start: u64,
     _handle: Handle,
 }
 
@@ -86,9 +107,12 @@ impl Survey {
         &self.begun.attr
     }
 
-    /// Writes a range of this state, or fails as `Client::get_object` does.
-    pub async fn get(self, range: Range<u64>, writer: impl BlockWriter) -> Result<(), ClientError> {
-        self.client.get_begun(self.begun, self.first, 0, range, writer).await.map(drop)
+    /// Writes a range of this state, or fails with the kind `StaleNetworkFileHandle`.
+    pub async fn get(&self, range: Range<u64>, writer: impl BlockWriter) -> Result<(), ClientError> {
+        self.client
+            .get_begun(self.begun.clone(), self.first.clone(), self.start, range, writer)
+            .await
+            .map(drop)
     }
 }
 
@@ -105,26 +129,40 @@ impl Client {
         Draft { client: self.clone(), contents: Contents::default(), unnamed: None }
     }
 
-    /// Stores the bytes of `reader` for a file in or below `dir`.
+    /// Stores the bytes of `reader` for a file in or below `dir`. [`Draft::finish`] must follow.
     pub async fn draft_from(&self, mut reader: impl BlockReader, dir: InodeId) -> Result<Draft, ClientError> {
         let (mut draft, head) = (self.draft(), Contents::head_of(&mut reader).await?);
         self.upload(head, reader, dir, &mut draft.contents).await?;
-        if draft.contents.extents.len() > PUBLISH_EXTENTS_MAX {
-            let file = draft.unnamed.insert(self.unnamed(dir, 0o666).await?).inode();
-            self.publish_all(file, &draft.contents, None).await?;
-        }
         Ok(draft)
     }
 
+    /// True if a transfer that begins now has to wait for memory.
+    #[must_use]
+    pub fn is_short_of_memory(&self) -> bool {
+        budget::try_take(&self.core.transfers.budget, usize::MAX).is_none()
+    }
+
+    /// A file without a name in the last of `dirs` that still exists: a directory goes with its last key.
+    async fn unnamed_in(&self, dirs: &[InodeId]) -> Result<Handle, ClientError> {
+        for dir in dirs.iter().rev() {
+            match self.unnamed(*dir, 0o666).await {
+                Err(ClientError::Fs(FsError::NotFound | FsError::Stale)) => {}
+                made => return made,
+            }
+        }
+        Err(FsError::NotFound.into())
+    }
+
     /// Joins ranges of files without copying bytes. Fails with `Stale` if one of the files has changed.
+    /// `dirs` lead down to the place of the result.
     pub async fn draft_of(
         &self,
         ranges: Vec<(Attr, Range<u64>)>,
-        dir: InodeId,
+        dirs: &[InodeId],
     ) -> Result<Draft, ClientError> {
         let (mut draft, mut clones, mut to_offset) = (self.draft(), Vec::new(), 0u64);
         draft.contents.session = Some(self.core.connection.session(self.core.deadline()).await?);
-        let to = draft.unnamed.insert(self.unnamed(dir, 0o666).await?).inode();
+        let to = draft.unnamed.insert(self.unnamed_in(dirs).await?).inode();
         for (source, range) in ranges {
             let (from, from_offset, len) = (source.inode, range.start, range.end.saturating_sub(range.start));
             clones.push((source, CloneRange { from, from_offset, to, to_offset, len }));
@@ -194,16 +232,15 @@ impl Client {
         }
     }
 
-    /// Writes a range of a file as it was at `attr`. `extents` are all that it had then, if they are known.
-    /// Fails with the kind `StaleNetworkFileHandle` rather than write other bytes.
-    pub async fn get_object(
+    /// Finds a range of a file as it was at `attr`. `extents` are all that it had then, if they are known.
+    /// Fails with the kind `StaleNetworkFileHandle` if that state is out of reach.
+    pub async fn survey_range(
         &self,
         attr: &Attr,
         extents: Option<&[Extent]>,
         range: Range<u64>,
-        writer: impl BlockWriter,
-    ) -> Result<(), ClientError> {
-        let _handle = self.core.connection.session(self.core.deadline()).await?.hold(attr.inode);
+    ) -> Result<Survey, ClientError> {
+        let handle = self.core.connection.session(self.core.deadline()).await?.hold(attr.inode);
         let first = match extents {
             Some(all) => {
                 PlanPage { attr: attr.clone(), pieces: plan(all, range.start, range.end), next: None }
@@ -214,7 +251,7 @@ impl Client {
         if !is_unchanged(attr, &begun.attr) {
             return Err(replaced());
         }
-        self.get_begun(begun, first, range.start, range, writer).await.map(drop)
+        Ok(Survey { client: self.clone(), begun, first, start: range.start, _handle: handle })
     }
 
     /// The present state of a file, even if the file grows all the time.
@@ -222,7 +259,7 @@ impl Client {
         let handle = self.core.connection.session(self.core.deadline()).await?.hold(inode);
         let first = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
         let begun = self.survey(&first, u64::MAX).await?;
-        Ok(Survey { client: self.clone(), begun, first, _handle: handle })
+        Ok(Survey { client: self.clone(), begun, first, start: 0, _handle: handle })
     }
 
     /// Keeps the contents of files that lose their names, until the result is dropped.

@@ -4,16 +4,21 @@ use std::net::Ipv4Addr;
 
 use super::call::Call;
 use super::listings::Entries;
-use super::parts;
-use crate::bucket::{self, Bucket};
+use super::{acls, parts};
+use crate::bucket::{self, Bucket, is_object};
+use crate::client::ClientError;
+use crate::hollow;
 use crate::protocol::body::Body;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
-use crate::types::{FsError, InodeId, Timestamp};
+use crate::types::objects::Clearing;
+use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Timestamp};
 
 /// Most buckets in a page, as in S3.
 const PAGE_MAX: usize = 10_000;
+/// The region that each bucket reports.
+const REGION: &str = "us-east-1";
 
 /// The directory that holds the buckets of the caller.
 async fn top(call: &Call<'_>) -> Result<InodeId> {
@@ -29,11 +34,13 @@ async fn top(call: &Call<'_>) -> Result<InodeId> {
 pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let request = call.request;
     let mut room = request.number("max-buckets")?.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
-    let mut entries = Entries::new(&call.client, top(call).await?, request.text("prefix"), false);
+    let mut entries =
+        Entries::new(&call.client, top(call).await?, request.text("prefix"), false).with_hollow();
     entries.skip_to(request.text("continuation-token").as_bytes());
     let (mut xml, mut next) = (Xml::new("ListAllMyBucketsResult"), None);
     xml.add_user("Owner", call.access.uid).add_all("Prefix", request.param("prefix")).open("Buckets");
-    while let Some((key, entry)) = entries.next(room).await? {
+    let is_here = matches!(request.text("bucket-region"), "" | REGION);
+    while is_here && let Some((key, entry)) = entries.next(room).await? {
         let Some(name) = key.strip_suffix('/').filter(|name| call.bucket_called(name).is_ok()) else {
             continue;
         };
@@ -74,40 +81,57 @@ pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Respo
     };
     match bucket.own(&[]).await {
         Err(Error { code: Code::NoSuchBucket | Code::AccessDenied, .. }) => Err(refusal),
+        Ok((dir, _)) if !is_the_callers(call, &dir).await? => Err(refusal),
         found => found.map(|_| Response::empty(200).with("location", call.request.uri.path())),
     }
 }
 
+/// True for a bucket that the caller owns, or was given: by its access key, a group or an access list.
+async fn is_the_callers(call: &Call<'_>, dir: &Attr) -> Result<bool> {
+    let is_open_to_all = dir.mode & 0o002 != 0;
+    Ok([0, dir.uid].contains(&call.access.uid)
+        || call.access.bucket.is_some()
+        || (!is_open_to_all && acls::may_change(&call.client, dir.inode).await?))
+}
+
 pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
-    let (dir, trail) = call.bucket()?.own(&[]).await?;
-    // Unfinished uploads go with a bucket that has nothing else.
-    if dir.size == 1 && trail.may_change {
-        parts::remove_older(&call.client, dir.inode, Timestamp(i64::MAX)).await?;
-    }
-    let removed = call.client.rmdir_at(top(call).await?, bucket::name(&call.request.bucket)?).await;
-    removed.map(|()| Response::empty(204)).map_err(|error| match error.fs() {
-        Some(FsError::NotEmpty) => {
-            Code::BucketNotEmpty.because("the bucket has objects, or files that only a mount shows")
+    let (dir, root) = (call.bucket()?.own(&[]).await?.0.inode, call.client.with_cred(Cred::root()));
+    let (top, name) = (top(call).await?, bucket::name(&call.request.bucket)?);
+    let not_empty =
+        || Code::BucketNotEmpty.because("the bucket has objects, or files that only a mount shows");
+    let mut entries = Entries::new(&root, dir, "", true);
+    while let Some((_, entry)) = entries.next(1).await? {
+        if entry.attr.kind != FileKind::Dir || is_object(&entry.attr, &entry.head) {
+            return Err(not_empty());
         }
+    }
+    let refusal = |error: ClientError| match error.fs() {
+        Some(FsError::NotEmpty) => not_empty(),
+        Some(FsError::Exists) => Code::BucketNotEmpty.because(
+            "a directory in the bucket has a quota, a policy, a rule of the trash, a schedule or snapshots: \
+             an admin must remove them, or the directory",
+        ),
         _ => error.into(),
-    })
+    };
+    // This attempt proves that the caller may remove the bucket, before anything in it goes.
+    match hollow::remove(&call.client, top, name.clone(), Clearing::Bucket).await {
+        Err(ClientError::Fs(FsError::NotEmpty)) => {}
+        Err(ClientError::Fs(FsError::Exists)) => {
+            return Err(Code::AccessDenied.because(
+                "the bucket has a quota, a policy, a rule of the trash or a schedule: an admin must remove \
+                 them, or the bucket",
+            ));
+        }
+        removed => return removed.map(|()| Response::empty(204)).map_err(refusal),
+    }
+    Box::pin(hollow::empty(&call.client, dir, Clearing::InBucket)).await.map_err(refusal)?;
+    Box::pin(parts::remove_older(&root, dir, Timestamp(i64::MAX))).await?;
+    hollow::remove(&call.client, top, name, Clearing::Bucket).await.map_err(refusal)?;
+    Ok(Response::empty(204))
 }
 
 /// A setting that no bucket has.
 pub(super) async fn unset(call: &Call<'_>, root: &'static str) -> Result<Response> {
     call.subject(&[]).await?;
-    Ok(Response::xml(&mut Xml::new(root)).with("x-amz-bucket-region", "us-east-1"))
-}
-
-/// Shows or sets the only ACL that there is.
-pub(super) async fn private_acl(call: &Call<'_>) -> Result<Response> {
-    const GRANTEE: &str =
-        r#"Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="CanonicalUser""#;
-    let (uid, mut xml) = (call.subject(&[]).await?.0.uid, Xml::new("AccessControlPolicy"));
-    xml.add_user("Owner", uid)
-        .open("AccessControlList")
-        .open("Grant")
-        .add_user(GRANTEE, uid)
-        .add("Permission", "FULL_CONTROL");
-    Ok(if call.request.method == "GET" { Response::xml(&mut xml) } else { Response::empty(200) })
+    Ok(Response::xml(&mut Xml::new(root)).with("x-amz-bucket-region", REGION))
 }

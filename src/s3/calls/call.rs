@@ -1,16 +1,19 @@
 //! A request whose signature is right, and what most operations need to know about it.
 
+use std::sync::Arc;
+
 use tokio::sync::Semaphore;
 
 use crate::bucket::{self, Bucket, Key, Look};
 use crate::client::Client;
+use crate::hollow;
 use crate::protocol::body::Body;
 use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Result};
 use crate::protocol::request::Request;
 use crate::protocol::xml::Element;
-use crate::types::Attr;
 use crate::types::objects::{AccessKey, Note, Trail};
+use crate::types::{Attr, FileKind};
 
 /// Calls that one request has on their way to the cluster.
 pub(crate) const AT_ONCE: usize = 16;
@@ -22,8 +25,12 @@ pub(crate) struct Call<'r> {
     pub(crate) access: &'r AccessKey,
     /// It has the rights of the access key's user.
     pub(crate) client: Client,
+    /// `http` or `https`.
+    pub(crate) scheme: &'static str,
     /// The bytes that all documents may take while they arrive.
     pub(crate) documents: &'r Semaphore,
+    /// The places of reads that pass their blocks on without a copy.
+    pub(crate) sharing: &'r Arc<Semaphore>,
 }
 
 impl Call<'_> {
@@ -50,9 +57,23 @@ impl Call<'_> {
 
     /// Looks at the key, and fails if a put would. So no bytes are stored in vain.
     pub(super) async fn target(&self) -> Result<Look> {
-        let look = self.look(&[], false).await?;
+        let mut look = self.look(&[], false).await?;
+        if !look.key.is_dir && look.end().is_some_and(|end| end.kind == FileKind::Dir) {
+            let (parent, depth) = look.parent();
+            let may_be_new = look.trail.may_change && self.conditions().matches.is_none();
+            if may_be_new && Box::pin(hollow::make_way(&self.client, parent, &look.key.names[depth])).await? {
+                look = self.look(&[], false).await?;
+            }
+        }
         look.admit(&self.conditions())?;
         Ok(look)
+    }
+
+    /// The URL of the request without its query, as its sender has written it.
+    pub(super) fn url(&self) -> String {
+        let first = self.request.header("x-forwarded-proto").and_then(|all| all.split(',').next());
+        let scheme = first.filter(|scheme| matches!(*scheme, "http" | "https")).unwrap_or(self.scheme);
+        format!("{scheme}://{}{}", self.request.header("host").unwrap_or_default(), self.request.uri.path())
     }
 
     /// The object, or the bucket if the request has no key.

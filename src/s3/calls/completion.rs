@@ -3,21 +3,22 @@
 //! Holds: no byte is read or copied. A completion that fails leaves the upload as it was, unless a quota
 //! had no room for parts and object together. One that has succeeded may be repeated while its object exists.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::call::{AT_ONCE, Call};
 use super::parts::Unfinished;
-use crate::bucket::Look;
+use crate::bucket::{Bucket, Described, Look};
 use crate::client::{ClientError, Draft};
-use crate::head::{self, Head, Parts};
+use crate::head::{self, Head, Parts, checksum_type};
 use crate::protocol::body::Body;
 use crate::protocol::checksum::{Algorithm, Summing};
-use crate::protocol::error::{Code, Result};
+use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
-use crate::types::objects::Note;
+use crate::types::objects::{Note, SOURCES_MAX, Source};
 use crate::types::space::Account;
 use crate::types::{Attr, Cred, FsError};
 
@@ -38,7 +39,7 @@ pub(super) async fn complete(call: &Call<'_>, body: &mut Body<'_>) -> Result<Res
         },
     };
     let mut xml = Xml::new("CompleteMultipartUploadResult");
-    xml.add("Location", request.uri.path()).add("Bucket", &request.bucket).add("Key", &request.key);
+    xml.add("Location", call.url()).add("Bucket", &request.bucket).add("Key", &request.key);
     Ok(Response::xml(head.add_checksum(xml.add("ETag", head.etag(&attr)))))
 }
 
@@ -49,42 +50,58 @@ async fn join(
 ) -> Result<(Attr, Head)> {
     let unfinished = Unfinished::of(call).await?;
     let found = listed_parts(&unfinished, document).await?;
-    let (head, parts) = describe(&unfinished, &found, stated)?;
+    let kind = call.request.header("x-amz-checksum-type").filter(|kind| !kind.is_empty());
+    let (head, parts) = describe(&unfinished, &found, stated, kind)?;
     let size: u64 = parts.iter().map(|(len, _)| len).sum();
     let has_size = call.request.number::<u64>("x-amz-mp-object-size")?.is_none_or(|stated| stated == size);
     Code::InvalidRequest.unless(has_size, "x-amz-mp-object-size is not the length of the parts")?;
 
     let look = call.target().await?;
-    let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
-    let draft = match Box::pin(call.client.draft_of(ranges.clone(), look.parent().0)).await {
-        Err(ClientError::Fs(FsError::Quota)) => {
-            Box::pin(in_place_of(&unfinished, call, &look, ranges)).await?
-        }
-        draft => draft?,
-    };
     let notes = vec![
         (Note::Tags, head::encode(&unfinished.upload.tags)?),
         (Note::Head, head::encode(&head)?),
         (Note::Parts, head::encode(&parts)?),
     ];
-    let attr = call.bucket()?.put(look, &call.conditions(), draft, notes).await?;
+    let described = Described { notes, sources: sources_of(&found)? };
+    let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
+    let (bucket, conditions) =
+        (Bucket { client: unfinished.client.clone(), ..call.bucket()? }, call.conditions());
+    let draft = Box::pin(bucket.client.draft_of(ranges.clone(), &look.dirs())).await;
+    let attr = if matches!(draft, Err(ClientError::Fs(FsError::Quota))) {
+        match Box::pin(bucket.put_in_place(look.clone(), &conditions, ranges.clone(), described.clone()))
+            .await
+        {
+            Err(Error { code: Code::QuotaExceeded, .. }) => {
+                let draft = Box::pin(in_place_of(&unfinished, &look, ranges)).await?;
+                bucket.put(look, &conditions, draft, described).await?
+            }
+            attr => attr?,
+        }
+    } else {
+        bucket.put(look, &conditions, draft?, described).await?
+    };
     if let Err(error) = Box::pin(unfinished.remove()).await {
         logs::warn!(upload = %unfinished.id, %error, "the parts of a completed upload stay until it expires");
     }
     Ok((attr, head))
 }
 
+/// The rights of the files from which parts were copied. An object of very many kinds of files is private.
+fn sources_of(parts: &[(Attr, Head)]) -> Result<Vec<Source>> {
+    let mut sources = BTreeSet::new();
+    for (_, head) in parts {
+        sources.extend(head.source_of_part()?);
+    }
+    let private = Source { mode: 0o600, uid: 0, gid: 0, list: None };
+    Ok(if sources.len() > SOURCES_MAX { vec![private] } else { Vec::from_iter(sources) })
+}
+
 /// Joins parts for which a quota has room only once. It removes them first: a removed file does not count,
 /// and keeps its contents while it is held. If the completion fails after that, the upload is gone.
-async fn in_place_of(
-    unfinished: &Unfinished,
-    call: &Call<'_>,
-    look: &Look,
-    ranges: Vec<(Attr, Range<u64>)>,
-) -> Result<Draft> {
+async fn in_place_of(unfinished: &Unfinished, look: &Look, ranges: Vec<(Attr, Range<u64>)>) -> Result<Draft> {
     let used: u64 = ranges.iter().map(|(part, _)| part.used).sum();
     for (depth, dir) in look.trail.steps[..=look.parent().1].iter().enumerate() {
-        let quota = call.client.with_cred(Cred::root()).quota(Account::Dir(dir.inode)).await?;
+        let quota = unfinished.client.with_cred(Cred::root()).quota(Account::Dir(dir.inode)).await?;
         // The removal makes no room in a quota below the bucket.
         let growth = if depth == 0 { 0 } else { used };
         if quota.limit.bytes.zip(quota.usage).is_some_and(|(max, now)| now.used.saturating_add(growth) > max)
@@ -93,9 +110,9 @@ async fn in_place_of(
         }
     }
     let inodes = Vec::from_iter(ranges.iter().map(|(part, _)| part.inode));
-    let _held = call.client.hold_objects(inodes).await?;
+    let _held = unfinished.client.hold_objects(inodes).await?;
     Box::pin(unfinished.remove()).await?;
-    Ok(Box::pin(call.client.draft_of(ranges, look.parent().0)).await?)
+    Ok(Box::pin(unfinished.client.draft_of(ranges, &look.dirs())).await?)
 }
 
 /// The parts that the document lists, if they are as it says.
@@ -112,10 +129,14 @@ async fn listed_parts(unfinished: &Unfinished, document: &Element) -> Result<Vec
     for ((number, listed), found) in numbers.into_iter().zip(document.all("Part")).zip(found) {
         let etag = listed.required("ETag")?.trim().trim_matches('"');
         let is_it = |(attr, head): &(Attr, Head)| {
-            let agrees = |(algorithm, sum): (Algorithm, String)| {
-                listed.get(algorithm.element()).is_none_or(|said| said == sum)
+            let own = head.checksum_text();
+            let agrees = |said: &Element| {
+                let is_sum = said.name.starts_with("Checksum") && said.name != "ChecksumType";
+                let is_own =
+                    |(one, sum): &(Algorithm, String)| said.name == one.element() && said.text == *sum;
+                !is_sum || said.text.is_empty() || own.as_ref().is_some_and(is_own)
             };
-            head.etag(attr).trim_matches('"') == etag && head.checksum_text().is_none_or(agrees)
+            head.etag(attr).trim_matches('"') == etag && listed.children.iter().all(agrees)
         };
         let wrong = || {
             Code::InvalidPart.because(format!("part {number} is missing, or has another ETag or checksum"))
@@ -126,11 +147,12 @@ async fn listed_parts(unfinished: &Unfinished, document: &Element) -> Result<Vec
     Code::EntityTooSmall.unless(are_long, "each part but the last needs at least 5 MiB").map(|()| parts)
 }
 
-/// The notes of the whole object, if it has the stated checksum.
+/// The notes of the whole object, if it has the stated checksum and `kind` of checksum.
 fn describe(
     Unfinished { upload, id, .. }: &Unfinished,
     found: &[(Attr, Head)],
     stated: Option<(Algorithm, String)>,
+    kind: Option<&str>,
 ) -> Result<(Head, Parts)> {
     let algorithm = upload.algorithm.or(stated.as_ref().map(|(algorithm, _)| *algorithm));
     let (mut md5s, mut sums, mut parts) = (Summing::new(None), Summing::new(algorithm), Parts::new());
@@ -142,7 +164,8 @@ fn describe(
         sums.update(sum.as_deref().unwrap_or_default());
         parts.push((attr.size, sum.unwrap_or_default()));
     }
-    let whole = algorithm.filter(|_| !upload.is_composite).and_then(|one| Some((one, one.combine(&parts)?)));
+    let is_composite = upload.is_composite || (upload.algorithm.is_none() && kind == Some("COMPOSITE"));
+    let whole = algorithm.filter(|_| !is_composite).and_then(|one| Some((one, one.combine(&parts)?)));
     let head = Head {
         stamp: Some((md5s.finish().md5, u16::try_from(parts.len()).unwrap_or(u16::MAX).to_be_bytes())),
         is_composite: whole.is_none(),
@@ -150,8 +173,10 @@ fn describe(
         headers: upload.headers.clone(),
         upload: id.to_string(),
     };
-    if let Some(((kind, stated), (own, text))) = stated.zip(head.checksum_text()) {
-        let matches = kind == own && (text == stated || text.split('-').next() == Some(&stated));
+    let has_kind = kind.is_none_or(|kind| kind == checksum_type(head.is_composite && algorithm.is_some()));
+    Code::InvalidRequest.unless(has_kind, "x-amz-checksum-type is not the one that the upload began with")?;
+    if let Some(((algorithm, stated), (own, text))) = stated.zip(head.checksum_text()) {
+        let matches = algorithm == own && (text == stated || text.split('-').next() == Some(&stated));
         Code::BadDigest.unless(matches, "the checksum does not match the parts")?;
     }
     Ok((head, parts))

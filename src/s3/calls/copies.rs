@@ -11,9 +11,9 @@ use super::call::Call;
 use super::parts::{Unfinished, part_name};
 use super::tags;
 use super::writes::DIRECTORY_IS_EMPTY;
-use crate::bucket::{Key, Look, size_of};
-use crate::client::BlockWriter;
-use crate::head::{self, Head, Pairs, Parts};
+use crate::bucket::{Described, Key, Look, rights_of, size_of};
+use crate::client::{BlockWriter, ClientError};
+use crate::head::{self, Head, Parts};
 use crate::protocol::body::LEN_MAX;
 use crate::protocol::checksum::{Algorithm, Summing, Sums};
 use crate::protocol::conditions::{self, Conditions};
@@ -21,8 +21,8 @@ use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::request::{Request, decode};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
-use crate::types::Attr;
 use crate::types::objects::Note;
+use crate::types::{Attr, FsError};
 
 pub(super) const SOURCE: &str = "x-amz-copy-source";
 
@@ -32,13 +32,26 @@ async fn source(call: &Call<'_>) -> Result<Look> {
     if text.contains("?versionId=") {
         return Err(Error::not_offered("versions"));
     }
-    let path = decode(text)?;
-    let both = path.strip_prefix('/').unwrap_or(&path).split_once('/');
-    let (bucket, key) = both.ok_or_else(|| Code::InvalidArgument.because("the source must be BUCKET/KEY"))?;
-    let look = call.bucket_called(bucket)?.look(Key::new(key)?, &[Note::Tags, Note::Parts], false).await?;
+    // In this header a plus is a space. But some clients leave a real plus as it is.
+    let look = match find(call, &text.replace('+', " ")).await {
+        Ok(look) if look.existing().is_none() && text.contains('+') => find(call, text).await?,
+        Err(Error { code: Code::NoSuchBucket, .. }) => find(call, text).await?,
+        look => look?,
+    };
     let (attr, head) = look.object()?;
     Conditions::of(call.request, "x-amz-copy-source-").require(&head.etag(attr), attr.mtime)?;
     Ok(look)
+}
+
+async fn find(call: &Call<'_>, encoded: &str) -> Result<Look> {
+    let path = decode(encoded)?;
+    let both = path.strip_prefix('/').unwrap_or(&path).split_once('/');
+    let (bucket, key) = both.ok_or_else(|| Code::InvalidArgument.because("the source must be BUCKET/KEY"))?;
+    // The only bucket of an access key may have a plus in its name.
+    let own = call.request.bucket.as_str();
+    let is_own = call.access.bucket.is_some() && own.replace('+', " ") == bucket;
+    let bucket = call.bucket_called(if is_own { own } else { bucket })?;
+    bucket.look(Key::new(key)?, &[Note::Tags, Note::Parts], false).await
 }
 
 fn replaces(request: &Request, directive: &str) -> Result<bool> {
@@ -67,23 +80,32 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
         (head, parts) =
             (Head::new(sums(call, attr, whole.clone(), algorithm).await?, head.headers), Parts::new());
     }
-    let draft = if whole.is_empty() {
-        call.client.draft()
-    } else {
-        Box::pin(call.client.draft_of(vec![(attr.clone(), whole)], look.parent().0)).await?
-    };
     head.upload.clear();
     let notes = vec![
         (Note::Tags, head::encode(&tags)?),
         (Note::Head, head::encode(&head)?),
         (Note::Parts, head::encode(&parts)?),
     ];
-    let made = call.bucket()?.put(look, &call.conditions(), draft, notes).await?;
+    let described = Described { notes, sources: vec![rights_of(&call.client, attr).await?] };
+    let (bucket, conditions, ranges) =
+        (call.bucket()?, call.conditions(), vec![(attr.clone(), whole.clone())]);
+    let draft = if whole.is_empty() {
+        Ok(call.client.draft())
+    } else {
+        Box::pin(call.client.draft_of(ranges.clone(), &look.dirs())).await
+    };
+    let made = match draft {
+        Err(ClientError::Fs(FsError::Quota)) => {
+            bucket.put_in_place(look, &conditions, ranges, described).await?
+        }
+        draft => bucket.put(look, &conditions, draft?, described).await?,
+    };
     Ok(result("CopyObjectResult", &made, &head))
 }
 
 pub(super) async fn part(call: &Call<'_>) -> Result<Response> {
     let (name, unfinished) = (part_name(call.request.number("partNumber")?)?, Unfinished::of(call).await?);
+    call.look(&[], false).await?.require_writable()?;
     let source = source(call).await?;
     let (attr, _) = source.object()?;
     let range = match call.request.header("x-amz-copy-source-range").map(conditions::ends) {
@@ -92,8 +114,10 @@ pub(super) async fn part(call: &Call<'_>) -> Result<Response> {
         Some(_) => return Err(Code::InvalidArgument.because("the range must be bytes=FIRST-LAST")),
     };
     Code::InvalidRange.unless(range.end <= size_of(attr), "the range goes beyond the end of the source")?;
-    let head = Head::new(sums(call, attr, range.clone(), unfinished.upload.algorithm).await?, Pairs::new());
-    let draft = Box::pin(call.client.draft_of(vec![(attr.clone(), range)], unfinished.dir.inode)).await?;
+    let sums = sums(call, attr, range.clone(), unfinished.upload.algorithm).await?;
+    let head = Head::of_copied_part(sums, &rights_of(&call.client, attr).await?)?;
+    let (ranges, dirs) = (vec![(attr.clone(), range)], [unfinished.dir.inode]);
+    let draft = Box::pin(unfinished.client.draft_of(ranges, &dirs)).await?;
     Ok(result("CopyPartResult", &unfinished.put_part(name, draft, &head).await?, &head))
 }
 
@@ -110,7 +134,8 @@ async fn sums(call: &Call<'_>, attr: &Attr, range: Range<u64>, algorithm: Option
         .unless(range.end - range.start <= LEN_MAX, "copy at most 5 GiB with such a request")?;
     let mut summing = Summing::new(algorithm);
     if !range.is_empty() {
-        Box::pin(call.client.get_object(attr, None, range, &mut summing)).await?;
+        let survey = Box::pin(call.client.survey_range(attr, None, range.clone())).await?;
+        Box::pin(survey.get(range, &mut summing)).await?;
     }
     Ok(summing.finish())
 }

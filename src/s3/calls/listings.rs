@@ -12,8 +12,8 @@ use crate::head::{self, Head};
 use crate::protocol::error::{Code, Result};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
-use crate::types::objects::{KEY_LEN_MAX, ListedKey, Listing, Note, PAGE_MAX};
-use crate::types::{FsError, InodeId};
+use crate::types::objects::{HOLLOW, KEY_LEN_MAX, ListedKey, Listing, Note, PAGE_MAX};
+use crate::types::{FileKind, FsError, InodeId};
 
 /// Entries that are fetched beyond the wanted ones, because some may be no objects.
 const SPARE: usize = 16;
@@ -27,12 +27,26 @@ pub(super) struct Entries<'c> {
     /// How many entries of the last page were not skipped. If few, the next page is short.
     used: usize,
     end: bool,
+    with_hollow: bool,
 }
 
 impl<'c> Entries<'c> {
     pub(super) fn new(client: &'c Client, dir: InodeId, prefix: &str, deep: bool) -> Self {
         let listing = Listing { prefix: prefix.to_owned().into(), from: Bytes::new(), deep, limit: 0 };
-        Self { client, dir, listing, page: Vec::new().into_iter(), used: PAGE_MAX.into(), end: false }
+        Self {
+            client,
+            dir,
+            listing,
+            page: Vec::new().into_iter(),
+            used: PAGE_MAX.into(),
+            end: false,
+            with_hollow: false,
+        }
+    }
+
+    /// Includes hollow directories. To another access key, such a directory may be a bucket.
+    pub(super) fn with_hollow(self) -> Self {
+        Self { with_hollow: true, ..self }
     }
 
     pub(super) fn skip_to(&mut self, key: &[u8]) {
@@ -45,7 +59,9 @@ impl<'c> Entries<'c> {
             while let Some(entry) = self.page.find(|entry| entry.key >= self.listing.from) {
                 self.listing.from = [&entry.key[..], &[0]].concat().into();
                 self.used += 1;
-                if let Ok(key) = String::from_utf8(entry.key.to_vec()) {
+                let is_wanted = self.with_hollow && entry.attr.kind == FileKind::Dir;
+                let key = entry.key.strip_suffix(&[HOLLOW]).filter(|_| is_wanted).unwrap_or(&entry.key[..]);
+                if let Ok(key) = String::from_utf8(key.to_vec()) {
                     return Ok(Some((key, entry)));
                 }
             }
@@ -77,11 +93,11 @@ async fn gather(call: &Call<'_>, marker: &str, count: usize) -> Result<Vec<(Stri
     let (above, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
     let key = if above.is_empty() { Some(Key::default()) } else { Key::new(above).ok() };
     let look = call.bucket()?.look(key.clone().unwrap_or_default(), &[], false).await?;
-    let dir = look.end().filter(|end| key.is_some() && end.kind == crate::types::FileKind::Dir);
+    let dir = look.end().filter(|end| key.is_some() && end.kind == FileKind::Dir);
     let mut items = Vec::new();
     let Some(dir) = dir.filter(|_| marker < above || marker.starts_with(above)) else { return Ok(items) };
     let head = Bytes::copy_from_slice(head::raw(&look.trail, Note::Head));
-    if start.is_empty() && marker < above && is_object(dir, &head) {
+    if start.is_empty() && marker < above && look.existing().is_some() {
         items.push((above.to_owned(), Some(ListedKey { key: Bytes::new(), attr: dir.clone(), head })));
     }
     let mut entries = Entries::new(&call.client, dir.inode, start, delimiter != "/");
@@ -141,7 +157,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     } else {
         xml.add("Marker", shown(&marker)).add_all("NextMarker", next.map(shown));
     }
-    let with_owner = !is_second || request.text("fetch-owner") == "true";
+    let with_owner = !is_second || request.text("fetch-owner").eq_ignore_ascii_case("true");
     for (key, entry) in &items {
         let Some(ListedKey { attr, head, .. }) = entry else { continue };
         if of_versions {

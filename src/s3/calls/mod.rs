@@ -3,6 +3,7 @@
 //! Holds: a parameter or a header that asks for something which is not offered gets 501. It is never
 //! ignored: `DELETE /bucket?policy` would otherwise delete the bucket.
 
+mod acls;
 mod buckets;
 pub(crate) mod call;
 mod completion;
@@ -12,6 +13,7 @@ mod listings;
 pub(crate) mod parts;
 mod reads;
 mod tags;
+mod transfers;
 mod uploads;
 mod writes;
 
@@ -59,6 +61,17 @@ const REFUSED: [&str; 11] = [
     "website-",
     "write-offset-",
 ];
+/// The values that S3 defines for a header, or for a parameter. Each may also be empty.
+const CHOICES: [(&str, &[&str]); 8] = [
+    ("x-amz-checksum-mode", &["ENABLED", "enabled", "Enabled"]),
+    ("x-amz-checksum-type", &["COMPOSITE", "FULL_OBJECT"]),
+    ("x-amz-object-ownership", &["BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter"]),
+    ("x-amz-optional-object-attributes", &["RestoreStatus"]),
+    ("encoding-type", &["url"]),
+    ("fetch-owner", &["true", "false", "True", "False"]),
+    ("list-type", &["1", "2"]),
+    ("version-id-marker", &["null"]),
+];
 
 pub(crate) fn route<'c>(
     call: &'c Call<'_>,
@@ -68,6 +81,7 @@ pub(crate) fn route<'c>(
     let reads = matches!(method, "GET" | "HEAD");
     Code::AccessDenied.unless(reads || !call.access.read_only, "this access key may only read")?;
     require_offered(request)?;
+    require_valid(request)?;
     let is_plain = |name: &str| {
         name.to_ascii_lowercase().starts_with("x-")
             || (name == "versionId" && request.text(name) == "null" && !request.key.is_empty())
@@ -90,9 +104,8 @@ pub(crate) fn route<'c>(
         (true, "PUT" | "DELETE", ["cors"]) => cors::set(call, body).boxed(),
         (_, "GET", ["tagging"]) => tags::get(call).boxed(),
         (_, "PUT" | "DELETE", ["tagging"]) => tags::set(call, body).boxed(),
-        (_, "GET" | "PUT", ["acl"]) if reads || request.header("x-amz-acl").is_some() => {
-            buckets::private_acl(call).boxed()
-        }
+        (_, "GET", ["acl"]) => acls::get(call).boxed(),
+        (_, "PUT", ["acl"]) if request.header("x-amz-acl").is_some() => acls::set(call).boxed(),
         (false, "GET" | "HEAD", [] | ["partNumber"]) => reads::get(call).boxed(),
         (false, "GET", ["attributes"]) => reads::attributes(call).boxed(),
         (false, "PUT", []) if copies => copies::object(call).boxed(),
@@ -108,12 +121,28 @@ pub(crate) fn route<'c>(
     })
 }
 
+fn require_valid(request: &Request) -> Result<()> {
+    for (name, choices) in CHOICES {
+        let value = if name.starts_with("x-amz-") { request.header(name) } else { request.param(name) };
+        if value.is_some_and(|value| !value.is_empty() && !choices.contains(&value)) {
+            return Err(
+                Code::InvalidArgument.because(format!("{name} must be one of {}", choices.join(", ")))
+            );
+        }
+    }
+    let replaces_a_range = request.method == "PUT"
+        && request.param("partNumber").is_none()
+        && request.header("content-range").or(request.header("x-amz-copy-source-range")).is_some();
+    Code::InvalidRequest.unless(!replaces_a_range, "a PUT stores a whole object: use a multipart upload")
+}
+
 fn require_offered(request: &Request) -> Result<()> {
     for (name, value) in &request.headers {
         let value = value.to_str().unwrap_or_default();
         let is_offered = match name.as_str().strip_prefix("x-amz-") {
             None | Some("checksum-mode" | "checksum-type" | "checksum-algorithm") => true,
             Some("acl") => matches!(value, "" | "private" | "bucket-owner-full-control"),
+            Some("bucket-namespace") => value == "global",
             Some("storage-class") => matches!(value, "" | "STANDARD"),
             Some("bucket-object-lock-enabled") => value.eq_ignore_ascii_case("false"),
             Some(rest) if rest.starts_with("checksum-") => Algorithm::named(name.as_str()).is_ok(),

@@ -7,22 +7,28 @@
 //! ```
 //!
 //! Holds: parts count towards the quota of their bucket. Only a directory with that note is ever emptied.
+//! Whoever may write a key may use its uploads. Parts and object belong to the user who began the upload.
 
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::call::{AT_ONCE, Call};
 use super::listings::Entries;
-use crate::bucket::{self, Key, LOOKS_MAX, UMASK, is_outdated};
+use crate::bucket::{self, Key, LOOKS_MAX, is_outdated};
 use crate::client::{Client, ClientError, Draft};
 use crate::head::{self, Head, Upload};
 use crate::protocol::error::{Code, Error, Result};
 use crate::runtime;
-use crate::types::objects::{Body, Expect, Note, Put, UPLOADS};
-use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, Timestamp};
+use crate::types::copies::ACCESS_LIST;
+use crate::types::objects::{Body, Expect, Note, Put, UMASK, UPLOADS};
+use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, SetAttr, Timestamp};
+
+const STICKY: u32 = 0o1000;
+const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
 
 /// An unfinished upload.
 pub(super) struct Unfinished {
-    client: Client,
+    /// It acts as the user who began the upload, or as root.
+    pub(super) client: Client,
     bucket: InodeId,
     /// The directory of all uploads.
     home: InodeId,
@@ -53,19 +59,41 @@ pub(super) async fn home(client: &Client, bucket: InodeId) -> Result<Option<Inod
     }
 }
 
+/// Finds or makes the directory of the uploads of a bucket. It must not keep what it inherits from a default
+/// access list: that would shut users out, and open their parts to others.
+async fn open_home(root: &Client, bucket: InodeId) -> std::result::Result<InodeId, ClientError> {
+    let home = match root.child(bucket, &home_name()).await? {
+        Some(home) => home,
+        None => {
+            let bits = match root.getxattr_at(bucket, DEFAULT_LIST).await {
+                Err(ClientError::Fs(FsError::NoXattr)) => 0o777,
+                list => list.map(|_| 0o700)?,
+            };
+            root.mkdir_at(bucket, home_name(), STICKY | bits).await?
+        }
+    };
+    if home.kind != FileKind::Dir {
+        return Err(FsError::NotDir.into());
+    }
+    // A user may have given this name to another directory, which must not be opened.
+    let is_ours = home.uid == 0 && home.mode & STICKY != 0 && home.size == 0;
+    if is_ours && home.mode & 0o777 != 0o777 {
+        for list in [DEFAULT_LIST, ACCESS_LIST] {
+            root.removexattr_at(home.inode, list).await?;
+        }
+        let set = SetAttr { mode: Some(home.mode | 0o777), ..SetAttr::default() };
+        Box::pin(root.setattr_at(home.inode, set, false)).await?;
+    }
+    Ok(home.inode)
+}
+
 /// Makes the directory of an upload. Ids sort by their time.
 pub(super) async fn begin(client: &Client, bucket: InodeId, upload: &Upload) -> Result<Name> {
     let id = bucket::name(&format!("{:016x}{:016x}", runtime::wall_clock().0, runtime::random_u64()))?;
     for _ in 0..LOOKS_MAX {
-        let parent = match home(client, bucket).await? {
-            Some(home) => home,
-            None => {
-                match client.with_cred(Cred::root()).with_umask(0).mkdir_at(bucket, home_name(), 0o1777).await
-                {
-                    Err(error) if error.is_exists() => continue,
-                    made => made?.inode,
-                }
-            }
+        let parent = match open_home(&client.with_cred(Cred::root()).with_umask(0), bucket).await {
+            Err(error) if error.is_exists() || is_outdated(&error) => continue,
+            parent => parent?,
         };
         let (name, notes) = (id.clone(), vec![(Note::Upload, head::encode(upload)?)]);
         let put = Put {
@@ -90,20 +118,42 @@ impl Unfinished {
     pub(super) async fn of(call: &Call<'_>) -> Result<Self> {
         let (bucket, _) = call.bucket()?.look(Key::default(), &[], false).await?.parent();
         let found = Self::find(&call.client, bucket, call.request.text("uploadId")).await?;
-        found.filter(|found| found.upload.key == call.request.key).ok_or_else(no_such_upload)
+        let found = found.filter(|found| found.upload.key == call.request.key).ok_or_else(no_such_upload)?;
+        Code::AccessDenied.unless(
+            found.is_open_to(call).await?,
+            "the user of this access key may not write the upload's key",
+        )?;
+        Ok(found)
     }
 
-    /// `None` also if the caller may not read the upload.
+    /// Finds an upload of any user.
     pub(super) async fn find(client: &Client, bucket: InodeId, id: &str) -> Result<Option<Self>> {
         let Ok(id) = Name::new(id.trim_end_matches('/')) else { return Ok(None) };
-        let trail = client.find_object(bucket, &[home_name(), id.clone()], &[Note::Upload], false).await?;
+        let (root, path) = (client.with_cred(Cred::root()), [home_name(), id.clone()]);
+        let trail = root.find_object(bucket, &path, &[Note::Upload], false).await?;
         let upload: Upload = head::note(&trail, Note::Upload)?;
         Ok(match &trail.steps[..] {
             [_, home, dir] if !upload.key.is_empty() => {
-                Some(Self { client: client.clone(), bucket, home: home.inode, id, dir: dir.clone(), upload })
+                let uid = if client.cred().is_root() { 0 } else { dir.uid };
+                let client = client.with_cred(Cred { uid, ..client.cred().clone() });
+                Some(Self { client, bucket, home: home.inode, id, dir: dir.clone(), upload })
             }
             _ => None,
         })
+    }
+
+    /// True if the caller has begun the upload, or could replace its object.
+    pub(super) async fn is_open_to(&self, call: &Call<'_>) -> Result<bool> {
+        if [0, self.dir.uid].contains(&call.access.uid) {
+            return Ok(true);
+        }
+        let Ok(key) = Key::new(&self.upload.key) else { return Ok(false) };
+        let look = match call.bucket()?.look(key, &[], false).await {
+            Err(Error { code: Code::AccessDenied, .. }) => return Ok(false),
+            look => look?,
+        };
+        let dir = &look.trail.steps[look.parent().1];
+        Ok(look.trail.may_change && (dir.mode & STICKY == 0 || dir.uid == call.access.uid))
     }
 
     pub(super) async fn put_part(&self, name: Name, mut draft: Draft, head: &Head) -> Result<Attr> {

@@ -3,17 +3,16 @@
 //! Holds: headers and bytes show one state of the file. If that state is out of reach before the first byte,
 //! the request looks again; after the first byte, the connection breaks.
 
-use std::io;
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::Bytes;
 use data_encoding::BASE64;
 use tokio::sync::mpsc;
 
 use super::call::Call;
+use super::transfers::Outflow;
 use crate::bucket::{LOOKS_MAX, Look, is_outdated, size_of};
-use crate::client::{BlockWriter, Client, Survey};
+use crate::client::Survey;
 use crate::head::{self, Head, KEPT, Pairs, Parts};
 use crate::protocol::conditions;
 use crate::protocol::error::{Code, Error, Result};
@@ -24,9 +23,8 @@ use crate::runtime;
 use crate::types::objects::Note;
 use crate::types::{Attr, Extent, ExtentSource, FsError};
 
-/// A reader must take this many bytes in this time, because the blocks that wait for it take memory.
-const SLICE_LEN: usize = 256 << 10;
-const SLICE_TIME: Duration = Duration::from_secs(60);
+/// What `GetObjectAttributes` can tell.
+const ATTRIBUTES: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"];
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let (request, with_bytes) = (call.request, call.request.method == "GET");
@@ -73,7 +71,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
         if let Some(first) = inline(&look, &range).filter(|_| survey.is_none()) {
             return Ok(Response { payload: Payload { first, rest: None }, ..response });
         }
-        match begin(call.client.clone(), attr.clone(), look.trail.extents, survey, range).await {
+        match begin(call, attr.clone(), look.trail.extents, survey, range).await {
             Err(Error { code: Code::SlowDown, .. }) => {}
             payload => return Ok(Response { payload: payload?, ..response }),
         }
@@ -128,20 +126,24 @@ fn inline(look: &Look, range: &Range<u64>) -> Option<Bytes> {
 
 /// Starts to read, and waits for the first bytes.
 async fn begin(
-    client: Client,
+    call: &Call<'_>,
     attr: Attr,
     extents: Option<Vec<Extent>>,
     survey: Option<Survey>,
     range: Range<u64>,
 ) -> Result<Payload> {
     let (sender, mut rest) = mpsc::channel(2);
+    let outflow = Outflow::new(sender.clone(), call.sharing.clone().try_acquire_owned().ok());
+    let client = call.client.clone();
     let reading = async move {
-        let outflow = Outflow(sender.clone());
-        let read = match survey {
-            Some(survey) => survey.get(range, outflow).await,
-            None => client.get_object(&attr, extents.as_deref(), range, outflow).await,
+        let read = async {
+            let survey = match survey {
+                Some(survey) => survey,
+                None => client.survey_range(&attr, extents.as_deref(), range.clone()).await?,
+            };
+            outflow.send(&survey, range).await
         };
-        if let Err(error) = read
+        if let Err(error) = read.await
             && !sender.is_closed()
         {
             logs::info!(inode = %attr.inode, %error, "the read of an object has ended early");
@@ -156,28 +158,12 @@ async fn begin(
     Ok(Payload { first, rest: Some(rest) })
 }
 
-struct Outflow(mpsc::Sender<Result<Bytes>>);
-
-impl BlockWriter for Outflow {
-    async fn take(&mut self, mut bytes: Bytes) -> io::Result<()> {
-        while !bytes.is_empty() {
-            let sent =
-                runtime::timeout(SLICE_TIME, self.0.send(Ok(bytes.split_to(bytes.len().min(SLICE_LEN)))))
-                    .await;
-            sent.map_err(|_| io::ErrorKind::TimedOut)?.map_err(|_| io::ErrorKind::BrokenPipe)?;
-        }
-        Ok(())
-    }
-
-    async fn end(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 pub(super) async fn attributes(call: &Call<'_>) -> Result<Response> {
     let (request, look) = (call.request, call.look(&[Note::Parts], false).await?);
     let ((attr, head), wanted) = (look.object()?, request.joined("x-amz-object-attributes"));
     let (etag, parts) = (head.etag(attr), head::note::<Parts>(&look.trail, Note::Parts)?);
+    let are_known = wanted.split(',').all(|name| name.is_empty() || ATTRIBUTES.contains(&name.trim()));
+    Code::InvalidArgument.unless(are_known, "x-amz-object-attributes names an unknown attribute")?;
     call.conditions().require(&etag, attr.mtime)?;
     let mut xml = Xml::new("GetObjectAttributesResponse");
     xml.add_all("ETag", wanted.contains("ETag").then(|| etag.trim_matches('"')));

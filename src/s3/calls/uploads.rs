@@ -9,14 +9,15 @@ use futures::{StreamExt, TryStreamExt, stream};
 use super::call::{AT_ONCE, Call};
 use super::listings::{Entries, rolled_up};
 use super::parts::{self, Unfinished, part_name};
-use super::tags;
 use super::writes::DIRECTORY_IS_EMPTY;
+use super::{tags, transfers};
 use crate::head::{self, Head, Pairs, Upload, checksum_type};
 use crate::protocol::body::Body;
 use crate::protocol::checksum::Algorithm;
 use crate::protocol::error::{Code, Result};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
+use crate::types::Cred;
 
 pub(super) async fn create(call: &Call<'_>) -> Result<Response> {
     let request = call.request;
@@ -44,8 +45,9 @@ pub(super) async fn put_part(call: &Call<'_>, body: &mut Body<'_>) -> Result<Res
         body.sum_with(algorithm)?;
     }
     // The blocks become those of the object, so they follow the policy of its directory.
-    let (dir, _) = call.look(&[], false).await?.parent();
-    let draft = Box::pin(call.client.draft_from(&mut *body, dir)).await?;
+    let look = call.look(&[], false).await?;
+    look.require_writable()?;
+    let draft = Box::pin(transfers::store(&unfinished.client, body, &look)).await?;
     let head = Head::new(body.sums()?, Pairs::new());
     let attr = unfinished.put_part(name, draft, &head).await?;
     Ok(head.with_checksum(Response::empty(200).with("etag", head.etag(&attr))))
@@ -60,7 +62,7 @@ pub(super) async fn list_parts(call: &Call<'_>) -> Result<Response> {
     let (after, count) =
         (request.number::<u16>("part-number-marker")?.unwrap_or(0), request.page_len("max-parts")?);
     let (mut entries, mut numbers) =
-        (Entries::new(&call.client, unfinished.dir.inode, "", false), Vec::new());
+        (Entries::new(&unfinished.client, unfinished.dir.inode, "", false), Vec::new());
     entries.skip_to(format!("{after:05}\0").as_bytes());
     while numbers.len() <= count
         && let Some((name, _)) = entries.next(count).await?
@@ -93,8 +95,8 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
         ["prefix", "delimiter", "key-marker", "upload-id-marker"].map(|name| request.text(name));
     // A common prefix has an empty id.
     let (count, mut page, mut goes_on) = (request.page_len("max-uploads")?, BTreeMap::new(), false);
-    let mut all =
-        parts::home(&call.client, bucket).await?.map(|home| Entries::new(&call.client, home, "", false));
+    let root = call.client.with_cred(Cred::root());
+    let mut all = parts::home(&root, bucket).await?.map(|home| Entries::new(&root, home, "", false));
     while let Some(all) = &mut all
         && let Some((id, _)) = all.next(usize::MAX).await?
     {
@@ -105,6 +107,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
         };
         if key.starts_with(prefix)
             && (key > after_key || (key == after_key && !after_id.is_empty() && *id > *after_id))
+            && found.is_open_to(call).await?
         {
             page.insert((key.to_owned(), id), found.dir);
             goes_on |= page.len() > count && page.pop_last().is_some();

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 
 use super::call::{AT_ONCE, Call};
-use super::tags;
-use crate::bucket::{Bucket, Key};
+use super::{tags, transfers};
+use crate::bucket::{Bucket, Described, Key};
 use crate::head::{self, Head};
 use crate::protocol::body::Body;
 use crate::protocol::conditions::Conditions;
@@ -30,14 +30,15 @@ pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response
         Code::InvalidArgument.unless(body.announced_len.unwrap_or(0) == 0, DIRECTORY_IS_EMPTY)?;
         body.all(0).await.map(|_| call.client.draft())?
     } else {
-        Box::pin(call.client.draft_from(&mut *body, look.parent().0)).await?
+        Box::pin(transfers::store(&call.client, body, &look)).await?
     };
     if looked.elapsed() > LOOK_AGE_MAX {
         look = call.target().await?;
     }
     let head = Head::new(body.sums()?, headers);
     let notes = vec![(Note::Tags, head::encode(&tags)?), (Note::Head, head::encode(&head)?)];
-    let attr = call.bucket()?.put(look, &call.conditions(), draft, notes).await?;
+    let described = Described { notes, sources: Vec::new() };
+    let attr = call.bucket()?.put(look, &call.conditions(), draft, described).await?;
     Ok(head.with_checksum(Response::empty(200).with("etag", head.etag(&attr))))
 }
 

@@ -4,11 +4,10 @@
 //! A sender that is too slow gets an error, and so cannot keep memory.
 
 use std::future::poll_fn;
-use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use data_encoding::{BASE64, HEXLOWER_PERMISSIVE};
 use hyper::body::{Body as _, Incoming};
 use ring::digest::{Context, SHA256};
@@ -18,11 +17,11 @@ use super::chunks::Chunks;
 use super::error::{Code, Error, Result};
 use super::request::Request;
 use super::signature::{Chain, UNSIGNED, content_hash};
-use crate::client::BlockReader;
-use crate::runtime::{self, Buffer};
+use crate::runtime::{self, Instant};
 
 /// Longest object in one request, and longest part, as in S3.
 pub(crate) const LEN_MAX: u64 = 5 << 30;
+const ALGORITHM: &str = "x-amz-sdk-checksum-algorithm";
 /// Longest wait for bytes, as in S3. Each byte that comes gives [`BYTE_TIME`] of it back.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// 4,000 bytes a second.
@@ -34,6 +33,8 @@ const DRAIN_MAX: Duration = Duration::from_secs(2);
 pub(crate) struct Inflow {
     incoming: Incoming,
     patience: Duration,
+    /// When the wait for the next bytes began. A caller may give it up, and go on later.
+    waiting_since: Option<Instant>,
     /// True while the sender waits for `100 Continue`.
     is_withheld: bool,
     /// Bytes so far.
@@ -42,14 +43,17 @@ pub(crate) struct Inflow {
 
 impl Inflow {
     pub(crate) const fn new(incoming: Incoming, is_withheld: bool) -> Self {
-        Self { incoming, patience: PATIENCE, is_withheld, len: 0 }
+        Self { incoming, patience: PATIENCE, waiting_since: None, is_withheld, len: 0 }
     }
 
     async fn next(&mut self) -> Result<Option<Bytes>> {
-        self.is_withheld = false;
-        let began = runtime::now();
+        // hyper says `100 Continue` only for a body that has bytes.
+        self.is_withheld &= self.incoming.is_end_stream();
+        let began = *self.waiting_since.get_or_insert_with(runtime::now);
+        let deadline = began + self.patience;
         let frame =
-            runtime::timeout(self.patience, poll_fn(|cx| Pin::new(&mut self.incoming).poll_frame(cx))).await;
+            runtime::timeout_at(deadline, poll_fn(|cx| Pin::new(&mut self.incoming).poll_frame(cx))).await;
+        self.waiting_since = None;
         let frame =
             frame.map_err(|_| Code::RequestTimeout.because("the body has stopped, or comes too slowly"))?;
         let Some(frame) = frame else { return Ok(None) };
@@ -120,7 +124,15 @@ impl<'r> Body<'r> {
         let mut all = Algorithm::ALL.into_iter().filter_map(in_header).chain(trailer.map(|one| (one, None)));
         let stated = all.next();
         Code::InvalidRequest.unless(all.next().is_none(), "a request may have only one checksum")?;
-        let summing = Summing::new(stated.as_ref().map(|(algorithm, _)| *algorithm));
+        let algorithm = stated.as_ref().map(|(algorithm, _)| *algorithm);
+        let announced = request.header(ALGORITHM).map(Algorithm::named).transpose()?;
+        // Whoever presigns a URL names the algorithm, but does not know the body.
+        let is_presigned = request.query.keys().any(|name| name.eq_ignore_ascii_case(ALGORITHM));
+        Code::InvalidRequest.unless(
+            announced.is_none() || announced == algorithm || is_presigned,
+            "x-amz-sdk-checksum-algorithm needs a checksum of that kind, in a header or in the trailer",
+        )?;
+        let summing = Summing::new(algorithm);
         let (undecoded, unread) = Default::default();
         Ok(Self {
             inflow,
@@ -210,6 +222,36 @@ impl<'r> Body<'r> {
         Ok(all)
     }
 
+    /// True once all bytes are verified and read.
+    pub(crate) const fn is_over(&self) -> bool {
+        self.sums.is_some() && self.unread.is_empty()
+    }
+
+    /// Reads until `room` is full, the body is over, or the time is. Returns the number of bytes.
+    pub(crate) async fn read(&mut self, room: &mut [u8], until: Instant) -> Result<usize> {
+        let mut filled = 0;
+        while filled < room.len() && !self.is_over() {
+            if self.unread.is_empty() {
+                let Ok(bytes) = runtime::timeout_at(until, self.next()).await else { break };
+                self.unread = bytes?;
+            }
+            let len = self.unread.len().min(room.len() - filled);
+            room[filled..filled + len].copy_from_slice(&self.unread.split_to(len));
+            filled += len;
+        }
+        Ok(filled)
+    }
+
+    /// Waits until `len` bytes can be read at once, or all the rest.
+    pub(crate) async fn gather(&mut self, len: usize) -> Result<()> {
+        let mut all = BytesMut::from(&self.unread[..]);
+        while all.len() < len && self.sums.is_none() {
+            all.extend_from_slice(&self.next().await?);
+        }
+        self.unread = all.freeze();
+        Ok(())
+    }
+
     pub(crate) fn sums(&self) -> Result<Sums> {
         self.sums.clone().ok_or_else(|| Code::InternalError.because("the body was not read to its end"))
     }
@@ -217,18 +259,4 @@ impl<'r> Body<'r> {
 
 fn require_short(len: u64) -> Result<()> {
     Code::EntityTooLarge.unless(len <= LEN_MAX, "one request stores at most 5 GiB: use a multipart upload")
-}
-
-impl BlockReader for &mut Body<'_> {
-    async fn fill(&mut self, mut room: Buffer, mut filled: usize) -> io::Result<(Buffer, usize)> {
-        while filled < room.len() && self.sums.is_none() {
-            if self.unread.is_empty() {
-                self.unread = self.next().await.map_err(io::Error::other)?;
-            }
-            let len = self.unread.len().min(room.len() - filled);
-            room[filled..filled + len].copy_from_slice(&self.unread.split_to(len));
-            filled += len;
-        }
-        Ok((room, filled))
-    }
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use chrono::DateTime;
+use chrono::{DateTime, NaiveDateTime};
 
 use super::error::{Code, Result};
 use super::request::Request;
@@ -61,8 +61,14 @@ fn names(list: &str, etag: &str) -> bool {
     list.split(',').map(str::trim).any(|one| one == "*" || one.trim_matches('"') == etag.trim_matches('"'))
 }
 
+/// A date in one of the three forms of HTTP, or in that of S3's documents. The day of the week is not
+/// checked.
 fn seconds(date: &str) -> Option<i64> {
-    DateTime::parse_from_rfc2822(date).ok().map(|time| time.timestamp())
+    let rest = date.trim_start_matches(char::is_alphabetic).trim_start_matches([',', ' ']);
+    let with_zone = DateTime::parse_from_rfc2822(rest).or_else(|_| DateTime::parse_from_rfc3339(date));
+    let in_form = |form| NaiveDateTime::parse_from_str(rest, form).map(|time| time.and_utc().timestamp());
+    let seconds = with_zone.map(|time| time.timestamp()).or_else(|_| in_form("%d-%b-%y %H:%M:%S GMT"));
+    seconds.or_else(|_| in_form("%b %e %H:%M:%S %Y")).ok()
 }
 
 /// The bytes that a read asks for. As in S3, it gets the whole object if `Range` is not one valid range.
@@ -77,6 +83,8 @@ pub(crate) fn range(
     let range = match request.header("range").filter(|_| is_same).and_then(ends) {
         Some((Some(first), Some(last))) if first <= last => first..size.min(last.saturating_add(1)),
         Some((Some(first), None)) => first..size,
+        // The last bytes of an empty object are all of it.
+        Some((None, Some(1..))) if size == 0 => return Ok(None),
         Some((None, Some(len))) => size.saturating_sub(len)..size,
         _ => return Ok(None),
     };
@@ -90,4 +98,21 @@ pub(crate) fn ends(text: &str) -> Option<(Option<u64>, Option<u64>)> {
     let (first, last) = text.strip_prefix("bytes=")?.split_once('-')?;
     let number = |text: &str| if text.is_empty() { Some(None) } else { text.parse().ok().map(Some) };
     number(first).zip(number(last))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn all_forms_of_a_date_are_read() {
+        for date in [
+            "Sun, 06 Nov 1994 08:49:37 GMT",
+            "Mon, 06 Nov 1994 09:49:37 +0100",
+            "Sunday, 06-Nov-94 08:49:37 GMT",
+            "Sun Nov  6 08:49:37 1994",
+            "1994-11-06T08:49:37Z",
+        ] {
+            assert_eq!(super::seconds(date), Some(784_111_777), "{date}");
+        }
+        assert_eq!(super::seconds("yesterday"), None);
+    }
 }

@@ -8,4 +8,5 @@ pub(crate) mod error;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod signature;
+pub(crate) mod spelling;
 pub(crate) mod xml;

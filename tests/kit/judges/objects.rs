@@ -110,7 +110,8 @@ impl Gateway<'_> {
             return Err(FsError::Invalid.into());
         };
         let (number, mut bytes) = (u64::from_le_bytes(head), Vec::new());
-        client.get_object(attr, trail.extents.as_deref(), 0..attr.size, &mut bytes).await?;
+        let survey = client.survey_range(attr, trail.extents.as_deref(), 0..attr.size).await?;
+        survey.get(0..attr.size, &mut bytes).await?;
         self.broken.extend((bytes != contents(number)).then(|| format!("the object {name} has other bytes")));
         Ok(Some((Expect::Unchanged(attr.inode, attr.version), number)))
     }

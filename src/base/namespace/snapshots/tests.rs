@@ -212,7 +212,8 @@ fn a_rebuild_is_disturbed_by_the_changes_of_others_in_its_tree_alone() {
         bench.update(Update::Object(Box::new(note))).unwrap();
     };
     let claim = |bench: &mut Bench, inode| drop(bench.update(Update::Claim { inode, number: 1 }).unwrap());
-    let changes: [(fn(&mut Bench, InodeId), bool); 3] = [(write, true), (tag, true), (claim, false)];
+    type Change = fn(&mut Bench, InodeId);
+    let changes: [(Change, bool); 3] = [(write, true), (tag, true), (claim, false)];
     for (change, is_change) in changes {
         for place in ["inside", "linked", "outside"] {
             let (mut bench, [(dir, _), (_, outside)]) = two_trees();

@@ -1,0 +1,71 @@
+//! Directories that have stayed after their last key. No listing shows them, so they give way to the removal
+//! of their bucket, and to a key of their name, as far as their settings allow.
+
+use crate::client::{Client, ClientError};
+use crate::protocol::error::Result;
+use crate::types::objects::{Clearing, HOLLOW, Listing, ObjectUpdate, UPLOADS};
+use crate::types::{Cred, FileKind, FsError, InodeId, Name, Unlink};
+
+/// Removes the directory `name` with all in it, if it is hollow and has no settings. Tells whether it is
+/// gone.
+pub(crate) async fn make_way(client: &Client, parent: InodeId, name: &Name) -> Result<bool> {
+    let (prefix, key) = (name.as_bytes().to_vec().into(), [name.as_bytes(), b"/"].concat());
+    let listing = Listing { prefix, from: key.clone().into(), deep: false, limit: 1 };
+    let page = client.with_cred(Cred::root()).list_objects(parent, listing).await?;
+    let Some(dir) = page.keys.first().filter(|first| first.key == [&key[..], &[HOLLOW]].concat()) else {
+        return Ok(false);
+    };
+    let removed = async {
+        empty(client, dir.attr.inode, Clearing::ForKey).await?;
+        remove(client, parent, name.clone(), Clearing::ForKey).await
+    };
+    match removed.await {
+        // Another request was faster.
+        Ok(()) | Err(ClientError::Fs(FsError::NotFound | FsError::Stale)) => Ok(true),
+        Err(ClientError::Fs(_)) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Removes the directories below `top`, but not that of the uploads. The caller has seen no key there.
+pub(crate) async fn empty(
+    client: &Client,
+    top: InodeId,
+    clearing: Clearing,
+) -> std::result::Result<(), ClientError> {
+    let root = client.with_cred(Cred::root());
+    // Each directory comes behind its parent.
+    let (mut found, mut unread) = (Vec::new(), vec![top]);
+    while let Some(dir) = unread.pop() {
+        for entry in root.readdir_at(dir, false).all().await? {
+            if entry.kind != FileKind::Dir {
+                return Err(FsError::NotEmpty.into());
+            } else if entry.name.as_bytes() != UPLOADS.as_bytes() {
+                unread.push(entry.inode);
+                found.push((dir, entry.name));
+            }
+        }
+    }
+    for (parent, name) in found.into_iter().rev() {
+        remove(client, parent, name, clearing).await?;
+    }
+    Ok(())
+}
+
+/// Fails with `Exists` if a setting keeps the directory.
+pub(crate) async fn remove(
+    client: &Client,
+    parent: InodeId,
+    name: Name,
+    clearing: Clearing,
+) -> std::result::Result<(), ClientError> {
+    let update = ObjectUpdate::Clear(Unlink { parent, name: name.clone(), dir: true }, clearing);
+    match Box::pin(client.change_object(update)).await {
+        // Below format level 5, no directory is hollow.
+        Err(error) if error.is_unknown_to_servers() => match clearing {
+            Clearing::Bucket => client.rmdir_at(parent, name).await,
+            Clearing::ForKey | Clearing::InBucket => Err(FsError::NotEmpty.into()),
+        },
+        removed => removed,
+    }
+}

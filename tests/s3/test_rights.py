@@ -1,0 +1,110 @@
+"""No request opens a file to more users or drops a setting, and ACLs tell who has access."""
+
+import os
+import struct
+from typing import Any
+
+from world import MIB, Case, client, needs_mount, run, world
+
+EVERYBODY = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers"
+
+
+def complete(s3: Any, at: dict[str, str]) -> None:
+    parts = [{"PartNumber": p["PartNumber"], "ETag": p["ETag"]} for p in s3.list_parts(**at)["Parts"]]
+    s3.complete_multipart_upload(**at, MultipartUpload={"Parts": parts})
+
+
+@needs_mount
+class Rights(Case):
+    """The bucket is Ann's. Bob is in her group, and Eve is not."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.top = world().mount / self.bucket
+        os.chown(self.top, 4001, 4000)
+        self.ann, self.bob, self.eve = (
+            client(world().url, self.access_key("--uid", uid, "--gid", gid))
+            for uid, gid in [("4001", "4000"), ("4002", "4000"), ("4003", "4003")]
+        )
+
+    def grants(self, key: str) -> dict[str, str]:
+        grants = self.ann.get_object_acl(**self.at(key))["Grants"]
+        return {one["Grantee"].get("ID") or one["Grantee"]["URI"]: one["Permission"] for one in grants}
+
+    def test_acls_are_true_and_outlive_replacements_and_copies(self) -> None:
+        self.ann.put_object(**self.at("a"), Body=b"a")
+        self.assertEqual(self.grants("a"), {"4001": "FULL_CONTROL", EVERYBODY: "READ"})
+        self.top.chmod(0o750)
+        self.assertEqual(self.grants("a"), {"4001": "FULL_CONTROL", "group:4000": "READ"})
+        self.ann.put_object_acl(**self.at("a"), ACL="private")
+        self.ann.put_object(**self.at("a"), Body=bytes(5000))
+        for key in ["a", "copy"]:
+            self.ann.copy_object(**self.at(key), CopySource=self.at("a"), MetadataDirective="REPLACE")
+        at = self.at("parts")
+        at["UploadId"] = self.ann.create_multipart_upload(**at)["UploadId"]
+        self.ann.upload_part_copy(**at, PartNumber=1, CopySource=self.at("a"))
+        complete(self.ann, at)
+        for key in ["a", "copy", "parts"]:
+            self.assertEqual(self.grants(key), {"4001": "FULL_CONTROL"})
+            with self.refused("AccessDenied"):
+                self.bob.get_object(**self.at(key))
+        self.ann.create_bucket(Bucket=self.bucket)
+        with self.refused("BucketAlreadyExists"):
+            self.bob.create_bucket(Bucket=self.bucket)
+
+    def test_an_upload_is_open_to_those_who_may_write_its_key(self) -> None:
+        self.top.chmod(0o775)
+        owner_and_group = struct.pack("<I" + "HHi" * 3, 2, 1, 7, -1, 4, 7, -1, 0x20, 0, -1)
+        os.setxattr(self.top, "system.posix_acl_default", owner_and_group)
+        at = self.at("d/a")
+        at["UploadId"] = self.ann.create_multipart_upload(**at)["UploadId"]
+        self.bob.upload_part(**at, PartNumber=1, Body=b"x")
+        self.assertEqual((self.top / ".s3-uploads" / at["UploadId"]).stat().st_mode & 0o777, 0o700)
+        for s3, count in [(self.ann, 1), (self.bob, 1), (self.eve, 0)]:
+            self.assertEqual(len(s3.list_multipart_uploads(Bucket=self.bucket).get("Uploads", [])), count)
+        with self.refused("AccessDenied"):
+            self.eve.abort_multipart_upload(**at)
+        complete(self.bob, at)
+        made = (self.top / "d/a").stat()
+        self.assertEqual((self.get("d/a"), made.st_uid, made.st_mode & 0o777), (b"x", 4001, 0o660))
+
+    def test_emptied_directories_are_no_keys_and_keep_their_settings(self) -> None:
+        for name in ["tree/deep/f", "other/deep/f"]:
+            (self.top / name).parent.mkdir(0o755, parents=True)
+            (self.top / name).touch()
+        self.put("db/f")
+        run("quota", "set", f"/{self.bucket}/db", "--bytes", "1M")
+        for key in self.keys():
+            self.s3.delete_object(**self.at(key))
+        self.assertEqual(self.keys() + self.keys(Delimiter="/") + self.keys(Prefix="db/"), [])
+        self.assertTrue((self.top / "tree/deep").is_dir())
+        with self.refused("QuotaExceeded"):
+            self.put("db/f", bytes(2 * MIB))
+        with self.refused("KeyConflict"):
+            self.put("db")
+        self.put("other")
+        self.s3.delete_object(**self.at("other"))
+        with self.refused("BucketNotEmpty"):
+            self.s3.delete_bucket(Bucket=self.bucket)
+        run("quota", "set", f"/{self.bucket}/db", "--bytes", "none")
+        self.ann.create_multipart_upload(**self.at("a"))
+        self.s3.delete_bucket(Bucket=self.bucket)
+
+    def test_a_user_does_not_shed_a_quota_with_a_bucket(self) -> None:
+        ann = client(world().url, self.access_key("--uid", "4001", "--path", f"/{self.bucket}"))
+        ann.create_bucket(Bucket="inner")
+        run("quota", "set", f"/{self.bucket}/inner", "--bytes", "1M")
+        with self.refused("AccessDenied"):
+            ann.delete_bucket(Bucket="inner")
+
+    def test_a_copy_needs_room_only_for_what_it_adds(self) -> None:
+        body = os.urandom(MIB)
+        self.ann.put_object(**self.at("a"), Body=body)
+        run("quota", "set", f"/{self.bucket}", "--bytes", "1500K")
+        change = {"CopySource": self.at("a"), "MetadataDirective": "REPLACE", "ContentType": "a/b"}
+        self.ann.copy_object(**self.at("a"), **change)
+        self.assertEqual((self.get("a"), (self.top / "a").stat().st_uid), (body, 4001))
+        self.assertEqual(self.ann.head_object(**self.at("a"))["ContentType"], "a/b")
+        with self.refused("QuotaExceeded"):
+            self.ann.copy_object(**self.at("b"), **change)
+        run("check")
