@@ -1,4 +1,4 @@
-"""POHMELFS for fsspec: pandas, dask and pyarrow read and write ``pohmelfs://`` paths without a mount."""
+"""POHMELFS for fsspec: pandas and dask read and write ``pohmelfs://`` paths without a mount."""
 
 from ._filesystem import PohmelFileSystem
 

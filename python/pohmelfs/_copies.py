@@ -15,20 +15,38 @@ from ._native import Download, Upload
 
 PART_LEN = 4 << 20
 ACCESS_LIST = "system.posix_acl_access"
+DEFAULT_LIST = "system.posix_acl_default"
 
 Progress = Callable[[int], object]
 
 
-def mode_of_copy(mode: int, gid: int, has_list: bool, dir_mode: int, dir_gid: int) -> int:
+def for_any_group(mode: int) -> int:
+    """Returns ``mode``, in which group and others keep only the rights that both have."""
+    return mode & ~0o77 | (mode >> 3 & mode & 7) * 0o11
+
+
+def mode_of_copy(mode: int, gid: int, has_list: bool, dir_mode: int, dir_gid: int, dir_has_list: bool) -> int:
     """Returns the mode of a new copy in a directory, before the umask.
 
-    The copy is open to no more users than its source. Its owner may write it, so it can be repeated.
+    The copy is open to no more users than its source, also if it inherits the directory's default access
+    list. Its owner may write it, so it can be repeated.
     """
     if has_list:
         mode &= ~0o77
-    elif gid != (dir_gid if dir_mode & stat.S_ISGID else os.getegid()):
-        mode = mode & ~0o77 | (mode >> 3 & mode & 7) * 0o11
+    elif gid != (dir_gid if dir_mode & stat.S_ISGID else os.getegid()) or (
+        dir_has_list and (mode >> 3 ^ mode) & 5
+    ):
+        mode = for_any_group(mode)
     return mode & 0o777 | 0o700 if stat.S_ISDIR(mode) else mode & 0o666 | 0o600
+
+
+def has_xattr(path: str, name: str) -> bool:
+    try:
+        return bool(os.getxattr(path, name))
+    except OSError as error:
+        if error.errno not in (errno.ENOTSUP, errno.ENODATA):
+            raise
+        return False
 
 
 def xattrs_of(file: str | int) -> dict[str, bytes]:
@@ -103,6 +121,16 @@ def can_be_renewed(path: str, old: os.stat_result) -> bool:
     )
 
 
+def is_open_here(status: os.stat_result) -> bool:
+    """Tells whether this process has the file open."""
+    with suppress(FileNotFoundError):
+        for descriptor in os.listdir("/proc/self/fd"):
+            with suppress(OSError):
+                if os.path.samestat(os.fstat(int(descriptor)), status):
+                    return True
+    return False
+
+
 @contextmanager
 def replacing(path: str, mode: int) -> Iterator[BinaryIO]:
     """Opens a file that replaces ``path`` at the end. What cannot be replaced is written in place."""
@@ -110,6 +138,15 @@ def replacing(path: str, mode: int) -> Iterator[BinaryIO]:
     if old and not can_be_renewed(path, old):
         with open(path, "wb") as file:
             yield file
+        return
+    if old and old.st_size == 0 and is_open_here(old):
+        # The caller will read through its handle, as with a NamedTemporaryFile. No contents can be lost.
+        try:
+            with open(path, "wb") as file:
+                yield file
+        except BaseException:
+            os.truncate(path, 0)
+            raise
         return
     path = os.path.realpath(path)
     temporary = os.path.join(os.path.dirname(path), f".pohmelfs-get-{uuid.uuid4().hex}")

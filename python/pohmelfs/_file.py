@@ -9,7 +9,8 @@ import uuid
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from ._native import Connection, OpenFile
+from ._copies import ACCESS_LIST, for_any_group
+from ._native import Connection, OpenFile, umask
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
@@ -22,12 +23,15 @@ BUFFER_LEN = 256 << 10
 
 
 class RawFile(io.RawIOBase):
-    """A file of the cluster with a position."""
+    """A file of the cluster with a position.
+
+    Its ``name`` is a URL, because libraries take a path in that place for one of the local disk.
+    """
 
     _open_file: OpenFile | None = None
 
-    def __init__(self, connection: Connection, path: str, mode: str, private: bool = False) -> None:
-        self.name = path
+    def __init__(self, connection: Connection, url: str, path: str, mode: str, private: bool = False) -> None:
+        self.name = url
         self.mode = mode
         self._open_file = connection.open(path, mode, private)
         self._position = self.size if "a" in mode else 0
@@ -126,12 +130,44 @@ def reopen(fs: AbstractFileSystem, path: str, position: int) -> Reader:
     return file
 
 
-class Writer(io.BufferedWriter):
-    """A buffered file whose ``flush`` makes the bytes durable and visible to other clients."""
+class Writer(io.BufferedIOBase):
+    """A buffered file whose ``flush`` makes the bytes durable and visible to other clients.
+
+    It is no ``io.BufferedWriter``: pandas takes such a file for a local one, and writes to its name instead.
+    """
+
+    def __init__(self, raw: RawFile) -> None:
+        self.raw, self.name, self.mode = raw, raw.name, raw.mode
+        self._buffer = io.BufferedWriter(raw, BUFFER_LEN)
+
+    @property
+    def closed(self) -> bool:
+        return self._buffer.closed
+
+    def writable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def write(self, buffer: ReadableBuffer, /) -> int:
+        return self._buffer.write(buffer)
+
+    def tell(self) -> int:
+        return self._buffer.tell()
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET, /) -> int:
+        return self._buffer.seek(offset, whence)
+
+    def truncate(self, size: int | None = None, /) -> int:
+        return self._buffer.truncate(size)
 
     def flush(self) -> None:
-        super().flush()
+        self._buffer.flush()
         self.raw.flush()
+
+    def close(self) -> None:
+        self._buffer.close()
 
 
 class ReaderWriter(io.BufferedRandom):
@@ -145,29 +181,43 @@ class ReaderWriter(io.BufferedRandom):
 class StagedWriter(Writer):
     """A file of an fsspec transaction. It has a temporary name until the commit."""
 
-    def __init__(self, connection: Connection, path: str, replace: bool) -> None:
-        self._connection, self._target, self._replace = connection, path, replace
+    def __init__(self, connection: Connection, url: str, path: str, replace: bool, bits: int | None) -> None:
+        self._connection, self._target, self._replace, self._bits = connection, path, replace, bits
         self._temporary = posixpath.join(posixpath.dirname(path), f".pohmelfs-{uuid.uuid4().hex}")
-        self._replaced = self._stat_target()
-        super().__init__(RawFile(connection, self._temporary, "xb", private=bool(self._replaced)), BUFFER_LEN)
+        self._replaced = stat_if_there(connection, path)
+        private = bool(self._replaced) or bits is not None
+        super().__init__(RawFile(connection, url, self._temporary, "xb", private))
 
-    def _stat_target(self) -> dict[str, Any] | None:
-        try:
-            return self._connection.stat(self._target, follow=True)
-        except FileNotFoundError:
-            return None
-
-    def _keep_rights(self) -> None:
-        """Gives the new file the mode of the replaced file, and also its group and owner if permitted."""
-        if old := self._stat_target() or self._replaced:
-            with suppress(PermissionError):
-                self._connection.chown(self._temporary, None, old["gid"])
-                self._connection.chown(self._temporary, old["uid"], None)
-            self._connection.chmod(self._temporary, old["mode"] & 0o777)
+    def _keep_rights(self, old: dict[str, Any], is_there: bool) -> bool:
+        """Gives the new file the rights of the replaced one, or fewer. Tells whether they are the same."""
+        with suppress(PermissionError):
+            self._connection.chown(self._temporary, None, old["gid"])
+            self._connection.chown(self._temporary, old["uid"], None)
+        paths = [self._temporary, self._target] if is_there else [self._temporary]
+        if any(self._connection.has_xattr(path, ACCESS_LIST) for path in paths):
+            return False
+        has_group = self._connection.stat(self._temporary, follow=False)["gid"] == old["gid"]
+        mode = (old["mode"] if has_group else for_any_group(old["mode"])) & 0o777
+        self._connection.chmod(self._temporary, mode)
+        return bool(mode == old["mode"] & 0o777)
 
     def commit(self) -> None:
         self.close()
-        self._keep_rights()
+        there = stat_if_there(self._connection, self._target)
+        if old := there or self._replaced:
+            if not self._keep_rights(old, bool(there)) and there and self._replace:
+                # A copy changes the contents in one step too, and the file keeps its group and access list.
+                try:
+                    self._connection.copy(self._temporary, self._target)
+                except PermissionError:
+                    pass
+                except OSError:
+                    self.discard()
+                    raise
+                else:
+                    return self.discard()
+        elif self._bits is not None:
+            self._connection.chmod(self._temporary, self._bits & ~umask())
         try:
             self._connection.rename(self._temporary, self._target, self._replace)
         except (FileExistsError, IsADirectoryError):
@@ -179,22 +229,33 @@ class StagedWriter(Writer):
         self.close()
 
 
+def stat_if_there(connection: Connection, path: str) -> dict[str, Any] | None:
+    try:
+        return connection.stat(path, follow=True)
+    except FileNotFoundError:
+        return None
+
+
 def open_file(
-    fs: AbstractFileSystem, connection: Connection, path: str, mode: str, autocommit: bool
+    fs: AbstractFileSystem, connection: Connection, path: str, mode: str, autocommit: bool, bits: int | None
 ) -> io.IOBase:
-    """Opens a file in a binary mode of Python's ``open``."""
-    kind = mode.replace("b", "", 1)
+    """Opens a file in a binary mode of Python's ``open``. ``bits`` bounds the permissions of a new file."""
+    kind, url = mode.replace("b", "", 1), fs.unstrip_protocol(path)
     if kind.removesuffix("+") not in ("r", "w", "x", "a"):
         raise ValueError(f"invalid mode {mode!r}: give r, w, x or a, with + and b if needed")
     if kind == "r":
-        return Reader(fs, RawFile(connection, path, mode))
+        return Reader(fs, RawFile(connection, url, path, mode))
     if not autocommit:
         if kind not in ("w", "x"):
             raise ValueError(f"a transaction writes whole files: use mode w or x, not {mode!r}")
-        return StagedWriter(connection, path, replace=kind == "w")
-    raw = RawFile(connection, path, mode)
+        return StagedWriter(connection, url, path, kind == "w", bits)
+    if bits is not None and stat_if_there(connection, path):
+        bits = None
+    raw = RawFile(connection, url, path, mode, private=bits is not None)
+    if bits is not None:
+        connection.chmod(path, bits & ~umask())
     if "a" in kind:
         # Return the file without a buffer. A buffer could split one record into two appends, and would repeat
         # an append whose outcome is unknown.
         return raw
-    return ReaderWriter(raw, BUFFER_LEN) if "+" in kind else Writer(raw, BUFFER_LEN)
+    return ReaderWriter(raw, BUFFER_LEN) if "+" in kind else Writer(raw)

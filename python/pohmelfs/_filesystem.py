@@ -21,7 +21,7 @@ from fsspec.callbacks import DEFAULT_CALLBACK, Callback
 from fsspec.utils import isfilelike, stringify_path
 
 from ._connections import forget, shared
-from ._copies import ACCESS_LIST, mode_of_copy, receive, send, xattrs_of
+from ._copies import ACCESS_LIST, DEFAULT_LIST, has_xattr, mode_of_copy, receive, replacing, send
 from ._file import open_file
 from ._moves import Moves, check_moves, is_below, moves_into
 from ._native import Connection
@@ -278,11 +278,14 @@ class PohmelFileSystem(AbstractFileSystem, metaclass=Cached):
             remove(each)
 
     def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
-        if self.info(path1)["type"] == "directory":
-            self.makedirs(path2, exist_ok=True)
+        source, path = self.info(path1), self._strip_protocol(path2)
+        if source["type"] == "directory":
+            has_list = self._connection.has_xattr(source["name"], ACCESS_LIST)
+            bits = mode_of_copy(source["mode"], source["gid"], has_list, *self._place_of(path))
+            self._make_copy_of_dir(path, bits, exist_ok=True)
         else:
             self.makedirs(self._parent(path2), exist_ok=True)
-            self._connection.copy(self._strip_protocol(path1), self._strip_protocol(path2))
+            self._connection.copy(source["name"], path)
 
     def mv(
         self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
@@ -356,20 +359,24 @@ class PohmelFileSystem(AbstractFileSystem, metaclass=Cached):
         **kwargs: Any,
     ) -> None:
         links, path, source = kwargs.pop("_links", []), self._strip_protocol(rpath), os.stat(lpath)
-        parent = self._with_parents(path, lambda: self.info(self._parent(path)))
-        has_list = ACCESS_LIST in xattrs_of(lpath)
-        bits = mode_of_copy(source.st_mode, source.st_gid, has_list, parent["mode"], parent["gid"])
+        place = self._place_of(path)
+        bits = mode_of_copy(source.st_mode, source.st_gid, has_xattr(lpath, ACCESS_LIST), *place)
         if stat.S_ISDIR(source.st_mode):
             self._make_copy_of_dir(path, bits, exist_ok=mode != "create")
             if os.path.islink(lpath):
                 links.append((lpath, path))
         elif self._intrans or kwargs.get("compression"):
-            super().put_file(lpath, path, callback, mode, **kwargs)
+            super().put_file(lpath, path, callback, mode, _bits=bits, **kwargs)
         else:
             with io.FileIO(lpath) as file:
                 callback.set_size(source.st_size if stat.S_ISREG(source.st_mode) else None)
                 with closing(self._connection.upload(path, bits, mode == "create")) as upload:
                     send(file, upload, callback.relative_update)
+
+    def _place_of(self, path: str) -> tuple[int, int, bool]:
+        """Makes the directory of a new copy. Returns what ``mode_of_copy`` needs to know of it."""
+        parent = self._with_parents(path, lambda: self.info(self._parent(path)))
+        return parent["mode"], parent["gid"], self._connection.has_xattr(parent["name"], DEFAULT_LIST)
 
     def _make_copy_of_dir(self, path: str, mode: int, exist_ok: bool) -> None:
         try:
@@ -386,22 +393,29 @@ class PohmelFileSystem(AbstractFileSystem, metaclass=Cached):
         outfile: Any = None,
         **kwargs: Any,
     ) -> None:
-        if outfile is not None or isfilelike(lpath) or kwargs.get("compression"):
+        if outfile is not None or isfilelike(lpath):
             super().get_file(rpath, lpath, callback, outfile, **kwargs)
             return
         source, directory = self.info(rpath), os.path.dirname(os.path.abspath(lpath))
         os.makedirs(directory, exist_ok=True)
         parent, has_list = os.stat(directory), self._connection.has_xattr(source["name"], ACCESS_LIST)
-        bits = mode_of_copy(source["mode"], source["gid"], has_list, parent.st_mode, parent.st_gid)
+        place = (parent.st_mode, parent.st_gid, has_xattr(directory, DEFAULT_LIST))
+        bits = mode_of_copy(source["mode"], source["gid"], has_list, *place)
         if source["type"] == "directory":
             os.makedirs(lpath, bits, exist_ok=True)
+        elif kwargs.get("compression"):
+            callback.set_size(None)
+            with self.open(rpath, "rb", **kwargs) as packed, replacing(os.fspath(lpath), bits) as file:
+                while data := packed.read(self.blocksize):
+                    callback.relative_update(file.write(data))
         else:
             callback.set_size(source["size"])
             with closing(self._connection.download(source["name"])) as download:
                 receive(download, os.fspath(lpath), bits, callback.relative_update)
 
     def _open(self, path: str, mode: str = "rb", autocommit: bool = True, **kwargs: Any) -> io.IOBase:
-        attempt = partial(open_file, self, self._connection, self._strip_protocol(path), mode, autocommit)
+        path, bits = self._strip_protocol(path), kwargs.get("_bits")
+        attempt = partial(open_file, self, self._connection, path, mode, autocommit, bits)
         return attempt() if "r" in mode else self._with_parents(path, attempt)
 
     def _with_parents(self, path: str, create: Callable[[], T]) -> T:

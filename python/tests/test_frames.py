@@ -1,7 +1,10 @@
 """pandas and dask read and write pohmelfs:// paths."""
 
+import io
+
 import dask.dataframe as dd
 import pandas as pd
+import pyarrow.parquet
 import pytest
 from pandas.testing import assert_frame_equal
 from test_files import command
@@ -51,3 +54,15 @@ def test_a_symlinked_partition_is_read_but_not_removed(fs, home: str) -> None:
     fs.rm(f"{home}/set/**/*.parquet")
     fs.rm(f"{home}/set", recursive=True)
     assert len(fs.glob(f"{home}/archive/*.parquet")) == 1
+
+
+def test_no_open_file_looks_like_a_local_one(fs, home: str) -> None:
+    path = f"{home}/t.parquet"
+    for mode in ["xb", "rb", "r+b", "ab", "w", "wb"]:
+        with fs.open(path, mode) as file:
+            assert file.name == fs.unstrip_protocol(path)
+            # pandas before 3.1 writes to the name of such a file.
+            assert not isinstance(file, io.BufferedWriter)
+            if mode == "wb":
+                FRAME.to_parquet(file)
+    assert pyarrow.parquet.read_table(f"fsspec+pohmelfs://{path}").num_rows == len(FRAME)
