@@ -367,6 +367,10 @@ impl MountFs {
                 Ok(()) | Err(ClientError::SessionExpired { .. }) => {
                     self.shared.client.unlock(unlock).await.map_err(|e| errno(&e))?;
                 }
+                // Pages of a mapping were refused, and nothing is left to store.
+                Err(ClientError::Io(_)) if open.file.overlay().is_empty() => {
+                    self.shared.client.unlock(unlock).await.map_err(|e| errno(&e))?;
+                }
                 Err(_) => self.unlock_later(open, unlock, Some(number)).await,
             }
         }
