@@ -8,8 +8,9 @@
 //! or somebody else changes the target meanwhile, the target is rolled back to [`UNFINISHED`]; after a crash,
 //! the next receive does that.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use futures::FutureExt;
 
@@ -272,8 +273,7 @@ impl Receiver<'_> {
         if is_incremental {
             staging.prepare(&Target::new(client, dir, &unseen).preparing()).boxed().await?;
         }
-        let target =
-            Target::new(client, dir, self.progress).collecting(is_incremental && !rebuilder.is_watched());
+        let target = Target::new(client, dir, self.progress).collecting(is_incremental);
         staging.play(&target).boxed().await?;
         rebuilder.pass_settings_on(mark).boxed().await?;
         if staging.parent == dir {
@@ -281,15 +281,28 @@ impl Receiver<'_> {
             staging.remove().boxed().await?;
             client.setattr_at(dir, SetAttr { mtime, ..SetAttr::default() }, false).await?;
         }
-        let made = rebuilder.finish(dir, &self.header.snapshot).await?.ok_or_else(|| self.disturbed("it"))?;
-        let Some(reached) = target.into_reached() else { return Ok(made) };
-        let check = async {
-            let (old, new) = (Frozen::open(client, &began_with).await?, Frozen::open(client, &made).await?);
-            unexpected_change(&old, &new, &reached).await
+        self.finish(&began_with, target.into_reached()).boxed().await
+    }
+
+    /// Takes the snapshot of the stream, unless somebody else has changed the target. `reached` are the
+    /// inodes that the steps of an incremental stream have used.
+    async fn finish(
+        &self,
+        old: &Snapshot,
+        reached: Option<BTreeSet<InodeId>>,
+    ) -> Result<Snapshot, ClientError> {
+        let client = self.client;
+        let Some(made) = self.rebuilder.finish(old.dir, &self.header.snapshot).await? else {
+            let Some(reached) = &reached else { return Err(self.disturbed(None)) };
+            // The cluster does not say where, but a comparison often does.
+            let present = client.temporary_snapshot(old.dir).await?;
+            let path = self.unexpected_change(old, &present, reached).boxed().await.ok().flatten();
+            return client.remove_snapshot(&present).await.and(Err(self.disturbed(path)));
         };
-        let error = match check.boxed().await {
+        let Some(reached) = reached.filter(|_| !self.rebuilder.is_watched()) else { return Ok(made) };
+        let error = match self.unexpected_change(old, &made, &reached).boxed().await {
             Ok(None) => return Ok(made),
-            Ok(Some(path)) => self.disturbed(&format!("{path:?}")),
+            Ok(path) => self.disturbed(path),
             // The stream may have closed a directory to a receiver that is not root.
             Err(error) if error.fs() == Some(FsError::Denied) => {
                 logs::warn!(%error, "cannot check whether others have changed the target meanwhile");
@@ -298,6 +311,16 @@ impl Receiver<'_> {
             Err(error) => error,
         };
         client.remove_snapshot(&made).await.and(Err(error))
+    }
+
+    async fn unexpected_change(
+        &self,
+        old: &Snapshot,
+        new: &Snapshot,
+        reached: &BTreeSet<InodeId>,
+    ) -> Result<Option<PathBuf>, ClientError> {
+        let (old, new) = (Frozen::open(self.client, old).await?, Frozen::open(self.client, new).await?);
+        unexpected_change(&old, &new, reached).await
     }
 
     /// Judges the target as it would be after [`recover`], and changes nothing.
@@ -363,7 +386,8 @@ impl Receiver<'_> {
     }
 
     /// No later stream would correct what somebody else has brought into a received snapshot.
-    fn disturbed(&self, what: &str) -> ClientError {
+    fn disturbed(&self, path: Option<PathBuf>) -> ClientError {
+        let what = path.map_or("the target".into(), |path| format!("{path:?} in the target"));
         let text = format!("somebody has changed {what} during the receive: stop that, and receive again");
         ClientError::from(io::Error::new(io::ErrorKind::ResourceBusy, text)).at(self.target)
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::FutureExt;
 
@@ -182,10 +183,9 @@ async fn a_result_that_fits_the_quotas_is_reached() {
     }
     assert_same(&client, "ann/mail", "/site/far").await;
     // A result that does not fit leaves nothing in a temporary directory.
-    limit(&client, dir(&client, "/home/ann").await, LEN as u64 + 9).await;
-    write(&client, "/home/ann/small", 1).await;
+    client.unlink("/home/ann/mail").await.unwrap();
+    limit(&client, dir(&client, "/home/ann").await, LEN as u64 / 2).await;
     let before = client.create_snapshot("/home", "before").await.unwrap();
-    client.set_quota(dir(&client, "/home").await, Limit::new(None, Some(6)), true).await.unwrap();
     assert_eq!(client.roll_back(&mon, &progress).await.unwrap_err().fs(), Some(FsError::Quota));
     assert_eq!(client.diff_snapshots(&before, None).await.unwrap(), []);
     assert_eq!(fake.violations(), [""; 0]);
@@ -209,7 +209,7 @@ async fn a_directory_that_comes_back_or_is_replaced_keeps_its_settings() {
     let (fake, client) = cluster(Level::NEWEST).await;
     write(&client, "/home/srv/db/rows", 9).await;
     limit(&client, dir(&client, "/home/srv/db").await, 99).await;
-    client.set_snapshot_schedule("/home/srv/db", &[Period { secs: 60, keep: 2 }]).await.unwrap();
+    client.set_snapshot_schedule("/home/srv/db", &[Period::new(Duration::from_secs(60), 2)]).await.unwrap();
     let (mon, full) = night(&client, "mon", None).await;
     receive(&client, "/far", &full).await.unwrap();
     limit(&client, dir(&client, "/far/srv/db").await, 77).await;

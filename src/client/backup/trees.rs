@@ -101,7 +101,7 @@ impl Client {
         before
     }
 
-    async fn temporary_snapshot(&self, dir: InodeId) -> Result<Snapshot, ClientError> {
+    pub(super) async fn temporary_snapshot(&self, dir: InodeId) -> Result<Snapshot, ClientError> {
         for name in free_names(self, dir, "temporary").await? {
             match self.create_snapshot_of(dir, &name, None).boxed().await {
                 Err(error) if error.is_exists() => {}
