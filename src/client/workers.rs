@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::runtime::{self, Failures, StopSignal};
 use crate::types::{Cred, InodeId, Query, Update, codec};
-use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading, kind};
+use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading};
 
 use super::ClientError;
 use super::blocks::abandoned;
@@ -35,7 +35,7 @@ const PROBE_PERIOD: Duration = Duration::from_millis(250);
 /// Pause between two checks of which server is the leader. After an election, the client's updates go through
 /// a follower until the next check.
 const LEADER_PERIOD: Duration = Duration::from_secs(1);
-/// Longest wait for the answer to a probe.
+/// Longest wait without progress for the answer to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longest wait for the cluster to confirm that the session is closed. If the request does not get through,
 /// the session expires by itself.
@@ -119,7 +119,8 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
     loop {
         let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: handles.clone() });
         let sent = runtime::now();
-        match core.connection.request(&request, Patience::Short, sent + session.ttl() / KEEP_ALIVES).await {
+        let deadline = sent + session.ttl() / KEEP_ALIVES + 2 * core.connection.servers.lag();
+        match core.connection.request(&request, Patience::Short, deadline).await {
             Ok(MetaReply::KeptAlive { ask, epoch }) => {
                 session.confirm(sent);
                 if let Some((failures, lasted)) = failures.ended() {
@@ -276,10 +277,11 @@ async fn probe(connection: Arc<Connection>, stop: StopSignal) {
             reading: Reading::Exact,
         };
         let Ok(meta) = codec::encode(&request) else { return };
+        let deadline = runtime::now() + connection.options.call_timeout;
         let ask = silent.iter().map(|server| {
             let meta = meta.clone();
             async move {
-                match server.channel().call(kind::META, meta, bytes::Bytes::new(), PROBE_TIMEOUT).await {
+                match server.call(meta, PROBE_TIMEOUT, deadline).await {
                     Ok(_) => server.answered(),
                     Err(error) => {
                         server.failed(&error);

@@ -17,6 +17,7 @@ mod faults;
 mod features;
 mod host;
 mod lease_stories;
+mod link_stories;
 mod loan_stories;
 mod members;
 mod moves;

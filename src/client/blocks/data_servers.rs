@@ -2,8 +2,9 @@
 //! avoid for now.
 //!
 //! `upload` and `download` choose servers here before each exchange, and report its result afterwards. Holds:
-//! the client has one bulk connection to each server. The connections live in the client's own runtime, even
-//! if a call comes from another runtime. A server that failed is avoided for some seconds, then tried again.
+//! the client has one bulk connection to each server, and a second one to pass a long upload. The connections
+//! live in the client's own runtime, even if a call comes from another runtime. A server that failed is
+//! avoided for some seconds, then tried again.
 //! Not here: the state of a server as the cluster sees it (the cluster map), and the further connections for
 //! short reads (`short_reads`).
 
@@ -21,8 +22,8 @@ use crate::types::{BlockId, Checksum, ClusterMap, DataNode, NodeAddress, NodeId,
 use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
-use super::super::connection::Observer;
 use super::super::connection::tokens::Tokens;
+use super::super::connection::{Connection, Observer};
 use super::short_reads::ShortReads;
 
 /// How long a server that failed or stayed silent is avoided: longer than a restart takes, and short enough
@@ -35,6 +36,10 @@ pub(super) const MOVING_MAX: Duration = Duration::from_secs(3600);
 pub(super) const MOVING_GAP: Duration = Duration::from_millis(500);
 /// How long a server may work on a request that it has received.
 const HEARD_MAX: Duration = Duration::from_secs(10);
+
+/// While more bytes than this wait for the socket, requests without a long block take a second connection. On
+/// a slow link, a read or a batch of the write-back log would otherwise wait for minutes behind a large file.
+const PASSING_LEN: usize = 1 << 20;
 
 /// The two kinds of exchange; the usual time is measured for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +83,8 @@ pub(crate) struct DataServer {
     pub(super) node: NodeId,
     pub(super) address: NodeAddress,
     channel: Channel,
+    /// See [`PASSING_LEN`]. It connects at its first use.
+    passing: Channel,
     short_reads: ShortReads,
     tokens: Arc<Tokens>,
     record: Mutex<Record>,
@@ -126,7 +133,42 @@ impl DataServer {
         }
         // The checksum of a block is also the payload checksum of its frame, so it is not computed again.
         let known = if let DataRequest::Put { checksum, .. } = request { Some(checksum.0) } else { None };
+        if payload.len() < PASSING_LEN && self.is_backed_up() {
+            let call = self.passing.call_knowing(kind::DATA, meta.clone(), payload.clone(), known, timeout);
+            let answer = Box::pin(call).await;
+            if answer.is_ok() || self.passing.is_connected() {
+                return answer;
+            }
+        }
         self.channel.call_knowing(kind::DATA, meta, payload, known, timeout).await
+    }
+
+    /// What the link adds to the wait for an answer, with the round trips of a connect if one is due.
+    pub(super) fn lag(&self, connection: &Connection) -> Duration {
+        connection.servers.lag() * if self.channel.is_connected() { 1 } else { 3 }
+    }
+
+    fn is_backed_up(&self) -> bool {
+        let (pushed, taken) = self.channel.sending_progress();
+        pushed.saturating_sub(taken) > PASSING_LEN as u64 && !self.channel.is_local()
+    }
+
+    /// The longest pause in a transfer that is merely slow. TCP may wait for a round trip or two.
+    fn gap(&self) -> Duration {
+        MOVING_GAP + 2 * self.channel.round_trip()
+    }
+
+    fn is_receiving(&self) -> bool {
+        self.channel.is_receiving(self.gap()) || self.passing.is_receiving(self.gap())
+    }
+
+    /// True if bytes that the socket has taken are still on their way, and advance.
+    fn is_delivering(&self) -> bool {
+        self.channel.is_delivering(3 * self.gap()) || self.passing.is_delivering(3 * self.gap())
+    }
+
+    fn received_len(&self) -> u64 {
+        self.channel.received_len() + self.passing.received_len()
     }
 
     /// Records that an exchange succeeded and took this long.
@@ -204,6 +246,8 @@ pub(super) struct Awaited {
     len: u64,
     /// The requested bytes should have arrived once the connection has received this many bytes in total.
     due: u64,
+    /// The request has arrived at the latest when the connection has delivered this many bytes in total.
+    sent: u64,
 }
 
 impl Awaited {
@@ -213,16 +257,18 @@ impl Awaited {
         let before = server.awaited_len.fetch_add(len, Ordering::Relaxed);
         // The reply queues behind the bytes that were requested earlier. Replies to cancelled requests arrive
         // too, although they no longer count as awaited. So allow for twice the awaited bytes.
-        let due = server.channel.received_len() + 2 * (before + len);
-        Self { server, len, due }
+        let due = server.received_len() + 2 * (before + len);
+        let sent = server.channel.delivered_len() + 2 * PASSING_LEN as u64;
+        Self { server, len, due, sent }
     }
 
     /// True if the awaited bytes are late because of a slow network, and not because of a slow server. On a
     /// slow link, bytes arrive all the time, and the awaited reply only queues behind earlier replies. But if
     /// replies to later requests have overtaken the awaited reply, the server is slow.
     pub(super) fn is_coming(&self) -> bool {
-        let channel = &self.server.channel;
-        channel.is_receiving(MOVING_GAP) && channel.received_len() < self.due
+        let (server, waits_to_leave) = (&self.server, self.server.channel.is_delivering(self.server.gap()));
+        (server.is_receiving() || (waits_to_leave && server.channel.delivered_len() < self.sent))
+            && server.received_len() < self.due
     }
 }
 
@@ -266,7 +312,10 @@ impl Leaving {
         let moment = self.began.elapsed().saturating_sub(pause / 4).min(pause * 3 / 4);
         let channel = &self.server.channel;
         let (pushed, taken) = channel.sending_progress();
-        self.way.look(pushed, taken, channel.is_sending(moment))
+        let is_delivering = self.server.is_delivering();
+        // The buffer of the socket alone may hold many seconds of a slow link.
+        self.way.look(pushed, taken, is_delivering || channel.is_sending(moment))
+            || (is_delivering && !self.server.is_backed_up())
     }
 
     /// True if the block had not even left this machine when [`Leaving::is_coming`] was last called.
@@ -341,6 +390,7 @@ impl DataServers {
             node: node.node,
             address: node.address.clone(),
             short_reads: ShortReads::new(hello.clone(), options.clone()),
+            passing: Channel::new(node.address.clone(), hello.clone(), Class::Bulk, options.clone()),
             channel: Channel::new(node.address.clone(), hello, Class::Bulk, options),
             tokens: self.tokens.clone(),
             record: Mutex::new(Record::default()),
@@ -357,7 +407,7 @@ impl DataServers {
         // A socket takes outgoing bytes in large portions, but delivers incoming bytes in small portions. So
         // on a slow network the pauses are longer while sending than while receiving.
         let sends = |s: &DataServer| s.channel.is_sending(MOVING_GAP * 3);
-        self.open.lock().values().any(|s| sends(s) || s.channel.is_receiving(MOVING_GAP))
+        self.open.lock().values().any(|s| sends(s) || s.is_delivering() || s.is_receiving())
     }
 
     /// Servers that get no new blocks for now, as long as others can take them.

@@ -210,7 +210,7 @@ impl Transfers {
                     // Ask the next replica: no request is running, or the running ones have been silent or
                     // slow for too long.
                     waited = Duration::ZERO;
-                    pause = hedge_after(server.usual(Work::Get));
+                    pause = hedge_after(server.usual(Work::Get)) + server.lag(&self.connection);
                     patience = patience.max(deadline.saturating_duration_since(now).min(ATTEMPT_TIMEOUT));
                     silent.push(Awaited::new(server.clone(), len));
                     running.push(ask(server));

@@ -38,13 +38,17 @@ impl Transfers {
         }
     }
 
+    fn refresh_max(&self) -> Duration {
+        REFRESH_MAX + self.connection.servers.lag()
+    }
+
     /// The policy for new blocks of a file, or of a new file in a directory. The cluster must know `inode`.
     pub(crate) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
         let epoch = self.connection.newest_epoch();
         let known = self.policies.get(inode, epoch);
         let deadline = match known {
             Some((policy, true)) => return Ok(policy),
-            Some(_) => self.connection.deadline().min(runtime::now() + REFRESH_MAX),
+            Some(_) => self.connection.deadline().min(runtime::now() + self.refresh_max()),
             None => self.connection.deadline(),
         };
         let policy = match Box::pin(self.ask_policy(inode, deadline)).await {
@@ -68,7 +72,7 @@ impl Transfers {
     pub(crate) async fn block_len_of(&self, inode: InodeId) -> usize {
         // If the policy is unavailable, any length will do: the upload needs the policy too, and will report
         // the error.
-        let policy = runtime::timeout(2 * REFRESH_MAX, self.policy_of(inode)).await;
+        let policy = runtime::timeout(2 * self.refresh_max(), self.policy_of(inode)).await;
         self.block_len(policy.ok().and_then(Result::ok).unwrap_or_default())
     }
 

@@ -24,6 +24,7 @@ use crate::types::{
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
+use super::super::connection::link::Uplink;
 use super::super::connection::metadata::session::Session;
 use super::super::error::ClientError;
 use super::data_servers::{Abandoned, Answer, DataServer, Leaving, MOVING_MAX, Work};
@@ -32,7 +33,7 @@ use super::transfers::Transfers;
 /// The minimum time to wait for the remaining members once the write rule is met.
 const STRAGGLER_MIN: Duration = Duration::from_millis(250);
 /// How long an upload waits for the write rule to be met before it tries another group. The wait is longer if
-/// writes usually take long.
+/// writes usually take long, and doubles whenever it has run out: the disks of all groups may be slow.
 const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// On a slow link: the longest wait for the servers' answers after the bytes have stopped moving. This limit
 /// is not derived from the usual time of an upload, because that time shows how slow the link is, not how
@@ -97,6 +98,17 @@ struct Target {
     servers: Vec<Arc<DataServer>>,
     /// Members that failed lately. They get the block only if the other members fail or take long.
     spare: Vec<Arc<DataServer>>,
+    /// What the link adds to each wait.
+    lag: Duration,
+    /// How often earlier attempts have waited in vain for the write rule.
+    ran_out: u32,
+}
+
+impl Target {
+    fn patience(&self, rule_met: bool, usual: Option<Duration>) -> Duration {
+        let grown = if rule_met { Duration::ZERO } else { GROUP_TIMEOUT * (1 << self.ran_out.min(3)) };
+        patience(rule_met, usual).max(grown) + self.lag
+    }
 }
 
 /// How an attempt ended.
@@ -169,7 +181,7 @@ impl Transfers {
         let len = u32::try_from(bytes.len()).map_err(|_| ClientError::Protocol("block too long".into()))?;
         let checksum = Checksum::of(&bytes);
         let mut last = String::from("no group of data servers accepts blocks");
-        let mut failed_count = 0;
+        let (mut failed_count, mut ran_out) = (0, 0);
         let mut is_renewed = false;
         // Servers that have answered that they are full. The map may not show that yet: it has only the space
         // that each server last reported.
@@ -182,8 +194,15 @@ impl Transfers {
                 let block = BlockRef { id, group: target.group, len, checksum };
                 let durable_min = demand.durable_min(&self.connection.map());
                 let shards = shards(&target, block, &bytes).await?;
+                let (target, sent) = (Target { ran_out, ..target }, runtime::now());
                 let attempt = store(&target, block, &bytes, &shards, durable_min, deadline).await;
+                ran_out += u32::from(sent.elapsed() >= GROUP_TIMEOUT);
                 if attempt.durable_count >= durable_min {
+                    self.connection.uplink.carried(
+                        bytes.len() * Uplink::COPIES,
+                        sent.elapsed(),
+                        runtime::now(),
+                    );
                     ids.keep(block.group);
                     return Ok(block);
                 }
@@ -256,7 +275,8 @@ impl Transfers {
             .filter(|n| n.state.takes_blocks() && n.capacity.free >= len && !full.contains(&n.node));
         let (spare, servers): (Vec<_>, Vec<_>) =
             usable.map(|n| self.data.get(&map, n)).partition(|server| avoid.contains(&server.node));
-        Some(Target { group: choice.group.group, servers, spare })
+        let lag = servers.iter().map(|server| server.lag(&self.connection)).max().unwrap_or_default();
+        Some(Target { group: choice.group.group, servers, spare, lag, ran_out: 0 })
     }
 }
 
@@ -299,9 +319,9 @@ async fn store(
     let mut silent: Vec<Leaving> = target.servers.iter().cloned().map(Leaving::new).collect();
     let mut spare = target.spare.clone();
     let mut attempt = Attempt { durable_count: 0, last_error: None, full: Vec::new(), is_slow: false };
-    let mut pause = patience(false, usual).min(STOPPED_TIMEOUT);
-    let mut limit = deadline.min(began + patience(false, usual));
-    let late = limit.min(began + patience(true, usual));
+    let mut pause = target.patience(false, usual).min(STOPPED_TIMEOUT);
+    let mut limit = deadline.min(began + target.patience(false, usual));
+    let late = limit.min(began + target.patience(true, usual));
     loop {
         let cannot_be_met = attempt.durable_count + silent.len() < durable_min;
         if cannot_be_met && spare.is_empty() {
@@ -355,7 +375,7 @@ async fn store(
                     spare.clear();
                     let at = runtime::now();
                     let latest = if attempt.is_slow { at + STOPPED_TIMEOUT } else { deadline };
-                    limit = latest.min(at + patience(true, usual));
+                    limit = latest.min(at + target.patience(true, usual));
                 }
             }
             Ok(Answer { reply: other, .. }) => {
@@ -425,6 +445,15 @@ mod tests {
         client.get("/one-is-full", &mut back).await.unwrap();
         assert!(back == data);
         file.close().await.unwrap();
+    }
+
+    /// The first wait for a group is shorter than these disks need.
+    #[tokio::test]
+    async fn a_block_is_stored_although_all_disks_are_slow() {
+        let fake = Fake::start(1, 3).await;
+        let client = fake.client_within(Duration::from_secs(30)).await;
+        fake.data.values().for_each(|server| server.set(Fault::Late(3000)));
+        client.put(&[7; 10_000][..], "/f", PutOptions::default()).await.unwrap();
     }
 
     /// After failed attempts the client pauses. Without pauses a few writers would keep all threads of the

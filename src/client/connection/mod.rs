@@ -5,6 +5,7 @@
 //! next call opens a new one for all callers.
 //! Not here: updates (`updates`), the background workers (`workers`), what the calls mean (`names`).
 
+pub(crate) mod link;
 pub(crate) mod metadata;
 pub(crate) mod tokens;
 
@@ -61,6 +62,7 @@ pub(super) struct Connection {
     /// The runtime that the client was made in; calls may come from other runtimes.
     pub(super) home: Handle,
     pub(super) servers: MetaServers,
+    pub(super) uplink: link::Uplink,
     majority_reads: MajorityReads,
     pub(super) tokens: Arc<Tokens>,
     observers: Vec<Arc<dyn Observer>>,
@@ -114,6 +116,7 @@ impl Connection {
             home: Handle::current(),
             tokens: servers.tokens.clone(),
             servers,
+            uplink: link::Uplink::default(),
             majority_reads: MajorityReads::default(),
             observers,
             tasks: Tasks::new(),

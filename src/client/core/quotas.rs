@@ -171,7 +171,9 @@ impl Core {
         if !self.loans.was_free() {
             return self.learn_payer(ROOT_INODE, self.deadline()).await;
         }
-        if let Err(error) = self.learn_payer(ROOT_INODE, runtime::now() + OUTLOOK_MAX).await {
+        if let Err(error) =
+            self.learn_payer(ROOT_INODE, runtime::now() + OUTLOOK_MAX + self.connection.servers.lag()).await
+        {
             logs::debug!(%error, "cannot ask for new quotas: writes go on without them");
             self.loans.stay_free();
         }

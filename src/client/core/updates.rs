@@ -106,7 +106,7 @@ impl Core {
         deadline: Option<Instant>,
     ) -> Result<Option<UpdateReply>, ClientError> {
         for may_take in [true, false] {
-            self.owner.wait_for_room(deadline).await?;
+            self.owner.wait_for_room(&self.connection.uplink, deadline).await?;
             self.tell_loss(update).await?;
             if self.lacks_loan(session, cred, update).await? {
                 break;

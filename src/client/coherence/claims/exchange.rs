@@ -36,9 +36,15 @@ pub(crate) async fn recall(
             let reason = format!("session {session} is still storing its writes to inode {inode}");
             return Err(put_off(reason, began, Applied::No));
         }
-        claims = ask(connection, ClaimsRequest::Recall(claims), deadline + ClaimsRequest::WAIT_MAX).await?;
+        let last = deadline + ClaimsRequest::WAIT_MAX + connection.servers.lag();
+        claims = ask(connection, ClaimsRequest::Recall(claims), last).await?;
     }
     Ok(())
+}
+
+/// The deadline of a request that waits for a moment at the leader.
+fn soon(connection: &Connection) -> Instant {
+    runtime::now() + PATIENCE + 2 * connection.servers.lag()
 }
 
 async fn ask(
@@ -63,7 +69,7 @@ pub(crate) async fn end(connection: &Connection, claims: Vec<Claim>) {
 /// waits a moment before it answers.
 pub(crate) async fn recalled(connection: &Connection) -> Vec<Claim> {
     if let Some(session) = connection.live_session() {
-        match ask(connection, ClaimsRequest::Watch(session.id()), runtime::now() + PATIENCE).await {
+        match ask(connection, ClaimsRequest::Watch(session.id()), soon(connection)).await {
             Ok(claims) => return claims,
             Err(error) => logs::debug!(%error, "cannot ask the leader for recalled claims"),
         }
@@ -74,7 +80,7 @@ pub(crate) async fn recalled(connection: &Connection) -> Vec<Claim> {
 
 /// Asks a writer about its unpublished writes, or answers such a question.
 pub(crate) async fn peek(connection: &Connection, peek: Peek) -> Result<Option<Written>, ClientError> {
-    match connection.request(&MetaRequest::Peek(peek), Patience::Short, runtime::now() + PATIENCE).await? {
+    match connection.request(&MetaRequest::Peek(peek), Patience::Short, soon(connection)).await? {
         MetaReply::Peeked(written) => Ok(written),
         other => Err(unexpected(&other)),
     }

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use super::log::{BATCH_LEN_MAX, Log};
 use super::{Ownership, State, SyncMark};
 use crate::ClientError;
+use crate::connection::link::Uplink;
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off};
 use crate::runtime::{self, Instant};
@@ -19,10 +20,11 @@ use crate::wire::Applied;
 impl State {
     /// Maximum number of file bytes that one publish may put into the log; 0 while files are not packed. The
     /// bytes must fit into a block. They must also fit into a request, because they travel inside the batch
-    /// if no block can be stored.
+    /// if no block can be stored. A file that the link would need long for is stored within its close.
     fn packed_max(&self, connection: &Connection) -> usize {
         let may_pack = self.log.has_room_to_pack() && self.habits.may_pack(runtime::now());
-        if may_pack { BATCH_LEN_MAX.min(connection.map().layout.block_len as usize) } else { 0 }
+        let carried = connection.uplink.allowance(runtime::now()) / Uplink::COPIES;
+        if may_pack { BATCH_LEN_MAX.min(connection.map().layout.block_len as usize).min(carried) } else { 0 }
     }
 
     fn owns(&self, inode: InodeId) -> bool {
@@ -51,7 +53,7 @@ impl Ownership {
         let packed_max = if matches!(update, Update::Publish(_)) { state.packed_max(connection) } else { 0 };
         let grant =
             state.grant.as_mut().filter(|grant| grant.is_usable() && grant.session.id() == session.id())?;
-        if !state.log.has_room() {
+        if !state.log.has_room(connection.uplink.allowance(runtime::now())) {
             return None;
         }
         let is_first = !state.log.ends_with_change();
@@ -164,8 +166,16 @@ impl Ownership {
     }
 
     /// Returns when the log takes another change.
-    pub(crate) async fn wait_for_room(&self, deadline: Option<Instant>) -> Result<(), ClientError> {
-        self.wait_for_log(Log::has_room, deadline).await
+    pub(crate) async fn wait_for_room(
+        &self,
+        uplink: &Uplink,
+        deadline: Option<Instant>,
+    ) -> Result<(), ClientError> {
+        let has_room = |log: &Log| log.has_room(uplink.allowance(runtime::now()));
+        if !has_room(&self.state.read().log) {
+            self.state.write().log.hurry();
+        }
+        self.wait_for_log(has_room, deadline).await
     }
 
     /// Returns when all steps that are in the log now are durable, or lost.

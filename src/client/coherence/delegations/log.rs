@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::connection::link::Uplink;
 use crate::namespace::Basis;
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, Logged, OwnerUpdate};
@@ -139,21 +140,26 @@ impl Log {
     }
 
     /// Returns the steps of the next batch. The file contents of these steps fit into a block of `block_len`
-    /// bytes. If `block_len` is `None`, the contents fit into the request itself.
-    pub(super) fn batch(&self, block_len: Option<usize>) -> Vec<Entry> {
+    /// bytes. If `block_len` is `None`, the contents fit into the request itself. The steps take at most half
+    /// of the link's `allowance`, because keep-alives wait behind them.
+    pub(super) fn batch(&self, block_len: Option<usize>, allowance: usize) -> Vec<Entry> {
+        let len_max = BATCH_LEN_MAX.min(allowance / 2);
         let (mut len, mut packed_len) = (0, 0);
         let fitting = self.entries.iter().take(OwnerUpdate::STEPS_MAX).take_while(|entry| {
             let is_first = len == 0;
             len += entry.weight();
             packed_len += entry.packed_len;
-            is_first || (len <= BATCH_LEN_MAX && packed_len <= block_len.unwrap_or(BATCH_LEN_MAX - len))
+            is_first || (len <= len_max && packed_len <= block_len.unwrap_or(len_max - len))
         });
         fitting.cloned().collect()
     }
 
-    /// True if another change may be logged.
-    pub(super) fn has_room(&self) -> bool {
-        self.len < LEN_MAX && self.entries.front().is_none_or(|oldest| oldest.at.elapsed() < AGE_MAX)
+    /// True if another change may be logged. The log holds no more than the link's `allowance`, because every
+    /// later call, and every other client that needs an owned inode, may have to wait for all of it.
+    pub(super) fn has_room(&self, allowance: usize) -> bool {
+        self.len < LEN_MAX
+            && self.len + self.packed_len * Uplink::COPIES < allowance
+            && self.entries.front().is_none_or(|oldest| oldest.at.elapsed() < AGE_MAX)
     }
 
     pub(super) const fn has_room_to_pack(&self) -> bool {
@@ -183,6 +189,13 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_log_takes_no_more_than_the_allowance_of_its_link() {
+        let mut log = Log::default();
+        log.push(Entry { packed_len: 100_000, ..Logged::Release(InodeId(2)).into() });
+        assert!(log.has_room(400_000) && !log.has_room(300_000), "each replica crosses the link");
+    }
 
     #[test]
     fn the_log_is_due_soon_after_its_last_step_and_a_busy_client_cannot_put_that_off() {

@@ -135,6 +135,7 @@ impl Sender {
         if let Some(at) = entries.iter().map(|entry| entry.at).max().filter(|at| *at > runtime::now()) {
             runtime::sleep_until(at).await;
         }
+        let (len, began) = (steps.iter().map(Logged::weight).sum(), runtime::now());
         let sent = self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }).await;
         if let Err(ClientError::SessionExpired { applied, .. }) = sent {
             let unanswered = if applied == Applied::No { 0 } else { entries.len() };
@@ -144,6 +145,7 @@ impl Sender {
             return Ok(());
         }
         sent?;
+        self.connection.uplink.carried(len, began.elapsed(), runtime::now());
         let state = &mut *self.owner.state.write();
         state.log.remove(entries.len());
         state.counts.batches += 1;
@@ -165,8 +167,9 @@ impl Sender {
     /// the block. If no block can be stored, the contents travel inside the batch and stay in the metadata.
     /// The contents must not be dropped, because `close` has already reported them as written.
     async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
-        let entries =
-            self.owner.state.read().log.batch(Some(self.connection.map().layout.block_len as usize));
+        let allowance = self.connection.uplink.allowance(runtime::now());
+        let block_len = self.connection.map().layout.block_len as usize;
+        let entries = self.owner.state.read().log.batch(Some(block_len), allowance);
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
         if packed.is_empty() {
             return (entries, None);
@@ -194,7 +197,7 @@ impl Sender {
         // No block was stored, so the grant would have to keep these file contents in memory. End the grant
         // to free them.
         state.end();
-        (state.log.batch(None), None)
+        (state.log.batch(None, allowance), None)
     }
 
     /// Sends an `OwnerUpdate`, and repeats it until the cluster answers. Returns the ids that the owner may
@@ -378,7 +381,7 @@ mod tests {
             let step = Logged::Change { at: Timestamp(0), cred: Cred::root(), update };
             log.push(Entry { packed: first..packs.count(), packed_len: 999 * 8, ..step.into() });
         }
-        let entries = log.batch(Some(4 << 20));
+        let entries = log.batch(Some(4 << 20), usize::MAX);
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
         let id = BlockId { session: SessionId(70_000), index: 70_000 };
         packs.stored(&packed, BlockRef { id, group: GroupId(1), len: 4 << 20, checksum: Checksum(u32::MAX) });

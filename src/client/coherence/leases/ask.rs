@@ -17,20 +17,24 @@ use crate::wire::message::{MetaReply, MetaRequest, RecordsReply, RecordsRequest,
 use super::{Asked, KeptRecords};
 use crate::connection::Connection;
 
-/// Longest wait for records from the leader, which only has to read them from memory. After this time, the
-/// client answers the query by a majority read instead.
+/// Longest wait for records, besides the lag of the link: the leader only has to read them from memory. After
+/// this time, the client answers the query by a majority read instead.
 const PATIENCE: Duration = Duration::from_millis(50);
 /// If a request for records is answered too late or not at all, the client asks for no records for this long.
 /// The reason: an election may be under way.
 const SILENT_PAUSE: Duration = Duration::from_millis(500);
 /// If the cluster refuses to give records, the client asks for none for this long. The cluster refuses if one
-/// of its servers runs an older version, or if the format of the records is too new for this program.
+/// of its servers runs an older version, or if the format of the records is too new for this program. The
+/// client pauses as long if a lease has ended before it arrives: it would only delay the updates of others.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long a watch request waits at the leader: a third of a lease, so that the lease survives one lost
 /// request.
 const WATCH_SPAN: Duration = Duration::from_millis(100);
-/// Longest wait for the reply to a watch request.
+/// A lease must outlast two round trips and the wait at the leader between them. So a far client lets its
+/// watch request wait only for what these round trips leave of this time.
+const RENEWAL_SPAN: Duration = Duration::from_millis(250);
+/// Longest wait for the reply to a watch request, besides the lag of the link.
 const WATCH_PATIENCE: Duration = Duration::from_millis(300);
 /// Pause after a watch request failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -62,6 +66,10 @@ impl KeptRecords {
             Ok(reply) => {
                 let Ok(MetaReply::Records(brought)) = codec::decode(&reply.meta) else { return None };
                 connection.saw_epoch(brought.epoch);
+                let span = Duration::from_millis(brought.terms.span_ms.into());
+                if !span.is_zero() && asked.at.elapsed() > span && connection.servers.lag() > span {
+                    self.pause(REFUSED_PAUSE);
+                }
                 Some(brought)
             }
             Err(error) => {
@@ -90,7 +98,8 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<KeptRecords>
         // The client can confirm a recall only when the kernel's cached copy of the records has expired.
         // `wait` is the time until then. Round it up, so that the next watch request can carry the
         // confirmation.
-        let wait_ms = u32::try_from(wait.min(WATCH_SPAN).as_millis()).unwrap_or(0) + 1;
+        let wait = wait.min(WATCH_SPAN).min(RENEWAL_SPAN.saturating_sub(connection.servers.lag()));
+        let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(0) + 1;
         let request = MetaRequest::Watch { holder: asked.holder, wait_ms, prolongs };
         let told = tokio::select! {
             () = stop.stopped() => return,
@@ -107,7 +116,7 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<KeptRecords>
 async fn ask(connection: &Connection, request: &MetaRequest) -> Option<Terms> {
     let meta = codec::encode(request).ok()?;
     let server = connection.servers.pick(connection.servers.start_of_update(), 0);
-    match server.channel().call_waiting(kind::META, meta, WATCH_PATIENCE).await {
+    match server.channel().call_waiting(kind::META, meta, WATCH_PATIENCE + server.lag()).await {
         Ok(reply) => match codec::decode(&reply.meta) {
             Ok(MetaReply::Watched(terms)) => Some(terms),
             _ => None,

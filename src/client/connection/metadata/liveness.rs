@@ -3,8 +3,8 @@
 //! An answer may take long because the server waits for an election, a disk or another server. Such a server
 //! is alive: when asked for the end of its log, it answers at once from memory. A server that does not answer
 //! this probe is stopped, cut off or dead.
-//! Holds: a call abandons its server only if that server is silent. All other servers that are not suspect
-//! are probed at the same time, so that the call does not move on to another silent server.
+//! Holds: a call abandons its server only if that server is silent while another one answers. If all are
+//! silent, the link is slow or cut, and another copy of the request would not help.
 //! Not here: where the call goes next (`retry`, `majority_read`).
 
 use std::future::Future;
@@ -37,7 +37,7 @@ pub(crate) async fn unless_silent<T>(
     let began = runtime::now();
     let silence = async {
         loop {
-            runtime::sleep(LATE).await;
+            runtime::sleep(LATE + asked.lag()).await;
             if is_silent(servers, asked, &suspected).await {
                 return;
             }
@@ -54,17 +54,25 @@ pub(crate) async fn unless_silent<T>(
     }
 }
 
-/// Probes the server `asked` and all servers that are not suspect, and marks the silent ones as suspect. True
-/// if `asked` is silent.
+/// Probes the server `asked` and the others, but not the suspect ones unless all are. If one answers, marks
+/// the silent ones as suspect. True if `asked` is one of these.
 async fn is_silent(servers: &MetaServers, asked: &Arc<MetaServer>, suspected: &impl Fn()) -> bool {
     let list = servers.list();
-    let others = list.iter().filter(|server| !server.is_suspect() && !Arc::ptr_eq(server, asked));
+    let others = || list.iter().filter(|server| !Arc::ptr_eq(server, asked));
+    let are_all_suspect = others().all(|server| server.is_suspect());
+    let others = others().filter(|server| are_all_suspect || !server.is_suspect());
     let signs = others.chain([asked]).map(|server| async move {
         let sign = server.sign_of_life().await;
         (server, sign)
     });
-    let mut found = false;
-    for (server, sign) in join_all(signs).await {
+    let (signs, mut found) = (join_all(signs).await, false);
+    if signs
+        .iter()
+        .all(|(_, sign)| matches!(sign, Err(RpcError::TimedOut { .. } | RpcError::Unreachable { .. })))
+    {
+        return false;
+    }
+    for (server, sign) in signs {
         let Err(error @ (RpcError::TimedOut { .. } | RpcError::Unreachable { .. })) = sign else { continue };
         if server.failed(&error) {
             suspected();

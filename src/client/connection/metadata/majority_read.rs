@@ -19,13 +19,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-use bytes::Bytes;
 use futures::future::{join, try_join_all};
 
-use crate::runtime::{self, Instant};
+use crate::runtime::Instant;
 use crate::types::{Claim, Cred, Epoch, FsResult, LogIndex, NodeId, Query, QueryReply, codec};
 use crate::wire::RpcError;
-use crate::wire::message::{MetaReply, MetaRequest, Reading, kind};
+use crate::wire::message::{MetaReply, MetaRequest, Reading};
 use crate::wire::owners::OwnerReply;
 
 use super::liveness::unless_silent;
@@ -128,9 +127,7 @@ impl MajorityReads {
         let Ok(meta) = codec::encode(&question.request(reading)) else {
             return Tried::default();
         };
-        let left = deadline.saturating_duration_since(runtime::now()).min(ATTEMPT_TIMEOUT);
-        let channel = majority.asked.channel();
-        let call = channel.call(kind::META, meta, Bytes::new(), left);
+        let call = majority.asked.call(meta, ATTEMPT_TIMEOUT, deadline);
         let found_silent = AtomicBool::new(false);
         let suspected = || found_silent.store(true, Ordering::Relaxed);
         let asked = unless_silent(servers, &majority.asked, suspected, call);

@@ -8,8 +8,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::runtime::{self, Instant};
 use crate::types::{RetryClass, codec};
 use crate::wire::message::{META_REQUEST_LEN_MAX, MetaReply, kind};
@@ -19,12 +17,12 @@ use super::liveness::unless_silent;
 use super::servers::MetaServers;
 use crate::error::ClientError;
 
-/// Timeout of an attempt in the first round, in which each server is asked once. It is long enough for most
-/// elections, and for a busy disk to fsync new entries of the raft log. If the server is silent, `liveness`
-/// ends the attempt earlier.
+/// How long the first attempt waits without progress, unless updates have lately needed longer. It is enough
+/// for most elections, and for a busy disk to fsync new entries of the raft log. If the server is silent,
+/// `liveness` ends the attempt earlier.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Longest timeout of an attempt. The timeout doubles from round to round: an overloaded server needs more
-/// time, and more attempts would only multiply its load.
+/// Longest timeout of an attempt. The timeout doubles whenever it has run out: an overloaded server needs
+/// more time, and more attempts would only multiply its load.
 const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// Timeout of an attempt if the server holds back its answer until some event happens. If the event does not
 /// happen, the server answers after half of this time.
@@ -98,14 +96,11 @@ fn next(error: &RpcError, attempts: u32, strangers: u32, server_count: u32, jitt
     Step::Again(full / 2 + full / 2 * jitter / 1024)
 }
 
-fn attempt_timeout(attempt: u32, server_count: u32, patience: Patience, left: Duration) -> Duration {
-    match patience {
-        Patience::Whole => left,
-        Patience::Short => {
-            let round = (attempt / server_count.max(1)).min(3);
-            ATTEMPT_TIMEOUT.saturating_mul(1 << round).min(ATTEMPT_TIMEOUT_MAX).min(left)
-        }
-    }
+/// How long an attempt waits without progress. `usual` is the time that such a request has lately needed, and
+/// `ran_out` counts the earlier attempts that have waited in vain.
+fn attempt_timeout(usual: Option<Duration>, ran_out: u32) -> Duration {
+    let first = ATTEMPT_TIMEOUT.max(2 * usual.unwrap_or_default());
+    first.saturating_mul(1 << ran_out.min(3)).min(ATTEMPT_TIMEOUT_MAX)
 }
 
 /// The request of an [`exchange`]. The exchange tells this object about each attempt. So the object knows
@@ -145,7 +140,8 @@ pub(crate) async fn exchange(
     let began = runtime::now();
     let start = if watch.is_update() { servers.start_of_update() } else { servers.start() };
     let mut attempts: u32 = 0;
-    let mut strangers: u32 = 0;
+    let (mut strangers, mut ran_out) = (0_u32, 0);
+    let usual = servers.update_time.get().filter(|_| watch.is_update());
     let mut bad_key = None;
     let mut applied = Applied::No;
     loop {
@@ -153,11 +149,7 @@ pub(crate) async fn exchange(
         let server = servers.pick(start, attempts as usize);
         let server_count = u32::try_from(servers.list().len()).unwrap_or(u32::MAX);
         let left = deadline.saturating_duration_since(now);
-        let timeout = if watch.waits() {
-            left.min(WAITING_TIMEOUT)
-        } else {
-            attempt_timeout(attempts, server_count, patience, left)
-        };
+        let timeout = if patience == Patience::Whole { left } else { attempt_timeout(usual, ran_out) };
         let error = match watch.encode().and_then(|meta| servers.tokens.attach(meta)) {
             Err(e) => RpcError::Refused { reason: e.to_string() },
             Ok(meta) if meta.len() > META_REQUEST_LEN_MAX as usize => {
@@ -169,25 +161,20 @@ pub(crate) async fn exchange(
             }
             Ok(meta) => {
                 watch.sending();
-                let channel = server.channel();
                 let answer = if watch.waits() {
-                    channel.call_waiting(kind::META, meta, timeout).await
+                    server
+                        .channel()
+                        .call_waiting(kind::META, meta, left.min(WAITING_TIMEOUT + server.lag()))
+                        .await
                 } else {
-                    let call = channel.call(kind::META, meta, Bytes::new(), timeout);
-                    if attempts < server_count {
-                        unless_silent(servers, &server, &suspected, call).await
-                    } else {
-                        // After the first round, wait for the whole timeout, and do not check whether the
-                        // server is silent. An overloaded server would be slow to answer even that check.
-                        call.await
-                    }
+                    unless_silent(servers, &server, &suspected, server.call(meta, timeout, deadline)).await
                 };
                 match answer {
                     Ok(reply) => match servers.tokens.learn(&reply.payload).and(codec::decode(&reply.meta)) {
                         Ok(reply) => {
                             server.answered();
                             if watch.is_update() {
-                                servers.note_update();
+                                servers.note_update(now.elapsed());
                             }
                             return Ok(reply);
                         }
@@ -199,7 +186,7 @@ pub(crate) async fn exchange(
                 }
             }
         };
-        attempts += 1;
+        (attempts, ran_out) = (attempts + 1, ran_out + u32::from(now.elapsed() >= timeout * 7 / 8));
         strangers = if error.is_by_stranger() { strangers + 1 } else { 0 };
         match error.applied() {
             Applied::No if applied == Applied::No => watch.not_applied(),
@@ -290,14 +277,10 @@ mod tests {
     }
 
     #[test]
-    fn attempts_are_short_first_and_never_outlast_the_deadline() {
-        let long = Duration::from_secs(30);
-        assert_eq!(attempt_timeout(0, 3, Patience::Short, long), ATTEMPT_TIMEOUT);
-        assert_eq!(attempt_timeout(2, 3, Patience::Short, long), ATTEMPT_TIMEOUT);
-        assert!(attempt_timeout(3, 3, Patience::Short, long) > ATTEMPT_TIMEOUT);
-        assert_eq!(attempt_timeout(300, 3, Patience::Short, long), ATTEMPT_TIMEOUT_MAX);
-        let short = Duration::from_millis(5);
-        assert_eq!(attempt_timeout(0, 3, Patience::Short, short), short);
-        assert_eq!(attempt_timeout(0, 3, Patience::Whole, long), long);
+    fn an_attempt_is_short_at_first_and_longer_after_a_wait_in_vain_or_slow_updates() {
+        let secs = Duration::from_secs;
+        assert_eq!([0, 1, 2, 300].map(|ran_out| attempt_timeout(None, ran_out)), [1, 2, 4, 8].map(secs));
+        assert_eq!(attempt_timeout(Some(Duration::from_millis(3)), 0), ATTEMPT_TIMEOUT);
+        assert_eq!(attempt_timeout(Some(secs(3)), 0), secs(6));
     }
 }

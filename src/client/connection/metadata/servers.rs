@@ -13,12 +13,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-use crate::net::{Channel, ChannelOptions, Key};
+use crate::net::{Channel, ChannelOptions, Key, Reply};
 use crate::runtime::{self, Failures, Instant, Rounds, RuntimeId, current_runtime};
 use crate::types::{ClusterId, ClusterMap, InodeId, Level, LogIndex, MetaNode, NodeAddress, NodeId, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
-use crate::wire::{Class, Hello, Role, RpcError};
+use crate::wire::{Applied, Class, Hello, Role, RpcError};
 
+use super::super::link::Lately;
 use super::super::tokens::Tokens;
 use crate::options::{ClientOptions, Spread};
 
@@ -28,6 +29,8 @@ const ACCEPTED_ROUNDS_MAX: usize = 2;
 /// Longest wait for a server to say where its log ends. The server answers from memory, so this time is
 /// enough even for a busy server. It is also so short that a silent server hardly delays a reader.
 const ACCEPTED_PATIENCE: Duration = Duration::from_millis(200);
+/// Longest round trip that a client reckons with: a satellite link with a full queue.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(2);
 
 /// The connections from one async runtime to one server. All tasks of the runtime share them. Each runtime
 /// has its own connections, so that the thread that waits for an answer also reads the socket. Then no other
@@ -91,6 +94,8 @@ pub(crate) struct MetaServer {
     /// True once a map has named the server.
     was_voter: AtomicBool,
     failures: Failures,
+    /// How long signs of life take.
+    round_trip: Lately,
 }
 
 impl MetaServer {
@@ -105,6 +110,7 @@ impl MetaServer {
             suspect: AtomicBool::new(false),
             was_voter: AtomicBool::new(false),
             failures: Failures::default(),
+            round_trip: Lately::default(),
         }
     }
 
@@ -146,6 +152,30 @@ impl MetaServer {
     /// The next connection in turn, of those that belong to the caller's runtime.
     pub(crate) fn channel(&self) -> Channel {
         self.line().channel()
+    }
+
+    /// What the link adds to each wait for this server: two round trips.
+    pub(crate) fn lag(&self) -> Duration {
+        let of_connect = || self.home.channels.iter().map(Channel::round_trip).max();
+        2 * self.round_trip.get().or_else(of_connect).unwrap_or_default().min(ROUND_TRIP_MAX)
+    }
+
+    /// Sends a request. Fails after `patience` without progress, or at `deadline`.
+    pub(crate) async fn call(
+        &self,
+        meta: Vec<u8>,
+        patience: Duration,
+        deadline: Instant,
+    ) -> Result<Reply, RpcError> {
+        let (channel, began) = (self.channel(), runtime::now());
+        let (patience, left) = (patience + self.lag(), deadline.saturating_duration_since(began));
+        if left <= patience {
+            return channel.call(kind::META, meta, Bytes::new(), left).await;
+        }
+        let call = channel.call_patiently(kind::META, meta, Bytes::new(), None, patience);
+        runtime::timeout_at(deadline, call).await.unwrap_or_else(|_| {
+            Err(RpcError::TimedOut { peer: self.address.clone(), after: left, applied: Applied::Maybe })
+        })
     }
 
     /// True if the last exchange with the server failed and no probe has succeeded since.
@@ -209,8 +239,21 @@ impl MetaServer {
     async fn ask_accepted(&self) -> Result<LogEnd, RpcError> {
         let internal = |reason: String| RpcError::Internal { reason };
         let meta = codec::encode(&MetaRequest::Accepted).map_err(|e| internal(e.to_string()))?;
-        let reply = self.channel().call(kind::META, meta, Bytes::new(), ACCEPTED_PATIENCE).await?;
-        match codec::decode(&reply.meta) {
+        let (channel, began, patience) = (self.channel(), runtime::now(), ACCEPTED_PATIENCE + self.lag());
+        let is_behind = channel.is_delivering(patience) || channel.is_receiving(patience);
+        let reply = if is_behind {
+            // The question or its answer waits for a long message on a slow link.
+            channel.call_patiently(kind::META, meta, Bytes::new(), None, patience).await
+        } else {
+            let is_connected = channel.is_connected();
+            let reply = channel.call(kind::META, meta, Bytes::new(), patience).await;
+            // A wait that has run out counts too, so the next one is longer.
+            if is_connected && matches!(reply, Ok(_) | Err(RpcError::TimedOut { .. })) {
+                self.round_trip.note(began.elapsed().min(patience).min(ROUND_TRIP_MAX));
+            }
+            reply
+        };
+        match codec::decode(&reply?.meta) {
             Ok(MetaReply::Accepted { node, index, leader }) => Ok(LogEnd { node, index, leader }),
             Ok(other) => Err(internal(format!("{other:?} to Accepted"))),
             Err(e) => Err(internal(e.to_string())),
@@ -281,6 +324,8 @@ pub(crate) struct MetaServers {
     call_timeout: Duration,
     /// True after a call has spent most of `call_timeout` without reaching a server.
     in_vain: AtomicBool,
+    /// How long the servers need for an update, which includes syncs of their disks.
+    pub(super) update_time: Lately,
     began: Instant,
 }
 
@@ -312,6 +357,7 @@ impl MetaServers {
             updated: AtomicU64::new(0),
             call_timeout: options.call_timeout,
             in_vain: AtomicBool::new(false),
+            update_time: Lately::default(),
             began: runtime::now(),
         }
     }
@@ -340,6 +386,12 @@ impl MetaServers {
     /// The addresses of [`Self::list`].
     pub(crate) fn known_addresses(&self) -> Vec<NodeAddress> {
         self.list().iter().map(|server| server.address.clone()).collect()
+    }
+
+    /// What the link adds to a wait for any server: the least [`MetaServer::lag`] of those that have
+    /// answered.
+    pub(crate) fn lag(&self) -> Duration {
+        self.list.read().iter().filter(|s| s.node().is_some()).map(|s| s.lag()).min().unwrap_or_default()
     }
 
     /// The current list of servers.
@@ -405,8 +457,10 @@ impl MetaServers {
         }
     }
 
-    /// Notes that an update was answered.
-    pub(super) fn note_update(&self) {
+    /// Notes that an update was answered after `took`.
+    pub(super) fn note_update(&self, took: Duration) {
+        // A time below half a second changes no timeout, and would only make the cores share a store.
+        self.update_time.note(took.max(Duration::from_millis(500)));
         self.updated.store(self.since_began(), Ordering::Relaxed);
     }
 

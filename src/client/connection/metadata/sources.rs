@@ -109,7 +109,8 @@ impl Turns {
 pub(crate) struct Sources(Mutex<Turns>);
 
 impl Sources {
-    /// Sends an encoded request for records. Each server that is asked has `patience` to answer.
+    /// Sends an encoded request for records. Each server that is asked has `patience` to answer, plus the lag
+    /// of its link.
     pub(crate) async fn ask(
         &self,
         servers: &MetaServers,
@@ -120,7 +121,10 @@ impl Sources {
         let leader = servers.pick(servers.start_of_update(), 0);
         if may_ask_follower && let Some((node, server)) = self.pick(servers) {
             let began = runtime::now();
-            let reply = server.channel().call(kind::LEASED, meta.clone(), Bytes::new(), patience).await;
+            let reply = server
+                .channel()
+                .call(kind::LEASED, meta.clone(), Bytes::new(), patience + server.lag())
+                .await;
             let outcome = match &reply {
                 Ok(reply) if reply.meta.is_empty() => Outcome::Declined,
                 Ok(_) => Outcome::Answered(began.elapsed()),
@@ -135,7 +139,7 @@ impl Sources {
                 }
             }
         }
-        leader.channel().call(kind::META, meta, Bytes::new(), patience).await
+        leader.channel().call(kind::META, meta, Bytes::new(), patience + leader.lag()).await
     }
 
     fn pick(&self, servers: &MetaServers) -> Option<(NodeId, Arc<MetaServer>)> {
