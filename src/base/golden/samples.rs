@@ -163,6 +163,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.push(resend());
     all.extend(replacements());
     all.extend(super::space::updates().map(Update::Space));
+    all.extend(super::space::unlinks());
     all.extend(super::snapshots::updates());
     all.extend(super::objects::updates());
     all
@@ -419,6 +420,7 @@ pub(super) fn records_reply() -> RecordsReply {
 fn owners_log_only_updates_that_they_can_send_again() {
     let mut logged = Vec::from_iter(updates().iter().filter(|u| u.can_be_logged()).map(super::variant));
     logged.dedup();
-    let known = "Make SetAttrs Link Unlink Rename SetXattr RemoveXattr Publish Range Claim MakeClaimed";
+    let known =
+        "Make SetAttrs Link Unlink Rename SetXattr RemoveXattr Publish Range Claim MakeClaimed UnlinkBy";
     assert_eq!(logged.join(" "), known, "see `Delivery::Logged`");
 }

@@ -11,6 +11,7 @@ use super::space::{self, Author};
 use super::txn::{Step, Stop};
 use super::{Command, Op, Reply, Txn, ViewError};
 use super::{audit, names, ops, restore, snapshots};
+use crate::types::space::SpaceUpdate;
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
 /// Applies one command. It never panics, whatever the command holds. Errors of the namespace are part of the
@@ -98,7 +99,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::EndClaims(claims) => ops::claim::end(txn, claims),
         &Op::Sign { node, from, to } => super::signatures::sign(txn, node, from, to),
         Op::Abandon(blocks) => super::uploads::abandon(txn, blocks),
-        Op::Space(step) => space::step(txn, at, *step),
+        Op::Space(step) => space::step(txn, at, step),
         Op::Snapshots(step) => snapshots::step(txn, at, step),
         Op::FreeOrphans(inodes) => ops::orphans::free(txn, inodes),
         Op::Reclaimed(blocks) => {
@@ -124,7 +125,7 @@ fn sent_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<
 }
 
 fn logged_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
-    space::accounted(txn, Author::Returned(caller), &mut |txn| client_update(txn, caller, update))
+    space::accounted(txn, Author::Returned(caller, update), &mut |txn| client_update(txn, caller, update))
 }
 
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
@@ -138,12 +139,15 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Accessed(reads) => ops::accessed::note(txn, caller, reads),
         Update::Link(link) => ops::link::link(txn, caller, link),
         Update::Unlink(unlink) => ops::unlink::unlink(txn, caller, unlink),
+        Update::UnlinkBy(unlink, _) => ops::unlink::unlink_by(txn, caller, unlink),
         Update::UnlinkMany(unlinks) => ops::unlink::many(txn, caller, unlinks),
         Update::Rename(rename) => ops::rename::rename(txn, caller, rename, false),
         Update::RenameWithWhiteout(rename) => ops::rename::rename(txn, caller, rename, true),
         Update::SetXattr(set) => ops::xattr::set(txn, caller, set),
         Update::RemoveXattr(remove) => ops::xattr::remove(txn, caller, remove),
-        Update::Publish(publish) => ops::publish::publish(txn, caller, publish),
+        Update::Publish(publish) | Update::Space(SpaceUpdate::PublishAccepted(publish)) => {
+            ops::publish::publish(txn, caller, publish)
+        }
         Update::Range(range) => ops::range::range(txn, caller, range),
         Update::Lock(lock) => ops::lock::lock(txn, caller, lock),
         Update::Unlock(unlock) => ops::lock::unlock(txn, caller, unlock),

@@ -241,7 +241,9 @@ impl Check<'_> {
         })?;
         for (id, counted) in &self.inodes {
             let orphan = orphans.get(id);
-            let is_orphan = counted.inode.nlink == 0 && !super::space::is_in_trash(self.view, *id)?;
+            // A file in the trash has the record only while it counts in a quota.
+            let is_orphan =
+                counted.inode.nlink == 0 && (orphan.is_some() || !super::space::is_in_trash(self.view, *id)?);
             hold!(
                 self,
                 orphan.is_some() == is_orphan,

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::space::SpaceStep;
 use crate::types::{
     BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
     NodeState, Payload, RequestId, RestoreStep, RewriteStep, RightsStep, SessionId, Timestamp, Unreferenced,
@@ -97,7 +98,7 @@ pub enum Op {
     Abandon(Vec<Unreferenced>),
     /// A step of the work for sums and the trash.
     #[doc(hidden)]
-    Space(crate::types::space::SpaceStep),
+    Space(SpaceStep),
     /// A step of the work for snapshots.
     #[doc(hidden)]
     Snapshots(crate::types::snapshots::SnapshotStep),
@@ -161,6 +162,8 @@ impl Op {
             Self::Rewrite(RewriteStep::Order(_) | RewriteStep::Adopt(_) | RewriteStep::Release(_)) => {
                 (Level::POLICIES, 0)
             }
+            Self::Space(SpaceStep::GiveUp(items)) => (Level::ACCOUNTS, size_of_val(items.as_slice())),
+            Self::Space(SpaceStep::Recount) => (Level::ACCOUNTS, 0),
             Self::Backup(_) | Self::Space(_) | Self::Sign { .. } | Self::Snapshots(_) => {
                 (Level::SAFEGUARDS, 0)
             }

@@ -10,6 +10,7 @@ mod apply;
 mod audit;
 mod backups;
 mod bounds;
+mod burdens;
 mod check;
 mod command;
 mod dentry;
@@ -51,6 +52,8 @@ pub use apply::apply;
 #[doc(hidden)]
 pub use backups::{Backups, Completed};
 pub use bounds::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_update};
+#[doc(hidden)]
+pub use burdens::{Burden, burdens, is_being_freed};
 pub use check::check;
 pub use command::{BackupStep, Command, Op, Reply};
 pub use grants::{GrantFinder, grant_on, needed_by};

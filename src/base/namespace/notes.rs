@@ -17,7 +17,7 @@ pub(super) const PREFIX: &[u8] = b"system.s3.";
 /// The first byte of each record.
 const VERSION: u8 = 1;
 
-fn key(id: InodeId, note: Note, piece: u8) -> Vec<u8> {
+pub(super) fn key(id: InodeId, note: Note, piece: u8) -> Vec<u8> {
     keys::xattr(id, &[PREFIX, &[note as u8, piece]].concat())
 }
 

@@ -111,6 +111,7 @@ impl Update {
                 (1, Grows, Write, Logged, reach, Plain(0))
             }
             Self::Unlink(unlink) => (1, Stays, Write, Logged, removes(unlink), Plain(0)),
+            Self::UnlinkBy(unlink, _) => (5, Stays, Write, Logged, removes(unlink), Plain(0)),
             Self::Rename(rename) => (1, Stays, Write, Logged, moves(rename), Plain(0)),
             Self::SetXattr(set) => {
                 (1, Grows, Write, Logged, changes(set.inode), Plain(set.name.len() + set.value.len()))
@@ -229,15 +230,17 @@ const fn of_space(update: &SpaceUpdate) -> Description<'_> {
         SpaceUpdate::Restore { inode, parent, name, .. } => {
             (Space::Grows, Need::Write, Reach { names: [Some((*parent, name)), None], ..changes(*inode) }, 0)
         }
+        SpaceUpdate::RestoreMarker { dir, .. } => (Space::Grows, Need::Write, changes(*dir), 0),
+        SpaceUpdate::PublishAccepted(publish) => (Space::Grows, Need::Write, writes(publish.inode), 0),
     };
-    Description {
-        level: Level(4),
-        space,
-        need,
-        delivery: Delivery::Sent,
-        reach,
-        payload: Payload::Plain(len),
-    }
+    let (level, payload) = if let SpaceUpdate::PublishAccepted(publish) = update {
+        (Level::ACCOUNTS, Payload::Extents(publish.extents.as_slice()))
+    } else if matches!(update, SpaceUpdate::RestoreMarker { .. }) {
+        (Level::ACCOUNTS, Payload::Plain(len))
+    } else {
+        (Level::SAFEGUARDS, Payload::Plain(len))
+    };
+    Description { level, space, need, delivery: Delivery::Sent, reach, payload }
 }
 
 const fn of_object(update: &ObjectUpdate) -> Description<'_> {

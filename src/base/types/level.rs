@@ -59,6 +59,10 @@ impl Level {
     /// that loses its last key keeps its settings.
     #[doc(hidden)]
     pub const OBJECTS_KEEP: Self = Self(5);
+    /// From this level on, the trash knows who has removed a name and why, and quotas count links and
+    /// extended attributes.
+    #[doc(hidden)]
+    pub const ACCOUNTS: Self = Self(5);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(5);
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use super::{FileKind, InodeId, Name, Timestamp};
+use super::{FileKind, InodeId, Name, Publish, SessionId, Timestamp};
 
 /// Something that uses space, and may have a quota.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ impl Limit {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Usage {
-    /// The bytes of files, without holes.
+    /// The bytes of files, without holes, and those of large extended attributes.
     pub used: u64,
     /// The lengths of files.
     pub size: u64,
@@ -133,6 +133,51 @@ impl Trashed {
     }
 }
 
+/// Why a name was removed, as far as a mount or a server can tell.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Cause {
+    /// Somebody wanted it gone.
+    #[default]
+    Removal,
+    /// A program has removed or replaced it during other work, like a lock file.
+    Work,
+    /// A program has made it to read and write it, and removed it again, like the journal of a database.
+    Scratch,
+}
+
+/// What a mount knows about the caller that removes a name.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Remover {
+    /// The id of the process; 0 if the mount cannot see it.
+    pub process: u32,
+    pub cause: Cause,
+}
+
+/// How an item came into the trash. Items of format level 4 lack this.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The session and the process that removed it. `None` for a request of S3.
+    pub program: Option<(SessionId, u32)>,
+    pub cause: Cause,
+    /// True if the item is the S3 key `dir/` of a directory that stayed.
+    pub is_marker: bool,
+}
+
+/// A page of the trash, with all that a restore needs to know.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removals {
+    pub items: Vec<(Trashed, Option<Origin>)>,
+    /// The removed directories of other users that lead to the items.
+    pub ways: Vec<Trashed>,
+    /// Who has removed the items that the caller may not see, and when.
+    pub hidden: Vec<(u32, Timestamp)>,
+    pub next: Option<ItemId>,
+}
+
 /// The trash of the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -172,7 +217,7 @@ impl Amount {
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Payer {
-    /// The nearest directory with a quota.
+    /// The nearest directory with a quota, or the file itself if it has names under several quotas.
     pub dir: Option<InodeId>,
     /// User and group, if any user or group of the cluster has a quota.
     pub owner: Option<(u32, u32)>,
@@ -194,6 +239,10 @@ pub enum SpaceUpdate {
     Restore { below: InodeId, item: ItemId, inode: InodeId, parent: InodeId, name: Name },
     /// Takes items out of the trash for good.
     Empty(Vec<ItemId>),
+    /// Makes `dir` the S3 key that an item was.
+    RestoreMarker { below: InodeId, item: ItemId, dir: InodeId },
+    /// Publishes bytes that `write` has accepted before the file came under a full quota.
+    PublishAccepted(Publish),
 }
 
 impl SpaceUpdate {
@@ -203,7 +252,7 @@ impl SpaceUpdate {
 
 /// A command of the leader. New variants go to the end.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SpaceStep {
     /// Adds the next inodes to the sums.
     Count,
@@ -215,6 +264,10 @@ pub enum SpaceStep {
     Bypass(bool),
     /// Gives the root a trash, unless one was ever set anywhere.
     FirstTrash { keep_ms: u64 },
+    /// Frees these items before their time.
+    GiveUp(Vec<ItemId>),
+    /// Visits the next files that may have names under other quotas than before.
+    Recount,
 }
 
 impl SpaceStep {
@@ -243,6 +296,12 @@ pub enum SpaceQuery {
     },
     /// For how long a directory keeps what is removed.
     Keep(InodeId),
+    /// Like `Trash`, with a fuller answer.
+    Removals {
+        below: InodeId,
+        path: Vec<u8>,
+        after: ItemId,
+    },
 }
 
 /// The answer to the [`SpaceQuery`] of the same name.
@@ -266,6 +325,7 @@ pub enum SpaceAnswer {
         keep_ms: u64,
         totals: TrashTotals,
     },
+    Removals(Removals),
 }
 
 /// For bytes and for inodes: how many the nearest limited directory uses, and how many all quotas of

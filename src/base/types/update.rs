@@ -91,6 +91,9 @@ pub enum Update {
     /// Add or revoke an access key of S3.
     #[doc(hidden)]
     AccessKey(super::objects::AccessKeyUpdate),
+    /// Like `Unlink`, and tells the trash which process removes the name.
+    #[doc(hidden)]
+    UnlinkBy(Unlink, super::space::Remover),
 }
 
 impl Update {

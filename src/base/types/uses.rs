@@ -54,7 +54,10 @@ impl SpaceUpdate {
     pub(super) fn uses(&self) -> Vec<(InodeId, Use<'static>)> {
         match self {
             Self::Borrow { payer, .. } => Vec::from_iter(payer.dir.map(|dir| (dir, Use::Walk(&[])))),
-            Self::Restore { below, parent, .. } => vec![(*below, Use::Checked), (*parent, Use::Checked)],
+            Self::Restore { below, parent: dir, .. } | Self::RestoreMarker { below, dir, .. } => {
+                vec![(*below, Use::Checked), (*dir, Use::Checked)]
+            }
+            Self::PublishAccepted(publish) => vec![(publish.inode, Use::Write)],
             // These name no inode, or need an admin's key.
             Self::SetLimit { .. } | Self::Repay(_) | Self::SetTrash { .. } | Self::Empty(_) => Vec::new(),
         }
@@ -67,9 +70,10 @@ impl SpaceQuery {
     pub fn uses(&self) -> Option<Vec<(InodeId, Use<'static>)>> {
         match *self {
             Self::Payer(inode) | Self::Room(inode) => Some(vec![(inode, Use::Walk(&[]))]),
-            Self::Quota(Account::Dir(dir)) | Self::Trash { below: dir, .. } | Self::Keep(dir) => {
-                Some(vec![(dir, Use::Checked)])
-            }
+            Self::Quota(Account::Dir(dir))
+            | Self::Trash { below: dir, .. }
+            | Self::Removals { below: dir, .. }
+            | Self::Keep(dir) => Some(vec![(dir, Use::Checked)]),
             Self::Quota(Account::User(_) | Account::Group(_)) | Self::Quotas { .. } => None,
         }
     }

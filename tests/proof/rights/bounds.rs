@@ -126,6 +126,7 @@ fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec
         Update::Link(Link { inode, parent: dir, name: name("b") }),
         Update::Link(Link { inode: own, parent: inode, name: name("b") }),
         Update::Unlink(Unlink { parent: inode, name: a(), dir: false }),
+        Update::UnlinkBy(Unlink { parent: inode, name: a(), dir: false }, Default::default()),
         Update::UnlinkMany([dir, inode].map(|parent| Unlink { parent, name: a(), dir: false }).into()),
         Update::Accessed([own, inode].map(read).into()),
         Update::Rename(rename(inode, dir)),

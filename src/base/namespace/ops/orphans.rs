@@ -4,7 +4,7 @@ use super::super::extents::{self, Edit};
 use super::super::store::keys;
 use super::super::store::records::{Orphan, read};
 use super::super::txn::Step;
-use super::super::{Op, Txn, ViewError};
+use super::super::{Op, Txn, ViewError, space};
 use crate::types::{ExtentSource, InodeId, UpdateReply};
 
 /// Frees as much as one command may: the extents first, then the inode and its other records. A partly freed
@@ -41,6 +41,9 @@ pub(super) fn forget(txn: &mut Txn<'_>, inodes: &[InodeId]) -> Step<UpdateReply>
 fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), ViewError> {
     let key = keys::orphan(id);
     let Some(orphan) = read::<Orphan>(&txn.records, &key)? else { return Ok(()) };
+    if space::is_in_trash(&txn.records, id)? {
+        return space::closed_in_trash(txn, id);
+    }
     super::lock::inode_freed(txn, id)?;
     // If the removal uses up the whole budget, it is unknown whether extents are left. The orphan then stays,
     // and the next command frees the rest, if there is any.

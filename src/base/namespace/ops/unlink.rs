@@ -13,6 +13,14 @@ pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) ->
     Ok(UpdateReply::Removed(Some(remove(txn, caller, unlink)?)))
 }
 
+/// Checks the level itself, because an owner logs the update without asking the leader.
+pub(crate) fn unlink_by(txn: &mut Txn<'_>, caller: &Caller<'_>, name: &Unlink) -> Step<UpdateReply> {
+    if !super::level::is_reached(txn, Level::ACCOUNTS)? {
+        return Err(FsError::Unsupported.into());
+    }
+    unlink(txn, caller, name)
+}
+
 /// Removes names in order, and stops at the first name that cannot be removed. The client learns the reason
 /// by sending that name alone.
 pub(crate) fn many(txn: &mut Txn<'_>, caller: &Caller<'_>, unlinks: &[Unlink]) -> Step<UpdateReply> {

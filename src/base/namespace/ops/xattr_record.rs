@@ -4,9 +4,7 @@
 
 use bytes::Bytes;
 
-/// Maximum number of attributes of one inode, not counting its access list. Even with names of 255 bytes, the
-/// list of names fits into the 64 KiB that `listxattr(2)` can return.
-pub(crate) const XATTR_COUNT_MAX: u16 = 255;
+pub(crate) use super::super::store::records::XATTR_COUNT_MAX;
 
 /// The first byte of each stored value.
 const VERSION: u8 = 1;

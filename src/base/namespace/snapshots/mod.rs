@@ -30,3 +30,4 @@ pub(super) use records::{TAGS, has_any, is_scheduled};
 pub(super) use save::saving;
 pub(super) use updates::{step, update};
 pub(super) use verify::{old_blocks, validate, verify};
+pub(super) use walk::may_keep;

@@ -29,6 +29,12 @@ pub(super) fn lists(txn: &mut Txn<'_>, before: &Before, id: InodeId) -> Result<V
     }
 }
 
+/// True if a snapshot may keep the blocks of a file when the file is freed.
+pub(crate) fn may_keep(txn: &mut Txn<'_>, id: InodeId) -> Result<bool, ViewError> {
+    Ok(State::of(&txn.records)?.count > 0
+        && lists(txn, &Before::default(), id)?.iter().any(|(_, head)| id < head.next_inode))
+}
+
 fn climb(txn: &mut Txn<'_>, before: &Before, id: InodeId) -> Result<Option<Ties>, ViewError> {
     let (mut ties, mut seen, mut next) = (Ties::default(), Vec::new(), vec![id]);
     while let Some(at) = next.pop() {

@@ -2,19 +2,21 @@
 //!
 //! The functions read through a run of commands that writes nothing, because a run caches the directories.
 
+use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 
 use super::super::store::records::{Inode, read};
 use super::super::txn::{Step, Stop};
 use super::super::{Txn, View, ViewError, access, names};
 use super::records::{
-    self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, SUMS, State, Sums, account_key, item_key, key,
+    self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, State, account_key, item_key, key,
 };
-use super::{sums, trash};
+use super::{charges, guests, trash};
 use crate::types::space::{
-    Account, ItemId, Limit, Payer, Quota, Room, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed,
+    Account, ItemId, Limit, Payer, Quota, Removals, Room, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals,
+    Trashed,
 };
-use crate::types::{Access, Cred, FsError, FsResult, InodeId, ROOT_INODE};
+use crate::types::{Access, Cred, FileKind, FsError, FsResult, InodeId, ROOT_INODE};
 
 /// A page ends when its paths have this many bytes.
 const PATHS_LEN_MAX: usize = 256 << 10;
@@ -24,6 +26,8 @@ const PATHS_LEN_MAX: usize = 256 << 10;
 pub struct Outlook {
     /// True while the sums lack inodes.
     pub is_counting: bool,
+    /// True while directories wait for a recount.
+    pub is_recounting: bool,
     /// True if a directory has a rule of the trash, or once had one.
     pub had_trash: bool,
     /// The trash.
@@ -41,6 +45,7 @@ pub fn outlook(view: &dyn View) -> Result<Outlook, ViewError> {
     let first = if state.trash.inodes > 0 { records::page(view, EXPIRY, None, 1)?.pop() } else { None };
     Ok(Outlook {
         is_counting: state.has_sums() && !state.is_counted(),
+        is_recounting: state.has_sums() && guests::is_recounting(view)?,
         had_trash: state.had_rule,
         trash: state.trash,
         due_in_ms: first.map(|(_, Expiry { due_ms, .. })| due_ms.saturating_sub(state.ran_ms)),
@@ -66,15 +71,23 @@ fn decide(txn: &mut Txn<'_>, cred: &Cred, query: SpaceQuery) -> Step<SpaceAnswer
         SpaceQuery::Payer(id) => {
             let inode = txn.inode(id)?;
             let owner = (state.owner_limit_count > 0).then_some((inode.uid, inode.gid));
-            SpaceAnswer::Payer(Some((
-                Payer { dir: limited(txn, id, &inode)?.first().copied(), owner },
-                inode.mode,
-            )))
+            let is_guest = names::has_several(&inode) && !guests::hosts(&txn.records, id)?.is_empty();
+            let dir = if is_guest { Some(id) } else { limited(txn, id, &inode)?.first().copied() };
+            SpaceAnswer::Payer(Some((Payer { dir, owner }, inode.mode)))
         }
         SpaceQuery::Room(id) => SpaceAnswer::Room(room(txn, id)?),
         SpaceQuery::Quota(account) => SpaceAnswer::Quota(quota(txn, cred, account)?),
         SpaceQuery::Quotas { after } => quotas(txn, cred, after)?,
-        SpaceQuery::Trash { below, path, after } => items(txn, cred, below, &path, after)?,
+        SpaceQuery::Trash { below, path, after } => {
+            let Removals { items, next, .. } = removals(txn, cred, below, &path, after)?;
+            // Whoever asks so cannot restore a marker.
+            let names =
+                items.into_iter().filter(|(_, origin)| !origin.is_some_and(|origin| origin.is_marker));
+            SpaceAnswer::Trash { items: names.map(|(item, _)| item).collect(), next }
+        }
+        SpaceQuery::Removals { below, path, after } => {
+            SpaceAnswer::Removals(removals(txn, cred, below, &path, after)?)
+        }
         SpaceQuery::Keep(dir) => {
             SpaceAnswer::Keep { keep_ms: trash::rule(txn, None, dir)?.1, totals: state.trash }
         }
@@ -86,16 +99,16 @@ fn limited(txn: &mut Txn<'_>, id: InodeId, inode: &Inode) -> Result<Vec<InodeId>
     let from = match inode.nlink {
         _ if inode.is_dir() => Some(id),
         0 => read::<Loose>(&txn.records, &key(LOOSE, id.0))?.map_or(Some(inode.parent), |loose| loose.dir),
-        _ => sums::place(id, inode),
+        _ => charges::place(id, inode),
     };
-    sums::limited(txn, from)
+    charges::limited(txn, from)
 }
 
 fn room(txn: &mut Txn<'_>, id: InodeId) -> Step<Room> {
     let (inode, mut room) = (txn.inode(id)?, Room::default());
     for account in limited(txn, id, &inode)?.into_iter().map(Account::Dir) {
         let limit: Limit = records::of(&txn.records, LIMIT, account)?;
-        let usage = records::of::<Sums>(&txn.records, SUMS, account)?.usage();
+        let usage = records::total(&txn.records, account)?.usage();
         for (room, max, used) in
             [(&mut room.bytes, limit.bytes, usage.used), (&mut room.inodes, limit.inodes, usage.inodes())]
         {
@@ -112,7 +125,7 @@ fn quota(txn: &mut Txn<'_>, cred: &Cred, account: Account) -> Step<Quota> {
     let path = match account {
         Account::Dir(dir) => {
             access::require(&txn.dir(dir)?, cred, Access::READ)?;
-            let mut way = sums::way_up(txn, None, Some(dir))?;
+            let mut way = charges::way_up(txn, None, Some(dir))?;
             way.retain(|dir| *dir != ROOT_INODE);
             for dir in &way {
                 access::require(&txn.named(*dir)?, cred, Access::EXEC)?;
@@ -126,7 +139,7 @@ fn quota(txn: &mut Txn<'_>, cred: &Cred, account: Account) -> Step<Quota> {
     };
     let records = &txn.records;
     let is_counted = State::of(records)?.is_counted() && names::are_known(records)?;
-    let usage = is_counted.then_some(records::of::<Sums>(records, SUMS, account)?.usage());
+    let usage = is_counted.then_some(records::total(records, account)?.usage());
     Ok(Quota { account, path, limit: records::of(records, LIMIT, account)?, usage })
 }
 
@@ -153,47 +166,73 @@ fn quotas(txn: &mut Txn<'_>, cred: &Cred, after: Option<Account>) -> Step<SpaceA
 }
 
 /// A directory that is off the wanted path costs one look, however many items it has.
-fn items(
+fn removals(
     txn: &mut Txn<'_>,
     cred: &Cred,
     below: InodeId,
     wanted: &[u8],
     mut after: ItemId,
-) -> Step<SpaceAnswer> {
+) -> Step<Removals> {
     access::require(&txn.dir(below)?, cred, Access::EXEC)?;
-    let (mut items, mut len, mut known) = (Vec::new(), 0, BTreeMap::new());
+    let (mut page, mut len) = (Removals::default(), 0);
+    let (mut known, mut passed) = (BTreeMap::new(), BTreeSet::new());
     for _ in 0..SpaceUpdate::LIST_MAX {
         let Some((_, item)) = records::page::<Item>(&txn.records, ITEM, Some(&item_key(after)), 1)?.pop()
         else {
-            return Ok(SpaceAnswer::Trash { items, next: None });
+            return Ok(page);
         };
         after = item.id;
-        let way = trash::way_to(txn, cred, &item, below)?;
-        let dir = way.dirs.map(|dirs| path_of(txn, &mut known, &dirs)).transpose()?;
-        let Some(mut path) = dir.filter(|dir| are_in_line(dir, wanted)) else {
+        let trash::Way { dirs, is_broken } = trash::way_to(txn, cred, &item, below)?;
+        let dir = dirs.as_ref().map(|dirs| path_of(txn, &mut known, dirs)).transpose()?;
+        let (Some(dirs), Some(mut path)) = (dirs, dir.filter(|dir| are_in_line(dir, wanted))) else {
             // Where a broken way leads depends on the item.
-            if !way.is_broken {
+            if !is_broken {
                 after.number = u64::MAX;
             }
             continue;
         };
-        if way.is_broken {
+        if is_broken {
             path.extend(format!("#{}/", item.id.dir).bytes());
         }
-        path.extend(item.name.as_bytes());
-        if are_in_line(&path, wanted)
-            && let found = txn.named(item.inode)?
-            && trash::is_for(&item, &found, cred)
-        {
-            len += path.len();
-            let Item { id, inode, by, removed, expires, .. } = item;
-            items.push(Trashed { inode, path, kind: found.kind, used: found.used, by, removed, expires, id });
+        if item.is_marker() {
+            path.pop();
+        } else {
+            path.extend(item.name.as_bytes());
+        }
+        if !are_in_line(&path, wanted) {
+            continue;
+        }
+        let found = txn.named(item.inode)?;
+        if !trash::is_for(&item, &found, cred) {
+            // A directory that only leads to the path, or that the caller may pass, hides nothing.
+            let is_way = found.is_dir() && access::may(&found, cred, Access::EXEC);
+            page.hidden.extend((!is_way && path.len() >= wanted.len()).then_some((item.by, item.removed)));
+            continue;
+        }
+        len += path.len();
+        page.items.push((trashed(&item, &found, path), item.origin));
+        for (index, dir) in dirs.iter().enumerate().take_while(|(_, dir)| passed.insert(**dir)) {
+            if let Some(way) = trash::item_of(&txn.records, *dir)?
+                && let found = txn.named(*dir)?
+                && !trash::is_for(&way, &found, cred)
+            {
+                let mut path = path_of(txn, &mut known, &dirs[index..])?;
+                path.pop();
+                len += path.len();
+                page.ways.push(trashed(&way, &found, path));
+            }
         }
         if len > PATHS_LEN_MAX {
             break;
         }
     }
-    Ok(SpaceAnswer::Trash { items, next: Some(after) })
+    Ok(Removals { next: Some(after), ..page })
+}
+
+fn trashed(item: &Item, found: &Inode, path: Vec<u8>) -> Trashed {
+    let Item { id, inode, by, removed, expires, .. } = *item;
+    let kind = if item.is_marker() { FileKind::Dir } else { found.kind };
+    Trashed { inode, path, kind, used: found.used, by, removed, expires, id }
 }
 
 /// True if one path begins with the other.

@@ -4,11 +4,20 @@
 //! written: it moves the sums, takes the change back if it exceeds a quota, and keeps the names that were
 //! removed. Holds: a cluster without quotas and trash pays one cached read for each change.
 //!
-//! Reading order: `records`, `sums`, `quotas`, `trash`, `answers`, `verify`.
+//! Reading order: `records`, `attributes`, `charges`, `guests`, `sums`, `quotas`, `markers`, `trash`,
+//! `answers`, `verify`.
 
 mod answers;
+mod attributes;
+mod charges;
+mod guests;
+mod markers;
+#[cfg(test)]
+mod model;
 mod quotas;
 mod records;
+#[cfg(test)]
+mod stories;
 mod sums;
 #[cfg(test)]
 mod tests;
@@ -18,6 +27,7 @@ mod verify;
 pub use answers::{Outlook, answer, outlook};
 pub(super) use quotas::session_ended;
 pub(super) use records::{TAGS, is_governed, is_in_trash, survives_restore};
+pub(super) use trash::{Candidate, candidates, closed_in_trash};
 pub(super) use verify::verify;
 
 use self::records::State;
@@ -34,7 +44,7 @@ pub(super) enum Author<'a> {
     /// A caller that waits for the answer, so that a quota may refuse the update.
     Waiting(&'a Caller<'a>, &'a Update),
     /// A caller whose call has returned: the update comes from an owner's log.
-    Returned(&'a Caller<'a>),
+    Returned(&'a Caller<'a>, &'a Update),
 }
 
 /// Calls `run`, which makes one change, and does the accounting for it.
@@ -53,20 +63,25 @@ pub(super) fn accounted(
         return reply;
     }
     if state.has_sums() {
-        let moves = sums::Moves::of(txn, &before, state.counted_below)?;
+        let (moves, followed) = txn.noting_writes(|txn| sums::Moves::of(txn, &before, &state));
+        let moves = moves?;
         if let Author::Waiting(caller, update) = author
             && state.has_limits()
             && let Some(refusal) = quotas::refusal(&txn.records, &moves, caller, update)?
         {
+            txn.take_back(followed, superblock.clone())?;
             txn.take_back(before, superblock)?;
             return Ok(refusal?);
         }
+        for account in &moves.entered {
+            quotas::allow_overdraft(txn, *account)?;
+        }
         moves.store(&txn.records)?;
     }
-    if let Author::Waiting(caller, _) | Author::Returned(caller) = author
+    if let Author::Waiting(caller, update) | Author::Returned(caller, update) = author
         && state.has_trash()
     {
-        trash::follow(txn, &before, caller)?;
+        trash::follow(txn, &before, caller, update)?;
     }
     for (id, old) in &before.inodes {
         if old.as_ref().is_some_and(|old| old.is_dir()) && txn.any_inode(*id)?.is_none() {
@@ -96,18 +111,25 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SpaceUpdat
             bounded(items.len())?;
             items.iter().try_for_each(|item| trash::take(txn, *item, caller.at))?;
         }
+        SpaceUpdate::RestoreMarker { below, item, dir } => {
+            trash::restore_marker(txn, caller, *below, *item, *dir)?
+        }
+        // `apply` runs it as the publish that it is.
+        SpaceUpdate::PublishAccepted(_) => return Err(FsError::Invalid.into()),
     }
     Ok(UpdateReply::Done)
 }
 
-pub(super) fn step(txn: &mut Txn<'_>, at: Timestamp, step: SpaceStep) -> Step<UpdateReply> {
-    match step {
+pub(super) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &SpaceStep) -> Step<UpdateReply> {
+    match *step {
         SpaceStep::Count => sums::count_more(txn)?,
         SpaceStep::Expire { ran_ms } => trash::expire(txn, at, ran_ms)?,
         SpaceStep::GiveWay(rest) => trash::give_way(txn, at, rest)?,
         SpaceStep::Bypass(is_on) => State::change(&txn.records, |state| state.trash.is_bypassed = is_on)?,
         SpaceStep::FirstTrash { .. } if State::of(&txn.records)?.had_rule => {}
         SpaceStep::FirstTrash { keep_ms } => trash::set(txn, crate::types::ROOT_INODE, Some(keep_ms))?,
+        SpaceStep::GiveUp(ref items) => items.iter().try_for_each(|item| trash::give_up(txn, *item, at))?,
+        SpaceStep::Recount => guests::recount_more(txn)?,
     }
     Ok(UpdateReply::Done)
 }

@@ -1,15 +1,19 @@
 //! Limits, and the loans that let a mount return from a call before the cluster has seen the change.
 //!
 //! Holds: no loan and no ordinary update takes usage and loans together beyond a limit. So whatever was paid
-//! from a loan fits, unless the limit was lowered or the file has moved since.
+//! from a loan fits, unless the limit was lowered or the file has moved since. An overdraft covers these
+//! cases.
 //! Not here: spending a loan (`client/reservations`).
 
 use super::super::command::Caller;
 use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
 use super::super::{Txn, View, ViewError};
-use super::records::{self, LENT, LIMIT, LOAN, Lent, Loan, SUMS, State, Sums, account_key, key, loan_key};
+use super::records::{
+    self, LENT, LIMIT, LOAN, Lent, Loan, Overdraft, State, account_key, key, loan_key, overdraft_key,
+};
 use super::sums::{self, Moves};
+use super::{charges, guests};
 use crate::types::space::{Account, Amount, Limit, Payer, SpaceUpdate};
 use crate::types::{FsError, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
 
@@ -23,13 +27,18 @@ const LOAN_MIN: Amount = Amount { bytes: 256 << 10, inodes: 8 };
 const ACCOUNTS_MAX: usize = 256;
 /// For how long an update that waits for lent room stops new loans. Its client asks again much sooner.
 const WANTED_MS: u64 = 1_000;
+/// The size of an overdraft: some seconds of the fastest writer. Its bounds keep a client with a bound key
+/// from calling all its bytes accepted.
+const OVERDRAFT_BYTES: u64 = 16 << 30;
+/// For how long an overdraft lasts. The data servers may be away while a mount has accepted bytes.
+const OVERDRAFT_MS: u64 = 3_600_000;
 
 pub(super) fn set(txn: &mut Txn<'_>, account: Account, limit: Limit, force: bool) -> Step<()> {
     if let Account::Dir(dir) = account {
         txn.dir(dir)?;
     }
     let old: Limit = records::of(&txn.records, LIMIT, account)?;
-    let usage = records::of::<Sums>(&txn.records, SUMS, account)?.usage();
+    let usage = records::total(&txn.records, account)?.usage();
     let is_low = |new: Option<u64>, old, used| new != old && new.is_some_and(|max| max < used);
     if !force
         && (is_low(limit.bytes, old.bytes, usage.used) || is_low(limit.inodes, old.inodes, usage.inodes()))
@@ -45,7 +54,36 @@ pub(super) fn set(txn: &mut Txn<'_>, account: Account, limit: Limit, force: bool
         let superblock = txn.founded()?;
         superblock.epoch = superblock.epoch.next();
     }
+    if limit != old && records::has_accounts(&txn.records)? {
+        allow_overdraft(txn, account)?;
+        if let (Account::Dir(dir), true) = (account, [old, limit].contains(&Limit::default())) {
+            guests::recount(txn, dir)?;
+        }
+    }
     Ok(())
+}
+
+pub(super) fn allow_overdraft(txn: &mut Txn<'_>, account: Account) -> Result<(), ViewError> {
+    if !records::has_limit(&txn.records, account)? {
+        return Ok(());
+    }
+    let until = txn.founded()?.newest.plus_millis(OVERDRAFT_MS);
+    txn.records.put(&overdraft_key(account), &Overdraft { until, bytes: OVERDRAFT_BYTES })
+}
+
+/// What is left of an account's overdraft after `update`, if it covers the update.
+fn overdraft_after(
+    view: &dyn View,
+    caller: &Caller<'_>,
+    update: &Update,
+    account: Account,
+    bytes: u64,
+) -> Result<Option<Overdraft>, ViewError> {
+    if !matches!(update, Update::Space(SpaceUpdate::PublishAccepted(_))) {
+        return Ok(None);
+    }
+    let open = read::<Overdraft>(view, &overdraft_key(account))?.filter(|open| caller.at < open.until);
+    Ok(open.and_then(|open| Some(Overdraft { bytes: open.bytes.checked_sub(bytes)?, ..open })))
 }
 
 /// The answer to an update with these moves, if the quotas refuse it.
@@ -55,14 +93,16 @@ pub(super) fn refusal(
     caller: &Caller<'_>,
     update: &Update,
 ) -> Result<Option<UpdateResult>, ViewError> {
-    let mut crowded = Vec::new();
-    for (&account, &moved) in &moves.sums {
-        let mut growth = moved;
-        growth += -moves.excused.get(&account).copied().unwrap_or_default();
+    let (mut crowded, mut overdrafts) = (Vec::new(), Vec::new());
+    for (account, growth) in moves.growth() {
         if growth.used <= 0 && growth.inodes() <= 0 {
             continue;
         }
         let Some(limit) = read::<Limit>(records, &account_key(LIMIT, account))? else { continue };
+        if let Some(rest) = overdraft_after(records, caller, update, account, growth.usage().used)? {
+            overdrafts.push((overdraft_key(account), rest));
+            continue;
+        }
         let total = moves.total(records, account)?.usage();
         let exceeds = |lent: Amount| {
             let is_over =
@@ -79,11 +119,14 @@ pub(super) fn refusal(
             crowded.push(account);
         }
     }
+    if crowded.is_empty() {
+        return overdrafts.iter().try_for_each(|(key, rest)| records.put(key, rest)).map(|()| None);
+    }
     let until = caller.at.plus_millis(WANTED_MS);
     for account in &crowded {
         records::change(records, &account_key(LENT, *account), |lent: &mut Lent| lent.wanted_until = until)?;
     }
-    Ok((!crowded.is_empty()).then_some(Ok(UpdateReply::RoomIsLent)))
+    Ok(Some(Ok(UpdateReply::RoomIsLent)))
 }
 
 /// True for a publish of writes that have returned under a loan. Such a publish brings their time.
@@ -93,7 +136,10 @@ fn is_paid(
     update: &Update,
     account: Account,
 ) -> Result<bool, ViewError> {
-    Ok(matches!(update, Update::Publish(publish) if publish.mtime.is_some())
+    let (Update::Publish(publish) | Update::Space(SpaceUpdate::PublishAccepted(publish))) = update else {
+        return Ok(false);
+    };
+    Ok(publish.mtime.is_some()
         && loans(view, caller.session)?.iter().any(|(_, loan)| loan.accounts.contains(&account)))
 }
 
@@ -109,8 +155,12 @@ pub(super) fn lend(
     payer: Payer,
     need: Amount,
 ) -> Step<Option<Amount>> {
-    let mut accounts = Vec::from_iter(sums::limited(txn, payer.dir)?.into_iter().map(Account::Dir));
+    let mut accounts = Vec::from_iter(charges::limited(txn, payer.dir)?.into_iter().map(Account::Dir));
     let records = &txn.records;
+    for host in payer.dir.map(|file| guests::hosts(records, file)).transpose()?.into_iter().flatten() {
+        let host = Account::Dir(host);
+        accounts.extend((records::has_limit(records, host)? && !accounts.contains(&host)).then_some(host));
+    }
     for account in payer.owner.into_iter().flat_map(|(uid, gid)| [Account::User(uid), Account::Group(gid)]) {
         accounts.extend(records::has_limit(records, account)?.then_some(account));
     }
@@ -124,7 +174,7 @@ pub(super) fn lend(
         if caller.at < lent.wanted_until {
             return Err(FsError::Quota.into());
         }
-        let usage = records::of::<Sums>(records, SUMS, account)?.usage();
+        let usage = records::total(records, account)?.usage();
         let share = |max: Option<u64>, used, lent, min| {
             let share =
                 max.map_or(u64::MAX, |max| max.saturating_sub(used).saturating_sub(lent) / LOAN_PARTS);

@@ -10,20 +10,27 @@
 //! 36 00 inode:8            rule of the trash on a directory
 //! 36 01 dir:8 number:8     item in the trash
 //! 36 02 inode:8            inode that has items
+//! 36 03 inode:8            bytes of its extended attributes that count
+//! 36 04 inode:8 dir:8      share of a file in a quota in which it is a guest
+//! 36 05 dir:8              all shares in a quota together
+//! 36 06 dir:8              directory that waits for a recount
+//! 36 07 kind:1 id:8        overdraft of an account
 //! 37 time:8 number:8       the items, by the running time at which they are due
 //! ```
 
 use std::ops::{AddAssign, ControlFlow, Neg, RangeInclusive};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::super::store::keys::Range;
+use super::super::store::level_record;
 use super::super::store::records::{Record, read};
 use super::super::store::view::{corrupt, scan};
 use super::super::txn::Overlay;
 use super::super::{View, ViewError};
-use crate::types::space::{Account, Amount, ItemId, Limit, TrashTotals, Usage};
-use crate::types::{InodeId, Name, SessionId, Timestamp};
+use crate::types::space::{Account, Amount, ItemId, Limit, Origin, TrashTotals, Usage};
+use crate::types::{Cookie, InodeId, Level, Name, SessionId, Timestamp};
 
 pub(crate) const TAGS: RangeInclusive<u8> = 0x30..=0x37;
 const STATE: &[u8] = &[0x30];
@@ -35,6 +42,11 @@ pub(super) const LOOSE: &[u8] = &[0x35];
 pub(super) const RULE: &[u8] = &[0x36, 0];
 pub(super) const ITEM: &[u8] = &[0x36, 1];
 pub(super) const KEPT: &[u8] = &[0x36, 2];
+pub(super) const ATTRIBUTES: &[u8] = &[0x36, 3];
+pub(super) const SHARE: &[u8] = &[0x36, 4];
+pub(super) const GUESTS: &[u8] = &[0x36, 5];
+pub(super) const RECOUNT: &[u8] = &[0x36, 6];
+const OVERDRAFT: &[u8] = &[0x36, 7];
 pub(super) const EXPIRY: &[u8] = &[0x37];
 
 pub(super) fn key(table: &[u8], number: u64) -> Vec<u8> {
@@ -51,6 +63,10 @@ pub(super) fn account_key(table: &[u8], account: Account) -> [u8; 10] {
     key[0] = table[0];
     key[2..].copy_from_slice(&id.to_be_bytes());
     key
+}
+
+pub(super) fn overdraft_key(account: Account) -> Vec<u8> {
+    [OVERDRAFT, &account_key(LIMIT, account)[1..]].concat()
 }
 
 pub(super) fn loan_key(session: SessionId, number: u64) -> Vec<u8> {
@@ -106,6 +122,15 @@ pub(super) fn of<T: Record + Default>(
     account: Account,
 ) -> Result<T, ViewError> {
     Ok(read(view, &account_key(table, account))?.unwrap_or_default())
+}
+
+/// All that counts against the limit of an account.
+pub(super) fn total(view: &dyn View, account: Account) -> Result<Sums, ViewError> {
+    let mut total: Sums = of(view, SUMS, account)?;
+    if let Account::Dir(dir) = account {
+        total += read(view, &key(GUESTS, dir.0))?.unwrap_or_default();
+    }
+    Ok(total)
 }
 
 /// Changes a record whose default value is not stored.
@@ -216,8 +241,24 @@ pub(super) struct Loan {
     pub(super) accounts: Vec<Account>,
 }
 
-/// A file without a name counts with what it has grown since it lost the name. So a removal makes room at
-/// once, and yet nobody can write beyond a quota into a removed file.
+/// Files have come under a quota, or its limit has changed. Bytes that mounts have accepted for these files
+/// may exceed the limit, by `bytes` in all.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Overdraft {
+    pub(super) until: Timestamp,
+    pub(super) bytes: u64,
+}
+
+/// The bytes with which the extended attributes of an inode count.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Attributes(pub(super) u64);
+
+/// The last name of a directory that a recount has visited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Recount(pub(super) Cookie);
+
+/// A file without a name counts with what it has grown since it lost the name, while it is open. So a removal
+/// makes room at once, and yet nobody can write beyond a quota into a removed file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Loose {
     /// The nearest directory with a quota. The directories below it may be removed before the file is freed.
@@ -244,6 +285,45 @@ pub(super) struct Item {
     pub(super) expires: Timestamp,
     /// The running time before which it stays, whatever the wall clock says.
     pub(super) due_ms: u64,
+    /// Only version 2 of the record has it.
+    #[serde(skip)]
+    pub(super) origin: Option<Origin>,
+}
+
+impl Item {
+    pub(super) fn is_marker(&self) -> bool {
+        self.origin.is_some_and(|origin| origin.is_marker)
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct BareItem(Item);
+
+#[derive(Serialize, Deserialize)]
+struct ItemWithOrigin(Item, Origin);
+
+impl Record for ItemWithOrigin {
+    const VERSION: u8 = 2;
+    const NAME: &'static str = BareItem::NAME;
+}
+
+impl Record for Item {
+    const NAME: &'static str = BareItem::NAME;
+
+    fn encode(&self) -> Bytes {
+        match self.origin {
+            None => BareItem(self.clone()).encode(),
+            Some(origin) => ItemWithOrigin(self.clone(), origin).encode(),
+        }
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, ViewError> {
+        if bytes.first() == Some(&ItemWithOrigin::VERSION) {
+            let ItemWithOrigin(item, origin) = ItemWithOrigin::decode(bytes)?;
+            return Ok(Self { origin: Some(origin), ..item });
+        }
+        Ok(BareItem::decode(bytes)?.0)
+    }
 }
 
 /// An inode that has items. Without a name, it has this record in place of that of an orphan.
@@ -277,9 +357,17 @@ records! {
     Loan = "loan";
     Loose = "file without a name";
     Rule = "rule of the trash";
-    Item = "item in the trash";
+    Overdraft = "overdraft";
+    Attributes = "counted attributes";
+    Recount = "recount";
+    BareItem = "item in the trash";
     Kept = "inode with items";
     Expiry = "expiry";
+}
+
+/// True from the format level on that has guests, counted attributes, overdrafts and origins.
+pub(super) fn has_accounts(view: &dyn View) -> Result<bool, ViewError> {
+    Ok(level_record::level(view)?.0 >= Level::ACCOUNTS)
 }
 
 pub(super) fn has_limit(view: &dyn View, account: Account) -> Result<bool, ViewError> {
@@ -289,6 +377,9 @@ pub(super) fn has_limit(view: &dyn View, account: Account) -> Result<bool, ViewE
 pub(super) fn put_limit(records: &Overlay<'_>, account: Account, limit: Limit) -> Result<(), ViewError> {
     let more = i64::from(limit != Limit::default()) - i64::from(has_limit(records, account)?);
     change(records, &account_key(LIMIT, account), |old| *old = limit)?;
+    if more < 0 {
+        records.delete(&overdraft_key(account))?;
+    }
     State::change(records, |state| {
         let is_dir = matches!(account, Account::Dir(_));
         let count = if is_dir { &mut state.dir_limit_count } else { &mut state.owner_limit_count };
@@ -324,7 +415,7 @@ pub(crate) fn is_in_trash(view: &dyn View, inode: InodeId) -> Result<bool, ViewE
     Ok(view.get(&key(KEPT, inode.0))?.is_some())
 }
 
-/// Validates a record of a dump. False for loans, which end with their sessions.
+/// Validates a record of a dump. False for loans and overdrafts, which end with their sessions.
 pub(crate) fn survives_restore(key: &[u8], value: &[u8]) -> Result<bool, ViewError> {
     let is = |table: &[u8], len: usize| key.starts_with(table) && key.len() == len;
     match () {
@@ -336,6 +427,10 @@ pub(crate) fn survives_restore(key: &[u8], value: &[u8]) -> Result<bool, ViewErr
         () if is(RULE, 10) => Rule::decode(value).map(|_| true),
         () if is(ITEM, 18) => Item::decode(value).map(|_| true),
         () if is(KEPT, 10) => Kept::decode(value).map(|_| true),
+        () if is(ATTRIBUTES, 10) => Attributes::decode(value).map(|_| true),
+        () if is(SHARE, 18) || is(GUESTS, 10) => Sums::decode(value).map(|_| true),
+        () if is(RECOUNT, 10) => Recount::decode(value).map(|_| true),
+        () if is(OVERDRAFT, 11) => Ok(false),
         () if is(EXPIRY, 17) => Expiry::decode(value).map(|_| true),
         () => Err(wrong(key)),
     }
@@ -344,7 +439,7 @@ pub(crate) fn survives_restore(key: &[u8], value: &[u8]) -> Result<bool, ViewErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::golden::space::{AMOUNT, LIMIT as MAX, TOTALS};
+    use crate::golden::space::{AMOUNT, LIMIT as MAX, ORIGIN, TOTALS};
 
     #[test]
     fn golden_records_of_quotas_and_the_trash() {
@@ -364,8 +459,8 @@ mod tests {
             ran_ms: 6,
         };
         let (id, inode) = (ItemId { dir, number: 8 }, InodeId(3));
-        let item =
-            Item { id, inode, name, top: InodeId(2), by: 3, removed: at, expires: Timestamp(6), due_ms: 7 };
+        let (top, expires) = (InodeId(2), Timestamp(6));
+        let item = Item { id, inode, name, top, by: 3, removed: at, expires, due_ms: 7, origin: None };
         let samples = vec![
             of(STATE, &state),
             of(&account_key(SUMS, Account::Dir(dir)), &Sums { used: 1, size: 2, files: 3, dirs: 4 }),
@@ -379,5 +474,13 @@ mod tests {
             of(&expiry_key(&item), &Expiry { due_ms: 7, item: id }),
         ];
         crate::golden::check("space_records", samples);
+        let samples = vec![
+            of(&item_key(id), &Item { origin: Some(ORIGIN), ..item }),
+            of(&key(ATTRIBUTES, 3), &Attributes(9)),
+            of(&key(&key(SHARE, 3), dir.0), &Sums { used: 1, size: 2, files: 1, dirs: 0 }),
+            of(&key(RECOUNT, dir.0), &Recount(Cookie(4))),
+            of(&overdraft_key(Account::User(6)), &Overdraft { until: at, bytes: 9 }),
+        ];
+        crate::golden::check("account_records", samples);
     }
 }

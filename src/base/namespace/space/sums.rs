@@ -6,93 +6,64 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::policies::NO_DIR;
-use super::super::store::records::{Inode, read};
-use super::super::store::view::corrupt;
+use super::super::store::keys;
+use super::super::store::records::{Inode, Record, Slot, read};
 use super::super::txn::{Before, Overlay};
-use super::super::{Txn, ViewError};
+use super::super::{Txn, View, ViewError, names};
+use super::attributes::{self, Counted};
+use super::charges::{Charge, limited, place, way_up};
+use super::guests::{self, Growth};
 use super::records::{self, LOOSE, Loose, SUMS, State, Sums, account_key, key};
 use crate::types::space::{Account, SpaceUpdate};
-use crate::types::{FileKind, InodeId, ROOT_INODE};
+use crate::types::{FileKind, InodeId};
 
-/// Only a damaged state, in which directories form a cycle, has a longer way to the root.
-const DEPTH_MAX: usize = 1 << 24;
-
-/// The directory of an inode's first name.
-pub(super) fn place(id: InodeId, inode: &Inode) -> Option<InodeId> {
-    Some(inode.parent).filter(|dir| inode.nlink > 0 && id != ROOT_INODE && *dir != NO_DIR)
-}
-
-/// What an inode adds to which accounts.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Charge {
-    dir: Option<InodeId>,
-    owners: [Account; 2],
-    sums: Sums,
-}
-
-impl Charge {
-    pub(super) fn of(id: InodeId, inode: &Inode, loose: Option<Loose>) -> Option<Self> {
-        let (dir, sums) = if inode.nlink == 0 {
-            let used = inode.used.checked_sub(loose?.uncounted).filter(|used| *used > 0)?;
-            (loose?.dir, Sums { used: used.into(), ..Sums::default() })
-        } else if inode.is_dir() {
-            (place(id, inode), Sums { dirs: 1, ..Sums::default() })
-        } else {
-            (place(id, inode), Sums { used: inode.used.into(), size: inode.size.into(), files: 1, dirs: 0 })
-        };
-        Some(Self { dir, owners: [Account::User(inode.uid), Account::Group(inode.gid)], sums })
-    }
-}
-
-/// `from` and the directories above it, the nearest first. The way ends early at a removed directory.
-/// `earlier` has inodes that count in place of the present ones.
-pub(super) fn way_up(
-    txn: &mut Txn<'_>,
-    earlier: Option<&Before>,
-    mut from: Option<InodeId>,
-) -> Result<Vec<InodeId>, ViewError> {
-    let mut way = Vec::new();
-    while let Some(id) = from {
-        let dir = match earlier.and_then(|before| before.inodes.get(&id)) {
-            Some(old) => old.as_ref(),
-            None => txn.any_inode(id)?,
-        };
-        let Some(dir) = dir else { break };
-        if way.len() == DEPTH_MAX {
-            return Err(corrupt(format!("directory {id} is not below the root")));
+/// The names that a change has made (true) and removed, by inode and directory.
+fn namings(records: &Overlay<'_>, before: &Before) -> Result<Vec<(InodeId, InodeId, bool)>, ViewError> {
+    let inode_in = |slot: Option<&bytes::Bytes>| {
+        slot.map_or(Ok(None), |slot| Slot::decode(slot).map(|slot| slot.entry.map(|entry| entry.inode)))
+    };
+    let mut all = Vec::new();
+    for (key, old) in before.records.iter().filter(|(key, _)| key[0] == keys::DENTRY) {
+        let (old, now) = (inode_in(old.as_ref())?, inode_in(records.get(key)?.as_ref())?);
+        if let Some(dir) = keys::subject(key).filter(|_| old != now) {
+            all.extend(
+                old.map(|inode| (inode, dir, false)).into_iter().chain(now.map(|inode| (inode, dir, true))),
+            );
         }
-        from = place(id, dir);
-        way.push(id);
     }
-    Ok(way)
-}
-
-/// The directories with a quota on the way up, the nearest first.
-pub(super) fn limited(txn: &mut Txn<'_>, from: Option<InodeId>) -> Result<Vec<InodeId>, ViewError> {
-    let mut found = Vec::new();
-    for dir in way_up(txn, None, from)? {
-        found.extend(records::has_limit(&txn.records, Account::Dir(dir))?.then_some(dir));
-    }
-    Ok(found)
+    Ok(all)
 }
 
 /// Differences of sums that are not stored yet.
 #[derive(Default)]
 pub(super) struct Moves {
     pub(super) sums: BTreeMap<Account, Sums>,
-    /// The part of `sums` that comes from files which have lost a name and now count under another one. No
-    /// quota refuses a removal.
-    pub(super) excused: BTreeMap<Account, Sums>,
+    /// The growth of guests, which is stored already.
+    guests: Growth,
+    /// The growth that no quota refuses, because it only counts what was there: a file that has lost a name
+    /// and now counts under another one, or links and attributes from before format level 5.
+    excused: BTreeMap<Account, Sums>,
+    /// The accounts under which older inodes have come.
+    pub(super) entered: BTreeSet<Account>,
     loose: Vec<(InodeId, Option<Loose>)>,
 }
 
 impl Moves {
-    /// What follows from the writes of one change.
-    pub(super) fn of(txn: &mut Txn<'_>, before: &Before, counted_below: InodeId) -> Result<Self, ViewError> {
+    /// What follows from the writes of one change. Writes the records of attributes and guests.
+    pub(super) fn of(txn: &mut Txn<'_>, before: &Before, state: &State) -> Result<Self, ViewError> {
         let (mut moves, mut gains, mut trees) = (Self::default(), Vec::new(), BTreeMap::new());
+        let (has_accounts, mut named) = (records::has_accounts(&txn.records)?, None);
         for (&id, old) in &before.inodes {
-            let now = txn.any_inode(id)?.cloned();
+            let was = old.as_ref().map_or(Ok(0), |old| attributes::counted(&txn.records, id, old))?;
+            let counted = if has_accounts {
+                attributes::follow(&txn.records, before, id, was)?
+            } else {
+                Counted::default()
+            };
+            let [old, now] =
+                [(old.clone(), was), (txn.any_inode(id)?.cloned(), counted.now)].map(|(inode, more)| {
+                    inode.map(|inode| Inode { used: inode.used.saturating_add(more), ..inode })
+                });
             let (old, now) = (old.as_ref(), now.as_ref());
             let places = [old, now].map(|inode| inode.and_then(|inode| place(id, inode)));
             if old.is_some_and(Inode::is_dir) && places[0] != places[1] {
@@ -101,11 +72,26 @@ impl Moves {
             let (was_loose, is_loose) = moves.follow_loose(txn, id, old, now)?;
             let lost = old.and_then(|old| Charge::of(id, old, was_loose));
             let gained = now.and_then(|now| Charge::of(id, now, is_loose));
-            if id >= counted_below || lost == gained {
+            if let (true, Some(old), Some(now)) = (has_accounts, old, now) {
+                if names::has_several(old) || names::has_several(now) {
+                    let named = match &mut named {
+                        Some(named) => named,
+                        none => none.insert(namings(&txn.records, before)?),
+                    };
+                    moves.follow_links(txn, before, (id, now), [lost, gained], named)?;
+                }
+                if old.nlink > 0 || now.claim.is_some() {
+                    moves.note_entered(txn, before, lost, gained)?;
+                }
+                moves.excuse_attributes(txn, id, gained, counted.older)?;
+            }
+            if id >= state.counted_below || lost == gained {
                 continue;
             }
-            let is_excused =
-                old.zip(now).is_some_and(|(old, now)| !now.is_dir() && (1..old.nlink).contains(&now.nlink));
+            let is_excused = !has_accounts
+                && old
+                    .zip(now)
+                    .is_some_and(|(old, now)| !now.is_dir() && (1..old.nlink).contains(&now.nlink));
             if let Some(lost) = lost {
                 moves.charge(txn, Some(before), Charge { sums: -lost.sums, ..lost }, is_excused)?;
             }
@@ -115,7 +101,102 @@ impl Moves {
         for (gained, is_excused) in gains {
             moves.charge(txn, None, gained, is_excused)?;
         }
+        for (tree, places) in trees.into_iter().filter(|_| has_accounts) {
+            moves.follow_tree(txn, tree, places)?;
+        }
         Ok(moves)
+    }
+
+    /// Keeps the shares of a file with several names. Only a quota that a name enters may refuse the file.
+    fn follow_links(
+        &mut self,
+        txn: &mut Txn<'_>,
+        before: &Before,
+        (id, file): (InodeId, &Inode),
+        [lost, gained]: [Option<Charge>; 2],
+        named: &[(InodeId, InodeId, bool)],
+    ) -> Result<(), ViewError> {
+        let (mut hosts, gained) = (guests::hosts(&txn.records, id)?, gained.unwrap_or_default());
+        if named.iter().any(|(inode, ..)| *inode == id) {
+            let (mut left, mut entered) = (BTreeSet::new(), BTreeSet::new());
+            for &(_, dir, comes) in named.iter().filter(|(inode, ..)| *inode == id) {
+                if comes { &mut entered } else { &mut left }.extend(limited(txn, Some(dir))?);
+            }
+            let mut counted = std::mem::replace(&mut hosts, guests::due_hosts(txn, id, file, &entered)?);
+            counted.extend(way_up(txn, Some(before), lost.and_then(|lost| lost.dir))?);
+            for dir in limited(txn, gained.dir)?.iter().chain(&hosts).filter(|dir| !counted.contains(dir)) {
+                self.entered.insert(Account::Dir(*dir));
+                if !entered.contains(dir) || left.contains(dir) {
+                    *self.excused.entry(Account::Dir(*dir)).or_default() += gained.sums;
+                }
+            }
+        }
+        guests::store(txn, id, gained.sums, &hosts, &mut self.guests)
+    }
+
+    /// Recounts the guests in a tree that has moved between quotas. A recount that still runs might miss a
+    /// tree that moves, so that is recounted too.
+    fn follow_tree(
+        &mut self,
+        txn: &mut Txn<'_>,
+        tree: InodeId,
+        [from, to]: [Option<InodeId>; 2],
+    ) -> Result<(), ViewError> {
+        if from.is_none() || to.is_none() {
+            return Ok(());
+        }
+        let (left, entered) = (limited(txn, from)?, limited(txn, to)?);
+        if left != entered || guests::is_recounting(&txn.records)? {
+            for (dir, more) in guests::recount(txn, tree)? {
+                if entered.contains(&dir) && !left.contains(&dir) {
+                    *self.guests.entry(dir).or_default() += more;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn note_entered(
+        &mut self,
+        txn: &mut Txn<'_>,
+        before: &Before,
+        lost: Option<Charge>,
+        gained: Option<Charge>,
+    ) -> Result<(), ViewError> {
+        let payer = |charge: Charge| (charge.dir, charge.owner);
+        let Some(gained) = gained.filter(|gained| lost.map(payer) != Some(payer(*gained))) else {
+            return Ok(());
+        };
+        let left = lost.map(|lost| lost.accounts(txn, Some(before))).transpose()?;
+        let left = BTreeSet::from_iter(left.into_iter().flatten());
+        self.entered
+            .extend(gained.accounts(txn, None)?.into_iter().filter(|account| !left.contains(account)));
+        Ok(())
+    }
+
+    fn excuse_attributes(
+        &mut self,
+        txn: &mut Txn<'_>,
+        id: InodeId,
+        charge: Option<Charge>,
+        bytes: u64,
+    ) -> Result<(), ViewError> {
+        let Some(charge) = charge.filter(|_| bytes > 0) else { return Ok(()) };
+        let hosts = guests::hosts(&txn.records, id)?.into_iter().map(Account::Dir);
+        for account in charge.accounts(txn, None)?.into_iter().chain(hosts) {
+            self.excused.entry(account).or_default().used += i128::from(bytes);
+        }
+        Ok(())
+    }
+
+    /// By how much the change has made each account grow, as far as a quota may refuse that.
+    pub(super) fn growth(&self) -> BTreeMap<Account, Sums> {
+        let mut growth = self.sums.clone();
+        let guests = self.guests.iter().map(|(dir, more)| (Account::Dir(*dir), *more));
+        for (account, more) in guests.chain(self.excused.iter().map(|(account, more)| (*account, -*more))) {
+            *growth.entry(account).or_default() += more;
+        }
+        growth
     }
 
     /// The [`Loose`] of an inode before and after the change.
@@ -149,7 +230,7 @@ impl Moves {
         charge: Charge,
         is_excused: bool,
     ) -> Result<(), ViewError> {
-        for account in way_up(txn, earlier, charge.dir)?.into_iter().map(Account::Dir).chain(charge.owners) {
+        for account in charge.accounts(txn, earlier)? {
             *self.sums.entry(account).or_default() += charge.sums;
             if is_excused {
                 *self.excused.entry(account).or_default() += charge.sums;
@@ -169,7 +250,8 @@ impl Moves {
         let mut cut = BTreeSet::new();
         for leaves in [true, false] {
             for (&tree, &[from, to]) in trees {
-                let sums = self.total(&txn.records, Account::Dir(tree))?;
+                let mut sums: Sums = records::of(&txn.records, SUMS, Account::Dir(tree))?;
+                sums += self.sums.get(&Account::Dir(tree)).copied().unwrap_or_default();
                 let (way, sums) = if leaves {
                     cut.insert(tree);
                     (way_up(txn, Some(before), from)?, -sums)
@@ -185,9 +267,9 @@ impl Moves {
         Ok(())
     }
 
-    /// The sums of an account with these moves.
+    /// All that counts in an account with these moves.
     pub(super) fn total(&self, records: &Overlay<'_>, account: Account) -> Result<Sums, ViewError> {
-        let mut total: Sums = records::of(records, SUMS, account)?;
+        let mut total = records::total(records, account)?;
         total += self.sums.get(&account).copied().unwrap_or_default();
         Ok(total)
     }
@@ -204,9 +286,21 @@ impl Moves {
 
     /// Adds an inode that the sums do not include yet.
     pub(super) fn count(&mut self, txn: &mut Txn<'_>, id: InodeId, inode: &Inode) -> Result<(), ViewError> {
-        let loose = if inode.nlink == 0 { read(&txn.records, &key(LOOSE, id.0))? } else { None };
-        Charge::of(id, inode, loose).map_or(Ok(()), |charge| self.charge(txn, None, charge, false))
+        let charge = Charge::stored(&txn.records, id, inode.clone())?;
+        charge.map_or(Ok(()), |charge| self.charge(txn, None, charge, false))
     }
+}
+
+/// Ends the charge of a file without a name.
+pub(super) fn discharge(txn: &mut Txn<'_>, id: InodeId) -> Result<(), ViewError> {
+    let (file, mut moves) = (txn.named(id)?, Moves::default());
+    let Some(charge) = Charge::stored(&txn.records, id, file.clone())? else { return Ok(()) };
+    if id < State::of(&txn.records)?.counted_below {
+        moves.charge(txn, None, Charge { sums: -charge.sums, ..charge }, false)?;
+    }
+    let uncounted = attributes::add(&txn.records, id, file)?.used;
+    moves.loose.push((id, Some(Loose { dir: charge.dir, uncounted })));
+    moves.store(&txn.records)
 }
 
 /// Adds the next inodes to the sums.

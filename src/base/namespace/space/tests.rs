@@ -4,17 +4,22 @@ use super::super::ops::fixture::{Bench, name};
 use super::super::{Command, Op, Reply, Txn, apply, check, orphans};
 use super::{answer, outlook};
 use crate::types::space::{
-    Account, Amount, ItemId, Limit, Payer, Quota, SpaceAnswer, SpaceQuery, SpaceStep, SpaceUpdate, Trashed,
+    Account, Amount, ItemId, Limit, Payer, Quota, Removals, SpaceAnswer, SpaceQuery, SpaceStep, SpaceUpdate,
+    Trashed,
 };
 use crate::types::{
     Cookie, Cred, Extent, ExtentSource, FileKind, FsError, InodeId, Level, Link, MakeNode, MakeUnnamed,
-    Publish, Query, QueryReply, ROOT_INODE, Rename, RenameMode, SetAttr, SetAttrs, Timestamp, Unlink, Update,
-    UpdateReply,
+    Publish, Query, QueryReply, ROOT_INODE, Rename, RenameMode, SetAttr, SetAttrs, SetXattr, Timestamp,
+    Unlink, Update, UpdateReply, XattrMode,
 };
 
 fn bench() -> Bench {
+    at_level(4)
+}
+
+pub(super) fn at_level(level: u16) -> Bench {
     let mut bench = Bench::new();
-    (2..=4).for_each(|level| drop(bench.command(Op::RaiseLevel(Level(level))).unwrap()));
+    (2..=level).for_each(|level| drop(bench.command(Op::RaiseLevel(Level(level))).unwrap()));
     bench
 }
 
@@ -22,37 +27,37 @@ fn user(uid: u32) -> Cred {
     Cred { uid, gid: uid, groups: Vec::new() }
 }
 
-fn op(bench: &mut Bench, uid: u32, update: Update) -> Op {
+pub(super) fn op(bench: &mut Bench, uid: u32, update: Update) -> Op {
     bench.request = bench.request.next();
     let (session, request) = (bench.session, bench.request);
     Op::Client { session, request, lowest_unanswered: request, cred: user(uid), update }
 }
 
-fn run(bench: &mut Bench, uid: u32, update: Update) -> Reply {
+pub(super) fn run(bench: &mut Bench, uid: u32, update: Update) -> Reply {
     let op = op(bench, uid, update);
     let reply = bench.command(op);
     assert_eq!(check(&bench.view).unwrap(), [""; 0]);
     reply
 }
 
-fn make(bench: &mut Bench, parent: InodeId, text: &str, kind: FileKind) -> InodeId {
+pub(super) fn make(bench: &mut Bench, parent: InodeId, text: &str, kind: FileKind) -> InodeId {
     bench.made(MakeNode { parent, kind, mode: 0o777, ..bench.file(text) })
 }
 
-fn limit(account: Account, bytes: Option<u64>, inodes: Option<u64>, force: bool) -> Update {
+pub(super) fn limit(account: Account, bytes: Option<u64>, inodes: Option<u64>, force: bool) -> Update {
     Update::Space(SpaceUpdate::SetLimit { account, limit: Limit::new(bytes, inodes), force })
 }
 
-fn write(inode: InodeId, offset: u64, len: u64) -> Publish {
+pub(super) fn write(inode: InodeId, offset: u64, len: u64) -> Publish {
     let extents = vec![Extent { offset, len, source: ExtentSource::Zero }];
     Publish { inode, extents, grow_to: None, append: false, mtime: None }
 }
 
-fn unlink(parent: InodeId, text: &str, dir: bool) -> Update {
+pub(super) fn unlink(parent: InodeId, text: &str, dir: bool) -> Update {
     Update::Unlink(Unlink { parent, name: name(text), dir })
 }
 
-fn quota(bench: &Bench, account: Account) -> Option<Quota> {
+pub(super) fn quota(bench: &Bench, account: Account) -> Option<Quota> {
     let SpaceAnswer::Quota(quota) =
         answer(&bench.view, &user(0), SpaceQuery::Quota(account)).unwrap().ok()?
     else {
@@ -65,12 +70,26 @@ fn trash(bench: &Bench, uid: u32, below: InodeId) -> Vec<Trashed> {
     trash_at(bench, uid, below, "")
 }
 
-fn restore(below: InodeId, item: &Trashed, parent: InodeId, text: &str) -> Update {
+pub(super) fn restore(below: InodeId, item: &Trashed, parent: InodeId, text: &str) -> Update {
     Update::Space(SpaceUpdate::Restore { below, item: item.id, inode: item.inode, parent, name: name(text) })
 }
 
-fn keep(bench: &mut Bench, dir: InodeId, keep_ms: Option<u64>) {
+pub(super) fn keep(bench: &mut Bench, dir: InodeId, keep_ms: Option<u64>) {
     run(bench, 0, Update::Space(SpaceUpdate::SetTrash { dir, keep_ms })).unwrap();
+}
+
+pub(super) fn xattr(inode: InodeId, text: &str, len: usize) -> Update {
+    let (name, value) = (format!("user.{text}").into(), vec![7; len].into());
+    Update::SetXattr(SetXattr { inode, name, value, mode: XattrMode::Any })
+}
+
+/// The first page of the whole trash.
+pub(super) fn removals(bench: &Bench, uid: u32) -> Removals {
+    let query = SpaceQuery::Removals { below: ROOT_INODE, path: Vec::new(), after: ItemId::default() };
+    match answer(&bench.view, &user(uid), query).unwrap() {
+        Ok(SpaceAnswer::Removals(page)) => page,
+        other => panic!("{other:?}"),
+    }
 }
 
 /// Panics if one request is not enough.
@@ -83,7 +102,7 @@ fn trash_at(bench: &Bench, uid: u32, below: InodeId, path: &str) -> Vec<Trashed>
 }
 
 /// Directory, name, inode and kind of everything below `dir`.
-fn tree(bench: &Bench, dir: InodeId) -> Vec<(InodeId, String, InodeId, bool)> {
+pub(super) fn tree(bench: &Bench, dir: InodeId) -> Vec<(InodeId, String, InodeId, bool)> {
     let list = Query::ReadDir { inode: dir, after: Cookie(0), limit: 4096, with_attrs: false };
     let Ok(QueryReply::Page { entries, .. }) = bench.ask(&list) else { return Vec::new() };
     let own = |entry: &crate::types::DirEntry| {
@@ -92,15 +111,15 @@ fn tree(bench: &Bench, dir: InodeId) -> Vec<(InodeId, String, InodeId, bool)> {
     entries.iter().flat_map(|entry| tree(bench, entry.inode).into_iter().chain([own(entry)])).collect()
 }
 
-struct Dice(u64);
+pub(super) struct Dice(pub(super) u64);
 
 impl Dice {
-    fn below(&mut self, bound: u64) -> u64 {
+    pub(super) fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % bound
     }
 
-    fn of<T: Clone>(&mut self, things: &[T]) -> Option<T> {
+    pub(super) fn of<T: Clone>(&mut self, things: &[T]) -> Option<T> {
         things.get(usize::try_from(self.below(things.len().max(1) as u64)).unwrap()).cloned()
     }
 }

@@ -2,17 +2,23 @@
 //!
 //! Holds: an inode without a name is either an orphan or has items. An item remembers its directory by id, so
 //! a removed tree stays a tree. It expires only by both the wall clock and the running time (decision 0040).
+//! From format level 5 on, a removed directory stays as long as it has items, whatever its own rule says.
+
+use std::cmp::Reverse;
 
 use super::super::command::Caller;
 use super::super::store::keys;
 use super::super::store::records::{Entry, Inode, Orphan, Record, Slot, read};
 use super::super::txn::{Before, Overlay, Step};
 use super::super::{Txn, View, ViewError, access, dentry, notes};
-use super::records::{self, EXPIRY, Expiry, Item, KEPT, Kept, RULE, Rule, State, expiry_key, item_key, key};
-use super::sums::way_up;
-use crate::types::objects::{Note, UPLOADS};
-use crate::types::space::{Amount, ItemId, SpaceStep, SpaceUpdate, TrashTotals};
-use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, Timestamp};
+use super::charges::{Charge, way_up};
+use super::records::{
+    self, EXPIRY, Expiry, ITEM, Item, KEPT, Kept, RULE, Rule, State, expiry_key, has_accounts, item_key, key,
+};
+use super::{markers, sums};
+use crate::types::objects::{Note, ObjectUpdate, UPLOADS};
+use crate::types::space::{Amount, Cause, ItemId, Origin, SpaceStep, SpaceUpdate, TrashTotals};
+use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, Timestamp, Update};
 
 /// An item that lay deeper than this is shown as if its directory were gone.
 const DEPTH_MAX: usize = 2048;
@@ -37,7 +43,13 @@ pub(super) fn rule(
 }
 
 /// Keeps the names that a change has removed, and follows the inodes that have items.
-pub(super) fn follow(txn: &mut Txn<'_>, before: &Before, caller: &Caller<'_>) -> Result<(), ViewError> {
+pub(super) fn follow(
+    txn: &mut Txn<'_>,
+    before: &Before,
+    caller: &Caller<'_>,
+    update: &Update,
+) -> Result<(), ViewError> {
+    let (has_accounts, mut removed) = (has_accounts(&txn.records)?, Vec::new());
     // Younger directories come first, so that as a rule a directory expires after its contents.
     for (key, old) in before.records.iter().rev().filter(|(key, _)| key[0] == keys::DENTRY) {
         let (Some(dir), Some(old)) = (keys::subject(key), old) else { continue };
@@ -45,10 +57,25 @@ pub(super) fn follow(txn: &mut Txn<'_>, before: &Before, caller: &Caller<'_>) ->
             && let Some(Some(old)) = before.inodes.get(&entry.inode)
             && let Some(now) = txn.any_inode(entry.inode)?
             && (now.nlink == 0 || (now.nlink < old.nlink && !now.is_dir()))
-            && read::<Slot>(&txn.records, key)?.and_then(|slot| slot.entry).as_ref() != Some(&entry)
+            && let heir = read::<Slot>(&txn.records, key)?.and_then(|slot| slot.entry)
+            && heir.as_ref() != Some(&entry)
         {
-            keep(txn, before, caller, dir, entry)?;
+            let is_replaced = heir.is_some_and(|heir| heir.name == entry.name);
+            // A directory must come after its contents, to see whether they have become items.
+            let is_dir = has_accounts && entry.kind == FileKind::Dir;
+            let depth = if is_dir { way_up(txn, Some(before), Some(dir))?.len() } else { usize::MAX };
+            removed.push((depth, dir, entry, has_accounts.then(|| origin(caller, update, is_replaced))));
         }
+    }
+    removed.sort_by_key(|(depth, ..)| Reverse(*depth));
+    if has_accounts && matches!(update, Update::Object(object) if !matches!(**object, ObjectUpdate::Note(..)))
+    {
+        for dir in markers::deleted(txn, before)? {
+            keep_marker(txn, before, caller, dir)?;
+        }
+    }
+    for (_, dir, entry, origin) in removed {
+        keep(txn, before, caller, (dir, entry), origin)?;
     }
     for (&id, old) in &before.inodes {
         let (Some(old), Some(&Inode { nlink: 0, used, .. })) = (old, txn.any_inode(id)?) else { continue };
@@ -62,33 +89,95 @@ pub(super) fn follow(txn: &mut Txn<'_>, before: &Before, caller: &Caller<'_>) ->
     Ok(())
 }
 
+fn origin(caller: &Caller<'_>, update: &Update, is_replaced: bool) -> Origin {
+    let (process, cause) = match update {
+        Update::UnlinkBy(_, remover) => (remover.process, remover.cause),
+        _ => (0, if is_replaced { Cause::Work } else { Cause::Removal }),
+    };
+    // One removal by a client of S3 may go through several gateways.
+    let program = (!matches!(update, Update::Object(_))).then_some((caller.session, process));
+    Origin { program, cause, is_marker: false }
+}
+
 fn keep(
     txn: &mut Txn<'_>,
     before: &Before,
     caller: &Caller<'_>,
-    dir: InodeId,
-    entry: Entry,
+    (dir, entry): (InodeId, Entry),
+    origin: Option<Origin>,
 ) -> Result<(), ViewError> {
     let Entry { inode, name, kind } = entry;
     let nearest = if kind == FileKind::Dir { inode } else { dir };
-    let (top, keep_ms @ 1..) = rule(txn, Some(before), nearest)? else { return Ok(()) };
+    let (top, keep_ms) = rule(txn, Some(before), nearest)?;
+    let is_way = keep_ms == 0 && kind == FileKind::Dir && origin.is_some();
+    let inner = if is_way { first_in(&txn.records, inode)? } else { None };
     // Nobody wants the parts of an S3 upload back, and they would crowd real files out.
-    if (kind == FileKind::Dir && name.as_bytes() == UPLOADS.as_bytes()) || is_upload(txn, nearest)? {
+    if (keep_ms == 0 && inner.is_none())
+        || (kind == FileKind::Dir && name.as_bytes() == UPLOADS.as_bytes())
+        || is_upload(txn, nearest)?
+        || is_bypassed(&txn.records, caller.at)?
+    {
         return Ok(());
     }
-    let (records, state) = (&txn.records, State::of(&txn.records)?);
-    if state.trash.is_bypassed {
-        return State::change(records, |state| gave_way(&mut state.trash, caller.at));
+    let item = Item { origin, ..new_item(&txn.records, caller, (dir, name, inode), (top, keep_ms))? };
+    let (expires, due_ms) = inner.map_or((item.expires, item.due_ms), |inner| (inner.expires, inner.due_ms));
+    add(&txn.records, &Item { expires, due_ms, ..item })
+}
+
+fn keep_marker(
+    txn: &mut Txn<'_>,
+    before: &Before,
+    caller: &Caller<'_>,
+    dir: InodeId,
+) -> Result<(), ViewError> {
+    let rule = rule(txn, Some(before), dir)?;
+    // No listing shows the name.
+    let (1.., Ok(name)) = (rule.1, Name::new("marker")) else { return Ok(()) };
+    if is_bypassed(&txn.records, caller.at)? {
+        return Ok(());
     }
+    let file = markers::save(txn, before, caller, dir)?;
+    let origin = Origin { program: None, cause: Cause::Removal, is_marker: true };
+    add(
+        &txn.records,
+        &Item { origin: Some(origin), ..new_item(&txn.records, caller, (dir, name, file), rule)? },
+    )
+}
+
+/// Counts a removal that passes the trash by.
+fn is_bypassed(records: &Overlay<'_>, at: Timestamp) -> Result<bool, ViewError> {
+    let is_bypassed = State::of(records)?.trash.is_bypassed;
+    if is_bypassed {
+        State::change(records, |state| gave_way(&mut state.trash, at))?;
+    }
+    Ok(is_bypassed)
+}
+
+fn new_item(
+    view: &dyn View,
+    caller: &Caller<'_>,
+    (dir, name, inode): (InodeId, Name, InodeId),
+    (top, keep_ms): (InodeId, u64),
+) -> Result<Item, ViewError> {
+    let state = State::of(view)?;
     let id = ItemId { dir, number: state.last_item.wrapping_add(1) };
     let (by, removed, expires) = (caller.cred.uid, caller.at, caller.at.plus_millis(keep_ms));
-    put(records, &Item { id, inode, name, top, by, removed, expires, due_ms: due(state.ran_ms, keep_ms) })?;
-    records::change(records, &key(KEPT, inode.0), |kept: &mut Kept| {
-        (kept.item_count, kept.newest) = (kept.item_count.saturating_add(1), id);
+    Ok(Item { id, inode, name, top, by, removed, expires, due_ms: due(state.ran_ms, keep_ms), origin: None })
+}
+
+fn add(records: &Overlay<'_>, item: &Item) -> Result<(), ViewError> {
+    put(records, item)?;
+    records::change(records, &key(KEPT, item.inode.0), |kept: &mut Kept| {
+        (kept.item_count, kept.newest) = (kept.item_count.saturating_add(1), item.id);
     })?;
     State::change(records, |state| {
-        (state.last_item, state.trash.inodes) = (id.number, state.trash.inodes.saturating_add(1));
+        (state.last_item, state.trash.inodes) = (item.id.number, state.trash.inodes.saturating_add(1));
     })
+}
+
+/// The oldest of the items that were removed from a directory.
+fn first_in(view: &dyn View, dir: InodeId) -> Result<Option<Item>, ViewError> {
+    Ok(records::page(view, &key(ITEM, dir.0), None, 1)?.pop().map(|(_, item)| item))
 }
 
 /// The running time after `wait_ms` more. It has a margin, because the leader's next step also adds time that
@@ -141,15 +230,28 @@ fn settle(txn: &mut Txn<'_>, id: InodeId, kept: Kept, at: Timestamp) -> Result<(
     State::change(&txn.records, |State { trash, .. }| {
         trash.bytes = trash.bytes.wrapping_sub(kept.bytes).wrapping_add(bytes);
     })?;
-    if kept.item_count > 0 {
+    let orphan = Orphan { at, sessions_below: txn.founded()?.next_session, freeing: false, born: None };
+    if kept.item_count == 0 {
+        if nameless.is_some() {
+            txn.records.put(&keys::orphan(id), &orphan)?;
+        }
+        return txn.records.delete(&key(KEPT, id.0));
+    }
+    // A file that grows in the trash counts in its quotas until it is closed. The leader learns that only of
+    // orphans.
+    let file = if nameless.is_some() && has_accounts(&txn.records)? { Some(txn.named(id)?) } else { None };
+    if file.map(|file| Charge::stored(&txn.records, id, file)).transpose()?.flatten().is_none() {
         txn.records.delete(&keys::orphan(id))?;
-        return txn.records.put(&key(KEPT, id.0), &Kept { bytes, ..kept });
+    } else if txn.records.get(&keys::orphan(id))?.is_none() {
+        txn.records.put(&keys::orphan(id), &orphan)?;
     }
-    if nameless.is_some() {
-        let sessions_below = txn.founded()?.next_session;
-        txn.records.put(&keys::orphan(id), &Orphan { at, sessions_below, freeing: false, born: None })?;
-    }
-    txn.records.delete(&key(KEPT, id.0))
+    txn.records.put(&key(KEPT, id.0), &Kept { bytes, ..kept })
+}
+
+/// Nobody has this file open any more, so it is an item like any other.
+pub(crate) fn closed_in_trash(txn: &mut Txn<'_>, id: InodeId) -> Result<(), ViewError> {
+    sums::discharge(txn, id)?;
+    txn.records.delete(&keys::orphan(id))
 }
 
 /// Lets running time pass, and frees some expired items. An item that the wall clock still keeps is queued
@@ -165,10 +267,25 @@ pub(super) fn expire(txn: &mut Txn<'_>, at: Timestamp, more_ms: u64) -> Result<(
                 let left_ms = item.expires.0.abs_diff(at.0).div_ceil(1_000_000);
                 put(&txn.records, &Item { due_ms: due(ran_ms, left_ms), ..item })?;
             }
+            Some(item) if has_accounts(&txn.records)? => match first_in(&txn.records, item.inode)? {
+                Some(inner) => {
+                    let due_ms = inner.due_ms.max(ran_ms).saturating_add(1);
+                    put(&txn.records, &Item { due_ms, expires: item.expires.max(inner.expires), ..item })?;
+                }
+                None => take(txn, item.id, at)?,
+            },
             _ => take(txn, expiry.item, at)?,
         }
     }
     Ok(())
+}
+
+/// Frees an item before its time, if it is still there.
+pub(super) fn give_up(txn: &mut Txn<'_>, id: ItemId, at: Timestamp) -> Result<(), ViewError> {
+    if txn.records.get(&item_key(id))?.is_some() {
+        State::change(&txn.records, |state| gave_way(&mut state.trash, at))?;
+    }
+    take(txn, id, at)
 }
 
 /// Frees some of the items that would expire next, while the trash holds more than `rest`.
@@ -178,8 +295,7 @@ pub(super) fn give_way(txn: &mut Txn<'_>, at: Timestamp, rest: Amount) -> Result
         if bytes <= rest.bytes && inodes <= rest.inodes {
             break;
         }
-        State::change(&txn.records, |state| gave_way(&mut state.trash, at))?;
-        take(txn, item, at)?;
+        give_up(txn, item, at)?;
     }
     Ok(())
 }
@@ -222,6 +338,14 @@ pub(super) fn way_to(txn: &mut Txn<'_>, cred: &Cred, item: &Item, below: InodeId
     Ok(Way { dirs: None, is_broken: true })
 }
 
+/// An item and its inode, if `cred` may search all directories from `below` down to it.
+fn reached(txn: &mut Txn<'_>, cred: &Cred, below: InodeId, id: ItemId) -> Step<(Item, Inode)> {
+    let item = read::<Item>(&txn.records, &item_key(id))?.ok_or(FsError::NotFound)?;
+    way_to(txn, cred, &item, below)?.dirs.ok_or(FsError::NotFound)?;
+    let inode = txn.named(item.inode)?;
+    Ok((item, inode))
+}
+
 pub(super) fn restore(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
@@ -231,9 +355,15 @@ pub(super) fn restore(
     name: &Name,
 ) -> Step<Attr> {
     let item = read::<Item>(&txn.records, &item_key(item))?;
-    let item = item.filter(|item| item.inode == id).ok_or(FsError::NotFound)?;
-    let (inode, dir) = (txn.named(id)?, txn.dir(parent)?);
-    if !is_for(&item, &inode, caller.rights) || way_to(txn, caller.rights, &item, below)?.dirs.is_none() {
+    let item = item.filter(|item| item.inode == id && !item.is_marker()).ok_or(FsError::NotFound)?;
+    let dir = txn.dir(parent)?;
+    let (item, inode) = reached(txn, caller.rights, below, item.id)?;
+    // Whoever could make the way to her own items anew may have the old one, but only in its old place.
+    let is_way = inode.is_dir()
+        && (parent, name) == (item.id.dir, &item.name)
+        && access::may(&inode, caller.rights, Access::EXEC)
+        && has_accounts(&txn.records)?;
+    if !is_way && !is_for(&item, &inode, caller.rights) {
         return Err(FsError::NotFound.into());
     }
     access::require_change(&dir, caller.rights)?;
@@ -259,4 +389,45 @@ pub(super) fn restore(
     })?;
     take(txn, item.id, caller.at)?;
     Ok(attr)
+}
+
+/// Makes `dir` the S3 key that an item was.
+pub(super) fn restore_marker(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    below: InodeId,
+    item: ItemId,
+    dir: InodeId,
+) -> Step<()> {
+    let (item, file) = reached(txn, caller.rights, below, item)?;
+    if !item.is_marker() || !is_for(&item, &file, caller.rights) {
+        return Err(FsError::NotFound.into());
+    }
+    markers::put_back(txn, caller, (item.inode, &file), dir)?;
+    Ok(take(txn, item.id, caller.at)?)
+}
+
+/// An item, its inode, and the number of that inode's items.
+pub(crate) type Candidate = (ItemId, InodeId, u64);
+
+/// Up to `max` items in the order in which they expire, and where the next page begins. Leaves out the
+/// directories that lead to other items.
+pub(crate) fn candidates(
+    view: &dyn View,
+    after: Option<&[u8]>,
+    max: usize,
+) -> Result<(Vec<Candidate>, Option<Vec<u8>>), ViewError> {
+    let (page, mut found) = (records::page::<Expiry>(view, EXPIRY, after, max)?, Vec::new());
+    for (_, expiry) in &page {
+        if let Some(item) = read::<Item>(view, &item_key(expiry.item))?
+            && first_in(view, item.inode)?.is_none()
+        {
+            found.push((
+                item.id,
+                item.inode,
+                kept(view, item.inode)?.map_or(1, |kept| kept.item_count.max(1)),
+            ));
+        }
+    }
+    Ok((found, page.get(max - 1).map(|(key, _)| key.clone())))
 }

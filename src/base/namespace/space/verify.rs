@@ -7,9 +7,12 @@ use super::super::lookup::inode_of;
 use super::super::store::keys;
 use super::super::store::records::{Inode, Record};
 use super::super::store::view::scan;
-use super::super::{Txn, View, ViewError};
+use super::super::{Txn, View, ViewError, names};
+use super::attributes;
+use super::charges::Charge;
 use super::records::{
-    self, Expiry, Item, Kept, Lent, Loan, Loose, Rule, State, Sums, account_in, expiry_key, item_key, last,
+    self, Attributes, Expiry, Item, Kept, Lent, Loan, Loose, Rule, State, Sums, account_in, expiry_key,
+    item_key, last,
 };
 use super::sums::Moves;
 use crate::types::space::{Account, Amount, Limit};
@@ -19,6 +22,7 @@ use crate::types::{InodeId, SessionId};
 pub(crate) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
     let (state, mut bad) = (State::of(view)?, Vec::new());
     sums(view, &state, &mut bad)?;
+    shares(view, &mut bad)?;
     loans(view, &mut bad)?;
     settings(view, &state, &mut bad)?;
     trash(view, &state, &mut bad)?;
@@ -43,6 +47,31 @@ fn sums(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), Vie
         let id = InodeId(last(&key)?);
         if inode_of(view, id)?.is_none_or(|inode| inode.nlink > 0) {
             bad.push(format!("inode {id} counts as a file without a name, but is none"));
+        }
+    }
+    Ok(())
+}
+
+fn shares(view: &dyn View, bad: &mut Vec<String>) -> Result<(), ViewError> {
+    let mut guests = BTreeMap::<u64, Sums>::new();
+    for (key, share) in all::<Sums>(view, records::SHARE)? {
+        let id = InodeId(keys::first(&key[1..]).unwrap_or_default());
+        let file = inode_of(view, id)?.filter(names::has_several);
+        let charge = file.map(|file| Charge::stored(view, id, file)).transpose()?.flatten();
+        if charge.map(|charge| charge.sums) != Some(share) {
+            bad.push(format!("inode {id} has a wrong share in the quota of directory {}", last(&key)?));
+        }
+        *guests.entry(last(&key)?).or_default() += share;
+    }
+    for (key, stored) in all::<Sums>(view, records::GUESTS)? {
+        *guests.entry(last(&key)?).or_default() += -stored;
+    }
+    guests.retain(|_, rest| *rest != Sums::default());
+    bad.extend(guests.iter().map(|(dir, rest)| format!("the guests of directory {dir} lack {rest:?}")));
+    for (key, Attributes(counted)) in all(view, records::ATTRIBUTES)? {
+        let id = InodeId(last(&key)?);
+        if attributes::excess(view, id)? != counted {
+            bad.push(format!("inode {id} miscounts its extended attributes"));
         }
     }
     Ok(())

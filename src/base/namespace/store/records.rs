@@ -20,6 +20,10 @@ use crate::types::{
     Version, codec,
 };
 
+/// Maximum number of attributes of one inode, not counting its access list. Even with names of 255 bytes, the
+/// list of names fits into the 64 KiB that `listxattr(2)` can return.
+pub(crate) const XATTR_COUNT_MAX: u16 = 255;
+
 /// A type that is stored under a key.
 pub(in crate::namespace) trait Record: Serialize + DeserializeOwned {
     /// The version byte that `encode` writes first.

@@ -1,0 +1,134 @@
+//! Files with names under several quotas, from format level 5 on.
+//!
+//! The sums count a file in the directory of one name. In every other quota above one of its names, the file
+//! is a *guest*, and has a *share* there. So each quota counts each file once.
+//! Holds: the guests of a directory are the sum of its shares. Shares follow the names of a file at once.
+//! After a tree has moved between quotas, or a quota has come or gone, a *recount* visits the files below.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::store::keys::{self, Range};
+use super::super::store::records::{Inode, Record, Slot};
+use super::super::store::view::page;
+use super::super::{Txn, View, ViewError, names};
+use super::charges::{self, Charge};
+use super::records::{self, GUESTS, RECOUNT, Recount, SHARE, Sums, key};
+use crate::types::{Cookie, FileKind, InodeId};
+
+/// Most names of one file that a change looks at. A file with more may stay the guest of a quota that it has
+/// left.
+const PLACES_MAX: usize = 256;
+/// The names that one command of a recount visits: a few milliseconds.
+const RECOUNT_STEP: usize = if cfg!(test) { 6 } else { 1024 };
+
+/// By how much the guests of some directories have grown.
+pub(super) type Growth = BTreeMap<InodeId, Sums>;
+
+/// The directories in which a file is a guest.
+pub(super) fn hosts(view: &dyn View, file: InodeId) -> Result<BTreeSet<InodeId>, ViewError> {
+    Ok(shares(view, file)?.into_keys().collect())
+}
+
+fn shares(view: &dyn View, file: InodeId) -> Result<BTreeMap<InodeId, Sums>, ViewError> {
+    let all = records::page::<Sums>(view, &key(SHARE, file.0), None, usize::MAX)?;
+    all.into_iter().map(|(key, share)| Ok((InodeId(records::last(&key)?), share))).collect()
+}
+
+/// The directories in which a file should be a guest. It has just got names below those in `entered`.
+pub(super) fn due_hosts(
+    txn: &mut Txn<'_>,
+    id: InodeId,
+    file: &Inode,
+    entered: &BTreeSet<InodeId>,
+) -> Result<BTreeSet<InodeId>, ViewError> {
+    let mut due = BTreeSet::new();
+    if !names::has_several(file) {
+        return Ok(due);
+    }
+    let places = names::places(&txn.records, id, file, PLACES_MAX + 1)?;
+    if places.len() > PLACES_MAX {
+        due.extend(hosts(&txn.records, id)?.union(entered));
+    }
+    for of_dir in places.chunk_by(|a, b| a.0 == b.0) {
+        due.extend(charges::limited(txn, Some(of_dir[0].0))?);
+    }
+    for home in charges::limited(txn, charges::place(id, file))? {
+        due.remove(&home);
+    }
+    Ok(due)
+}
+
+/// Gives a file the share `sums` in each of `hosts`, and no other.
+pub(super) fn store(
+    txn: &Txn<'_>,
+    file: InodeId,
+    sums: Sums,
+    hosts: &BTreeSet<InodeId>,
+    growth: &mut Growth,
+) -> Result<(), ViewError> {
+    let old = shares(&txn.records, file)?;
+    for &dir in hosts.iter().chain(old.keys().filter(|dir| !hosts.contains(dir))) {
+        let share = if hosts.contains(&dir) { sums } else { Sums::default() };
+        let mut more = share;
+        more += -old.get(&dir).copied().unwrap_or_default();
+        records::change(&txn.records, &key(&key(SHARE, file.0), dir.0), |old: &mut Sums| *old = share)?;
+        records::change(&txn.records, &key(GUESTS, dir.0), |guests: &mut Sums| *guests += more)?;
+        *growth.entry(dir).or_default() += more;
+    }
+    Ok(())
+}
+
+pub(super) fn is_recounting(view: &dyn View) -> Result<bool, ViewError> {
+    Ok(!page(view, &Range::prefix(RECOUNT), 1)?.is_empty())
+}
+
+/// Begins a recount below `dir`. That of a small tree also ends here; the leader goes on with a large one.
+pub(super) fn recount(txn: &mut Txn<'_>, dir: InodeId) -> Result<Growth, ViewError> {
+    if page(&txn.records, &Range::prefix(&[keys::PLACE]), 1)?.is_empty() {
+        return Ok(Growth::new());
+    }
+    visit(txn, vec![(dir, Cookie(0))])
+}
+
+pub(super) fn recount_more(txn: &mut Txn<'_>) -> Result<(), ViewError> {
+    let mut dirs = Vec::new();
+    for (key, Recount(after)) in records::page(&txn.records, RECOUNT, None, RECOUNT_STEP / 4)? {
+        txn.records.delete(&key)?;
+        dirs.push((InodeId(records::last(&key)?), after));
+    }
+    visit(txn, dirs).map(drop)
+}
+
+/// Visits the next names in and below `dirs`, and queues the rest.
+fn visit(txn: &mut Txn<'_>, mut dirs: Vec<(InodeId, Cookie)>) -> Result<Growth, ViewError> {
+    let (mut left, mut growth) = (RECOUNT_STEP, Growth::new());
+    while left > 0
+        && let Some((dir, after)) = dirs.pop()
+    {
+        let slots = page(&txn.records, &keys::dentries(dir).behind(&keys::dentry(dir, after)), left)?;
+        if let Some((last, _)) = slots.get(left - 1) {
+            dirs.push((dir, Cookie(records::last(last)?)));
+        }
+        left -= slots.len().max(1);
+        for (_, slot) in slots {
+            let Some(entry) = Slot::decode(&slot)?.entry else { continue };
+            if entry.kind == FileKind::Dir {
+                dirs.push((entry.inode, Cookie(0)));
+            } else if let file = txn.named(entry.inode)?
+                && names::has_several(&file)
+            {
+                // A file with very many names may have its last one here.
+                let here = charges::limited(txn, Some(dir))?.into_iter().collect();
+                let hosts = due_hosts(txn, entry.inode, &file, &here)?;
+                let sums = Charge::stored(&txn.records, entry.inode, file)?.unwrap_or_default().sums;
+                store(txn, entry.inode, sums, &hosts, &mut growth)?;
+            }
+        }
+    }
+    for (dir, after) in dirs {
+        let key = key(RECOUNT, dir.0);
+        let queued = txn.records.get(&key)?.map(|bytes| Recount::decode(&bytes)).transpose()?;
+        txn.records.put(&key, &Recount(queued.map_or(after, |queued| queued.0.min(after))))?;
+    }
+    Ok(growth)
+}
