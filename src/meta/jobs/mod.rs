@@ -3,5 +3,6 @@
 pub(crate) mod retention;
 pub(crate) mod rewrite;
 pub(crate) mod schedules;
+mod shortage;
 pub(crate) mod space;
 pub(crate) mod upkeep;

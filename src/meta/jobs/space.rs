@@ -6,29 +6,34 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::shortage::{Census, Disks, Shortage, Want};
 use crate::dumps::grace;
 use crate::namespace::space::{Outlook, outlook};
-use crate::namespace::{self, Op};
+use crate::namespace::{self, Burden, Op, burdens, is_being_freed};
 use crate::pulse::Pulses;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::space::{Amount, SpaceStep, TrashTotals};
-use crate::types::{Cred, FsTotals, Level, NodeState, Query, QueryReply};
+use crate::types::{InodeId, Level};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 
 /// Time between two looks while there is nothing to do.
 const PAUSE: Duration = Duration::from_millis(250);
-/// Space is short when less than this part of the data servers is free. The trash then frees twice as much.
-const SHORT_PARTS: u64 = 20;
-/// The same while a data server is away. Its room may come back, and freed items would not.
-const SHORT_PARTS_IN_OUTAGE: u64 = 100;
 /// One look counts for at most this much running time: the monotonic clock of a virtual machine may jump too.
 const LOOK_MS_MAX: u64 = 5_000;
-/// A shortage that the restart of a server may explain must last this long before the trash gives way.
-const PATIENCE: Duration = Duration::from_secs(300);
-/// After giving way, the trash waits this long: blocks must be deleted, and their space must be reported.
+/// After giving way, the trash waits until the blocks are deleted, but at most this long.
 const SETTLING: Duration = Duration::from_secs(30);
+/// Then it waits this long, until their space is reported.
+const REPORTING: Duration = Duration::from_secs(1);
+
+/// The wait after the trash has given way.
+#[derive(Clone, Copy)]
+struct Settling {
+    until: Instant,
+    /// The last inode that has gone, until its blocks are deleted.
+    last: Option<InodeId>,
+}
 
 pub(crate) struct SpaceKeeper {
     reader: Arc<StateReader>,
@@ -52,8 +57,9 @@ impl SpaceKeeper {
     /// Never returns. It may be dropped at any await.
     pub(crate) async fn run(&self) {
         let (mut watch, mut shortage) = (Stopwatch::new(runtime::now()), Shortage::default());
+        let mut settling = None;
         loop {
-            match Box::pin(self.work(&mut watch, &mut shortage)).await {
+            match Box::pin(self.work(&mut watch, &mut shortage, &mut settling)).await {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(error) => logs::debug!(%error, "the work for quotas and the trash waits"),
@@ -63,11 +69,21 @@ impl SpaceKeeper {
     }
 
     /// False if there was nothing to do.
-    async fn work(&self, watch: &mut Stopwatch, shortage: &mut Shortage) -> Result<bool, RpcError> {
+    async fn work(
+        &self,
+        watch: &mut Stopwatch,
+        shortage: &mut Shortage,
+        settling: &mut Option<Settling>,
+    ) -> Result<bool, RpcError> {
         let (seen, is_full, now) = (self.look()?, self.pulses.is_full(), runtime::now());
-        if seen.trash.inodes == 0 {
+        let want = if seen.trash.inodes > 0 {
+            let (map, level) = (self.reader.map()?, self.reader.level()?);
+            let used = self.reader.read(|view, _| namespace::superblock(view))?.map_or(0, |all| all.used);
+            shortage.want(now, &seen.trash, Disks::of(&map, used, is_full), level >= Level::ACCOUNTS)
+        } else {
             *shortage = Shortage::default();
-        }
+            None
+        };
         let step = if seen.had_trash && seen.trash.is_bypassed != is_full {
             SpaceStep::Bypass(is_full)
         } else if let Some(ran_ms) = watch.lap(now, seen.due_in_ms)
@@ -75,14 +91,21 @@ impl SpaceKeeper {
             && self.reader.read(|view, _| grace::current(view, self.grace_ms))?.is_none()
         {
             SpaceStep::Expire { ran_ms }
-        } else if seen.trash.inodes > 0
-            && let Some(rest) = shortage.rest(now, &seen.trash, &self.disks(is_full)?)
+        } else if self.has_settled(settling, now)?
+            && let Some(want) = want
         {
-            self.give_way(seen.trash, rest).await?;
-            shortage.settled = Some(runtime::now() + SETTLING);
+            let last = self.give_way(seen.trash, want).await?;
+            // If nothing has gone ahead of time, a real shortage must not wait.
+            let pause =
+                if last.is_none() && want.bytes == 0 && want.inodes == 0 { REPORTING } else { SETTLING };
+            // Full metadata disks show their new room only after the next snapshot.
+            *settling =
+                Some(Settling { until: runtime::now() + pause, last: last.filter(|_| want.inodes == 0) });
             return Ok(true);
         } else if seen.is_counting && !is_full {
             SpaceStep::Count
+        } else if seen.is_recounting && !is_full {
+            SpaceStep::Recount
         } else if let (Some(&keep_ms), false) = (self.first_trash.get(), seen.had_trash)
             && self.reader.level()? >= Level::SAFEGUARDS
             // Until a data server has joined, the cluster stays empty, so that a dump can be restored.
@@ -95,32 +118,64 @@ impl SpaceKeeper {
         self.commit(step).await.map(|()| true)
     }
 
-    async fn give_way(&self, mut trash: TrashTotals, rest: Amount) -> Result<(), RpcError> {
-        logs::warn!(bytes = trash.bytes, inodes = trash.inodes, ?rest, "space is short: the trash gives way");
-        while trash.inodes > 0 && (trash.bytes > rest.bytes || trash.inodes > rest.inodes) {
-            self.commit(SpaceStep::GiveWay(rest)).await?;
-            trash = self.look()?.trash;
+    /// Returns the last inode that has gone, if the leader has chosen the items.
+    async fn give_way(&self, mut trash: TrashTotals, want: Want) -> Result<Option<InodeId>, RpcError> {
+        let (mut census, mut cursor) = (Census::default(), Some(None));
+        while let Some(after) = cursor {
+            let (page, next) = self.burdens(after).await?;
+            page.iter().for_each(|burden| census.count(burden));
+            cursor = next.map(Some);
         }
-        Ok(())
+        if self.reader.level()? < Level::ACCOUNTS {
+            // At this level, the items go in the order in which they expire.
+            let bytes = trash.bytes.saturating_sub(want.bytes.min(census.bytes()));
+            let rest = Amount { bytes, inodes: trash.inodes.saturating_sub(want.inodes) };
+            while trash.inodes > 0 && (trash.bytes > rest.bytes || trash.inodes > rest.inodes) {
+                logs::warn!(
+                    bytes = trash.bytes,
+                    inodes = trash.inodes,
+                    ?rest,
+                    "space is short: the trash gives way"
+                );
+                self.commit(SpaceStep::GiveWay(rest)).await?;
+                trash = self.look()?.trash;
+            }
+            return Ok(None);
+        }
+        census.apportion(want);
+        let (mut last, mut count, mut cursor) = (None, 0, Some(None));
+        while let Some(after) = cursor.filter(|_| !census.is_done()) {
+            let (mut page, next) = self.burdens(after).await?;
+            page.retain(|burden| census.takes(burden));
+            if let Some(burden) = page.last() {
+                (last, count) = (Some(burden.inode), count + page.len());
+                self.commit(SpaceStep::GiveUp(page.iter().map(|burden| burden.item).collect())).await?;
+            }
+            cursor = next.map(Some);
+        }
+        if count > 0 {
+            logs::warn!(items = count, ?want, "space is short: the trash gives way");
+        }
+        Ok(last)
     }
 
-    fn disks(&self, is_metadata_full: bool) -> Result<Disks, RpcError> {
-        let FsTotals { total, free, .. } = self.totals()?;
-        let map = self.reader.map()?;
-        let is_away =
-            map.data.values().any(|node| matches!(node.state, NodeState::Suspect | NodeState::Down));
-        Ok(Disks { total, free, is_away, is_metadata_full })
+    async fn burdens(&self, after: Option<Vec<u8>>) -> Result<(Vec<Burden>, Option<Vec<u8>>), RpcError> {
+        runtime::yield_now().await;
+        self.reader.read(|view, _| burdens(view, after.as_deref()))
+    }
+
+    /// False while the room that the trash has given may be missing from the reports of the data servers.
+    fn has_settled(&self, settling: &mut Option<Settling>, now: Instant) -> Result<bool, RpcError> {
+        if let Some(Settling { until, last: Some(inode) }) = *settling
+            && !self.reader.read(|view, _| is_being_freed(view, inode))?
+        {
+            *settling = Some(Settling { until: until.min(now + REPORTING), last: None });
+        }
+        Ok(settling.is_none_or(|settling| settling.until <= now))
     }
 
     fn look(&self) -> Result<Outlook, RpcError> {
         self.reader.read(|view, _| outlook(view))
-    }
-
-    fn totals(&self) -> Result<FsTotals, RpcError> {
-        match self.reader.read(|view, _| namespace::query(view, &Cred::root(), &Query::StatFs))? {
-            Ok(QueryReply::Totals(totals)) => Ok(totals),
-            other => Err(RpcError::Internal { reason: format!("{other:?} to StatFs") }),
-        }
     }
 
     async fn commit(&self, step: SpaceStep) -> Result<(), RpcError> {
@@ -152,42 +207,6 @@ impl Stopwatch {
     }
 }
 
-struct Disks {
-    /// The room on the data servers that are up.
-    total: u64,
-    free: u64,
-    /// True if a data server is away.
-    is_away: bool,
-    is_metadata_full: bool,
-}
-
-/// Decides when the trash gives way.
-#[derive(Default)]
-struct Shortage {
-    data_since: Option<Instant>,
-    metadata_since: Option<Instant>,
-    settled: Option<Instant>,
-}
-
-impl Shortage {
-    /// What the trash may keep, if that is less than it has. Nobody knows how many inodes must go from full
-    /// metadata disks, so half of them go each time.
-    fn rest(&mut self, now: Instant, trash: &TrashTotals, disks: &Disks) -> Option<Amount> {
-        let has_lasted = |since: &mut Option<Instant>, is_short: bool| {
-            *since = is_short.then_some(since.unwrap_or(now));
-            since.is_some_and(|since| now >= since + PATIENCE)
-        };
-        let short = disks.total / if disks.is_away { SHORT_PARTS_IN_OUTAGE } else { SHORT_PARTS };
-        let is_short = disks.free < short && trash.bytes > 0;
-        let lacks_bytes = has_lasted(&mut self.data_since, is_short) || (is_short && !disks.is_away);
-        let lacks_inodes = has_lasted(&mut self.metadata_since, disks.is_metadata_full);
-        ((lacks_bytes || lacks_inodes) && self.settled <= Some(now)).then_some(Amount {
-            bytes: if lacks_bytes { trash.bytes.saturating_sub(2 * short - disks.free) } else { u64::MAX },
-            inodes: if lacks_inodes { trash.inodes / 2 } else { u64::MAX },
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -203,25 +222,5 @@ mod tests {
             Vec::from_iter((86_401..86_520).filter_map(|secs| lap(secs, Some(u64::MAX)))),
             [55_000; 2]
         );
-    }
-
-    /// With one disk full and another server away, nothing can be written until that server is back.
-    #[test]
-    fn the_trash_outlasts_the_restart_of_a_server() {
-        let (began, mut shortage, mut trash) = (runtime::now(), Shortage::default(), TrashTotals::default());
-        (trash.bytes, trash.inodes) = (500, 8);
-        for (secs, free, is_away, is_metadata_full, expected) in [
-            (0, 0, true, true, None),
-            (299, 0, true, true, None),
-            (300, 50, false, false, None),
-            (301, 0, true, true, None),
-            (601, 0, true, true, Some((480, 4))),
-            (602, 40, true, false, None),
-            (603, 40, false, false, Some((440, u64::MAX))),
-        ] {
-            let disks = Disks { total: 1_000, free, is_away, is_metadata_full };
-            let rest = shortage.rest(began + Duration::from_secs(secs), &trash, &disks);
-            assert_eq!(rest.map(|rest| (rest.bytes, rest.inodes)), expected, "after {secs} s");
-        }
     }
 }

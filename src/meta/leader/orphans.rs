@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::gone_since;
 use crate::namespace::OrphanInfo;
-use crate::types::{InodeId, SessionId};
+use crate::types::{InodeId, SessionId, Timestamp};
 
 /// The maximum number of orphans that the answer to one keep-alive asks about. A session that gets questions
 /// sends its next keep-alive at once.
@@ -32,6 +32,8 @@ struct Waiting {
     /// later shows a different `holder`, the inode has had a dentry meanwhile. Then the leader asks all
     /// sessions.
     holder: Option<SessionId>,
+    /// When the inode became an orphan. A file in the trash may be one several times.
+    at: Timestamp,
     /// Sessions that have not yet said that they do not hold the inode.
     sessions: BTreeSet<SessionId>,
 }
@@ -72,7 +74,10 @@ impl OrphanTable {
             if orphan.sessions_below < kept_below {
                 continue;
             }
-            let known = self.waiting.get(&orphan.inode).is_some_and(|w| w.holder == orphan.holder);
+            let known = self
+                .waiting
+                .get(&orphan.inode)
+                .is_some_and(|w| (w.holder, w.at) == (orphan.holder, orphan.at));
             if !known && !orphan.freeing {
                 self.forget(orphan.inode);
                 let may_hold =
@@ -81,7 +86,7 @@ impl OrphanTable {
                 for session in &sessions {
                     self.asked.entry(*session).or_default().insert(orphan.inode);
                 }
-                self.waiting.insert(orphan.inode, Waiting { holder: orphan.holder, sessions });
+                self.waiting.insert(orphan.inode, Waiting { holder: orphan.holder, at: orphan.at, sessions });
             }
             let held = self.waiting.get(&orphan.inode).is_some_and(|w| !w.sessions.is_empty());
             if !held && free.len() < FREED_MAX {
@@ -148,7 +153,6 @@ impl OrphanTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Timestamp;
 
     /// The value of `kept_below` when there is no grace after a restore, so that no orphan is kept.
     const NOBODY: SessionId = SessionId(0);
