@@ -132,6 +132,11 @@ impl Book {
             Update::Rename(rename) if rename.from_parent != rename.to_parent => {
                 free_if(self.payer(rename.from_parent)?.0.dir == self.payer(rename.to_parent)?.0.dir)
             }
+            Update::Link(link) => match self.payer(link.parent)?.0.dir {
+                None => Ok(None),
+                dir => free_if(dir == self.payer(link.inode)?.0.dir),
+            },
+            Update::SetXattr(set) => of_file(set.inode, (set.name.len() + set.value.len()) as u64),
             _ => Ok(None),
         }
     }
@@ -208,6 +213,14 @@ impl Loans {
 
     pub(super) fn forget_payers(&self) {
         self.book.lock().payers.clear();
+    }
+
+    /// Something with the payer of `from` has got a name in the directory `to`.
+    pub(super) fn moved(&self, from: InodeId, to: InodeId) {
+        let book = &mut *self.book.lock();
+        if !matches!((book.payer(from), book.payer(to)), (Ok((from, _)), Ok((to, _))) if from.dir == to.dir) {
+            book.payers.clear();
+        }
     }
 
     /// A loan to ask for in place of the payer's last one. It is repaid even if the answer never arrives.

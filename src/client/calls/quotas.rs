@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::connection::unexpected;
+use crate::reservations::Expense;
 use crate::runtime;
 use crate::types::space::{Account, Limit, Quota, Room, SpaceAnswer, SpaceQuery, SpaceUpdate};
 use crate::types::{FsError, FsTotals, InodeId, ROOT_INODE, Update, UpdateReply};
@@ -108,6 +109,20 @@ impl Client {
     #[must_use]
     pub fn has_no_quotas(&self) -> bool {
         self.core.has_no_quotas()
+    }
+
+    /// Call this before a rename or a link. If that brings files under another quota, the bytes that this
+    /// client has accepted are stored first, so that the quota counts them when it decides.
+    #[doc(hidden)]
+    pub async fn store_before(&self, update: impl FnOnce() -> Update) {
+        if !self.core.has_no_quotas()
+            && self.core.claims.is_any_held()
+            && let Some(session) = self.core.connection.live_session()
+            && let Ok(Err(_)) = self.core.pay(&session, Expense::Logged(&self.cred, &update()), false).await
+        {
+            // Bytes that cannot be stored now are covered by the overdraft of the quota.
+            Box::pin(self.core.claims.store_all()).await;
+        }
     }
 
     /// Narrows the figures of the cluster to the quotas of the directories above `inode`.

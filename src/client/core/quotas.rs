@@ -230,7 +230,10 @@ impl Core {
             }
         };
         match &update {
-            Update::Rename(rename) if rename.from_parent != rename.to_parent => self.loans.forget_payers(),
+            Update::Rename(rename) if rename.from_parent != rename.to_parent => {
+                self.loans.moved(rename.from_parent, rename.to_parent);
+            }
+            Update::Link(link) => self.loans.moved(link.inode, link.parent),
             _ => self.follow_payer(&update, &reply),
         }
         Ok(reply)

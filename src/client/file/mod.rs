@@ -476,7 +476,9 @@ impl File {
         // order.
         while !state.pending.is_empty() {
             let (extents, pending_count) = state.next_publish();
-            self.publish(state, extents, false, pending_count).await?;
+            if let Err(error) = self.publish(state, extents, false, pending_count).await {
+                Box::pin(self.publish_accepted(state, error)).await?;
+            }
         }
         self.published(state);
         Ok(())

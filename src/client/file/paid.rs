@@ -1,7 +1,8 @@
 //! Makes `write(2)` itself fail when a quota is full.
 //!
 //! Holds: under a quota, a mount buffers a write only if a loan pays for it. Any other write is published
-//! before it returns, and leaves nothing behind if it is refused.
+//! before it returns, and leaves nothing behind if it is refused. A buffered write is stored even if its file
+//! comes under a full quota meanwhile.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use super::super::ClientError;
 use super::super::reservations::Expense;
 use super::File;
 use super::unpublished::State;
-use crate::types::Cred;
+use crate::types::space::SpaceUpdate;
+use crate::types::{Cred, FsError, Update};
 
 impl File {
     /// True if a write of `len` bytes may be buffered.
@@ -33,6 +35,25 @@ impl File {
     pub(super) async fn has_loan(&self, len: usize) -> bool {
         let (core, expense) = (self.core(), Expense::Write(self.inode(), len as u64));
         core.has_no_quotas() || matches!(core.pay(&self.session(), expense, false).await, Ok(Ok(_)))
+    }
+
+    /// Publishes the next pending writes once more, if a quota has refused them with `error`.
+    pub(super) async fn publish_accepted(
+        &self,
+        state: &mut State,
+        error: ClientError,
+    ) -> Result<(), ClientError> {
+        if !self.0.shared || error.fs() != Some(FsError::Quota) || state.pending.is_empty() {
+            return Err(error);
+        }
+        // Later writes must ask the quota that the file is under now.
+        self.core().loans.forget_payers();
+        let (extents, pending_count) = state.next_publish();
+        let update = Update::Space(SpaceUpdate::PublishAccepted(self.stamped(state, extents, false)));
+        match self.update(state, update, pending_count).await {
+            Err(unknown) if unknown.is_unknown_to_servers() => Err(error),
+            other => other.map(drop),
+        }
     }
 
     pub(super) async fn write_unpaid(

@@ -124,6 +124,12 @@ fn status(pid: u32) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
+/// The process of a thread, and the name of its program.
+pub(super) fn process(thread: u32) -> Option<(u32, Vec<u8>)> {
+    let id = status(thread)?.lines().find_map(|l| l.strip_prefix("Tgid:"))?.trim().parse().ok()?;
+    Some((id, std::fs::read(format!("/proc/{id}/comm")).ok()?))
+}
+
 fn parse_groups(status: &str) -> Option<Vec<u32>> {
     let line = status.lines().find_map(|l| l.strip_prefix("Groups:"))?;
     Some(line.split_ascii_whitespace().filter_map(|g| g.parse().ok()).collect())

@@ -36,6 +36,7 @@ mod opening;
 mod page_cache;
 mod places;
 mod read_targets;
+mod removers;
 mod rollback;
 mod size_limit;
 mod sizes;
@@ -145,6 +146,7 @@ struct Shared {
     askers: Askers,
     accesses: AccessTimes,
     space: LastSpace,
+    removers: removers::Removers,
 }
 
 impl MountFs {
@@ -171,6 +173,7 @@ impl MountFs {
             askers: Askers::default(),
             accesses: AccessTimes::default(),
             space: LastSpace::default(),
+            removers: removers::Removers::default(),
             inodes: OpenInodes::default(),
             files: Handles::default(),
             owners: Owners::default(),
@@ -234,8 +237,8 @@ impl MountFs {
                 Box::pin(self.mknod(caller, inode, name, mode, umask, rdev))
             }
             Op::Mkdir { name, mode, umask } => Box::pin(self.mkdir(caller, inode, name, mode, umask)),
-            Op::Unlink { name } => Box::pin(self.unlink(inode, name)),
-            Op::Rmdir { name } => Box::pin(self.rmdir(inode, name)),
+            Op::Unlink { name } => Box::pin(self.remove(caller, inode, name, false)),
+            Op::Rmdir { name } => Box::pin(self.remove(caller, inode, name, true)),
             Op::Rename { name, new_parent, new_name, flags } => {
                 Box::pin(self.rename(caller, inode, name, self.inode(new_parent), new_name, flags))
             }
@@ -390,6 +393,7 @@ impl MountFs {
         }
         let moves_bytes = self.moves_bytes(&request);
         let mut out_of_time = pin!(self.out_of_time(moves_bytes));
+        self.shared.removers.note(&request.caller, self.inode(request.inode), &request.op);
         let acting = self.acting_for(&request);
         let mut running = acting.as_ref().unwrap_or(self).dispatch(request, arrival);
         // A dropped operation may have an update on its way; the client makes sure that the update takes

@@ -7,8 +7,10 @@ use bytes::Bytes;
 use super::super::fuse::{Answer, Caller, Entry, Errno};
 use super::convert::errno;
 use super::{MountFs, TTL, caller, name};
-use crate::client::Client;
-use crate::types::{Attr, FileKind, InodeId, MakeNode, Rename, RenameMode};
+use crate::client::{Client, ClientError};
+use crate::types::{
+    Attr, Cred, FileKind, FsError, InodeId, Link, MakeNode, Rename, RenameMode, Unlink, Update,
+};
 
 const RENAME_NOREPLACE: u32 = 1;
 const RENAME_EXCHANGE: u32 = 2;
@@ -121,19 +123,54 @@ impl MountFs {
     }
 
     pub(super) async fn link(&self, inode: InodeId, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
-        let linked = self.client().link_at(inode, parent, name(&of)?).await;
+        let name = name(&of)?;
+        self.client().store_before(|| Update::Link(Link { inode, parent, name: name.clone() })).await;
+        let linked = self.client().link_at(inode, parent, name).await;
         let attr = linked.map_err(|e| errno(&e))?;
         Ok(Answer::Entry(self.entry(&self.with_own_writes(attr).await?)))
     }
 
-    pub(super) async fn unlink(&self, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
-        let removed = self.client().unlink_at(parent, name(&of)?).await;
-        removed.map(|_| Answer::Done).map_err(|e| errno(&e))
+    /// Makes a call that may remove a name in the name of `caller`, so that the trash knows the remover.
+    async fn as_remover<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        caller: &Caller,
+        call: impl Fn(Client) -> F,
+    ) -> Result<T, ClientError> {
+        if self.acting.is_none() && caller.uid != 0 {
+            match call(self.client().with_cred(Cred::vouched(caller.uid, caller.gid, Vec::new()))).await {
+                // Below format level 3, the cluster does not rely on the checks of the kernel.
+                Err(e) if matches!(e.fs(), Some(FsError::Denied | FsError::NotOwner)) => {}
+                other => return other,
+            }
+        }
+        call(self.client().clone()).await
     }
 
-    pub(super) async fn rmdir(&self, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
-        let removed = self.client().rmdir_at(parent, name(&of)?).await;
-        removed.map(|()| Answer::Done).map_err(|e| errno(&e))
+    /// `unlink`, or `rmdir` if `dir` is true.
+    pub(super) async fn remove(
+        &self,
+        caller: Caller,
+        parent: InodeId,
+        of: Bytes,
+        dir: bool,
+    ) -> Result<Answer, Errno> {
+        let (name, removers, by) = (&name(&of)?, &self.shared.removers, &caller);
+        let remove = |client: Client| async move {
+            if let Some(remover) = removers.of(by, parent, name.as_bytes()) {
+                match client.unlink_by(Unlink { parent, name: name.clone(), dir }, remover).await {
+                    Err(e) if e.is_unknown_to_servers() || e.fs() == Some(FsError::Unsupported) => {
+                        removers.pause()
+                    }
+                    other => return other,
+                }
+            }
+            if dir {
+                client.rmdir_at(parent, name.clone()).await
+            } else {
+                client.unlink_at(parent, name.clone()).await.map(drop)
+            }
+        };
+        self.as_remover(by, remove).await.map(|()| Answer::Done).map_err(|e| errno(&e))
     }
 
     pub(super) async fn rename(
@@ -153,11 +190,13 @@ impl MountFs {
             _ => return Err(Errno::INVAL),
         };
         let rename = Rename { from_parent, from_name: name(&of)?, to_parent, to_name: name(&to)?, mode };
+        self.client().store_before(|| Update::Rename(rename.clone())).await;
         let renamed = if whiteout {
             // The caller will own the new whiteout.
             self.client_of_maker(&caller).rename_with_whiteout_at(rename).await
         } else {
-            self.client().rename_at(rename).await
+            let rename = &rename;
+            self.as_remover(&caller, |client| async move { client.rename_at(rename.clone()).await }).await
         };
         match renamed {
             Ok(_) => Ok(Answer::Done),

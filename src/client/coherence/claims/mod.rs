@@ -161,6 +161,10 @@ impl Claims {
         table.unstored.insert(inode, claimant);
     }
 
+    pub(crate) fn is_any_held(&self) -> bool {
+        !self.table.lock().held.is_empty()
+    }
+
     /// Publishes all writes that were made under a claim. False if one fails.
     pub(crate) async fn store_all(&self) -> bool {
         let claimants: Vec<_> = {

@@ -104,7 +104,9 @@ impl Detours {
         };
         match &mut update {
             Update::Make(make) => place(&mut make.parent, &mut make.name),
-            Update::Unlink(unlink) => place(&mut unlink.parent, &mut unlink.name),
+            Update::Unlink(unlink) | Update::UnlinkBy(unlink, _) => {
+                place(&mut unlink.parent, &mut unlink.name)
+            }
             Update::Link(link) => {
                 link.inode = self.id(link.inode);
                 place(&mut link.parent, &mut link.name);

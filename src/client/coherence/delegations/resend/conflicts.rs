@@ -30,11 +30,13 @@ impl Resender<'_> {
         let (update, expected) = self.detours.lead(change);
         let places = Touched::by(&update).names;
         let is_source_gone = match &update {
-            Update::Unlink(_) | Update::Rename(_) => self.lookup(&places[0]).await?.is_none(),
+            Update::Unlink(_) | Update::UnlinkBy(..) | Update::Rename(_) => {
+                self.lookup(&places[0]).await?.is_none()
+            }
             _ => false,
         };
         let can_be_saved = match &update {
-            Update::Unlink(_) if is_source_gone => {
+            Update::Unlink(_) | Update::UnlinkBy(..) if is_source_gone => {
                 self.leave_out();
                 return Ok(());
             }
@@ -231,7 +233,7 @@ fn conflict_name(name: &Name, suffix: &str) -> Result<Name, ClientError> {
 
 const fn verb(update: &Update) -> &'static str {
     match update {
-        Update::Unlink(_) => "remove",
+        Update::Unlink(_) | Update::UnlinkBy(..) => "remove",
         Update::Rename(_) => "rename",
         Update::Link(_) => "link",
         Update::Range(_) => "fallocate",

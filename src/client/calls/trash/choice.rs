@@ -1,0 +1,146 @@
+//! Chooses the items that a restore brings back.
+//!
+//! Holds: in doubt an item is left out. The user hears of it and can still get it, whereas a stale journal
+//! that comes back undoes a commit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use super::{Removed, RestoreOptions};
+use crate::types::space::Cause;
+use crate::types::{FileKind, SessionId};
+
+/// Removals that follow each other within this time count as one, such as those of `find -exec rm`.
+pub(super) const GAP_MS: u64 = 60_000;
+/// If one process removes a whole tree, what others have removed in it counts as part of that only within
+/// this time.
+const TREE_GAP_MS: u64 = 5_000;
+
+impl Removed {
+    fn cause(&self) -> Cause {
+        self.origin.map(|origin| origin.cause).unwrap_or_default()
+    }
+
+    fn program(&self) -> Option<(SessionId, u32)> {
+        self.origin?.program
+    }
+
+    fn is_dir(&self) -> bool {
+        self.item.kind == FileKind::Dir
+    }
+}
+
+/// `items` are those at `path` or below it. They come, and are returned, in the order of their removal.
+pub(super) fn chosen<'i>(items: &'i [Removed], path: &Path, options: &RestoreOptions) -> Vec<&'i Removed> {
+    if let Some(inode) = options.inode {
+        return items.iter().filter(|one| one.item.inode == inode).collect();
+    }
+    if let Some(since) = options.since {
+        return items.iter().filter(|one| one.item.removed >= since).collect();
+    }
+    // Whoever names a file wants it, however it went.
+    if let Some(named) =
+        items.last().filter(|last| last.origin.is_some() && !last.is_dir() && last.item.path() == path)
+    {
+        return vec![named];
+    }
+    let mut last = last_removal(items, Cause::Removal);
+    if last.is_empty() {
+        return last_removal(items, Cause::Work);
+    }
+    // A program that removes files of its own and then their directory has removed that tree.
+    if last.iter().all(|one| one.is_dir()) {
+        let dirs = BTreeSet::from_iter(last.iter().map(|dir| (dir.item.inode, dir.program())));
+        let emptied =
+            |one: &&Removed| one.cause() == Cause::Work && dirs.contains(&(one.item.id.dir, one.program()));
+        last.extend(items.iter().filter(emptied));
+        last.sort_by_key(|one| one.item.id.number);
+    }
+    last
+}
+
+/// The items with this cause, back to the last pause.
+fn last_removal(items: &[Removed], cause: Cause) -> Vec<&Removed> {
+    let candidates = || items.iter().filter(|one| one.cause() == cause);
+    let of_files = BTreeSet::from_iter(candidates().filter(|one| !one.is_dir()).filter_map(Removed::program));
+    let trees =
+        items.iter().filter(|one| one.is_dir() && one.program().is_some_and(|by| of_files.contains(&by)));
+    let trees = BTreeMap::from_iter(trees.map(|tree| (tree.item.path(), tree)));
+    let is_before_tree = |one: &Removed| {
+        let mut above = one.item.path().ancestors().skip(1).filter_map(|dir| trees.get(dir));
+        one.origin.is_some()
+            && above.any(|tree| tree.item.id.number > one.item.id.number && tree.program() != one.program())
+    };
+    let mut last: Vec<&Removed> = Vec::new();
+    for one in candidates().rev() {
+        let is_paused =
+            |ms| last.last().is_some_and(|next| next.item.removed > one.item.removed.plus_millis(ms));
+        if is_paused(GAP_MS) {
+            break;
+        }
+        if !(is_paused(TREE_GAP_MS) && is_before_tree(one)) {
+            last.push(one);
+        }
+    }
+    last.reverse();
+    last
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::space::{ItemId, Origin, Trashed};
+    use crate::types::{InodeId, Timestamp, codec};
+
+    /// Each removal is its second, its process, a letter for its cause, and its path. The process 0 stands
+    /// for S3, and `-` for format level 4.
+    fn restored(path: &str, history: &str) -> String {
+        let inode = |path: &Path| InodeId(path.as_os_str().len() as u64);
+        let removed = |(number, line): (u64, &str)| {
+            let [second, process, cause, path] = Vec::from_iter(line.split(' '))[..] else {
+                panic!("{line}")
+            };
+            let kind = if path.ends_with('/') { FileKind::Dir } else { FileKind::File };
+            let (path, at) =
+                (path.trim_end_matches('/'), Timestamp(0).plus_millis(1000 * second.parse::<u64>().unwrap()));
+            let id = ItemId { dir: inode(Path::new(path).parent().unwrap()), number };
+            let fields = (inode(Path::new(path)), path.as_bytes().to_vec(), kind, 0_u64, 0_u32, at, at, id);
+            let item: Trashed = codec::decode(&codec::encode(&fields).unwrap()).unwrap();
+            let cause =
+                [("w", Cause::Work), ("s", Cause::Scratch)].into_iter().find(|(letter, _)| *letter == cause);
+            let origin = process.parse().ok().map(|process| Origin {
+                program: (process > 0).then_some((SessionId(1), process)),
+                cause: cause.map(|(_, cause)| cause).unwrap_or_default(),
+                is_marker: false,
+            });
+            Removed { item, origin }
+        };
+        let items = Vec::from_iter((1..).zip(history.split(", ")).map(removed));
+        let chosen = chosen(&items, Path::new(path), &RestoreOptions::default());
+        Vec::from_iter(chosen.iter().map(|one| one.item.path().display().to_string())).join(" ")
+    }
+
+    #[test]
+    fn a_plain_restore_undoes_the_last_removal_and_no_work() {
+        for (history, expected) in [
+            // A commit, and `rm -rf` at once; by the same process too.
+            ("1 7 s /d/journal, 1 8 r /d/db, 1 8 r /d/", "/d/db /d"),
+            ("1 7 s /d/journal, 1 7 r /d/db, 1 7 r /d/", "/d/db /d"),
+            // A database that was never removed.
+            ("1 8 r /d/notes, 2 7 s /d/journal, 99 7 w /d/lock", "/d/notes"),
+            ("1 7 s /d/journal", ""),
+            // Many processes, and requests of S3.
+            ("1 7 r /d/old, 70 8 r /d/a, 90 9 r /d/b, 120 10 r /d/", "/d/a /d/b /d"),
+            ("1 0 r /d/a, 30 0 r /d/b, 30 0 r /d/", "/d/a /d/b /d"),
+            // What another process has removed some time before an `rm -rf`.
+            ("1 7 r /d/stale, 11 8 r /d/a, 12 9 r /d/b, 12 9 r /d/", "/d/a /d/b /d"),
+            // A script removes its own results.
+            ("1 7 w /d/a, 1 7 w /d/b", "/d/a /d/b"),
+            ("1 6 w /d/lock, 1 7 w /d/a, 1 7 r /d/", "/d/a /d"),
+            ("1 - r /d/old, 70 - r /d/journal, 90 - r /d/db, 90 - r /d/", "/d/journal /d/db /d"),
+        ] {
+            assert_eq!(restored("/d", history), expected, "{history}");
+        }
+        assert_eq!(restored("/d/journal", "1 7 s /d/journal"), "/d/journal");
+    }
+}

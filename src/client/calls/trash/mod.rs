@@ -1,0 +1,216 @@
+//! The calls for the trash.
+//!
+//! Holds: a restore overwrites nothing. Each item comes back in one step, so a restore that was interrupted
+//! can be repeated.
+
+mod choice;
+mod restore;
+
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::connection::unexpected;
+use crate::error::At;
+use crate::types::space::{
+    ItemId, Origin, Removals, Remover, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed,
+};
+use crate::types::{FileKind, FsError, InodeId, Timestamp, Unlink, Update};
+use crate::{Client, ClientError};
+
+/// What [`Client::restore_trash`] brings back, and where.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// Everything that was removed since then. By default the last removal: the items back to the last pause
+    /// of a minute, without those that programs have removed during other work.
+    pub since: Option<Timestamp>,
+    /// Only this inode, which may be an older one of its path.
+    pub inode: Option<InodeId>,
+    /// A path to use in place of the old one.
+    pub to: Option<PathBuf>,
+}
+
+/// The outcome of [`Client::restore_trash`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct RestoredTrash {
+    /// Files and directories that are back.
+    pub restored: u64,
+    /// Items of the path that the options have left out, and older items of the same name.
+    pub left_out: u64,
+    /// Why other items stay in the trash: the name is taken, a quota is full, a permission is missing, or
+    /// their directory was made again and is open to more users.
+    pub refused: Vec<ClientError>,
+    left: Vec<PathBuf>,
+    of_others: u64,
+}
+
+impl RestoredTrash {
+    /// The paths of the items that were left out, the newest first.
+    #[must_use]
+    pub fn left_out_paths(&self) -> &[PathBuf] {
+        &self.left
+    }
+
+    /// How many items of the same removal stay in the trash because the caller neither owns them nor has
+    /// removed them.
+    #[must_use]
+    pub const fn of_others(&self) -> u64 {
+        self.of_others
+    }
+}
+
+/// An item, and how it came into the trash.
+struct Removed {
+    item: Trashed,
+    origin: Option<Origin>,
+}
+
+impl Removed {
+    fn is_marker(&self) -> bool {
+        self.origin.is_some_and(|origin| origin.is_marker)
+    }
+}
+
+/// What the trash has for a path.
+#[derive(Default)]
+struct Listing {
+    /// The directory that was searched.
+    below: InodeId,
+    /// The items at the path or below it, the oldest first.
+    items: Vec<Removed>,
+    /// The removed directories above the path, the oldest first.
+    above: Vec<Trashed>,
+    /// The removed directories of other users that lead to the items.
+    ways: Vec<Trashed>,
+    /// Who has removed the items that the caller may not see, and when.
+    hidden: Vec<(u32, Timestamp)>,
+}
+
+impl Client {
+    /// Keeps what is removed below a directory for the time `keep`; zero keeps nothing. With `None`, the
+    /// directory follows those above it. Items that are in the trash keep their time. Needs an admin's key.
+    ///
+    /// # Errors
+    /// If `dir` is no directory.
+    pub async fn set_trash(&self, dir: impl AsRef<Path>, keep: Option<Duration>) -> Result<(), ClientError> {
+        let (path, keep_ms) =
+            (dir.as_ref(), keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)));
+        let dir = self.stat(path).await?.inode;
+        self.update_space(SpaceUpdate::SetTrash { dir, keep_ms }).await.map(drop).at(path)
+    }
+
+    /// For how long the trash keeps what is removed at `path`, and the totals of the cluster's trash.
+    ///
+    /// # Errors
+    /// Those of [`Client::trash`].
+    pub async fn trash_rule(&self, path: impl AsRef<Path>) -> Result<(Duration, TrashTotals), ClientError> {
+        match self.ask_space(SpaceQuery::Keep(self.living_dir(path.as_ref()).await?.1)).await? {
+            SpaceAnswer::Keep { keep_ms, totals } => Ok((Duration::from_millis(keep_ms), totals)),
+            other => Err(unexpected(&other)),
+        }
+    }
+
+    /// What was removed at `path` or below it, the oldest first. Users see what they own or have removed.
+    ///
+    /// # Errors
+    /// If the caller may not search the directories of the path.
+    pub async fn trash(&self, path: impl AsRef<Path>) -> Result<Vec<Trashed>, ClientError> {
+        let listing = self.trash_at(&Path::new("/").join(path)).await?;
+        Ok(listing.items.into_iter().map(|one| one.item).collect())
+    }
+
+    /// Frees for good what [`Client::trash`] has listed. Needs an admin's key.
+    ///
+    /// # Errors
+    /// If no server answers.
+    pub async fn empty_trash(&self, items: &[Trashed]) -> Result<(), ClientError> {
+        for items in items.chunks(SpaceUpdate::LIST_MAX) {
+            self.update_space(SpaceUpdate::Empty(items.iter().map(|item| item.id).collect())).await?;
+        }
+        Ok(())
+    }
+
+    /// Removes a name as [`Client::unlink_at`] or [`Client::rmdir_at`] do, and tells the trash who does so.
+    ///
+    /// # Errors
+    /// Those of these calls; below format level 5 [`FsError::Unsupported`], or one that is unknown to the
+    /// servers.
+    #[doc(hidden)]
+    pub async fn unlink_by(&self, unlink: Unlink, remover: Remover) -> Result<(), ClientError> {
+        self.core.update(&self.cred, Update::UnlinkBy(unlink, remover)).await.map(drop)
+    }
+
+    /// The last directory of a path that exists.
+    async fn living_dir<'p>(&self, path: &'p Path) -> Result<(&'p Path, InodeId), ClientError> {
+        for dir in path.ancestors() {
+            match Box::pin(self.stat(Path::new("/").join(dir))).await {
+                Ok(attr) if attr.kind == FileKind::Dir => return Ok((dir, attr.inode)),
+                Err(error) if !matches!(error.fs(), Some(FsError::NotFound | FsError::NotDir)) => {
+                    return Err(error);
+                }
+                Ok(_) | Err(_) => {}
+            }
+        }
+        Err(ClientError::from(FsError::NotFound).at(path))
+    }
+
+    async fn trash_at(&self, path: &Path) -> Result<Listing, ClientError> {
+        // The search begins as high as the key allows: a directory of the path may have been removed and made
+        // again, and its items belong to the old one.
+        let top = Path::new(self.core.connection.tokens.path().unwrap_or("/"));
+        let (mut dir, mut below) = self.living_dir(path).await?;
+        while let Some(parent) =
+            dir.parent().filter(|parent| parent.starts_with(top) && dir.file_name().is_some())
+            && Box::pin(self.lstat(dir)).await?.kind == FileKind::Dir
+        {
+            (dir, below) = self.living_dir(parent).await?;
+        }
+        let (mut listing, mut cursor) = (Listing { below, ..Listing::default() }, Some(ItemId::default()));
+        let rest = PathBuf::from_iter(path.iter().skip(dir.iter().count())).into_os_string().into_vec();
+        let absolute = |mut item: Trashed| {
+            item.path = PathBuf::from_iter(dir.iter().chain(item.path())).into_os_string().into_vec();
+            item
+        };
+        while let Some(after) = cursor {
+            let page = self.removals(below, rest.clone(), after).await.at(path)?;
+            for (item, origin) in page.items {
+                let one = Removed { item: absolute(item), origin };
+                if one.item.path().starts_with(path) {
+                    listing.items.push(one);
+                } else if one.item.kind == FileKind::Dir
+                    && !one.is_marker()
+                    && path.starts_with(one.item.path())
+                {
+                    listing.above.push(one.item);
+                }
+            }
+            listing.ways.extend(page.ways.into_iter().map(absolute));
+            listing.hidden.extend(page.hidden);
+            cursor = page.next;
+        }
+        listing.items.sort_by_key(|one| one.item.id.number);
+        listing.above.sort_by_key(|item| item.id.number);
+        Ok(listing)
+    }
+
+    /// A server of release 0.3 tells only the items.
+    async fn removals(&self, below: InodeId, path: Vec<u8>, after: ItemId) -> Result<Removals, ClientError> {
+        let answer = match self.ask_space(SpaceQuery::Removals { below, path: path.clone(), after }).await {
+            Err(error) if error.is_unknown_to_servers() => {
+                self.ask_space(SpaceQuery::Trash { below, path, after }).await
+            }
+            answer => answer,
+        };
+        match answer? {
+            SpaceAnswer::Removals(page) => Ok(page),
+            SpaceAnswer::Trash { items, next } => Ok(Removals {
+                items: items.into_iter().map(|item| (item, None)).collect(),
+                next,
+                ..Removals::default()
+            }),
+            other => Err(unexpected(&other)),
+        }
+    }
+}

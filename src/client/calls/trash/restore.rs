@@ -1,0 +1,338 @@
+//! Brings items back, each directory before its contents.
+//!
+//! Holds: the directories that led to an item come back with it. No item enters a directory that was made
+//! again and is open to more users than the removed one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use super::choice::{GAP_MS, chosen};
+use super::{Listing, Removed, RestoreOptions, RestoredTrash};
+use crate::connection::unexpected;
+use crate::error::At;
+use crate::types::copies::ACCESS_LIST;
+use crate::types::space::{SpaceUpdate, Trashed};
+use crate::types::{Attr, FileKind, FsError, InodeId, Name, SetAttr, UpdateReply};
+use crate::{Client, ClientError};
+
+/// How many items are restored at a time. They share commits.
+const AT_A_TIME: usize = 128;
+
+/// What comes back where.
+#[derive(Default)]
+struct Plan<'l> {
+    /// The newest item for each new path.
+    names: BTreeMap<PathBuf, &'l Trashed>,
+    /// The removed directories whose items come back below a path. A path may have had several.
+    former: BTreeMap<PathBuf, BTreeSet<InodeId>>,
+    markers: BTreeMap<PathBuf, &'l Trashed>,
+    /// All removed directories.
+    dirs: BTreeMap<InodeId, &'l Trashed>,
+}
+
+impl<'l> Plan<'l> {
+    fn new(listing: &'l Listing, chosen: &[&'l Removed], path: &Path, target: Option<&Path>) -> Self {
+        let place = |item: &Trashed| match (target, item.path().strip_prefix(path)) {
+            (None, _) => Some(item.path().to_owned()),
+            (Some(target), rest) => rest.ok().map(|rest| target.iter().chain(rest).collect()),
+        };
+        let own = listing.items.iter().filter(|one| !one.is_marker()).map(|one| &one.item);
+        let dirs = own.chain(&listing.above).chain(&listing.ways).filter(|item| item.kind == FileKind::Dir);
+        let mut plan = Self { dirs: dirs.map(|dir| (dir.inode, dir)).collect(), ..Self::default() };
+        for one in chosen {
+            let list = if one.is_marker() { &mut plan.markers } else { &mut plan.names };
+            list.extend(place(&one.item).map(|to| (to, &one.item)));
+        }
+        let mut holders =
+            Vec::from_iter(plan.names.values().chain(plan.markers.values()).map(|item| item.id));
+        // The newest first: of two directories with one path, that one comes back.
+        holders.sort_by_key(|id| std::cmp::Reverse(id.number));
+        for mut id in holders {
+            while let Some(&dir) = plan.dirs.get(&id.dir)
+                && let Some(to) = place(dir)
+                && plan.former.entry(to.clone()).or_default().insert(dir.inode)
+            {
+                plan.names.entry(to).or_insert(dir);
+                id = dir.id;
+            }
+        }
+        // The directory of an item may have left the trash before those above it.
+        for dir in listing.above.iter().rev().filter(|_| !chosen.is_empty() && target.is_none()) {
+            plan.names.entry(dir.path().to_owned()).or_insert(dir);
+        }
+        plan
+    }
+
+    /// True if the item lay below one of these directories.
+    fn is_below(&self, item: &Trashed, dirs: &BTreeSet<InodeId>) -> bool {
+        let way = std::iter::successors(Some(item.id.dir), |dir| self.dirs.get(dir).map(|dir| dir.id.dir));
+        !dirs.is_empty() && way.take(self.dirs.len() + 1).any(|dir| dirs.contains(&dir))
+    }
+}
+
+/// A restore that runs.
+struct Restore<'r> {
+    client: &'r Client,
+    listing: &'r Listing,
+    plan: Plan<'r>,
+    /// The last directory of the target that exists.
+    living: (&'r Path, InodeId),
+    /// The removed directories whose items stay in the trash.
+    barred: BTreeSet<InodeId>,
+    outcome: RestoredTrash,
+}
+
+impl Client {
+    /// Brings back what was removed at `path` or below it, with the directories that lead to it.
+    ///
+    /// # Errors
+    /// Those of [`Client::trash`].
+    pub async fn restore_trash(
+        &self,
+        path: impl AsRef<Path>,
+        options: &RestoreOptions,
+    ) -> Result<RestoredTrash, ClientError> {
+        let (path, target) =
+            (Path::new("/").join(path), options.to.as_ref().map(|to| Path::new("/").join(to)));
+        let listing = &self.trash_at(&path).await?;
+        let chosen = chosen(&listing.items, &path, options);
+        let plan = Plan::new(listing, &chosen, &path, target.as_deref());
+        let planned =
+            BTreeSet::from_iter(plan.names.values().chain(plan.markers.values()).map(|item| item.id));
+        let left = listing.items.iter().rev().filter(|one| !planned.contains(&one.item.id));
+        let left = Vec::from_iter(left.map(|one| one.item.path().to_owned()));
+        let of_others = if options.inode.is_some() { 0 } else { of_others(listing, &chosen) };
+        let outcome =
+            RestoredTrash { left_out: left.len() as u64, left, of_others, ..RestoredTrash::default() };
+        let living = self.living_dir(target.as_ref().unwrap_or(&path)).await?;
+        Box::pin(Restore { client: self, listing, plan, living, barred: BTreeSet::new(), outcome }.run())
+            .await
+    }
+
+    /// Walks down from `dir`. It follows no symlink: a user could lead root's restore anywhere with one. A
+    /// missing directory is made anew, and closed to others as it may have been.
+    async fn enter(&self, mut dir: InodeId, rest: &Path) -> Result<InodeId, ClientError> {
+        for name in rest {
+            let name = Name::new(name.as_bytes())?;
+            dir = match self.child(dir, &name).await? {
+                Some(found) => found.inode,
+                None => self.mkdir_at(dir, name, 0o700).await?.inode,
+            };
+        }
+        Ok(dir)
+    }
+
+    async fn rights(&self, inode: InodeId) -> Result<Rights, ClientError> {
+        let list = match self.getxattr_at(inode, ACCESS_LIST).await {
+            Err(error) if error.fs() == Some(FsError::NoXattr) => None,
+            list => Some(list?),
+        };
+        let Attr { uid, gid, mode, .. } = self.getattr(inode).await?;
+        Ok(Rights { uid, gid, mode, list })
+    }
+
+    /// Makes sure that the directory `new` may take the items of the removed directory `old`. An empty one
+    /// gets the old rights for that.
+    async fn require_closed(&self, new: &Attr, old: InodeId) -> Result<(), ClientError> {
+        let (now, old) = (self.rights(new.inode).await?, self.rights(old).await?);
+        if !now.exceed(&old, self.cred.uid) {
+            return Ok(());
+        }
+        let Rights { uid, gid, mode, list } = old;
+        if new.size == 0 && now.list.is_none() && list.is_none() {
+            let set = SetAttr { mode: Some(mode), uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
+            match self.setattr_at(new.inode, set, false).await {
+                Err(error) if error.fs() == Some(FsError::NotOwner) => {}
+                other => return other.map(drop),
+            }
+        }
+        let list = if list.is_some() { " and an access list" } else { "" };
+        let reason = format!(
+            "the directory is open to more users than the removed one, which had the mode {mode:o}, the owner \
+             {uid}:{gid}{list}; give it those rights, or restore to another path"
+        );
+        Err(io::Error::new(io::ErrorKind::PermissionDenied, reason).into())
+    }
+}
+
+/// How many items that the caller may not see have gone in one removal with the chosen ones.
+fn of_others(listing: &Listing, chosen: &[&Removed]) -> u64 {
+    let (Some(first), Some(last)) = (chosen.first(), chosen.last()) else { return 0 };
+    let removers = BTreeSet::from_iter(chosen.iter().map(|one| one.item.by));
+    let together = listing.hidden.iter().filter(|(by, at)| {
+        removers.contains(by)
+            && at.plus_millis(GAP_MS) >= first.item.removed
+            && *at <= last.item.removed.plus_millis(GAP_MS)
+    });
+    together.count() as u64
+}
+
+impl Restore<'_> {
+    async fn run(mut self) -> Result<RestoredTrash, ClientError> {
+        let mut by_dir = BTreeMap::<PathBuf, Vec<_>>::new();
+        for (to, item) in std::mem::take(&mut self.plan.names) {
+            by_dir.entry(to.parent().unwrap_or(&to).to_owned()).or_default().push((to, item));
+        }
+        // A directory sorts before those in it, so it is back when its turn comes.
+        for (dir, mut items) in by_dir {
+            items.retain(|(_, item)| !self.plan.is_below(item, &self.barred));
+            if items.is_empty() {
+                continue;
+            }
+            let Some(parent) = self.dir(&dir).await? else { continue };
+            for items in items.chunks(AT_A_TIME) {
+                let calls = Vec::from_iter(items.iter().map(|(to, item)| self.name(item, parent, to)));
+                for (result, barred) in join_all(calls).await {
+                    self.barred.extend(barred);
+                    self.outcome.note(result)?;
+                }
+            }
+        }
+        for (to, item) in std::mem::take(&mut self.plan.markers) {
+            if !self.plan.is_below(item, &self.barred)
+                && let Some(dir) = self.dir(&to).await?
+            {
+                let restore = SpaceUpdate::RestoreMarker { below: self.listing.below, item: item.id, dir };
+                self.outcome.note(self.client.update_space(restore).await.map(|_| true).at(&to))?;
+            }
+        }
+        Ok(self.outcome)
+    }
+
+    /// The directory at a path of the plan. `None` after a refusal.
+    async fn dir(&mut self, path: &Path) -> Result<Option<InodeId>, ClientError> {
+        let entered = match path.strip_prefix(self.living.0) {
+            Ok(rest) => Box::pin(self.client.enter(self.living.1, rest)).await.at(path),
+            Err(_) => Box::pin(self.client.stat(path)).await.map(|attr| attr.inode),
+        };
+        match entered {
+            Ok(dir) => Ok(Some(dir)),
+            Err(error) => self.outcome.note(Err(error)).map(|()| None),
+        }
+    }
+
+    /// Whether the item has come back, and the removed directories at `to` whose items must stay.
+    async fn name(
+        &self,
+        item: &Trashed,
+        parent: InodeId,
+        to: &Path,
+    ) -> (Result<bool, ClientError>, Vec<InodeId>) {
+        let former = Vec::from_iter(self.plan.former.get(to).into_iter().flatten().copied());
+        let (is_back, there) = match self.place(item, parent, to).await {
+            Ok(placed) => placed,
+            Err(error) => return (Err(error.at(to)), former),
+        };
+        let (mut result, mut barred) = (Ok(is_back), Vec::new());
+        for old in former {
+            if let Some(there) =
+                there.as_ref().filter(|there| there.kind == FileKind::Dir && there.inode != old)
+                && let Err(error) = Box::pin(self.client.require_closed(there, old)).await
+            {
+                result = Err(error.at(to));
+                barred.push(old);
+            }
+        }
+        (result, barred)
+    }
+
+    /// Whether the item has come back, and what has its name now. A directory that was made again need not
+    /// come back.
+    async fn place(
+        &self,
+        item: &Trashed,
+        parent: InodeId,
+        to: &Path,
+    ) -> Result<(bool, Option<Attr>), ClientError> {
+        let (name, is_dir) =
+            (Name::new(to.file_name().unwrap_or_default().as_bytes())?, item.kind == FileKind::Dir);
+        if is_dir && let Some(there) = self.client.child(parent, &name).await? {
+            return Ok((false, Some(there)));
+        }
+        let (below, inode) = (self.listing.below, item.inode);
+        let restore = SpaceUpdate::Restore { below, item: item.id, inode, parent, name: name.clone() };
+        match self.client.update_space(restore).await {
+            Ok(UpdateReply::Attr(attr)) => Ok((true, Some(attr))),
+            Ok(other) => Err(unexpected(&other)),
+            // Another user's directory comes back only in its old place. Elsewhere it is made anew.
+            Err(error) if is_dir && (error.is_exists() || error.is_not_found()) => {
+                Ok((false, self.client.child(parent, &name).await?))
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Who may use a directory.
+struct Rights {
+    uid: u32,
+    gid: u32,
+    mode: u32,
+    list: Option<Bytes>,
+}
+
+impl Rights {
+    /// True if these rights may allow somebody what `old` denied. Root and the caller have the items anyway.
+    fn exceed(&self, old: &Self, caller: u32) -> bool {
+        const STICKY: u32 = 0o1000;
+        let classes = |rights: &Self| [rights.mode >> 3 & 7, rights.mode & 7];
+        let ([group, other], [old_group, old_other]) = (classes(self), classes(old));
+        let everybody = if old.list.is_some() { 0 } else { old_group & old_other };
+        let is_alike = (self.gid, &self.list) == (old.gid, &old.list);
+        let [group_max, other_max] = if is_alike { [old_group, old_other] } else { [everybody; 2] };
+        let is_stranger = ![0, caller, old.uid].contains(&self.uid) && everybody & 5 != 5;
+        let may_remove_more = old.mode & !self.mode & STICKY != 0 && (group | other) & 2 != 0;
+        is_stranger || may_remove_more || group & !group_max != 0 || other & !other_max != 0
+    }
+}
+
+impl RestoredTrash {
+    /// Returns an error that is not about one item, because it would repeat for all others.
+    fn note(&mut self, result: Result<bool, ClientError>) -> Result<(), ClientError> {
+        match result {
+            Ok(is_back) => self.restored += u64::from(is_back),
+            Err(error)
+                if error.fs().is_some()
+                    || matches!(&error, ClientError::At { source, .. } if matches!(**source, ClientError::Io(_))) =>
+            {
+                self.refused.push(error);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_that_was_made_again_is_compared_with_the_removed_one() {
+        let rights = |(uid, gid, mode, has_list): (u32, u32, u32, bool)| Rights {
+            uid,
+            gid,
+            mode,
+            list: has_list.then(Bytes::new),
+        };
+        for (old, new, exceeds) in [
+            ((5, 5, 0o700, false), (5, 5, 0o755, false), true),
+            ((5, 5, 0o755, false), (0, 0, 0o755, false), false),
+            ((5, 5, 0o750, false), (5, 6, 0o750, false), true),
+            ((5, 5, 0o705, false), (5, 6, 0o705, false), true),
+            ((5, 5, 0o700, false), (6, 5, 0o700, false), true),
+            ((5, 5, 0o700, false), (9, 9, 0o700, false), false),
+            ((5, 5, 0o755, true), (5, 5, 0o755, false), true),
+            ((5, 5, 0o750, false), (5, 5, 0o750, true), true),
+            ((5, 5, 0o770, true), (5, 5, 0o750, true), false),
+            ((0, 0, 0o1777, false), (0, 0, 0o777, false), true),
+        ] {
+            assert_eq!(rights(new).exceed(&rights(old), 9), exceeds, "{old:?} {new:?}");
+        }
+    }
+}
