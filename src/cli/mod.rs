@@ -34,6 +34,7 @@ mod logging;
 mod machine;
 mod manual;
 mod mount;
+mod places;
 mod progress;
 mod quota;
 mod restore;
@@ -52,7 +53,7 @@ mod watchdog;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use tokio::signal::unix::SignalKind;
 
 use self::threads::runtime;
@@ -300,7 +301,8 @@ pub fn main() -> ExitCode {
         Some(args) => Cli::parse_from(std::iter::once("pohmelfs".into()).chain(args)),
         None => help::parse(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit()),
     };
-    let ended = run(cli);
+    let matches = || Cli::command().try_get_matches().ok();
+    let ended = places::check(&cli.global, matches).and_then(|()| run(cli));
     // A server or a mount must end even if nobody reads its log.
     let is_read = logging::flush(std::time::Duration::from_secs(2));
     match ended {
@@ -387,8 +389,6 @@ fn run_to_end<T>(runtime: tokio::runtime::Runtime, command: impl Future<Output =
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]

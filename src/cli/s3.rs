@@ -57,10 +57,9 @@ fn domain(text: &str) -> Result<String, &'static str> {
 }
 
 /// A bare number is refused: whoever means days would lose uploads after seconds.
-fn expiry(text: &str) -> Result<Duration, &'static str> {
-    units::time(text, Duration::ZERO)
-        .filter(|time| time.as_secs() > 0)
-        .ok_or("give a time with its unit, such as 12h or 7d")
+fn expiry(text: &str) -> Result<Duration, String> {
+    let time = super::text::period(text)?;
+    if time.as_secs() > 0 { Ok(time) } else { Err("give at least a second, such as 12h or 7d".into()) }
 }
 
 fn memory(text: &str) -> Result<usize, &'static str> {

@@ -221,8 +221,13 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     units::time(text, Duration::from_secs(1)).ok_or_else(wanted)
 }
 
-/// Parses the value of a flag as a duration, which must have a unit.
+/// Parses the value of a flag as a duration that decides what is deleted. Its unit must be beyond doubt.
 pub(super) fn period(text: &str) -> Result<Duration, String> {
+    units::ambiguity(text).map_or_else(|| span(text), Err)
+}
+
+/// Parses the value of a flag as a duration, which must have a unit.
+pub(super) fn span(text: &str) -> Result<Duration, String> {
     units::period(text).ok_or_else(|| "give a time with its unit, such as 12h or 7d".to_owned())
 }
 

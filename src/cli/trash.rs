@@ -68,12 +68,13 @@ Examples:
   pohmelfs trash restore /home/ann --since 2h
   pohmelfs trash restore /notes --inode 4711 --to /notes.old
 
-By default the last removal comes back: everything after the last pause of a minute.")]
+By default the last removal comes back: everything after the last pause of a minute, without
+what programs have removed during other work, such as journals and lock files.")]
     Restore {
         /// The old path, or a directory above it
         path: PathBuf,
         /// Everything that was removed within this time
-        #[arg(long, value_name = "TIME", value_parser = text::period)]
+        #[arg(long, value_name = "TIME", value_parser = text::span)]
         since: Option<Duration>,
         /// Only this item of `trash ls`
         #[arg(long, conflicts_with = "since")]
@@ -104,9 +105,7 @@ fn keep(given: &str) -> Result<Keep, String> {
     match &*given.to_lowercase() {
         "off" | "none" | "0" => Ok(Keep(Some(Duration::ZERO))),
         "inherit" => Ok(Keep(None)),
-        time => {
-            text::period(time).map(|keep| Keep(Some(keep))).map_err(|why| why + ", or `off` or `inherit`")
-        }
+        _ => text::period(given).map(|keep| Keep(Some(keep))).map_err(|why| why + ", or `off` or `inherit`"),
     }
 }
 
@@ -144,15 +143,34 @@ async fn dispatch(client: &Client, args: &TrashArgs) -> Result<ExitCode, Failure
                 let advice = if error.is_exists() { "; --to gives it another path" } else { "" };
                 text::complain(&format!("{error}: it stays in the trash{advice}").replace('\n', "\\n"));
             }
+            let of_others = done.of_others();
+            if of_others > 0 {
+                text::complain(&format!(
+                    "the restore is partial: {of_others} items of the same removal belong to other users, and stay \
+                     in the trash; their owners or root can restore them"
+                ));
+            }
             let mut words = format!("Restored {restored} files and directories.");
-            if left_out > 0 {
-                words += &format!(" {left_out} others stay in the trash: --since or --inode chooses them.");
+            if let [newest, ..] = done.left_out_paths() {
+                let newest = text::shown(newest.as_os_str().as_bytes());
+                words += &format!(
+                    " {left_out} others stay in the trash, such as {newest}: `pohmelfs trash ls` lists them, and \
+                     --since or --inode chooses them."
+                );
             } else if restored == 0 && refused == 0 {
                 let (_, rule) = rule(client, path).await?;
                 return Err(Failure::new(format!("the trash has nothing of yours from this path. {rule}")));
             }
-            let code = if restored > 0 && refused == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-            say(json!({ "restored": restored, "left_out": left_out, "refused": refused }), words, code)
+            let code = if restored > 0 && refused == 0 && of_others == 0 {
+                ExitCode::SUCCESS
+            } else {
+                ExitCode::FAILURE
+            };
+            say(
+                json!({ "restored": restored, "left_out": left_out, "refused": refused, "of_others": of_others }),
+                words,
+                code,
+            )
         }
         Command::Empty { path, older_than } => {
             let (until, mut items) = (older_than.map(ago), client.trash(path).await?);

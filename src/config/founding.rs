@@ -45,6 +45,7 @@ impl Founding {
             let wrong = || {
                 ConfigError::Read(format!("[{FOUNDING}] trash must be a time with its unit, such as \"1d\""))
             };
+            units::warn_if_ambiguous("founding.trash", value.as_str().unwrap_or_default());
             founding.trash = Some(value.as_str().and_then(units::period).ok_or_else(wrong)?);
         }
         Ok(founding)

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::load::{Source, path_of};
 use super::parts::{File, S3};
-use super::{ConfigError, keys};
+use super::{ConfigError, keys, units};
 
 const KEYS: [&str; 6] = ["listen", "domain", "tls_cert", "tls_key", "upload_expiry", "memory"];
 
@@ -32,6 +32,11 @@ pub fn load_s3(source: &Source) -> Result<Option<BTreeMap<String, String>>, Conf
         if !KEYS.contains(&key.as_str()) {
             let nearest = keys::nearest_of(key, KEYS.into_iter()).map(|key| format!("{S3}.{key}"));
             return Err(ConfigError::UnknownKey { key: format!("{S3}.{key}"), nearest });
+        }
+        // The flag refuses such a time.
+        if key == "upload_expiry" && units::ambiguity(value).is_some() {
+            units::warn_if_ambiguous("s3.upload_expiry", value);
+            value.make_ascii_lowercase();
         }
         if let Some(config) = source.file.as_ref().filter(|_| key.starts_with("tls_")) {
             *value = config.with_file_name(&*value).to_string_lossy().into_owned();

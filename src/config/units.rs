@@ -46,6 +46,21 @@ pub fn period(text: &str) -> Option<Duration> {
     time(text, Duration::ZERO).filter(|time| !time.is_zero())
 }
 
+/// Why a time such as `1M` is ambiguous. It is read as minutes, and other programs read it as months.
+#[doc(hidden)]
+#[must_use]
+pub fn ambiguity(text: &str) -> Option<String> {
+    let number = text.trim().strip_suffix('M').filter(|_| period(text).is_some())?.trim_end();
+    Some(format!("{number}M may mean minutes or months: write {number}min, or a number of days such as 30d"))
+}
+
+/// Warns of an ambiguous time in a configuration, which must go on working.
+pub(super) fn warn_if_ambiguous(key: &str, text: &str) {
+    if let Some(why) = ambiguity(text) {
+        logs::warn!(key, "{why}; it is read as minutes");
+    }
+}
+
 /// Writes a time in the largest unit that keeps it exact.
 #[must_use]
 pub fn period_text(time: Duration) -> String {
@@ -104,6 +119,12 @@ mod tests {
         for bad in ["", "M", "_", "-1", "1.024M", "1,5G", "1.5", "1.5B", "1X", "10s", "99999999999G"] {
             assert_eq!(bytes(bad), None, "{bad}");
         }
+    }
+
+    #[test]
+    fn only_a_capital_m_is_ambiguous() {
+        let found = ["1M", " 1.5 M ", "1m", "1MIN", "1MS", "M"].map(|text| ambiguity(text).is_some());
+        assert_eq!(found, [true, true, false, false, false, false]);
     }
 
     #[test]

@@ -84,6 +84,7 @@ pub(super) fn of_text(name: &str, kind: &Kind, example: &Value, text: &str) -> R
         Kind::Number => number(word).map(Value::from),
         Kind::Bytes => number(word).or_else(|| units::bytes(word)).map(Value::from),
         Kind::Millis => {
+            units::warn_if_ambiguous(name, word);
             let millis = || {
                 units::time(word, Duration::from_millis(1))
                     .and_then(|time| u64::try_from(time.as_millis()).ok())

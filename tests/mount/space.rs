@@ -32,7 +32,12 @@ async fn quotas_stop_the_write_itself_and_the_trash_brings_a_tree_back() {
     for (name, flags) in [("a", WRITE_BACK), ("b", WRITE_BACK), ("c", WRITE_BACK), ("d", WRITE_THROUGH)] {
         mounts.push(Mount::start(&cluster, name, flags).await);
     }
-    play(&cluster, Place::default(), &["bytes", "inodes", "owners", "trees", "bad_input", "clear_all"]).await;
+    play(
+        &cluster,
+        Place::default(),
+        &["bytes", "inodes", "owners", "trees", "ways_back", "payers", "meanings", "bad_input", "clear_all"],
+    )
+    .await;
     an_owner_logs_chown_within_the_quota(&cluster).await;
     cluster.has_blocks(0).await;
     assert_eq!(cluster.check().await, [""; 0]);

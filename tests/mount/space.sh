@@ -110,6 +110,78 @@ trees() {
     soon trash_has / 0
 }
 
+ways_back() {
+    install -d -o 1003 -g 1003 -m 777 a/ways
+    p trash set /ways --keep 1d
+    # The journal of a commit stays in the trash, whoever removes the tree.
+    python3 - <<'PY'
+import os, shutil, sqlite3
+os.mkdir("a/ways/db")
+db = sqlite3.connect("a/ways/db/file", isolation_level=None)
+db.execute("create table t(x)")
+db.close()
+shutil.rmtree("a/ways/db")
+PY
+    says 'such as /ways/db/file-journal' p trash restore /ways/db
+    equal "$(ls b/ways/db)" file
+
+    # The remover gets all back; an owner gets the way to his files, and hears that the rest is missing.
+    as 1003 mkdir -m 777 d/ways/team
+    as 1004 touch d/ways/team/his
+    for m in a d; do
+        as 1003 sh -c "touch $m/ways/team/hers && rm -r $m/ways/team"
+        fails 'restore is partial' p_as 1004 trash restore /ways/team
+        equal "$(stat -c '%a %u' b/ways/team; ls b/ways/team)" $'777 1003\nhis'
+        as 1003 rm $m/ways/team/his
+        says 'Restored 2 ' p_as 1003 trash restore /ways/team
+    done
+
+    # A private directory that was made again takes no file while it is open.
+    mkdir -m 700 a/ways/mail
+    echo secret >a/ways/mail/letter
+    rm -r a/ways/mail
+    mkdir -m 755 a/ways/mail a/ways/mail/new
+    fails 'had the mode 700' p trash restore /ways/mail/letter
+    rmdir a/ways/mail/new
+    says 'Restored 1 ' p trash restore /ways/mail/letter
+    equal "$(stat -c %a b/ways/mail)" 700
+}
+
+payers() {
+    mkdir -p a/pay/{home,scratch/{one,two}}
+    p quota set /pay/home --bytes 1M
+    # The mount that has accepted the bytes refuses the move; another one cannot know of them.
+    exec 5>a/pay/scratch/one/out 6>d/pay/scratch/two/out
+    printf '%3000000s' '' >&5
+    fails 'quota exceeded' python3 -c 'import os; os.rename("a/pay/scratch/one", "a/pay/home/one")'
+    python3 - <<'PY'
+import os
+os.write(6, bytes(3_000_000))
+try:
+    os.rename("b/pay/scratch/two", "b/pay/home/two")
+except OSError:
+    pass
+os.fsync(6)
+PY
+    exec 5>&- 6>&-
+    equal "$(find c/pay -name out -printf '%s ')" '3000000 3000000 '
+    rm -rf a/pay/home/two
+    fails 'quota exceeded' ln a/pay/scratch/one/out a/pay/home/
+}
+
+meanings() {
+    mkdir -p a/here/sub
+    local line
+    for line in 'trash empty .' 'quota set . --bytes 1M' 'fs mv /here/sub .' 'snapshot rm .@old'; do
+        # shellcheck disable=SC2086
+        (cd a/here && fails 'type /here' p $line)
+    done
+    fails 'type /here/new' p fs mkdir -p "$PWD/a/here/new"
+    (cd a && says sub p fs ls ./here)
+    fails 'minutes or months' p trash empty / --older-than 1M
+    fails 'minutes or months' p trash set / --keep 1M
+}
+
 bad_input() {
     fails 'such as 500G' p quota set /q --bytes lots
     fails 'for no limit' p quota set /q --bytes 0
@@ -124,7 +196,8 @@ bad_input() {
 }
 
 clear_all() {
-    p fs rm -r /q /few /all /home
+    p fs rm -r /q /few /all /home /ways /pay /here
+    p trash empty /
 }
 
 bound_key() {
