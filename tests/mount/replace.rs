@@ -38,7 +38,7 @@ async fn a_mount_comes_back_as_it_was_and_not_as_it_began() {
     if !pohmelfs_kit::mounts::possible() {
         return;
     }
-    let cluster = pohmelfs_kit::Cluster::start(3, 1).await;
+    let cluster = pohmelfs_kit::Cluster::keyless(3, 1).await;
     let others = format!("{},{}", cluster.meta()[1].address, cluster.meta()[2].address);
     script(&cluster, &format!(r#"OTHERS={others} python3 "$SOURCES/tests/mount/replace.py" revival"#)).await;
 }

@@ -242,7 +242,7 @@ fn status_asks_the_cluster_and_reports_when_no_server_answers() {
 #[test]
 fn a_server_fits_its_limit_of_tasks_or_ends_with_the_reason() {
     if !rustix::process::geteuid().is_root() {
-        return eprintln!("skipped: another user runs the server, which needs root");
+        return pohmelfs_kit::skip("another user runs the server, which needs root");
     }
     let (server, user) = (Server::new(), 3_000_000 + std::process::id());
     std::os::unix::fs::chown(server.folder.path(), Some(user), None).unwrap();
@@ -273,7 +273,7 @@ fn the_generator_orders_a_mount_behind_a_symlink() {
     if Command::new("systemd-escape").arg("x").output().is_err()
         || !std::path::Path::new("/etc/fstab").exists()
     {
-        return eprintln!("skipped: needs systemd-escape and an /etc/fstab");
+        return pohmelfs_kit::skip("needs systemd-escape and an /etc/fstab");
     }
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path();
