@@ -21,7 +21,7 @@ use super::cluster::{Cluster, DATA, META, meta_addresses, node_of};
 use super::host::Program;
 use super::members::{self, Event};
 use super::roll::Standing;
-use super::{moves, workload};
+use super::{moves, slowness, workload};
 
 /// One event of a run: the start or the end of a fault.
 #[derive(Clone, Debug)]
@@ -64,6 +64,8 @@ pub enum Fault {
     Members(Event),
     /// An event that makes blocks move between data servers.
     Moves(moves::Event),
+    /// A disk or a link becomes slow, or quick again.
+    Slowness(slowness::Event),
 }
 
 /// An event and its time.
@@ -351,6 +353,7 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         }
         Fault::Members(ref event) => members::strike(cluster, event),
         Fault::Moves(event) => moves::strike(cluster, event),
+        Fault::Slowness(event) => slowness::strike(cluster, event),
         Fault::KillClient(number) => cluster.hosts[META + DATA + number as usize].kill(),
     }
 }

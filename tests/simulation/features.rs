@@ -45,6 +45,12 @@ pub enum Feature {
     Objects,
     /// Files of several users are sent, received and rolled back (`judges::copies`).
     Copies,
+    /// Syncs of some servers take up to two seconds (`slowness`).
+    SlowDisks,
+    /// Some hosts are behind lines of a few Mbit/s, with delays and queues.
+    SlowLinks,
+    /// Large packets of one server vanish.
+    SmallPackets,
 }
 
 use Feature::*;
@@ -66,6 +72,9 @@ const CHANCES: &[(Feature, f64)] = &[
     (Snapshots, 0.5),
     (Objects, 0.5),
     (Copies, 0.5),
+    (SlowDisks, 0.2),
+    (SlowLinks, 0.2),
+    (SmallPackets, 0.1),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload

@@ -23,7 +23,7 @@ pub const TICK: Duration = Duration::from_millis(1);
 /// Number of ticks after which a fast clock has gained one extra tick.
 const GAINS_EVERY: u128 = 100;
 /// How long a disk takes to sync.
-const DISK_LATENCY: RangeInclusive<Duration> = Duration::from_micros(100)..=Duration::from_millis(3);
+pub const DISK_LATENCY: RangeInclusive<Duration> = Duration::from_micros(100)..=Duration::from_millis(3);
 /// The time at which wall clocks start: a day in 2026, in nanoseconds since 1970.
 const EPOCH: i64 = 1_780_000_000_000_000_000;
 

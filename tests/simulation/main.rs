@@ -31,6 +31,7 @@ mod run;
 mod seeded;
 mod shrink;
 mod slow_stories;
+mod slowness;
 mod stage;
 mod timer_stories;
 mod walk_stories;

@@ -30,7 +30,7 @@ use super::host::Program;
 use super::owners;
 use super::roll::Standing;
 use super::workload::{self, Work};
-use super::{borrowers, disasters, lease_stories, members, moves, owner_outage, rewrites, rights};
+use super::{borrowers, disasters, lease_stories, members, moves, owner_outage, rewrites, rights, slowness};
 
 /// Time between two checks of the metadata servers' status.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -90,6 +90,7 @@ impl Plan {
         }
         disturbances.extend(features.has(Owners).then(|| owners::stop_one(seed, from, to)));
         disturbances.extend(features.has(SilentBorrower).then(|| faults::silent_borrower(seed, from, to)));
+        disturbances.extend(slowness::plan(seed, &features, clients, from, to));
         Self { seed, clients, calls, disturbances, features }
     }
 

@@ -1,0 +1,69 @@
+//! Disks and links are slow for a while, anywhere within the range that `docs/limits.md` supports, or a link
+//! drops large packets. The other faults strike meanwhile.
+//!
+//! Not here: that work ends while they are slow (`slow_stories`).
+
+use std::time::Duration;
+
+use pohmelfs::net::simulated::{HostId, Line};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::cluster::{Cluster, DATA, META};
+use super::faults::{Disturbance, Fault, Timed};
+use super::features::{Feature, Features};
+use super::host::DISK_LATENCY;
+
+/// Mixed into the seed, so that this module has its own stream of random numbers.
+const STREAM: u64 = 0x736c_6f77_6e65_7373;
+
+/// `None` ends the slowness.
+#[derive(Clone, Copy, Debug)]
+pub enum Event {
+    /// Syncs of the host take up to this long.
+    Syncs(HostId, Option<Duration>),
+    Line(HostId, Option<Line>),
+    /// Longer packets from one host to another vanish.
+    PacketMax(HostId, HostId, Option<usize>),
+}
+
+pub fn plan(seed: u64, features: &Features, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
+    let (mut dice, mut pairs) = (StdRng::seed_from_u64(seed ^ STREAM), Vec::new());
+    let servers = META + DATA;
+    for host in 0..servers + clients as usize {
+        if features.has(Feature::SlowDisks) && host < servers && dice.random() {
+            let longest = Duration::from_millis(2000 >> dice.random_range(0..6));
+            pairs.push([Some(longest), None].map(|syncs| Event::Syncs(host, syncs)));
+        }
+        if features.has(Feature::SlowLinks) && dice.random_bool(0.3) {
+            // The delay is that of one direction, and both ends of a link may add theirs.
+            let (mbit_min, delay_ms_max) = if host < servers { (5, 37) } else { (1, 260) };
+            let line = Line {
+                bits_per_second: (mbit_min * 1_000_000) << dice.random_range(0..5),
+                latency: Duration::from_millis(dice.random_range(0..=delay_ms_max)),
+                queue: Duration::from_millis(dice.random_range(1..=20)),
+            };
+            pairs.push([Some(line), None].map(|line| Event::Line(host, line)));
+        }
+    }
+    if features.has(Feature::SmallPackets) {
+        let host = dice.random_range(0..servers);
+        for other in (0..servers).filter(|other| *other != host) {
+            pairs.push([Some(1400), None].map(|max| Event::PacketMax(host, other, max)));
+        }
+    }
+    let times = [dice.random_range(from..(from + to) / 2), to];
+    let timed = |(at, event)| Timed { at, fault: Fault::Slowness(event) };
+    pairs.into_iter().map(|pair| times.into_iter().zip(pair).map(timed).collect()).collect()
+}
+
+pub fn strike(cluster: &mut Cluster, event: Event) {
+    match event {
+        Event::Syncs(host, longest) => {
+            let range = longest.map_or(DISK_LATENCY, |longest| longest / 2..=longest);
+            cluster.hosts[host].disk.set_latency(range, host as u64);
+        }
+        Event::Line(host, line) => cluster.network.set_line(host, line),
+        Event::PacketMax(from, to, max) => cluster.network.set_packet_max(from, to, max),
+    }
+}
