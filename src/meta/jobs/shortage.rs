@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::namespace::{self, Burden};
 use crate::runtime::Instant;
 use crate::types::space::TrashTotals;
-use crate::types::{BlockId, ClusterMap, DataNode, NodeState};
+use crate::types::{BlockId, DataNode, Layout, NodeState};
 
 /// Space is short when less than this part of the data servers is free. The trash then frees twice as much.
 const SHORT_PARTS: u64 = 20;
@@ -37,17 +37,13 @@ pub(super) struct Disks {
 }
 
 impl Disks {
-    pub(super) fn of(map: &ClusterMap, used: u128, is_metadata_full: bool) -> Self {
+    pub(super) fn of(mut nodes: Vec<DataNode>, layout: Layout, used: u128, is_metadata_full: bool) -> Self {
+        let is_away = nodes.iter().any(|node| matches!(node.state, NodeState::Suspect | NodeState::Down));
         // Nothing that the trash frees gives room to a server without a block.
-        let can_gain = |node: &&DataNode| node.capacity.free > 0 || node.capacity.block_count > 0;
-        let nodes = Vec::from_iter(map.data.values().filter(can_gain).cloned());
-        let (total, free) = namespace::room_for_files(nodes.clone(), map.layout);
-        let mut write_rule = map.layout;
-        write_rule.replica_count = write_rule.durable_min;
-        let few = namespace::room_for_files(nodes, write_rule);
+        nodes.retain(|node| node.capacity.free > 0 || node.capacity.block_count > 0);
+        let (total, free) = namespace::room_for_files(nodes.clone(), layout);
+        let few = namespace::room_for_files(nodes, Layout { replica_count: layout.durable_min, ..layout });
         let writable = u128::from(few.1) * u128::from(total) / u128::from(few.0.max(1));
-        let is_away =
-            map.data.values().any(|node| matches!(node.state, NodeState::Suspect | NodeState::Down));
         Self {
             total,
             free,

@@ -25,7 +25,7 @@ const LOOK_MS_MAX: u64 = 5_000;
 /// After giving way, the trash waits until the blocks are deleted, but at most this long.
 const SETTLING: Duration = Duration::from_secs(30);
 /// Then it waits this long, until their space is reported.
-const REPORTING: Duration = Duration::from_secs(1);
+const REPORTING: Duration = Duration::from_secs(2);
 
 /// The wait after the trash has given way.
 #[derive(Clone, Copy)]
@@ -77,9 +77,11 @@ impl SpaceKeeper {
     ) -> Result<bool, RpcError> {
         let (seen, is_full, now) = (self.look()?, self.pulses.is_full(), runtime::now());
         let want = if seen.trash.inodes > 0 {
-            let (map, level) = (self.reader.map()?, self.reader.level()?);
+            let (layout, level) = (self.reader.map()?.layout, self.reader.level()?);
+            // The map's figures of free space are as old as its epoch.
+            let nodes = self.reader.read(|view, _| namespace::data_nodes(view))?;
             let used = self.reader.read(|view, _| namespace::superblock(view))?.map_or(0, |all| all.used);
-            shortage.want(now, &seen.trash, Disks::of(&map, used, is_full), level >= Level::ACCOUNTS)
+            shortage.want(now, &seen.trash, Disks::of(nodes, layout, used, is_full), level >= Level::ACCOUNTS)
         } else {
             *shortage = Shortage::default();
             None
