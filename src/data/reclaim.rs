@@ -48,9 +48,8 @@ const UNLINK_PAUSE: Duration = Duration::from_millis(2);
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
 /// Shortest time between two looks at the reclaim queue.
 const HINT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a pass that deleted nothing. A heartbeat answer which says that the queue has blocks does
-/// not cut this pause short: the queue may hold only blocks that wait for another server to delete its
-/// replicas.
+/// The pause doubles up to this while heartbeats say that the queue has blocks, and passes delete nothing:
+/// the queue may hold only blocks that wait for another server to delete its replicas.
 const IDLE_PAUSE: Duration = Duration::from_secs(15);
 /// Time between two sweeps. It can be long: a sweep seldom finds garbage, and garbage costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
@@ -63,8 +62,9 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let worker = &core.reclaim;
     let mut next_sweep: Option<Instant> = None;
     let mut swept = None;
-    let mut pause = QUEUE_PERIOD;
+    let (mut pause, mut quiet) = (QUEUE_PERIOD, HINT_PAUSE);
     loop {
+        let rested = runtime::now();
         if worker.rest(pause, &stop).await == Woken::Stop {
             return;
         }
@@ -102,7 +102,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             // queue, so the next pass finds that they are gone, and reports them.
             outcome = work => outcome,
         };
-        let quiet = match outcome {
+        quiet = match outcome {
             Ok(deleted) => {
                 let kept = core.kept.lock().map_or_else(String::new, |kept| {
                     format!("; keeps {} blocks for the grace period after a restore", kept.block_count)
@@ -112,7 +112,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     core.reclaimed.load(Relaxed),
                     core.store.aside_count()
                 ));
-                if deleted == 0 { IDLE_PAUSE } else { HINT_PAUSE }
+                let is_futile = deleted == 0 && began < rested + HINT_PAUSE;
+                if is_futile { (quiet * 2).min(IDLE_PAUSE) } else { HINT_PAUSE }
             }
             Err(error) => {
                 worker.failed(&error);
