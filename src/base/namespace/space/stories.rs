@@ -119,6 +119,14 @@ fn a_file_that_grows_in_the_trash_counts_until_it_is_closed() {
     let (item, _) = removals(&bench, 0).items.remove(0);
     run(&mut bench, 0, restore(ROOT_INODE, &item, ann, "log")).unwrap();
     assert_eq!(used(&bench, ann), 9_010);
+
+    // It comes back while it is still open.
+    run(&mut bench, 0, unlink(ann, "log", false)).unwrap();
+    run(&mut bench, 0, Update::Publish(write(log, 9_010, 10))).unwrap();
+    let (item, _) = removals(&bench, 0).items.remove(0);
+    run(&mut bench, 0, restore(ROOT_INODE, &item, ann, "log")).unwrap();
+    bench.command(Op::FreeOrphans(vec![log])).unwrap();
+    assert_eq!((bench.attr(log).used, used(&bench, ann)), (9_020, 9_020));
 }
 
 #[test]

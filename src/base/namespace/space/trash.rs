@@ -234,6 +234,9 @@ fn settle(txn: &mut Txn<'_>, id: InodeId, kept: Kept, at: Timestamp) -> Result<(
     if kept.item_count == 0 {
         if nameless.is_some() {
             txn.records.put(&keys::orphan(id), &orphan)?;
+        } else {
+            // It may have grown in the trash, and the leader must not free it now that it has a name.
+            txn.records.delete(&keys::orphan(id))?;
         }
         return txn.records.delete(&key(KEPT, id.0));
     }
