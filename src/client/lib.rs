@@ -11,14 +11,14 @@
 //!
 //! Reading order: `options`, `error`, and then the three layers, each of which uses only the earlier ones:
 //!
-//! 1. `connection`: uncached requests to metadata servers, with `tokens` and `metadata`.
+//! 1. `connection`: uncached requests to metadata servers.
 //! 2. `blocks`: requests to data servers.
-//! 3. `core`: coherent queries and updates. It joins `records` (the cache of names and attributes), `ticket`
-//!    and `updates` (updates on their way), and `claims` and `owner` (changes that are not durable yet).
-//!    `trail` tells it how far to work ahead of programs.
+//! 3. `core`: coherent queries and updates. It joins the parts of `coherence`: the cache of names and
+//!    attributes, updates on their way, and changes that are not durable yet. `prefetch` tells it how far to
+//!    work ahead of programs, and `reservations` how much room it has in quotas.
 //!
 //! On top are `workers` and the calls of [`Client`]: `names` (directories, attributes, locks), `file` (open
-//! files, whole files), `write_back`, `rights` (keys), `shortcuts` (calls as in `std::fs`).
+//! files, whole files), `backup` (copies of snapshots), and the other `calls`.
 
 use pohmelfs_base::{namespace, placement, types, wire};
 use pohmelfs_transport::{net, runtime};

@@ -1,15 +1,12 @@
 //! The metadata server: a raft voter that holds the namespace.
 //!
-//! A request enters through `service`, which hands it to the part that answers it. An update goes
-//! to `proposer`, which prepares it and puts it into one log entry with others (`batch_timing`), then to
-//! `raft`, and arrives through `machine` in `state`. A query waits until it may be answered (`linearizer`,
-//! `quorum`) and then reads the state (`reader`); a client that waits for a lock is answered when something
-//! has changed (`lock_waits`). `leader` and `leading` watch over sessions and data servers; `data_servers`
-//! answers the requests of data servers. `membership` adds and removes metadata servers, and `backup` dumps
-//! and restores the state. `recalls` makes sure that an answer stays true while a client may
-//! reuse it. `status` reports how the server and the cluster are, and `upkeep` moves blocks between data
-//! servers. `claims` makes a writer publish what other clients need. `rewrite` compacts and converts files.
-//! Followers share the work of `recalls` and `rewrite`; `division` has the messages for that.
+//! A request enters through `service`, which hands it to the part that answers it. `updates` puts commands
+//! into the log of `raft`, and they arrive through `machine` in `state`. `reads` answers queries; a client
+//! that waits for a lock is answered when something has changed (`lock_waits`). `coherence` takes back what
+//! clients hold, and `rights` decides what their keys allow. `leader` and `leading` watch over sessions and
+//! data servers; `data_servers` answers the requests of data servers. `membership` adds and removes metadata
+//! servers, `dumps` copies and restores the state, and `status` reports how the server and the cluster are.
+//! `jobs` has the background work. Followers share leases and rewrites; `division` has the messages for that.
 //!
 //! Each part owns its state and is handed what it needs. `service` holds the parts together, and `server`
 //! builds it. Two more files see all parts: `tasks` starts the background tasks of every server, and
