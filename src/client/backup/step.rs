@@ -20,6 +20,8 @@ use crate::types::{FileKind, INLINE_LEN_MAX, MODE_BITS, Name, Timestamp};
 pub(super) const DEPTH_MAX: usize = 4096;
 /// Maximum number of ranges in one step of a stream.
 pub(super) const RANGES_MAX: usize = 1024;
+/// How the name of the temporary directory begins, in which inodes wait for their new names.
+pub(super) const MOVING: &str = ".pohmelfs-moving-";
 
 /// A path below the top of a tree. The top itself has no names.
 pub(super) type Names = Vec<Name>;
@@ -114,18 +116,35 @@ impl Step {
         };
         std::iter::once(&self.path).chain(other)
     }
+
+    /// True if a name goes, for good or into the temporary directory. That makes room in quotas.
+    fn makes_room(&self) -> bool {
+        let is_temporary = |name: &Name| name.as_bytes().starts_with(MOVING.as_bytes());
+        match self.action {
+            Action::Remove => true,
+            Action::MoveFrom(_) => self.path.first().is_some_and(is_temporary),
+            _ => false,
+        }
+    }
 }
 
 /// Sorts steps into waves. The steps of one wave may run in any order, because none of their paths begins
-/// with another one.
+/// with another one, and none needs the room that another one makes.
 pub(super) fn waves<T>(steps: Vec<(Step, T)>) -> Vec<Vec<(Step, T)>> {
     // The first wave that is free of steps at a path, and of steps at or below a path.
     let (mut at, mut below) = (HashMap::<&[Name], usize>::new(), HashMap::<&[Name], usize>::new());
     let mut numbers = Vec::with_capacity(steps.len());
+    // The first wave that has all the room that the steps so far make.
+    let mut with_room = 0;
     for (step, _) in &steps {
         let ways = || step.paths().flat_map(|path| (0..=path.len()).map(|len| &path[..len]));
         let busy = step.paths().filter_map(|path| below.get(&path[..]));
-        let wave = ways().filter_map(|way| at.get(way)).chain(busy).max().copied().unwrap_or(0);
+        let mut wave = ways().filter_map(|way| at.get(way)).chain(busy).max().copied().unwrap_or(0);
+        if step.makes_room() {
+            with_room = usize::max(with_room, wave + 1);
+        } else {
+            wave = wave.max(with_room);
+        }
         at.extend(step.paths().map(|path| (&path[..], wave + 1)));
         for way in ways() {
             let free = below.entry(way).or_default();
