@@ -23,14 +23,14 @@ fn name_of(round: usize, writer: usize, number: usize) -> String {
     format!("/{round}/{writer}/{number}")
 }
 
-/// Creates files until there is no room, with several writers; returns how many each has made.
-async fn fill(client: &Client, round: usize) -> Vec<usize> {
-    let made: Arc<Vec<AtomicUsize>> = Arc::new((0..WRITERS).map(|_| AtomicUsize::new(0)).collect());
+/// Creates files until there is no room, with several writers; returns how many each has made. The writers
+/// continue from the counts in `made`.
+async fn fill(client: &Client, round: usize, made: &Arc<Vec<AtomicUsize>>) -> Vec<usize> {
     let writers = (0..WRITERS).map(|writer| {
         let (client, made) = (client.clone(), made.clone());
         tokio::spawn(async move {
-            client.mkdir_all(format!("/{round}/{writer}"), 0o755).await.unwrap();
-            for number in 0.. {
+            let next = made[writer].load(Ordering::Relaxed);
+            for number in next.. {
                 let name = name_of(round, writer, number);
                 let bytes = content_of(&name, FILE_LEN);
                 match client.put(&bytes[..], &name, PutOptions::default()).await {
@@ -61,11 +61,21 @@ async fn a_cluster_with_a_full_disk_can_be_read_emptied_and_filled_again() {
     let client = cluster.client().await;
     let mut first = 0;
     for round in 0..ROUNDS {
-        let made = fill(&client, round).await;
+        for writer in 0..WRITERS {
+            client.mkdir_all(format!("/{round}/{writer}"), 0o755).await.unwrap();
+        }
+        let counts: Arc<Vec<AtomicUsize>> = Arc::new((0..WRITERS).map(|_| AtomicUsize::new(0)).collect());
+        // A removal lowers the reserve at once, but the rest of the room returns with the next snapshot.
+        let made = until("room for half as many files as before", async || {
+            let made = fill(&client, round, &counts).await;
+            let count: usize = made.iter().sum();
+            if count > first / 2 { Ok(made) } else { Err(format!("{count} files, {first} before")) }
+        })
+        .await;
         let count: usize = made.iter().sum();
         println!("round {round}: {count} files");
         first = first.max(count);
-        assert!(count > first / 2 && count > 200, "{count} files in round {round}, {first} before");
+        assert!(count > 200, "{count} files in round {round}");
         // The status must report the full disk. The test cannot expect zero free space, because purging the
         // raft log may free a little room.
         let reasons = cluster.cluster_status().await.unwrap().reasons;
