@@ -67,6 +67,9 @@ async fn a_size_that_the_kernel_has_cached_decides_nothing() {
 }
 
 fn a_failed_write_cuts_nothing_off(a: &Mount, b: &Mount) {
+    // The kernel sends whole pages of 1 MiB as one piece. The same length at another address is two pieces.
+    let buffer = vec![8_u8; MIB + 2 * PAGE];
+    let aligned = &buffer[PAGE - buffer.as_ptr().addr() % PAGE..];
     for (name, error) in [("bad address", libc::EFAULT), ("no room", libc::EDQUOT)] {
         let (plain, there) = on_both(a, b, name, b"");
         fchown(&plain, Some(POOR), None).unwrap();
@@ -75,11 +78,17 @@ fn a_failed_write_cuts_nothing_off(a: &Mount, b: &Mount) {
         there.sync_all().unwrap();
         let failed = match error {
             libc::EFAULT => aio::write_from_nowhere(&here, 8192),
-            _ => aio::write(&here, &vec![8; MIB], 8192),
+            _ => aio::write(&here, &aligned[..MIB], 8192),
         };
         assert_eq!((errno(failed), there.metadata().unwrap().len()), (Some(error), 5000));
         assert_eq!(errno(here.write_all_at(&vec![8; MIB], 8192)), Some(libc::EDQUOT));
         there.write_all_at(&[7], 5000).unwrap();
+        if error == libc::EDQUOT {
+            // The short second piece fits into the quota, and may stay.
+            there.sync_all().unwrap();
+            assert_eq!(errno(aio::write(&here, &aligned[16..MIB + 16], 8192)), Some(error));
+            assert!(fs::read(b.path(name)).unwrap().starts_with(&[7; 5001]));
+        }
         here.set_len(0).unwrap();
         assert_eq!(there.metadata().unwrap().len(), 0, "the program's own truncate counts");
     }
