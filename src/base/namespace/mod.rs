@@ -24,6 +24,7 @@ mod lookup;
 mod mount_queries;
 mod names;
 mod notes;
+mod object_queries;
 mod objects;
 mod ops;
 mod owned;

@@ -85,7 +85,7 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
             Ok(QueryReply::Extents { attr: inode.attr(*id), extents, end: !more })
         }
         Query::Ahead { pages, files } => Ok(ahead(view, cred, pages, files)?),
-        Query::Object(dir, query) => super::objects::queries::answer(view, cred, *dir, query),
+        Query::Object(dir, query) => super::object_queries::answer(view, cred, *dir, query),
         // Only a server answers this, with `access_keys`.
         Query::AccessKeys => Err(FsError::Unsupported.into()),
         Query::StatFs => totals(view).map(QueryReply::Totals),

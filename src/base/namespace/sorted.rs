@@ -20,6 +20,9 @@ use super::store::view::scan;
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, InodeId, Name};
 
+/// A directory with at most so many names is sorted anew for each page. That costs less than the page itself.
+pub(super) const UNSORTED_MAX: u32 = 256;
+
 /// The dentries up to this cookie are sorted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Progress(pub(super) Cookie);

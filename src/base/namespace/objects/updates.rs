@@ -5,13 +5,13 @@ use bytes::Bytes;
 
 use super::super::command::Caller;
 use super::super::ops::xattr_record::XATTR_COUNT_MAX;
-use super::super::sorted::{self, Progress, Target};
+use super::super::sorted::{self, Progress, Target, UNSORTED_MAX};
 use super::super::store::keys;
 use super::super::store::records::{Inode, Orphan, read};
 use super::super::txn::Step;
 use super::super::{Txn, access, lookup, notes, ops};
 use super::conditions::expected;
-use super::{UNSORTED_MAX, removals, rights};
+use super::{removals, rights};
 use crate::types::objects::{
     Body, DEPTH_MAX, Expect, IMPLIED, NOTES_LEN_MAX, Note, ObjectUpdate, Put, SOURCES_MAX, Source,
 };

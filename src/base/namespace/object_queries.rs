@@ -8,15 +8,14 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::super::lookup::{dentries, hash_rule, named, usable_dir};
-use super::super::routes::Routes;
-use super::super::sorted::{self, Progress, Target};
-use super::super::store::keys;
-use super::super::store::records::{Inode, Record};
-use super::super::store::view::scan;
-use super::super::txn::Step;
-use super::super::{View, access, dentry, extents, notes};
-use super::UNSORTED_MAX;
+use super::lookup::{dentries, hash_rule, named, usable_dir};
+use super::routes::Routes;
+use super::sorted::{self, Progress, Target, UNSORTED_MAX};
+use super::store::keys;
+use super::store::records::{Inode, Record};
+use super::store::view::scan;
+use super::txn::Step;
+use super::{View, access, dentry, extents, notes};
 use crate::types::objects::{
     Answer, DEPTH_MAX, EMPTIED, HEAD_LISTED, HOLLOW, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note,
     ObjectQuery, PAGE_MAX, Trail, UPLOADS, flags_in,
