@@ -45,8 +45,10 @@ pub(crate) struct Grant {
     pub(super) names: BTreeMap<InodeId, (InodeId, Name)>,
     /// The cluster's time, and the local instant at which it was estimated.
     clock: (Timestamp, Instant),
-    /// When the last change was made: in the cluster's time, and as a local instant.
-    changed: (Timestamp, Instant),
+    /// When the last change was made, in the cluster's time.
+    changed: Timestamp,
+    /// When a change was last made or stored, or records have arrived. To wait for a slow link is not idle.
+    pub(super) busy: Instant,
     /// For each inode: until when a kernel may cache an answer about it.
     shown: Mutex<BTreeMap<InodeId, Instant>>,
     calm: Mutex<Calm>,
@@ -71,7 +73,8 @@ impl Grant {
             leaving: BTreeSet::new(),
             names: BTreeMap::new(),
             clock: start,
-            changed: start,
+            changed: start.0,
+            busy: start.1,
             shown: Mutex::default(),
             calm: Mutex::default(),
         }
@@ -88,7 +91,7 @@ impl Grant {
 
     /// True if the grant is idle or too large, or if its records belong to a cluster map older than `epoch`.
     pub(super) fn should_end(&self, epoch: Epoch) -> bool {
-        self.changed.1.elapsed() > IDLE_MAX
+        self.busy.elapsed() > IDLE_MAX
             || self.records.memory() + self.packs.memory() > MEMORY_MAX
             || self.epoch.is_some_and(|own| own < epoch)
     }
@@ -142,7 +145,7 @@ impl Grant {
     ) -> Option<UpdateResult> {
         let mut basis = self.records.basis(update)?;
         let encoded = codec::encode(update).ok().filter(|encoded| encoded.len() <= BATCH_LEN_MAX / 4)?;
-        let at = later(self.clock.0, self.clock.1).max(Timestamp(self.changed.0.0.saturating_add(1)));
+        let at = later(self.clock.0, self.clock.1).max(Timestamp(self.changed.0.saturating_add(1)));
         let result = self.records.change(at, cred, update)?;
         basis.ctime = at;
         match &result {
@@ -164,7 +167,7 @@ impl Grant {
             }
             _ => {}
         }
-        self.changed = (at, runtime::now());
+        (self.changed, self.busy) = (at, runtime::now());
         self.calm.get_mut().changed();
         let step = Logged::Change { at, cred: cred.clone(), update: encoded.into() };
         let packed = first_packed..self.packs.count();

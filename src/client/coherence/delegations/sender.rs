@@ -155,6 +155,7 @@ impl Sender {
                     grant.leaving.remove(inode);
                     state.habits.released(*inode, runtime::now());
                 }
+                (Logged::Change { .. }, Some(grant)) => grant.busy = runtime::now(),
                 (Logged::End, grant) => *grant = None,
                 _ => {}
             }
@@ -313,6 +314,7 @@ impl Sender {
             return Err(ClientError::Protocol("the cluster works at a newer format level".into()));
         }
         grant.epoch.get_or_insert(epoch);
+        grant.busy = runtime::now();
         if needs_ids {
             grant.records.set_ids(ids);
         }
