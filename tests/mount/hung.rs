@@ -1,5 +1,6 @@
 //! One directory of a data server is on a mount whose program stops answering.
 
+use pohmelfs::types::KeyRole;
 use pohmelfs::wire::status::ServerRole;
 use pohmelfs_kit::cluster::free_ports;
 use pohmelfs_kit::mounts::{Mount, possible};
@@ -19,9 +20,11 @@ async fn a_hung_directory_does_not_stop_the_data_server() {
     let ports = free_ports(2);
     let (role, name) = (ServerRole::Data, "data-9".to_owned());
     let node = Node::new(cluster.root(), role, 109, name, (ports[0], ports[1]), Place::default());
+    let variables = cluster.variables_for(KeyRole::Server);
+    let (_, key_file) = variables.iter().find(|(name, _)| name == "POHMELFS_KEY").unwrap();
     let config = format!(
         "node = 109\nname = \"data-9\"\nlisten = {:?}\nhttp_listen = {:?}\nmeta_servers = [{:?}]\n\
-         directories = [{:?}, {hanging:?}]\nreserve_bytes = 0\n",
+         directories = [{:?}, {hanging:?}]\nreserve_bytes = 0\nkey_file = {key_file:?}\n",
         node.address,
         node.http,
         cluster.meta()[0].address,
