@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::super::ops::fixture::{Bench, name};
-use super::super::{Command, Op, Reply, Txn, apply, burdens, check, orphans, snapshots};
+use super::super::{Command, Op, Reply, Txn, apply, burdens, check, lookup, notes, orphans, snapshots};
 use super::outlook;
 use super::tests::{Dice, at_level, keep, limit, op, quota, removals, restore, tree, unlink, write, xattr};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
@@ -194,13 +194,14 @@ impl World {
         }
     }
 
-    /// Without the records of snapshots, which any command may tidy.
-    fn records(&self) -> BTreeSet<(Vec<u8>, Bytes)> {
-        self.bench
-            .without_replies()
-            .into_iter()
-            .filter(|(key, _)| !snapshots::TAGS.contains(&key[0]))
-            .collect()
+    /// A refusal changes no record, but may tidy those of snapshots: a name that was removed while no
+    /// snapshot existed still has its old record "absent", which goes when the name is next touched.
+    fn judge_refusal(&self, op: &Op, before: &BTreeMap<Vec<u8>, Bytes>) {
+        let now = self.bench.without_replies();
+        for key in before.keys().chain(now.keys()) {
+            let may_be_tidied = snapshots::TAGS.contains(&key[0]) && before.contains_key(key);
+            assert!(may_be_tidied || before.get(key) == now.get(key), "{op:?} has changed {key:02x?}");
+        }
     }
 
     fn usages(&self) -> Vec<(Account, (u64, u64))> {
@@ -214,19 +215,49 @@ impl World {
 
     fn step(&mut self) {
         let Some(op) = self.draw() else { return };
-        let (before, was_settled) = (self.records(), !outlook(&self.bench.view).unwrap().is_recounting);
+        self.play(&op);
+    }
+
+    fn play_as_root(&mut self, update: Update) {
+        let op = op(&mut self.bench, 0, update);
+        self.play(&op);
+    }
+
+    /// Dice seldom restore the key of a directory. So this deletes one, and restores all that the trash has.
+    fn restore_keys(&mut self) {
+        self.play_as_root(limit(Account::Dir(ROOT_INODE), None, None, true));
+        self.play_as_root(Update::Space(SpaceUpdate::SetTrash { dir: ROOT_INODE, keep_ms: Some(90_000) }));
+        let (parent, expect) = (ROOT_INODE, Expect::Any);
+        for below in [vec![name("child")], vec![]] {
+            let notes = vec![(Note::Head, "h".into())];
+            let put = Put { parent, name: name("key"), below, expect, body: Body::Dir, umask: 0, notes };
+            self.play_as_root(Update::Object(Box::new(ObjectUpdate::Put(put))));
+        }
+        let names = vec![Unlink { parent, name: name("key"), dir: true }];
+        let remove = ObjectUpdate::Remove { names, expect, unless_last: false };
+        self.play_as_root(Update::Object(Box::new(remove)));
+        for (item, origin) in removals(&self.bench, 0).items {
+            if origin.is_some_and(|origin| origin.is_marker) {
+                let back = SpaceUpdate::RestoreMarker { below: ROOT_INODE, item: item.id, dir: item.id.dir };
+                self.play_as_root(Update::Space(back));
+            }
+        }
+    }
+
+    fn play(&mut self, op: &Op) {
+        let before = self.bench.without_replies();
+        let was_settled = !outlook(&self.bench.view).unwrap().is_recounting;
         let walked =
             Vec::from_iter(self.usages().iter().map(|(account, _)| (*account, walk(&self.bench, *account))));
         let reply = self.run(op.clone());
-        let Op::Client { update, cred, .. } = &op else { return self.judge_trash(0, None) };
+        let Op::Client { update, cred, .. } = op else { return self.judge_trash(0, None) };
         if let Update::Space(SpaceUpdate::SetLimit { account, limit, .. }) = update {
             self.limits.insert(*account, (limit.bytes, limit.inodes));
             self.limits.retain(|_, limit| *limit != (None, None));
         }
         self.count("refusal", reply == Err(FsError::Quota));
         if reply == Err(FsError::Quota) {
-            let left = Vec::from_iter(self.records().symmetric_difference(&before).cloned());
-            assert!(left.is_empty(), "{op:?} has left {left:02x?} behind");
+            self.judge_refusal(op, &before);
             let stays = matches!(update, Update::Rename(rename) if rename.from_parent == rename.to_parent);
             assert!(
                 (update.grows() || matches!(update, Update::Rename(_))) && !(stays && self.is_new),
@@ -256,10 +287,11 @@ impl World {
             assert_eq!(node(&self.bench, *inode), was, "{op:?}");
             self.count("restore", true);
         }
-        self.count(
-            "marker",
-            reply.is_ok() && matches!(update, Update::Space(SpaceUpdate::RestoreMarker { .. })),
-        );
+        if let (Update::Space(SpaceUpdate::RestoreMarker { dir, .. }), Ok(_)) = (update, &reply) {
+            let inode = lookup::named(&self.bench.view, *dir).unwrap();
+            assert_eq!(notes::get(&self.bench.view, *dir, &inode, Note::Head).unwrap(), "h", "{op:?}");
+            self.count("marker", true);
+        }
         self.judge_trash(cred.uid, update.subject());
     }
 
@@ -327,6 +359,8 @@ fn trash_and_quotas_keep_their_rules_in_random_histories() {
                 world.count("raise", true);
             }
         }
+        world.restore_keys();
+        world.judge_quotas();
         let mut view = begin().view;
         let mut txn = Txn::new(&view);
         world.log.iter().for_each(|command| drop(apply(&mut txn, command).unwrap()));
