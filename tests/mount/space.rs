@@ -65,7 +65,8 @@ async fn an_owner_logs_chown_within_the_quota(cluster: &Cluster) {
 async fn a_bound_key_sees_only_its_own_trash_and_lifts_no_quota() {
     let (keyed, _admin) = Keyed::start(1, 1).await;
     let mut place = keyed.place(&key(KeyRole::Admin));
-    place.variables.push(("BOUND".into(), keyed.place(&key_for("/ann")).variables[0].1.clone()));
+    let bound = keyed.place(&key_for("/ann")).variables.into_iter().find(|(name, _)| name == "POHMELFS_KEY");
+    place.variables.push(("BOUND".into(), bound.unwrap().1));
     play(&keyed.cluster, place, &["bound_key"]).await;
 }
 
