@@ -54,12 +54,19 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Mounts in the background, as users do; returns the text from standard error.
+/// The text from standard error, without the warning of a machine that lacks the helper of umount(8).
+fn warnings(output: &Output) -> String {
+    let lacks_helper = !Path::new("/sbin/umount.fuse.pohmelfs").exists();
+    let is_expected = |line: &str| lacks_helper && line.starts_with("pohmelfs: umount(8) will not wait");
+    text(output).split_inclusive('\n').filter(|line| !is_expected(line)).collect()
+}
+
+/// Mounts in the background, as users do; returns the [`warnings`].
 async fn mount(cluster: &Cluster, place: &Place, options: &str) -> String {
     let mut command = command(cluster, place, options);
     let output = blocking(move || command.output().unwrap()).await;
     assert!(output.status.success(), "{}", text(&output));
-    text(&output)
+    warnings(&output)
 }
 
 async fn run(name: &str, arguments: &[&Path]) -> Output {
@@ -268,7 +275,7 @@ async fn a_line_of_fstab_can_be_mounted_twice() {
         let output = blocking(move || command.output().unwrap()).await;
         // mount(8) prints nothing on success.
         assert!(
-            output.status.success() && output.stdout.is_empty() && output.stderr.is_empty(),
+            output.status.success() && output.stdout.is_empty() && warnings(&output).is_empty(),
             "{output:?}"
         );
         let table = fs::read_to_string("/proc/self/mountinfo").unwrap();
