@@ -145,7 +145,7 @@ async fn a_revoked_key_ends_its_own_mount_and_no_other() {
     }
     let (keyed, _admin) = Keyed::start(1, 1).await;
     let keys = [KeyRole::Client, KeyRole::Client, KeyRole::Admin].map(key);
-    let [first, second, admin] = keys.each_ref().map(|key| keyed.place(key).variables[0].1.clone());
+    let [first, second, admin] = keys.each_ref().map(|key| keyed.place(key).variables.pop().unwrap().1);
     let text = format!(
         r#"
         "$P" mount --key {first:?} -o log=log m
