@@ -27,7 +27,7 @@ pub fn key_for(path: &str) -> KeyInfo {
 
 /// Describes the key of this role that programs get unless a test gives them another.
 pub(crate) fn usual(role: KeyRole) -> KeyInfo {
-    KeyInfo::new(KeySerial(1 + role as u64), format!("usual-{role}"), role)
+    KeyInfo::new(KeySerial(1 + role as u64), format!("{role}-usual"), role)
 }
 
 pub(crate) fn issue(info: &KeyInfo) -> Key {

@@ -33,9 +33,9 @@ pub use wait::{LONG, until};
 /// Says that a test, or a part of it, is left out because this machine lacks something.
 ///
 /// # Panics
-/// If `POHMELFS_SKIP_NOTHING` is set, as under `scripts/test --all`.
+/// If `TESTS_SKIP_NOTHING` is set, as under `scripts/test --all`.
 pub fn skip(why: impl std::fmt::Display) {
-    assert!(std::env::var_os("POHMELFS_SKIP_NOTHING").is_none(), "this test cannot run: {why}");
+    assert!(std::env::var_os("TESTS_SKIP_NOTHING").is_none(), "this test cannot run: {why}");
     eprintln!("skipped: {why}");
 }
 

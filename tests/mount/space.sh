@@ -14,7 +14,7 @@ trash_has() { equal "$(p trash ls "$1" --json | wc -l)" "$2"; }
 as() { setpriv --reuid "$1" --regid "$1" --clear-groups "${@:2}" 9<"$PROGRAM"; }
 # A key file is private, so each user gets a copy of the clients' key.
 p_as() {
-    install -o "$1" -m 600 usual-client.key "$1.key"
+    install -o "$1" -m 600 client-usual.key "$1.key"
     POHMELFS_KEY=$PWD/$1.key as "$1" /proc/self/fd/9 "${@:2}"
 }
 listing() { (cd "$1" && find . -printf '%p %i %n %m %U %s %l\n' | sort && find . -type f -exec md5sum {} + | sort); }
