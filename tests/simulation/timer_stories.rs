@@ -44,6 +44,29 @@ fn a_leader_with_longer_timers_gives_no_lease_that_outlasts_those_of_its_followe
     Stage::new(1, [LONG, SHORT, SHORT]).assert_exact_after(|stage| stage.hosts[0].is_paused = true);
 }
 
+/// The last heartbeat is up to 50 ms older than the strike, and the shortest election timeout is 200 ms.
+#[test]
+fn a_killed_leader_is_replaced_when_its_lease_ends_and_a_silent_one_gets_an_election_timeout_more() {
+    for (seed, is_killed, restarts) in [(1, true, false), (2, true, true), (3, false, false)] {
+        Stage::new(seed, [SHORT; META]).assert_exact_after(|stage| {
+            if is_killed {
+                stage.hosts[0].kill();
+            } else {
+                stage.hosts[0].is_paused = true;
+            }
+            if restarts {
+                stage.servers[&0].lock().source = None;
+                stage.hosts[0].start();
+            }
+            let began = stage.at;
+            stage.leader();
+            let pause = (stage.at - began).as_millis();
+            let expected = if is_killed { 350..530 } else { 530..1500 };
+            assert!(expected.contains(&pause), "seed {seed}: {pause} ms");
+        });
+    }
+}
+
 /// Server 2 has not heard the leader for long, so only server 1 stands behind the leases. It restarts, with
 /// the same timers or with shorter ones.
 #[test]

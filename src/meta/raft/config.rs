@@ -38,7 +38,7 @@ pub struct Timers {
 impl Default for Timers {
     /// A follower first waits for the leader's lease to end (`election_max`), and then for its election
     /// timeout. So a leader is replaced when a majority has not heard from it for at least 600 ms, or twelve
-    /// heartbeats. `docs/results.md` has the measured pause.
+    /// heartbeats; sooner if its process is gone (`vacancy`). `docs/results.md` has the measured pause.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),

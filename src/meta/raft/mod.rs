@@ -40,6 +40,7 @@ mod tests;
 mod trail;
 mod transfers;
 mod types;
+mod vacancy;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
@@ -90,7 +91,7 @@ type Metrics = openraft::RaftMetrics<TypeConfig>;
 type MetricsWatch = openraft::alias::WatchReceiverOf<TypeConfig, Metrics>;
 
 /// A leader stops saying that it leads when no majority has acknowledged it for this many times
-/// `election_max` (the leader's lease). Its followers elect another leader sooner: 1.5 to 2 times
+/// `election_max` (the leader's lease). Its followers elect another leader sooner: 1 to 2 times
 /// `election_max` after they last heard from it.
 const LEASES_UNHEARD: u32 = 3;
 

@@ -72,11 +72,21 @@ impl Consensus {
     /// Tells openraft whether this node may stand for election now.
     pub(super) fn update_elect(&self) {
         // The lock is held to the end, so that an older verdict cannot overwrite a newer one.
-        let (standing, quiet) = (self.shared.standing.lock(), &self.shared.quiet);
-        let may = quiet.may_campaign.load(Ordering::SeqCst) && !quiet.is_barred.load(Ordering::SeqCst);
+        let standing = self.shared.standing.lock();
         if let Some(raft) = self.shared.raft.get() {
-            raft.runtime_config().elect(may && *standing == Standing::Member && !self.is_removed());
+            raft.runtime_config().elect(self.may_elect_as(*standing));
         }
+    }
+
+    /// True if this node may stand for election now.
+    pub(super) fn may_elect(&self) -> bool {
+        self.may_elect_as(*self.shared.standing.lock())
+    }
+
+    fn may_elect_as(&self, standing: Standing) -> bool {
+        let quiet = &self.shared.quiet;
+        let may = quiet.may_campaign.load(Ordering::SeqCst) && !quiet.is_barred.load(Ordering::SeqCst);
+        may && standing == Standing::Member && !self.is_removed()
     }
 
     /// Waits for the end of the quiet time, and lets this node campaign.

@@ -278,6 +278,7 @@ impl Consensus {
         shared.tasks.spawn("raft place", self.clone().watch_place());
         shared.tasks.spawn("raft disk", self.clone().watch_disk());
         shared.tasks.spawn("raft commits", self.until_stop(self.clone().watch_commits()));
+        shared.tasks.spawn("raft vacancy", self.until_stop(self.clone().watch_vacancy()));
         shared.tasks.spawn("raft room", self.clone().watch_room());
         shared.tasks.spawn("raft quiet", self.until_stop(self.clone().end_quiet()));
         shared.tasks.spawn("raft compare", self.until_stop(self.clone().keep_comparing()));
