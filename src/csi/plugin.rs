@@ -88,11 +88,7 @@ impl Plugin {
         logs::info!(socket = %path.display(), driver = plugin.name, "serving CSI");
         let _healing = runtime::spawn("csi-heal", plugin.clone().heal());
         loop {
-            let Ok(stream) = socket.accept().await else {
-                // Most likely no descriptor is free. Wait until some have been closed.
-                runtime::sleep(Duration::from_millis(100)).await;
-                continue;
-            };
+            let stream = socket.next_connection().await;
             let served = grpc::serve(stream, plugin.clone());
             runtime::spawn(
                 "csi-connection",

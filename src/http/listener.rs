@@ -24,7 +24,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use crate::net::{Key, Lobby, TLS_FIRST_BYTE};
+use crate::net::{Key, Lobby, TLS_FIRST_BYTE, next_connection};
 use crate::runtime::{self, Failures};
 
 /// Maximum number of connections at the same time. A browser opens up to six and Prometheus one, so this is
@@ -33,9 +33,6 @@ const CONNECTION_COUNT_MAX: usize = 256;
 /// Longest time that a connection stays open. A connection serves one request (the server answers
 /// `Connection: close`), so this time limits the whole request.
 const CONNECTION_LIFE: Duration = Duration::from_secs(30);
-/// Pause after accept fails, for instance for lack of descriptors: long enough not to spin, short enough not
-/// to be noticed.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A listening socket with the limits of this file.
 pub(super) struct Bounded {
@@ -68,30 +65,24 @@ impl axum::serve::Listener for Bounded {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
-        loop {
-            // Above the limit, connections wait in the kernel's queue. The semaphore is never closed.
-            let Ok(permit) = self.free.clone().acquire_owned().await else {
-                return std::future::pending().await;
-            };
-            match self.listener.accept().await {
-                Ok((stream, peer)) => {
-                    let mut end = runtime::sleep(CONNECTION_LIFE).boxed();
-                    if self.key.is_some() {
-                        end = select(end, self.lobby.enter(peer.ip()).displaced().boxed()).map(drop).boxed();
-                    }
-                    let privacy = Privacy(Arc::new(peer.ip().to_canonical().is_loopback().into()));
-                    let stream = maybe_done(open(stream, self.key.clone(), privacy.clone()).boxed());
-                    return (Connection { stream, privacy, end, _permit: permit }, peer);
-                }
-                Err(error) => {
-                    static FAILURES: Failures = Failures::new();
-                    if let Some(failures) = FAILURES.failed(&error) {
-                        logs::warn!(%error, failures, "http accept failed");
-                    }
-                    runtime::sleep(ACCEPT_PAUSE).await;
-                }
-            }
+        static FAILURES: Failures = Failures::new();
+        // Above the limit, connections wait in the kernel's queue. The semaphore is never closed.
+        let Ok(permit) = self.free.clone().acquire_owned().await else {
+            return std::future::pending().await;
+        };
+        let (stream, peer) = next_connection(
+            || self.listener.accept(),
+            &FAILURES,
+            |error, failures| logs::warn!(%error, failures, "http accept failed"),
+        )
+        .await;
+        let mut end = runtime::sleep(CONNECTION_LIFE).boxed();
+        if self.key.is_some() {
+            end = select(end, self.lobby.enter(peer.ip()).displaced().boxed()).map(drop).boxed();
         }
+        let privacy = Privacy(Arc::new(peer.ip().to_canonical().is_loopback().into()));
+        let stream = maybe_done(open(stream, self.key.clone(), privacy.clone()).boxed());
+        (Connection { stream, privacy, end, _permit: permit }, peer)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

@@ -180,12 +180,7 @@ impl Ending {
             tokio::select! {
                 biased;
                 Some(()) = connections.next() => {}
-                accepted = socket.accept() => match accepted {
-                    Ok(stream) => connections.push(self.converse(stream, &stop)),
-                    Err(_) if stop.is_stopping() => break,
-                    // Most likely no descriptor is free. Wait until some have been closed.
-                    Err(_) => runtime::sleep(Duration::from_millis(100)).await,
-                },
+                stream = socket.next_connection() => connections.push(self.converse(stream, &stop)),
                 () = stop.stopped() => break,
             }
         }

@@ -100,26 +100,21 @@ impl DeviceSocket {
     /// ends.
     pub(super) async fn serve(self, device: Arc<OwnedFd>, joiners: Joiners, stop: StopSignal) {
         loop {
-            let accepted = tokio::select! {
+            let stream = tokio::select! {
                 () = stop.stopped() => return,
                 // If the stop signal wins, a connection that is being accepted is closed.
-                accepted = self.0.accept() => accepted,
+                stream = self.0.next_connection() => stream,
             };
-            let sent = accepted.and_then(|stream| {
-                send_descriptor(&stream, &device)?;
-                Ok(OwnedFd::from(stream.into_std()?))
-            });
-            match sent {
+            match send_descriptor(&stream, &device).and_then(|()| stream.into_std()) {
                 Ok(stream) => {
                     logs::info!("another mount on this machine joined this filesystem");
                     let mut connected = joiners.lock();
-                    connected.push(Arc::new(stream));
+                    connected.push(Arc::new(OwnedFd::from(stream)));
                     // Drop the connections that the other side has closed.
                     connected.retain(|stream| rustix::io::read(stream, &mut [0_u8]) == Err(Errno::AGAIN));
                 }
                 Err(error) => {
                     logs::warn!(%error, "cannot send the descriptor of /dev/fuse to another mount");
-                    runtime::sleep(Duration::from_millis(100)).await;
                 }
             }
         }

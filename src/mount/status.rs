@@ -183,15 +183,10 @@ impl StatusSocket {
     /// Answers requests until the stop signal.
     pub async fn serve(self, status: impl Fn() -> MountStatus + Send, stop: StopSignal) {
         loop {
-            let accepted = tokio::select! {
+            let mut stream = tokio::select! {
                 () = stop.stopped() => return,
                 // If the stop signal wins, a connection that is being accepted is closed.
-                accepted = self.0.accept() => accepted,
-            };
-            let Ok(mut stream) = accepted else {
-                // Most likely no descriptor is free. Wait until some have been closed.
-                runtime::sleep(Duration::from_millis(100)).await;
-                continue;
+                stream = self.0.next_connection() => stream,
             };
             let text = serde_json::to_vec(&status()).unwrap_or_default();
             let sent = runtime::timeout(TIMEOUT, async {

@@ -24,7 +24,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 
 use crate::client::Client;
-use crate::net::Lobby;
+use crate::net::{Lobby, next_connection};
 use crate::protocol::spelling;
 use crate::runtime::{self, Failures, Tasks};
 use crate::service::Service;
@@ -42,8 +42,6 @@ const HEADERS_MAX: usize = 768;
 const UNSENT_MAX: u32 = 512 << 10;
 /// Longest wait for a handshake, for the head of a request, and for a peer that takes no bytes.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Pause after accept has failed, for instance for lack of descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Time between two searches for abandoned uploads, and two readings of the certificate.
 const CHORES_PERIOD: Duration = Duration::from_secs(3600);
 
@@ -119,18 +117,14 @@ impl Gateway {
 impl Shared {
     async fn accept(self: &Arc<Self>, listener: TcpListener) {
         let (places, lobby) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Lobby::new(STRANGERS_MAX));
+        let failures = Failures::new();
         while let Ok(place) = places.clone().acquire_owned().await {
-            let (stream, peer) = match listener.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    static FAILURES: Failures = Failures::new();
-                    if let Some(failures) = FAILURES.failed(&error) {
-                        logs::warn!(%error, failures, "s3 accept failed");
-                    }
-                    runtime::sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            };
+            let (stream, peer) = next_connection(
+                || listener.accept(),
+                &failures,
+                |error, failures| logs::warn!(%error, failures, "s3 accept failed"),
+            )
+            .await;
             let (shared, guest) = (self.clone(), lobby.enter(peer.ip()));
             self.tasks.spawn("s3-connection", async move {
                 shared.service.metrics.connections.fetch_add(1, Relaxed);

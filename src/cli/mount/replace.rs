@@ -106,14 +106,10 @@ impl Requests {
     pub(super) async fn next(&self) -> Link {
         let Some(socket) = &self.0 else { return std::future::pending().await };
         loop {
-            match socket
-                .accept()
-                .await
-                .and_then(|stream| Link::new(stream.into_std()?, Some(REQUEST_TIMEOUT)))
-            {
+            let stream = socket.next_connection().await.into_std();
+            match stream.and_then(|stream| Link::new(stream, Some(REQUEST_TIMEOUT))) {
                 Ok(link) => return link,
-                // Most likely no descriptor is free. Wait until some have been closed.
-                Err(_) => runtime::sleep(Duration::from_millis(100)).await,
+                Err(error) => logs::warn!(%error, "cannot take a request to replace this program"),
             }
         }
     }

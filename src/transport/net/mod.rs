@@ -5,6 +5,7 @@
 //! servers bind a [`Server`] with a [`Handler`]. Holds: every call ends when its time is over; every queue
 //! has a limit; what a peer sends can end its own connection and nothing else.
 
+mod accept;
 mod attempt;
 mod calls;
 mod channel;
@@ -32,6 +33,8 @@ mod stream;
 mod unix;
 mod visitors;
 
+#[doc(hidden)]
+pub use accept::next_connection;
 pub use channel::Channel;
 pub use channel_options::ChannelOptions;
 pub use handshake::TLS_FIRST_BYTE;

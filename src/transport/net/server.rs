@@ -14,12 +14,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::runtime::{Failures, Instant, Tasks, sleep};
+use crate::runtime::{Failures, Instant, Tasks};
 use crate::types::{ClusterId, NodeAddress};
 use crate::wire::frame::{FrameLimit, WAITS_MAX, widest};
 use crate::wire::traffic::Traffic;
 use crate::wire::{Hello, RpcError};
 
+use super::accept::next_connection;
 use super::keys::Key;
 use super::lobby::Lobby;
 use super::meter::Meter;
@@ -38,8 +39,6 @@ pub(super) const REFUSED_MAX: usize = 64;
 /// At most this many connections may be open without having shown a key yet. The number equals the listener's
 /// backlog. Each connection takes some KiB.
 const LOBBY_MAX: usize = super::BACKLOG as usize;
-/// Wait after a failed accept.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// A request as it arrived. `meta` and `payload` share the buffer into which they were read: copy any bytes
 /// that are kept for long.
@@ -278,23 +277,18 @@ async fn accept<H: Handler>(listener: Listener, shared: Arc<Shared>, handler: Ar
     let lobby = Lobby::new(LOBBY_MAX);
     let stopping = tasks.stopping();
     loop {
+        let accept = next_connection(
+            || listener.accept(),
+            &shared.failures,
+            |error, failures| {
+                logs::warn!(local = %shared.address, %error, failures, "cannot accept a connection");
+            },
+        );
         // Dropping `accept` at a stop leaves no client hanging: when the listener closes, the kernel resets
         // the connections that are still in its queue.
-        let accepted = tokio::select! {
+        let (stream, remote) = tokio::select! {
             () = stopping.stopped() => return,
-            accepted = listener.accept() => accepted,
-        };
-        let (stream, remote) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                // No file descriptors are left, or the peer has gone already. In both cases it is useless to
-                // try again at once.
-                if let Some(failures) = shared.failures.failed(&error) {
-                    logs::warn!(local = %shared.address, %error, failures, "cannot accept a connection");
-                }
-                sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
+            accepted = accept => accepted,
         };
         if let Err(error) = socket::configure(&stream, SILENCE_TIMEOUT) {
             logs::debug!(%remote, %error, "the connection ended before its first frame");

@@ -17,6 +17,8 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::BACKLOG;
+use super::accept::next_connection;
+use crate::runtime::Failures;
 
 /// The directory for sockets of programs that run as root.
 pub const ROOT_SOCKETS: &str = "/run/pohmelfs";
@@ -83,6 +85,20 @@ impl UnixSocket {
     /// If the system cannot accept the connection, usually because no file descriptors are left.
     pub async fn accept(&self) -> io::Result<UnixStream> {
         Ok(self.listener.accept().await?.0)
+    }
+
+    /// Like [`UnixSocket::accept`], but logs failures and waits until they are over.
+    #[doc(hidden)]
+    pub async fn next_connection(&self) -> UnixStream {
+        static FAILURES: Failures = Failures::new();
+        next_connection(
+            || self.accept(),
+            &FAILURES,
+            |error, failures| {
+                logs::warn!(socket = %self.path.display(), %error, failures, "cannot accept a connection");
+            },
+        )
+        .await
     }
 }
 
