@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::exposition::Exposition;
+use crate::net::Exposition;
 use crate::wire::metric::{self, Kind};
 use crate::wire::status::holdings::Holdings;
 use crate::wire::status::{

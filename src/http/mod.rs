@@ -8,7 +8,6 @@
 mod answer;
 mod api;
 mod docs;
-mod exposition;
 mod get;
 mod listener;
 mod login;
@@ -17,7 +16,6 @@ mod origins;
 mod page;
 
 pub use api::openapi;
-pub(crate) use exposition::Exposition;
 pub use get::{GetError, get};
 
 use std::io;

@@ -3,7 +3,6 @@
 //! Holds: no label has a text from a request, so the counters are few and name no bucket or user.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -14,6 +13,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
+use crate::net::Exposition;
 use crate::protocol::error::Error;
 use crate::protocol::response::Payload;
 
@@ -50,33 +50,25 @@ impl Metrics {
             *count += u64::from(seconds <= bound);
         }
     }
-}
 
-/// Writes the lines above the values of a metric, and returns its full name.
-fn announce(f: &mut fmt::Formatter<'_>, name: &str, kind: &str, help: &str) -> Result<String, fmt::Error> {
-    let name = format!("pohmelfs_s3_{name}");
-    writeln!(f, "# HELP {name} {help}\n# TYPE {name} {kind}")?;
-    Ok(name)
-}
-
-impl fmt::Display for Metrics {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let methods = self.methods.lock().clone();
-        let name = announce(f, "requests_total", "counter", "Requests answered.")?;
-        for (method, answers) in &methods {
+    pub(crate) fn text(&self) -> String {
+        let (methods, mut out) = (self.methods.lock().clone(), Exposition::default());
+        out.family("pohmelfs_s3_requests_total", "counter", "Requests answered.");
+        for (&method, answers) in &methods {
             for (status, count) in &answers.by_status {
-                writeln!(f, r#"{name}{{method="{method}",status="{status}"}} {count}"#)?;
+                out.sample("", &[("method", method), ("status", &status.to_string())], count);
             }
         }
-        let name = announce(f, "request_seconds", "histogram", "Time until the answer begins.")?;
-        for (method, Answers { by_status, within, seconds }) in &methods {
+        out.family("pohmelfs_s3_request_seconds", "histogram", "Time until the answer begins.");
+        for (&method, Answers { by_status, within, seconds }) in &methods {
+            let method = ("method", method);
             for (bound, count) in BOUNDS.iter().zip(within) {
-                writeln!(f, r#"{name}_bucket{{method="{method}",le="{bound}"}} {count}"#)?;
+                out.sample("_bucket", &[method, ("le", &bound.to_string())], count);
             }
             let count: u64 = by_status.values().sum();
-            writeln!(f, r#"{name}_bucket{{method="{method}",le="+Inf"}} {count}"#)?;
-            writeln!(f, r#"{name}_sum{{method="{method}"}} {seconds}"#)?;
-            writeln!(f, r#"{name}_count{{method="{method}"}} {count}"#)?;
+            out.sample("_bucket", &[method, ("le", "+Inf")], count);
+            out.sample("_sum", &[method], seconds);
+            out.sample("_count", &[method], count);
         }
         for (name, kind, help, value) in [
             ("received_bytes_total", "counter", "Bytes in the bodies of requests.", &self.received),
@@ -84,10 +76,10 @@ impl fmt::Display for Metrics {
             ("broken_reads_total", "counter", "Reads that failed after their first byte.", &self.broken),
             ("connections", "gauge", "Open connections.", &self.connections),
         ] {
-            let name = announce(f, name, kind, help)?;
-            writeln!(f, "{name} {}", value.load(Relaxed))?;
+            out.family(&format!("pohmelfs_s3_{name}"), kind, help);
+            out.sample("", &[], value.load(Relaxed));
         }
-        Ok(())
+        out.into_text()
     }
 }
 

@@ -104,7 +104,7 @@ impl Service {
                 return Ok(Response::empty(200));
             }
             ("GET", "/metrics", None, None) => {
-                let payload = Payload { first: self.metrics.to_string().into(), rest: None };
+                let payload = Payload { first: self.metrics.text().into(), rest: None };
                 return Ok(Response { payload, ..Response::empty(200) }
                     .with("content-type", "text/plain; version=0.0.4"));
             }

@@ -12,9 +12,9 @@ use super::super::Failure;
 use super::super::text;
 use crate::cli::fold::fold;
 use crate::cli::status::terminal_width;
-use crate::http::Exposition;
 use crate::mount::status::{self, MountStatus};
 use crate::mount::{caches, table};
+use crate::net::Exposition;
 
 /// Time between two updates with `--watch`.
 const WATCH_PERIOD: Duration = Duration::from_secs(2);

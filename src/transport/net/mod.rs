@@ -12,6 +12,7 @@ mod channel;
 mod channel_options;
 mod connection;
 mod connector;
+mod exposition;
 mod handshake;
 #[cfg(feature = "server")]
 #[doc(hidden)]
@@ -37,6 +38,8 @@ mod visitors;
 pub use accept::next_connection;
 pub use channel::Channel;
 pub use channel_options::ChannelOptions;
+#[doc(hidden)]
+pub use exposition::Exposition;
 pub use handshake::TLS_FIRST_BYTE;
 #[cfg(feature = "server")]
 pub use keys::Authority;

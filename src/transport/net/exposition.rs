@@ -1,23 +1,23 @@
-//! Prometheus's text format, for servers and mounts.
+//! Prometheus's text format, for servers, gateways and mounts.
 
 use std::fmt::Display;
 
 /// A page of metrics that is being written.
-#[derive(Default)]
-pub(crate) struct Exposition {
+#[derive(Debug, Default)]
+pub struct Exposition {
     text: String,
     family: String,
 }
 
 impl Exposition {
     /// Begins a metric. The samples that follow belong to it.
-    pub(crate) fn family(&mut self, name: &str, kind: &str, help: &str) {
+    pub fn family(&mut self, name: &str, kind: &str, help: &str) {
         self.text += &format!("# HELP {name} {help}\n# TYPE {name} {kind}\n");
         name.clone_into(&mut self.family);
     }
 
     /// Adds a value. `suffix` follows the metric's name, as `_sum` does in a histogram.
-    pub(crate) fn sample(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
+    pub fn sample(&mut self, suffix: &str, labels: &[(&str, &str)], value: impl Display) {
         self.text.extend([self.family.as_str(), suffix]);
         for (i, (key, label)) in labels.iter().enumerate() {
             let label = label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
@@ -26,7 +26,9 @@ impl Exposition {
         self.text += &format!("{} {value}\n", if labels.is_empty() { "" } else { "}" });
     }
 
-    pub(crate) fn into_text(self) -> String {
+    /// The page.
+    #[must_use]
+    pub fn into_text(self) -> String {
         self.text
     }
 }
