@@ -12,6 +12,8 @@ use std::path::Path;
 mod pages;
 #[path = "tidy/source.rs"]
 mod source;
+#[path = "tidy/targets.rs"]
+mod targets;
 
 use source::{Source, blank, folders_used, functions, lines_with, paths_used, sources};
 
