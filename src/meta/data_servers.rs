@@ -3,7 +3,7 @@
 //!
 //! `service` passes these requests on. Holds: a server of another cluster is registered only if the state of
 //! its cluster was restored into this one; a block is called garbage only when no extent refers to it and
-//! none ever can again, not even after the restore of a newer dump (`backup/grace`). Not here: how long a
+//! none ever can again, not even after the restore of a newer dump (`dumps/grace`). Not here: how long a
 //! data server may be silent (`leader`).
 
 use std::collections::BTreeMap;
