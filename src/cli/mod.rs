@@ -151,7 +151,7 @@ Examples:
     Cluster(cluster::ClusterArgs),
     /// Show or change how files are stored: replicas, erasure coding
     Policy(cluster::PolicyArgs),
-    /// Show the background work: repair, drain, rebalance, scrub; pause, resume or limit it
+    /// Show the background work and its errors: repair, scrub, trash; pause, resume or limit it
     Workers(cluster::WorkersArgs),
     /// Mount the filesystem on a directory, for all programs
     Mount(mount::MountArgs),

@@ -9,9 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::jobs::rewrite;
-use super::jobs::schedules;
+use futures::FutureExt;
+use futures::future::join_all;
+
+use super::jobs::board::Line;
+use super::jobs::schedules::{self, Chores, Schedules};
+use super::jobs::space::Sums;
 use super::jobs::upkeep::{Patience, Upkeep};
+use super::jobs::{rewrite, runner};
 use super::leader::{Leader, NodeTimes};
 use super::notes;
 use super::raft::{Consensus, Members};
@@ -110,34 +115,47 @@ async fn lead(
     };
     // If a step of the upkeep is dropped here, the next leader decides that step again.
     tokio::select! {
-        _ = Box::pin(schedules::run(schedules::Parts { reader: &service.reader, proposer: &service.proposer, claims: &service.claims })) => {}
-        () = tick_through(term, service, config, &leader, failures, stop) => {}
-        () = service.keeper.run() => {}
-        ((), (), ()) = futures::future::join3(upkeep.run(), service.retention.run(), raising) => {}
+        () = tick_through(term, service, config, &leader, stop) => {}
+        ((), ()) = futures::future::join(run_jobs(service, &upkeep), raising) => {}
     }
     *service.upkeep.write() = None;
     service.leader.send_replace(None);
     logs::info!(term, node = %service.node, "this server is no longer the leader");
 }
 
+/// Runs the leader's jobs until the future is dropped.
+async fn run_jobs(service: &Service, upkeep: &Upkeep) {
+    let Service { reader, proposer, claims, keeper, retention, board, .. } = service;
+    let parts = schedules::Parts { reader, proposer, claims };
+    let jobs = [
+        runner::run(upkeep.job(), board).boxed(),
+        runner::run(retention.job(), board).boxed(),
+        runner::run(keeper.trash(), board).boxed(),
+        runner::run(Sums(keeper), board).boxed(),
+        runner::run(Schedules::new(parts), board).boxed(),
+        runner::run(Chores::new(parts), board).boxed(),
+    ];
+    join_all(jobs).await;
+}
+
 fn leads_in(consensus: &Consensus, node: NodeId, term: u64) -> bool {
     consensus.leader().is_some_and(|l| l.node == node && l.term == term)
 }
 
-/// Ticks until the term is over.
+/// Ticks until the term is over. This loop decides when all jobs end, so it cannot be left to their runner.
 async fn tick_through(
     term: u64,
     service: &Arc<Service>,
     config: &LeaderConfig,
     leader: &Leader,
-    failures: &Failures,
     stop: &StopSignal,
 ) {
+    let line = service.board.begin("leader");
     let mut interval = runtime::interval(TICK);
     let mut changes = service.consensus.watch_leader();
     while leads_in(&service.consensus, service.node, term) && !stop.is_stopping() {
-        if let Err(error) = tick(service, config, leader).await
-            && let Some(failures) = failures.failed(&error)
+        if let Err(error) = tick(service, config, leader, &line).await.map(|()| line.stepped(false))
+            && let Some(failures) = line.step_failed(&error)
         {
             logs::warn!(term, %error, failures, "a decision of the leader was not committed: the leader decides again at the next tick");
         }
@@ -162,7 +180,12 @@ async fn tick_through(
 
 /// One tick: looks at everything, proposes what it decides, and waits for the outcome, so that nothing is
 /// decided twice.
-async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) -> Result<(), RpcError> {
+async fn tick(
+    service: &Arc<Service>,
+    config: &LeaderConfig,
+    leader: &Leader,
+    line: &Line,
+) -> Result<(), RpcError> {
     let founded = service.cluster().is_some();
     if !founded {
         let cluster = ClusterId(runtime::random_u128());
@@ -197,9 +220,11 @@ async fn tick(service: &Arc<Service>, config: &LeaderConfig, leader: &Leader) ->
     if !nameless.is_empty() {
         service.membership.introduce(&nameless).await;
     }
-    for outcome in futures::future::join_all(ops.into_iter().map(|op| service.proposer.submit(op))).await {
-        if let Err(refused) = outcome? {
-            logs::warn!(%refused, "the namespace refused a decision of the leader");
+    for outcome in join_all(ops.into_iter().map(|op| service.proposer.submit(op))).await {
+        if let Err(refused) = outcome?
+            && let Some(failures) = line.failed(&format!("the namespace refused a decision: {refused}"))
+        {
+            logs::warn!(%refused, failures, "the namespace refused a decision of the leader");
         }
     }
     Ok(())

@@ -10,10 +10,12 @@ use super::coherence::leases;
 use super::dumps::dump;
 use super::identity::Identity;
 use super::jobs::rewrite;
+use super::jobs::runner::{self, Worker};
 use super::leading::{self, LeaderConfig};
 use super::peers::Peers;
 use super::raft::Consensus;
 use super::reads::reader::StateReader;
+use super::rights::trust::{Revocations, Signer};
 use super::service::Service;
 use super::{notes, pulse};
 use crate::net::Server;
@@ -47,8 +49,8 @@ pub(super) fn start_tasks(
     tasks.spawn("pulse", pulse::run(pulses, consensus, peers, tasks.stopping()));
     if let Some(key) = service.peers.key() {
         let (trustee, consensus) = (service.trustee.clone(), service.consensus.clone());
-        tasks.spawn("follow-revoked", trustee.clone().follow(key.clone(), tasks.stopping()));
-        tasks.spawn("keep-signing", trustee.keep_signing(consensus, service.node, tasks.stopping()));
+        start_job(Revocations::new(trustee.clone(), key.clone()), &service, tasks);
+        start_job(Signer::new(trustee, consensus), &service, tasks);
     }
     tasks.spawn("forget-dumps", dump::forget_idle(service.dumps.clone(), tasks.stopping()));
     tasks.spawn("forget-silent", leases::forget_silent(service.recalls.clone(), tasks.stopping()));
@@ -64,9 +66,27 @@ pub(super) fn start_tasks(
     };
     tasks.spawn(
         "offer-rewrites",
-        rewrite::offer(tools, service.own.clone(), config.rewrite_after, tasks.stopping()),
+        rewrite::offer(
+            tools,
+            service.board.clone(),
+            service.own.clone(),
+            config.rewrite_after,
+            tasks.stopping(),
+        ),
     );
     tasks.spawn("leader-worker", leading::run(service, config, tasks.stopping()));
+}
+
+/// Runs a job until the server stops.
+fn start_job<W: Worker + 'static>(worker: W, service: &Service, tasks: &Tasks) {
+    let (board, stop) = (service.board.clone(), tasks.stopping());
+    tasks.spawn(W::NAME, async move {
+        // A step may be dropped at any await.
+        tokio::select! {
+            () = runner::run(worker, &board) => {}
+            () = stop.stopped() => {}
+        }
+    });
 }
 
 /// Keeps the channels to the other servers in step with the membership.

@@ -1,4 +1,4 @@
-//! `pohmelfs workers`: shows and directs the background work on blocks.
+//! `pohmelfs workers`: shows and directs the background work.
 //!
 //! The leader judges each order (`meta/jobs/upkeep/orders.rs`). Holds: every command can be repeated.
 
@@ -43,14 +43,14 @@ enum WorkersCommand {
     /// Pause a job; moves that have already begun still finish
     #[command(after_help = "Examples:\n  pohmelfs workers pause rebalance")]
     Pause {
-        /// A name in the first column of `pohmelfs workers`
+        /// A job that works on blocks: in `pohmelfs workers`, the lines from repair to shift
         #[arg(value_parser = job)]
         job: Job,
     },
     /// Resume a paused job
     #[command(after_help = "Examples:\n  pohmelfs workers resume rebalance")]
     Resume {
-        /// A name in the first column of `pohmelfs workers`
+        /// A job that works on blocks: in `pohmelfs workers`, the lines from repair to shift
         #[arg(value_parser = job)]
         job: Job,
     },
@@ -65,7 +65,9 @@ enum WorkersCommand {
 
 fn job(word: &str) -> Result<Job, String> {
     let job = Job::ALL.into_iter().find(|job| job.name().eq_ignore_ascii_case(&word.replace('-', "_")));
-    job.ok_or_else(|| format!("give one of {}", Job::ALL.map(Job::name).join(", ")))
+    job.ok_or_else(|| {
+        format!("give one of {}; no other job can be paused", Job::ALL.map(Job::name).join(", "))
+    })
 }
 
 fn rate(word: &str) -> Result<u64, &'static str> {
@@ -96,7 +98,12 @@ async fn look(operator: &mut Operator) -> Result<UpkeepStatus, Failure> {
     let began = runtime::now();
     while began.elapsed() < LEADERLESS_MAX {
         // Wait until the status lists the repair job: a new leader lists it only after its first round.
-        if let Some(upkeep) = operator.look().await?.upkeep.filter(|u| u.of(Job::Repair.name()).is_some()) {
+        // If that round fails, show its error.
+        let is_told = |upkeep: &UpkeepStatus| {
+            upkeep.of(Job::Repair.name()).is_some()
+                || upkeep.of("upkeep").is_some_and(|work| work.state == "waiting" && work.error_count > 0)
+        };
+        if let Some(upkeep) = operator.look().await?.upkeep.filter(is_told) {
             return Ok(upkeep);
         }
         runtime::sleep(PAUSE).await;

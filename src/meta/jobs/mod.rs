@@ -1,8 +1,11 @@
-//! The background jobs of the metadata servers.
+//! The background jobs of the metadata servers. `runner` runs each of them, and `board` has their status.
 
+pub(crate) mod board;
 pub(crate) mod retention;
 pub(crate) mod rewrite;
+pub(crate) mod runner;
 pub(crate) mod schedules;
 mod shortage;
 pub(crate) mod space;
+mod stopwatch;
 pub(crate) mod upkeep;

@@ -1,10 +1,11 @@
 //! The leader's job that ends retentions: it hears of completed dumps, counts the running time, and releases
 //! the blocks that no dump needs any more (decision 0040).
 //!
-//! `leading` runs [`Retention::run`] while this server leads; `service` reports the ends of dumps.
+//! `leading` runs [`Retention::job`] while this server leads; `service` reports the ends of dumps.
 //! Holds: no moment is counted twice; during the grace, no block from before the restore is freed.
 //! Not here: which blocks are retained (`namespace/retained`).
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,18 +13,19 @@ use parking_lot::Mutex;
 
 use super::super::reads::reader::StateReader;
 use super::super::updates::proposer::Proposer;
+use super::board::Line;
+use super::runner::{Next, Worker};
+use super::stopwatch::Stopwatch;
 use crate::dumps::grace;
 use crate::namespace::{BackupStep, Backups, Completed, Op, releasable};
-use crate::runtime::{self, Failures};
+use crate::runtime;
 use crate::types::{FilesOrder, Level, RewriteStep, Timestamp};
 use crate::wire::RpcError;
 
 /// Pause between two rounds without work.
 const TICK: Duration = Duration::from_millis(250);
-/// One round counts for at most this long: the monotonic clock of a virtual machine may jump too.
-const ROUND_MAX: Duration = Duration::from_secs(5);
 /// The running time is committed in pieces of this length. A change of leader loses at most one piece.
-const PIECE: Duration = Duration::from_secs(60);
+const PIECE_MS: u64 = 60_000;
 /// A short grace is counted in this many pieces, so that it ends nearly on time.
 const GRACE_PIECES: u64 = 20;
 
@@ -50,10 +52,10 @@ impl Retention {
         }
         let level = self.reader.level()?;
         if level >= Level::SAFEGUARDS {
-            self.commit(Op::Backup(BackupStep::DumpEnded { dump, is_complete })).await?;
+            self.proposer.commit(Op::Backup(BackupStep::DumpEnded { dump, is_complete })).await?;
         } else if level >= Level::POLICIES && is_complete {
             // The dump may refer to blocks that were published after it began, so note the blocks again.
-            self.commit(Op::Rewrite(RewriteStep::Order(FilesOrder::Dumping))).await?;
+            self.proposer.commit(Op::Rewrite(RewriteStep::Order(FilesOrder::Dumping))).await?;
         }
         if is_complete {
             self.completed.lock().add(dump);
@@ -61,41 +63,21 @@ impl Retention {
         Ok(())
     }
 
-    /// Runs rounds until the future is dropped.
-    pub(crate) async fn run(&self) {
-        let (failures, mut ran) = (Failures::new(), Duration::ZERO);
-        loop {
-            let began = runtime::now();
-            let has_more = self.round(&mut ran).await.unwrap_or_else(|error| {
-                ran = Duration::ZERO;
-                // `NotReady`: the cluster is being restored.
-                if !matches!(error, RpcError::NotReady { .. })
-                    && let Some(failures) = failures.failed(&error)
-                {
-                    logs::warn!(%error, failures, "a step of the retention failed and is tried again");
-                }
-                false
-            });
-            if !has_more {
-                runtime::sleep(TICK).await;
-            }
-            ran += began.elapsed().min(ROUND_MAX);
-        }
+    /// The job, for one term.
+    pub(crate) fn job(&self) -> Rounds<'_> {
+        Rounds { retention: self, watch: Stopwatch::new(runtime::now()) }
     }
 
-    /// `ran` is the running time that is not committed yet. Returns true if more blocks may be due at once.
-    async fn round(&self, ran: &mut Duration) -> Result<bool, RpcError> {
+    /// Returns true if more blocks may be due at once.
+    async fn round(&self, watch: &mut Stopwatch) -> Result<bool, RpcError> {
         let (now, completed) = (runtime::wall_clock(), *self.completed.lock());
         let (counts, grace, until) = self.reader.read(|view, _| {
             let grace = grace::current(view, self.grace_ms)?;
             Ok((Backups::read(view)?.is_some(), grace, releasable(view, now, completed)?))
         })?;
-        let piece = grace.map_or(PIECE, |_| PIECE.min(Duration::from_millis(self.grace_ms / GRACE_PIECES)));
-        if !counts {
-            *ran = Duration::ZERO;
-        } else if *ran > piece {
-            let ms = u64::try_from(std::mem::take(ran).as_millis()).unwrap_or(0);
-            self.commit(Op::Backup(BackupStep::Ran { ms })).await?;
+        let piece_ms = grace.map_or(PIECE_MS, |_| PIECE_MS.min(self.grace_ms / GRACE_PIECES));
+        if let Some(ms) = watch.lap(runtime::now(), counts.then_some(piece_ms)) {
+            self.proposer.commit(Op::Backup(BackupStep::Ran { ms })).await?;
         }
         let op = match (until, grace) {
             (Some(until), None) => Op::Rewrite(RewriteStep::Release(until)),
@@ -104,12 +86,29 @@ impl Retention {
             }
             _ => return Ok(false),
         };
-        self.commit(op).await.map(|()| true)
+        self.proposer.commit(op).await.map(|()| true)
+    }
+}
+
+pub(crate) struct Rounds<'a> {
+    retention: &'a Retention,
+    watch: Stopwatch,
+}
+
+impl Worker for Rounds<'_> {
+    const NAME: &'static str = "retention";
+    const PAUSE: Duration = TICK;
+
+    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+        let has_more = self.retention.round(&mut self.watch).await;
+        if has_more.is_err() {
+            // The time before and during a restore must not shorten its grace.
+            self.watch = Stopwatch::new(runtime::now());
+        }
+        has_more.map(Next::new)
     }
 
-    async fn commit(&self, op: Op) -> Result<(), RpcError> {
-        let refused =
-            |error| RpcError::Internal { reason: format!("the namespace refuses the step: {error}") };
-        self.proposer.submit(op).await?.map(drop).map_err(refused)
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "a step of the retention failed and is tried again");
     }
 }

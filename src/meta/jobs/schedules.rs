@@ -3,18 +3,23 @@
 //!
 //! Holds: all progress is in the replicated state, so the next leader goes on where this one stopped.
 
+use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::time::Duration;
 
 use chrono::DateTime;
 
+use super::board::{ANOTHER_ATTEMPT, Line};
+use super::runner::{Next, Worker};
 use crate::coherence::claims::Claims;
 use crate::namespace::{self, Op, snapshots};
 use crate::reads::reader::StateReader;
-use crate::runtime::{self, Failures};
+use crate::runtime::{self, Instant};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, SnapshotStep};
-use crate::types::{Level, Timestamp};
+use crate::types::{FsError, InodeId, Level, Timestamp};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
+use crate::wire::status::WorkStatus;
 
 /// Time between two looks for work.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -23,6 +28,8 @@ const REST: u32 = 3;
 /// How long a mount may keep bytes without a claim after an upgrade. The mount asks for claims again 5 s
 /// after a refusal, and publishes bytes that are 5 s old.
 const UNCLAIMED_MAX: Duration = Duration::from_secs(12);
+/// Time until a refused snapshot is tried again. Each attempt makes all mounts store their changes.
+const RETRY: Duration = Duration::from_secs(5);
 
 /// The parts of the server that this work needs.
 #[derive(Clone, Copy)]
@@ -32,86 +39,128 @@ pub(crate) struct Parts<'a> {
     pub(crate) claims: &'a Claims,
 }
 
-/// Never returns. A step that is dropped is decided again by the next leader.
-pub(crate) async fn run(parts: Parts<'_>) {
-    futures::future::join(repeat(|| take_due(parts)), repeat(|| do_chores(parts))).await;
+/// Frees what removed snapshots kept, and crawls the names.
+///
+/// At level 2, mounts write without claims, so the leader cannot ask for their buffered bytes. Snapshots wait
+/// for the crawl of names, and the crawl waits here until the mounts have published those bytes.
+pub(crate) struct Chores<'a> {
+    parts: Parts<'a>,
+    has_unclaimed_writes: bool,
 }
 
-async fn repeat<F: Future<Output = Result<(), RpcError>>>(work: impl Fn() -> F) {
-    let failures = Failures::new();
-    loop {
-        runtime::sleep(PAUSE).await;
-        match work().await {
-            // The cluster is being restored.
-            Ok(()) | Err(RpcError::NotReady { .. }) => {}
-            Err(error) => {
-                if let Some(failures) = failures.failed(&error) {
-                    logs::warn!(%error, failures, "a step for snapshots failed: the leader tries again");
+impl<'a> Chores<'a> {
+    pub(crate) const fn new(parts: Parts<'a>) -> Self {
+        Self { parts, has_unclaimed_writes: false }
+    }
+}
+
+impl Worker for Chores<'_> {
+    const NAME: &'static str = "snapshots";
+    const PAUSE: Duration = PAUSE;
+
+    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+        let Parts { reader, proposer, .. } = self.parts;
+        if reader.read(|view, _| namespace::level(view))?.0 == Level::PACKED {
+            self.has_unclaimed_writes = true;
+            return Ok(Next::IDLE);
+        }
+        if std::mem::take(&mut self.has_unclaimed_writes) {
+            return Ok(Next::MORE.after(UNCLAIMED_MAX));
+        }
+        let Some(step) = reader.read(|view, _| snapshots::chore(view))? else { return Ok(Next::IDLE) };
+        let began = runtime::now();
+        proposer.commit(Op::Snapshots(step)).await?;
+        Ok(Next::MORE.after(PAUSE.min(began.elapsed() * REST)))
+    }
+
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "a step for snapshots failed: the leader tries again");
+    }
+}
+
+/// Takes the snapshots that are due.
+pub(crate) struct Schedules<'a> {
+    parts: Parts<'a>,
+    /// When a snapshot was refused lately, by its directory and the seconds of its period.
+    refused: BTreeMap<(InodeId, u32), Instant>,
+}
+
+impl Worker for Schedules<'_> {
+    const NAME: &'static str = "schedules";
+    const PAUSE: Duration = PAUSE;
+    const DELAY: Duration = PAUSE;
+
+    async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
+        self.refused.retain(|_, at| at.elapsed() < RETRY);
+        self.take_due(line).await?;
+        let waits_for = if self.refused.is_empty() { "" } else { ANOTHER_ATTEMPT };
+        line.show(WorkStatus { waits_for: waits_for.into(), ..WorkStatus::default() });
+        Ok(Next::IDLE)
+    }
+
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "a step for snapshots failed: the leader tries again");
+    }
+}
+
+impl<'a> Schedules<'a> {
+    pub(crate) const fn new(parts: Parts<'a>) -> Self {
+        Self { parts, refused: BTreeMap::new() }
+    }
+
+    async fn take_due(&mut self, line: &Line) -> Result<(), RpcError> {
+        let (parts, now, mut wanted) = (self.parts, runtime::wall_clock(), Vec::new());
+        for schedule in parts.reader.read(|view, _| snapshots::schedules(view))? {
+            let due = schedule.periods.iter().filter(|(period, due)| is_due(*period, *due, now));
+            for &(period, due) in due {
+                if !self.refused.contains_key(&(schedule.dir, period.secs))
+                    && !parts.reader.read(|view, _| snapshots::is_delayed(view, schedule.dir, due, now))?
+                {
+                    wanted.push((schedule.dir, period, due));
                 }
             }
         }
-    }
-}
-
-async fn commit(parts: Parts<'_>, step: SnapshotStep) -> Result<(), RpcError> {
-    let outcome = parts.proposer.submit(Op::Snapshots(step)).await?;
-    outcome.map(drop).map_err(|error| RpcError::Refused { reason: error.to_string() })
-}
-
-/// At level 2, mounts write without claims, so the leader cannot ask for their buffered bytes. Snapshots wait
-/// for the crawl of names, and the crawl waits here until the mounts have published those bytes.
-async fn outwait_unclaimed_writes(parts: Parts<'_>) -> Result<(), RpcError> {
-    let mut rest = Duration::ZERO;
-    while parts.reader.read(|view, _| namespace::level(view))?.0 == Level::PACKED {
-        rest = UNCLAIMED_MAX;
-        runtime::sleep(PAUSE).await;
-    }
-    runtime::sleep(rest).await;
-    Ok(())
-}
-
-async fn do_chores(parts: Parts<'_>) -> Result<(), RpcError> {
-    outwait_unclaimed_writes(parts).await?;
-    while let Some(step) = parts.reader.read(|view, _| snapshots::chore(view))? {
-        let began = runtime::now();
-        commit(parts, step).await?;
-        runtime::sleep(PAUSE.min(began.elapsed() * REST)).await;
-    }
-    Ok(())
-}
-
-async fn take_due(parts: Parts<'_>) -> Result<(), RpcError> {
-    let (now, mut wanted) = (runtime::wall_clock(), Vec::new());
-    for schedule in parts.reader.read(|view, _| snapshots::schedules(view))? {
-        let due = schedule.periods.iter().filter(|(period, due)| is_due(*period, *due, now));
-        for &(period, due) in due {
-            if !parts.reader.read(|view, _| snapshots::is_delayed(view, schedule.dir, due, now))? {
-                wanted.push((schedule.dir, period, due));
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        line.running();
+        let mut flush = Flush { round: runtime::random_u64(), ..Flush::default() };
+        while !flush.is_over() {
+            flush = parts.claims.flush(flush).await?;
+        }
+        for (dir, period, due) in wanted {
+            let name = format!(
+                "{}-{}",
+                period.word(),
+                DateTime::from_timestamp_nanos(now.0).format("%Y-%m-%d-%H%M%S")
+            );
+            let new = Box::new(NewSnapshot {
+                dir,
+                name,
+                id: runtime::random_u128(),
+                received: None,
+                silent: flush.silent(),
+            });
+            let len = i64::from(period.secs.max(1));
+            let next = Timestamp::from_parts((now.secs().div_euclid(len) + 1) * len, 0);
+            let take = SnapshotStep::Take { new, period_secs: period.secs, due, next };
+            if let Err(error) = parts.proposer.submit(Op::Snapshots(take)).await? {
+                self.refused.insert((dir, period.secs), runtime::now());
+                Self::item_failed(line, &refusal(dir, error));
             }
         }
+        Ok(())
     }
-    if wanted.is_empty() {
-        return Ok(());
-    }
-    let mut flush = Flush { round: runtime::random_u64(), ..Flush::default() };
-    while !flush.is_over() {
-        flush = parts.claims.flush(flush).await?;
-    }
-    for (dir, period, due) in wanted {
-        let name =
-            format!("{}-{}", period.word(), DateTime::from_timestamp_nanos(now.0).format("%Y-%m-%d-%H%M%S"));
-        let new = Box::new(NewSnapshot {
-            dir,
-            name,
-            id: runtime::random_u128(),
-            received: None,
-            silent: flush.silent(),
-        });
-        let len = i64::from(period.secs.max(1));
-        let next = Timestamp::from_parts((now.secs().div_euclid(len) + 1) * len, 0);
-        commit(parts, SnapshotStep::Take { new, period_secs: period.secs, due, next }).await?;
-    }
-    Ok(())
+}
+
+/// Names the directory by its inode, because keys that may not see its path can read the status.
+fn refusal(dir: InodeId, error: FsError) -> String {
+    let reason = match error {
+        FsError::Busy => "the cluster still prepares its files for snapshots".to_owned(),
+        FsError::TooManyLinks => "the cluster has too many snapshots".to_owned(),
+        _ => error.to_string(),
+    };
+    format!("no snapshot of the directory with inode {}: {reason}", dir.0)
 }
 
 /// A time that lies more than two periods ahead comes from a wrong clock, and must not stop the schedule.

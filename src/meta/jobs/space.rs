@@ -3,10 +3,14 @@
 //!
 //! Holds: all progress is in the namespace, so the next leader goes on from there.
 
+use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::board::Line;
+use super::runner::{Next, Worker};
 use super::shortage::{Census, Disks, Shortage, Want};
+use super::stopwatch::{LOOK_MS_MAX, Stopwatch};
 use crate::dumps::grace;
 use crate::namespace::space::{Outlook, outlook};
 use crate::namespace::{self, Burden, Op, burdens, is_being_freed};
@@ -20,8 +24,8 @@ use crate::wire::RpcError;
 
 /// Time between two looks while there is nothing to do.
 const PAUSE: Duration = Duration::from_millis(250);
-/// One look counts for at most this much running time: the monotonic clock of a virtual machine may jump too.
-const LOOK_MS_MAX: u64 = 5_000;
+/// The running time is committed about once a minute, and when an item is due.
+const PIECE_MS: u64 = SpaceStep::RAN_MS_MAX - LOOK_MS_MAX;
 /// After giving way, the trash waits until the blocks are deleted, but at most this long.
 const SETTLING: Duration = Duration::from_secs(30);
 /// Then it waits this long, until their space is reported.
@@ -54,17 +58,13 @@ impl SpaceKeeper {
         Self { reader, proposer, pulses, grace_ms, first_trash: OnceLock::new() }
     }
 
-    /// Never returns. It may be dropped at any await.
-    pub(crate) async fn run(&self) {
-        let (mut watch, mut shortage) = (Stopwatch::new(runtime::now()), Shortage::default());
-        let mut settling = None;
-        loop {
-            match Box::pin(self.work(&mut watch, &mut shortage, &mut settling)).await {
-                Ok(true) => continue,
-                Ok(false) => {}
-                Err(error) => logs::debug!(%error, "the work for quotas and the trash waits"),
-            }
-            runtime::sleep(PAUSE).await;
+    /// The job of the trash, for one term.
+    pub(crate) fn trash(&self) -> Trash<'_> {
+        Trash {
+            keeper: self,
+            watch: Stopwatch::new(runtime::now()),
+            shortage: Shortage::default(),
+            settling: None,
         }
     }
 
@@ -88,7 +88,7 @@ impl SpaceKeeper {
         };
         let step = if seen.had_trash && seen.trash.is_bypassed != is_full {
             SpaceStep::Bypass(is_full)
-        } else if let Some(ran_ms) = watch.lap(now, seen.due_in_ms)
+        } else if let Some(ran_ms) = watch.lap(now, seen.due_in_ms.map(|ms| ms.min(PIECE_MS)))
             // A newer dump may need the blocks of items that were brought back after the restored one.
             && self.reader.read(|view, _| grace::current(view, self.grace_ms))?.is_none()
         {
@@ -104,11 +104,8 @@ impl SpaceKeeper {
             *settling =
                 Some(Settling { until: runtime::now() + pause, last: last.filter(|_| want.inodes == 0) });
             return Ok(true);
-        } else if seen.is_counting && !is_full {
-            SpaceStep::Count
-        } else if seen.is_recounting && !is_full {
-            SpaceStep::Recount
         } else if let (Some(&keep_ms), false) = (self.first_trash.get(), seen.had_trash)
+            && !seen.is_counting
             && self.reader.level()? >= Level::SAFEGUARDS
             // Until a data server has joined, the cluster stays empty, so that a dump can be restored.
             && !self.reader.map()?.data.is_empty()
@@ -181,48 +178,48 @@ impl SpaceKeeper {
     }
 
     async fn commit(&self, step: SpaceStep) -> Result<(), RpcError> {
-        let result = self.proposer.submit(Op::Space(step)).await?;
-        result.map(drop).map_err(|error| RpcError::NotReady { reason: error.to_string() })
+        self.proposer.commit(Op::Space(step)).await
     }
 }
 
-/// Measures the running time that is not committed yet. A failed step or a change of leader only loses some.
-struct Stopwatch {
-    looked: Instant,
-    ran: Duration,
+/// Lets items expire, and makes the trash give way.
+pub(crate) struct Trash<'a> {
+    keeper: &'a SpaceKeeper,
+    watch: Stopwatch,
+    shortage: Shortage,
+    settling: Option<Settling>,
 }
 
-impl Stopwatch {
-    const fn new(now: Instant) -> Self {
-        Self { looked: now, ran: Duration::ZERO }
+impl Worker for Trash<'_> {
+    const NAME: &'static str = "trash";
+    const PAUSE: Duration = PAUSE;
+
+    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+        self.keeper.work(&mut self.watch, &mut self.shortage, &mut self.settling).await.map(Next::new)
     }
 
-    /// The milliseconds to commit now: about once a minute, and when an item is due.
-    fn lap(&mut self, now: Instant, due_in_ms: Option<u64>) -> Option<u64> {
-        let passed = now.saturating_duration_since(std::mem::replace(&mut self.looked, now));
-        let ran = std::mem::take(&mut self.ran) + passed.min(Duration::from_millis(LOOK_MS_MAX));
-        if ran < Duration::from_millis(due_in_ms?.min(SpaceStep::RAN_MS_MAX - LOOK_MS_MAX)) {
-            self.ran = ran;
-            return None;
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "a step for the trash failed: the leader tries again");
+    }
+}
+
+/// Counts the files that the sums do not have yet.
+pub(crate) struct Sums<'a>(pub(crate) &'a SpaceKeeper);
+
+impl Worker for Sums<'_> {
+    const NAME: &'static str = "sums";
+    const PAUSE: Duration = PAUSE;
+
+    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+        let seen = self.0.look()?;
+        if !(seen.is_counting || seen.is_recounting) || self.0.pulses.is_full() {
+            return Ok(Next::IDLE);
         }
-        u64::try_from(ran.as_millis()).ok()
+        self.0.commit(if seen.is_counting { SpaceStep::Count } else { SpaceStep::Recount }).await?;
+        Ok(Next::MORE)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn neither_a_jump_nor_the_time_of_an_empty_trash_is_running_time() {
-        let began = runtime::now();
-        let mut watch = Stopwatch::new(began);
-        let mut lap = |secs, due_in_ms| watch.lap(began + Duration::from_secs(secs), due_in_ms);
-        assert_eq!([lap(4, None), lap(5, Some(2_000)), lap(6, Some(2_000))], [None, None, Some(2_000)]);
-        assert_eq!(lap(86_400, Some(1)), Some(LOOK_MS_MAX));
-        assert_eq!(
-            Vec::from_iter((86_401..86_520).filter_map(|secs| lap(secs, Some(u64::MAX)))),
-            [55_000; 2]
-        );
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "a step for quotas failed: the leader tries again");
     }
 }

@@ -4,16 +4,19 @@
 //! clock is used only to decide when the leader proposes a new signing key. Whether a token is valid never
 //! depends on a clock.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::jobs::board::Line;
+use crate::jobs::runner::{Next, Worker};
 use crate::namespace::{self, Op};
 use crate::net::{Key, PeerInfo, Proof};
 use crate::raft::Consensus;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
-use crate::runtime::{self, Failures, Instant, StopSignal};
-use crate::types::{FsError, Level, NodeId, RightsStep, SigningKey};
+use crate::runtime::{self, Instant};
+use crate::types::{FsError, KeySerial, Level, RightsStep, SigningKey};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
@@ -97,61 +100,74 @@ impl Trustee {
         }
         Ok(MetaReply::Done)
     }
+}
 
-    /// Tells this server's connections which keys are revoked.
-    pub(crate) async fn follow(self, key: Key, stop: StopSignal) {
-        let (mut known, failures) = (Vec::new(), Failures::new());
-        loop {
-            match self.trust() {
-                Ok(trust) if trust.revoked != known => {
-                    known = trust.revoked;
-                    key.set_revoked(known.iter().copied().collect());
-                }
-                // `NotReady` is harmless here: it comes during a restore, when the server answers nobody.
-                Ok(_) | Err(RpcError::NotReady { .. }) => {}
-                Err(error) => {
-                    if let Some(failures) = failures.failed(&error) {
-                        logs::warn!(%error, failures, "the revoked keys cannot be read");
-                    }
-                }
-            }
-            tokio::select! {
-                () = stop.stopped() => return,
-                () = runtime::sleep(LOOK_PERIOD) => {}
-            }
+/// Tells this server's connections which keys are revoked.
+pub(crate) struct Revocations {
+    trustee: Trustee,
+    key: Key,
+    known: Vec<KeySerial>,
+}
+
+impl Revocations {
+    pub(crate) const fn new(trustee: Trustee, key: Key) -> Self {
+        Self { trustee, key, known: Vec::new() }
+    }
+}
+
+impl Worker for Revocations {
+    const NAME: &'static str = "revocations";
+    const PAUSE: Duration = LOOK_PERIOD;
+
+    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+        let revoked = self.trustee.trust()?.revoked;
+        if revoked != self.known {
+            self.key.set_revoked(revoked.iter().copied().collect());
+            self.known = revoked;
         }
+        Ok(Next::IDLE)
     }
 
-    /// Makes the first signing key, and replaces the key regularly. Acts only while this server, `own`,
-    /// leads.
-    pub(crate) async fn keep_signing(self, consensus: Consensus, own: NodeId, stop: StopSignal) {
-        // The generation of the newest signing key, and when this server first saw that key.
-        let mut newest = (0, runtime::now());
-        loop {
-            let look = async {
-                runtime::sleep(LOOK_PERIOD).await;
-                let signing = self.reader.read(|view, _| namespace::signing(view))?;
-                let generation = signing.map_or(0, |signing| signing.generation);
-                if generation != newest.0 {
-                    newest = (generation, runtime::now());
-                }
-                let is_due = generation == 0 || newest.1.elapsed() >= SIGNING_PERIOD;
-                let leads = consensus.leader().is_some_and(|leader| leader.node == own);
-                if is_due && leads && self.reader.level()? >= Level::RIGHTS {
-                    self.change(&RightsRequest::Replace(generation)).await?;
-                }
-                Ok::<_, RpcError>(())
-            };
-            tokio::select! {
-                // If a change is dropped here, the next leader proposes it again.
-                () = stop.stopped() => return,
-                looked = look => if let Err(error) = looked {
-                    logs::debug!(
-                        %error,
-                        "cannot check or replace the signing key: the leader will try again"
-                    );
-                },
-            }
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "the revoked keys cannot be read");
+    }
+}
+
+/// Makes the first signing key, and replaces the key regularly. Acts only while this server leads.
+pub(crate) struct Signer {
+    trustee: Trustee,
+    consensus: Consensus,
+    /// The generation of the newest signing key, and when this server first saw that key.
+    newest: (u64, Instant),
+}
+
+impl Signer {
+    pub(crate) fn new(trustee: Trustee, consensus: Consensus) -> Self {
+        Self { trustee, consensus, newest: (0, runtime::now()) }
+    }
+}
+
+impl Worker for Signer {
+    const NAME: &'static str = "signing";
+    const PAUSE: Duration = LOOK_PERIOD;
+
+    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+        let Self { trustee, consensus, newest } = self;
+        let signing = trustee.reader.read(|view, _| namespace::signing(view))?;
+        let generation = signing.map_or(0, |signing| signing.generation);
+        if generation != newest.0 {
+            *newest = (generation, runtime::now());
         }
+        let is_due = generation == 0 || newest.1.elapsed() >= SIGNING_PERIOD;
+        let leads = consensus.leader().is_some_and(|leader| leader.node == consensus.node());
+        if is_due && leads && trustee.reader.level()? >= Level::RIGHTS {
+            // If a change is dropped here, the next leader proposes it again.
+            trustee.change(&RightsRequest::Replace(generation)).await?;
+        }
+        Ok(Next::IDLE)
+    }
+
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "cannot check or replace the signing key: the leader will try again");
     }
 }

@@ -31,6 +31,7 @@ use super::data_servers::{DataServers, bounded};
 use super::dumps::dump::Dumps;
 use super::dumps::restore::Restorer;
 use super::failover::{LEADER_POLL, another_leader, while_heard, while_leading};
+use super::jobs::board::Board;
 use super::jobs::retention::Retention;
 use super::jobs::rewrite::Post;
 use super::jobs::space::SpaceKeeper;
@@ -86,6 +87,7 @@ pub struct Service {
     pub(super) data_servers: Arc<DataServers>,
     pub(super) dumps: Arc<Dumps>,
     restorer: Restorer,
+    pub(super) board: Arc<Board>,
     pub(super) retention: Retention,
     pub(super) keeper: SpaceKeeper,
     guard: Guard,
@@ -179,6 +181,7 @@ impl Service {
             membership,
             leader: watch::Sender::new(None),
             upkeep: Arc::default(),
+            board: Arc::default(),
             post: Arc::default(),
             counts: Arc::default(),
             exposed: Arc::default(),
@@ -205,6 +208,7 @@ impl Service {
             pulses: self.pulses.clone(),
             data_servers: self.data_servers.clone(),
             counts: self.counts.clone(),
+            board: self.board.clone(),
             exposed: self.exposed.clone(),
             leader: self.leader.subscribe(),
             upkeep: self.upkeep.clone(),

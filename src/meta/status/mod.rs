@@ -265,7 +265,7 @@ impl MetaStatusSource {
             heard: leader.as_ref().map_or_else(Vec::new, |l| heard(&l.reports(), &l.kept())),
             disk_reserve: room.reserve,
             elsewhere: parts.pulses.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
-            upkeep: parts.upkeep.read().clone().and_then(|upkeep| upkeep.status()),
+            upkeep: parts.upkeep.read().clone().and_then(|upkeep| upkeep.status(&parts.board)),
             notes: layout.into_iter().chain(parts.consensus.notes()).chain(retained).collect(),
             troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
                 leader.troubles().into_iter().map(|(node, what)| TroubleStatus::new(node, what)).collect()
@@ -280,6 +280,7 @@ impl MetaStatusSource {
             rounds.by_leader.load(Ordering::Relaxed),
             counts.queries.load(Ordering::Relaxed),
         );
+        let proposer = WorkerStatus { name: "proposer".into(), line, error_count: 0 };
         ServerStatus {
             version: parts.program.version.clone(),
             levels: parts.program.levels.into(),
@@ -300,7 +301,7 @@ impl MetaStatusSource {
             address: self.address.clone(),
             http: self.http.clone(),
             resident_bytes: runtime::resident_bytes(),
-            workers: vec![WorkerStatus { name: "proposer".into(), line, error_count: 0 }, counts.loans()],
+            workers: [proposer, counts.loans()].into_iter().chain(parts.board.workers()).collect(),
             traffic: self.listener.get().map(Server::traffic),
             key_notes: self.listener.get().map(Server::key_notes).unwrap_or_default(),
             keys: self.listener.get().map(Server::keys_in_use).unwrap_or_default(),

@@ -7,6 +7,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::data_servers::DataServers;
+use crate::jobs::board::Board;
 use crate::jobs::upkeep::Upkeep;
 use crate::leader::Leader;
 use crate::peers::Peers;
@@ -37,6 +38,7 @@ pub(crate) struct Observed {
     pub leader: watch::Receiver<Option<Arc<Leader>>>,
     /// The upkeep, while this server leads.
     pub upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
+    pub board: Arc<Board>,
     pub exposed: Arc<crate::jobs::rewrite::Exposed>,
 }
 

@@ -101,6 +101,13 @@ impl Proposer {
         self.submit_in_turn(op, None::<()>).await
     }
 
+    /// As [`Proposer::submit`], for a step of a background job that the namespace has no reason to refuse.
+    pub(crate) async fn commit(&self, op: Op) -> Result<(), RpcError> {
+        let refused =
+            |error| RpcError::Internal { reason: format!("the namespace refuses the step: {error}") };
+        self.submit(op).await?.map(drop).map_err(refused)
+    }
+
     /// As [`Proposer::submit`], and keeps `turn` until the outcome of `op` is known.
     pub(crate) async fn submit_in_turn(
         &self,

@@ -10,7 +10,7 @@ use pohmelfs_kit::node::program_at;
 use pohmelfs_kit::{Cluster, Shape, content_of, until};
 use serde_json::{Value, json};
 
-use super::{refused, run, steady_load, work};
+use super::{refused, rot, run, steady_load, work};
 
 const LEN: usize = 256 << 10;
 
@@ -244,4 +244,25 @@ async fn a_pack_is_compacted_while_the_owner_of_its_files_keeps_writing() {
         if df["stored"] == 3 * SMALL { Ok(()) } else { Err(df.to_string()) }
     })
     .await;
+}
+
+/// A follower rewrites, so the error has to reach the leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_that_cannot_be_rewritten_shows_as_an_error_while_the_others_follow_their_policy() {
+    let (mut cluster, client) = start(3, 3).await;
+    client.mkdir("/a", 0o755).await.unwrap();
+    write(&client, "/a/damaged").await;
+    super::stored(&cluster, 3).await;
+    // A running server could answer from its memory.
+    cluster.nodes[3..].iter_mut().for_each(|node| node.kill());
+    for node in &mut cluster.nodes[3..] {
+        rot(&node.dir);
+        node.start();
+    }
+    cluster.ready().await;
+    write(&client, "/a/whole").await;
+    run(&cluster, "policy set /a --replicas 2").unwrap();
+    becomes(&client, "/a/whole", "2", 1).await;
+    let damaged = blocks(&client, "/a/damaged").await[0].id.to_string();
+    work(&cluster, "rewrite", |work| work.state == "waiting" && work.last_error.contains(&damaged)).await;
 }

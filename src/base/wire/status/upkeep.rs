@@ -35,11 +35,12 @@ pub struct UpkeepStatus {
     pub work: Vec<WorkStatus>,
 }
 
-/// One kind of background work, summed over all data servers.
+/// One kind of background work: a job of the metadata servers, or the sum over all data servers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct WorkStatus {
-    /// `repair`, `drain`, `rebalance`, `rewrite`, `catch_up`, `hand_over`, `reclaim`, `scrub` or `shift`.
+    /// `repair`, `drain`, `rebalance`, `rewrite`, `catch_up`, `hand_over`, `reclaim`, `scrub` or `shift`;
+    /// or a job that cannot be paused, such as `trash`, `schedules` or `retention`.
     pub name: String,
     /// `idle`, `running`, `waiting` or `paused`.
     pub state: String,
@@ -53,7 +54,7 @@ pub struct WorkStatus {
     pub seconds_left: Option<u64>,
     /// What some of the work waits for; empty: nothing.
     pub waits_for: String,
-    /// Errors since the data servers started.
+    /// Errors since the servers that do the work started.
     pub error_count: u64,
     /// The last error of the server with the most errors; empty: none.
     pub last_error: String,

@@ -13,11 +13,12 @@ mod finder;
 mod post;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
-use tokio::sync::watch;
 
 pub(crate) use self::copier::Tools;
 use self::copier::{Copier, Outcome};
@@ -26,11 +27,13 @@ pub(crate) use self::exposed::Exposed;
 use self::finder::{Amount, Finder};
 pub(crate) use self::post::Post;
 use self::post::SILENCE_MAX;
+use super::board::{Board, Line};
+use super::runner::{self, Next, Worker};
 use crate::client::{Client, ClientOptions};
 use crate::division::Errand;
 use crate::namespace;
 use crate::namespace::rewrite::{Changed, Rewrite};
-use crate::runtime::{self, Failures, Instant, StopSignal, Task};
+use crate::runtime::{self, Instant, StopSignal, Task};
 use crate::types::{Epoch, InodeId, Job, Level, LogIndex, MetaNode, Policy, ROOT_INODE, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
@@ -49,8 +52,8 @@ pub(crate) fn idle_line() -> WorkStatus {
 
 /// Keeps offering this server to the leader, and runs a rewriter while the server has the job. `delay` is how
 /// long a file must be unchanged before it is rewritten.
-pub(crate) async fn offer(tools: Tools, own: MetaNode, delay: Duration, stop: StopSignal) {
-    let (shown, mut line) = watch::channel(idle_line());
+pub(crate) async fn offer(tools: Tools, board: Arc<Board>, own: MetaNode, delay: Duration, stop: StopSignal) {
+    let mut line = board.watch(Rewriter::NAME);
     let (mut running, mut needed, mut until) = (None::<Task<()>>, LogIndex(0), None);
     while !stop.is_stopping() {
         let is_running = running.is_some();
@@ -59,7 +62,7 @@ pub(crate) async fn offer(tools: Tools, own: MetaNode, delay: Duration, stop: St
             let _ = runtime::timeout(TICK, line.changed()).await;
             // A server that lags makes no offer, and so loses the job.
             tools.desk.consensus.wait_applied(needed, runtime::now() + SILENCE_MAX).await?;
-            let json = is_running.then(|| serde_json::to_string(&*line.borrow())).transpose();
+            let json = is_running.then(|| serde_json::to_string(&line.borrow().work())).transpose();
             tools
                 .desk
                 .ask(Errand::Offer(json.map_err(|e| RpcError::Internal { reason: e.to_string() })?))
@@ -80,8 +83,8 @@ pub(crate) async fn offer(tools: Tools, own: MetaNode, delay: Duration, stop: St
         if has_job && !is_running {
             logs::info!("this server now rewrites files");
             *tools.state.changed() = Some(Changed::default());
-            let rewriter = Rewriter::new(tools.clone(), own.clone(), shown.clone(), delay);
-            running = Some(runtime::spawn("rewriter", Box::pin(rewriter.run())));
+            let (rewriter, board) = (Rewriter::new(tools.clone(), own.clone(), delay), board.clone());
+            running = Some(runtime::spawn("rewriter", async move { runner::run(rewriter, &board).await }));
         } else if let Some(mut rewriter) = running.take_if(|_| !has_job) {
             rewriter.cancel().await;
             *tools.state.changed() = None;
@@ -109,36 +112,55 @@ struct Rewriter {
 }
 
 /// The job's line in the table of background work.
+#[derive(Default)]
 struct Progress {
-    shown: watch::Sender<WorkStatus>,
-    line: WorkStatus,
+    rate: u64,
+    waits_for: String,
     /// The work that has failed or waits. The next crawl finds it again.
     stuck: Amount,
-    failures: Failures,
 }
 
 impl Progress {
-    fn failed(&mut self, error: String) {
-        if let Some(failures) = self.failures.failed(&error) {
-            logs::warn!(%error, failures, "a rewrite failed and is tried again later");
+    fn show(&self, left: Amount, line: &Line) {
+        let left = left.plus(self.stuck);
+        line.show(WorkStatus {
+            blocks_left: left.block_count,
+            bytes_left: left.len,
+            rate: self.rate,
+            seconds_left: left.len.checked_div(self.rate),
+            waits_for: self.waits_for.clone(),
+            ..WorkStatus::default()
+        });
+    }
+}
+
+impl Worker for Rewriter {
+    const NAME: &'static str = Job::Rewrite.name();
+    const PAUSE: Duration = TICK;
+
+    async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
+        let has_more = self.round(line).await;
+        if has_more.is_err() {
+            // The failed round may have lost changes or work, so crawl everything.
+            self.finder.doubt_all();
         }
-        self.line.error_count += 1;
-        self.line.last_error = error;
+        if has_more != Ok(true) {
+            self.progress.rate = 0;
+            self.progress.show(self.finder.left(), line);
+            if let Some(client) = self.client.take() {
+                client.close().await;
+            }
+        }
+        has_more.map(Next::new)
     }
 
-    fn show(&mut self, left: Amount, is_running: bool) {
-        let line = &mut self.line;
-        let resting = if line.waits_for.is_empty() { "idle" } else { "waiting" };
-        line.state = if is_running { "running" } else { resting }.into();
-        (line.blocks_left, line.bytes_left) =
-            (left.block_count + self.stuck.block_count, left.len + self.stuck.len);
-        line.seconds_left = line.bytes_left.checked_div(line.rate);
-        self.shown.send_if_modified(|shown| std::mem::replace(shown, line.clone()).state != line.state);
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "a rewrite failed and is tried again later");
     }
 }
 
 impl Rewriter {
-    fn new(tools: Tools, own: MetaNode, shown: watch::Sender<WorkStatus>, delay: Duration) -> Self {
+    fn new(tools: Tools, own: MetaNode, delay: Duration) -> Self {
         Self {
             finder: Finder::new(tools.reader.clone(), tools.desk.clone(), delay),
             tools,
@@ -147,46 +169,12 @@ impl Rewriter {
             next_at: Mutex::new(runtime::now()),
             refusing: Mutex::default(),
             seen: (0, Epoch(0)),
-            progress: Progress {
-                shown,
-                line: idle_line(),
-                stuck: Amount::default(),
-                failures: Failures::new(),
-            },
-        }
-    }
-
-    /// Runs rounds until the future is dropped.
-    async fn run(mut self) {
-        self.progress.show(Amount::default(), false);
-        loop {
-            match self.round().await {
-                Ok(true) => {
-                    runtime::yield_now().await;
-                    continue;
-                }
-                Ok(false) => {}
-                Err(error) => {
-                    // The failed round may have lost changes or work, so crawl everything.
-                    self.finder.doubt_all();
-                    // A restore, or a change of leader or rewriter, is no failure of the job.
-                    if !matches!(error, RpcError::NotReady { .. } | RpcError::NoLeader | RpcError::LeaderLost)
-                    {
-                        self.progress.failed(error.to_string());
-                    }
-                }
-            }
-            self.progress.line.rate = 0;
-            self.progress.show(self.finder.left(), false);
-            if let Some(client) = self.client.take() {
-                client.close().await;
-            }
-            runtime::sleep(TICK).await;
+            progress: Progress::default(),
         }
     }
 
     /// Runs one round. Returns true if the next round may find more work at once.
-    async fn round(&mut self) -> Result<bool, RpcError> {
+    async fn round(&mut self, line: &Line) -> Result<bool, RpcError> {
         if self.tools.reader.level()? < Level::POLICIES {
             return Ok(false);
         }
@@ -204,7 +192,7 @@ impl Rewriter {
             self.refusing.lock().clear();
         }
         if seen.0 != self.seen.0 {
-            (self.progress.stuck, self.progress.line.waits_for) = Default::default();
+            (self.progress.stuck, self.progress.waits_for) = Default::default();
         } else if seen != self.seen && self.progress.stuck.block_count > 0 {
             // Allow the next crawl at once: the server that the work waits for may be back.
             self.finder.agenda.crawled(Duration::ZERO, runtime::now());
@@ -214,10 +202,10 @@ impl Rewriter {
         if batch.is_empty() {
             let left = self.finder.left().plus(self.progress.stuck);
             self.tools.exposed.note(left.exposed_count, !self.finder.is_searching());
-            self.progress.show(self.finder.left(), self.finder.is_crawling());
+            self.progress.show(self.finder.left(), line);
             return Ok(self.finder.is_crawling());
         }
-        self.copy(batch).await.map(|()| true)
+        self.copy(batch, line).await.map(|()| true)
     }
 
     async fn connect(&self) -> Result<Client, RpcError> {
@@ -229,7 +217,7 @@ impl Rewriter {
             .map_err(|error| RpcError::Internal { reason: format!("the rewriter cannot connect: {error}") })
     }
 
-    async fn copy(&mut self, batch: Vec<Rewrite>) -> Result<(), RpcError> {
+    async fn copy(&mut self, batch: Vec<Rewrite>, line: &Line) -> Result<(), RpcError> {
         let mut left = batch.iter().map(Amount::of).fold(self.finder.left(), Amount::plus);
         let client = match self.client.take() {
             Some(client) => client,
@@ -244,7 +232,8 @@ impl Rewriter {
         };
         let mut outcomes = stream::iter(batch).map(carry_out).buffer_unordered(IN_FLIGHT);
         let (began, mut done_len) = (runtime::now(), 0);
-        progress.show(left, true);
+        progress.show(left, line);
+        line.running();
         tools.exposed.note(left.plus(progress.stuck).exposed_count, false);
         while let Some((files, amount, outcome)) = outcomes.next().await {
             left = left.minus(amount);
@@ -256,21 +245,21 @@ impl Rewriter {
                 Outcome::Outdated => None,
                 Outcome::Waits(needed) => Some(needed),
                 Outcome::Failed(error) => {
-                    progress.failed(error);
+                    Self::item_failed(line, &error);
                     Some("another attempt, because a rewrite has failed: see the last error".into())
                 }
             };
             if let Some(waits_for) = waits_for {
                 progress.stuck = progress.stuck.plus(amount);
-                progress.line.waits_for = waits_for;
+                progress.waits_for = waits_for;
                 finder.agenda.want_crawl(runtime::now());
             } else {
                 // Check these files again later, because the swap may have skipped some or all ranges.
                 files.into_iter().for_each(|file| finder.agenda.note_change(file, runtime::now()));
             }
             let rate = done_len * 1000 / began.elapsed().as_millis().max(1);
-            progress.line.rate = u64::try_from(rate).unwrap_or(u64::MAX);
-            progress.show(left, true);
+            progress.rate = u64::try_from(rate).unwrap_or(u64::MAX);
+            progress.show(left, line);
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! The leader's part of the upkeep: it begins and ends moves of groups, and removes drained servers.
 //!
-//! `leading` runs [`Upkeep::run`] while this server leads; `service` passes on reports and orders. `table`
+//! `leading` runs [`Upkeep::job`] while this server leads; `service` passes on reports and orders. `table`
 //! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status,
 //! `census` counts the blocks, `settled` says when a round would only repeat the last one.
 //! Holds: everything that must outlive this leader is in the map and in the orders; no decision here deletes
@@ -14,6 +14,7 @@ mod progress;
 mod settled;
 mod table;
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
@@ -24,12 +25,15 @@ use self::census::Census;
 use self::settled::{Inputs, Settled};
 pub(crate) use self::table::Patience;
 use self::table::Table;
+use super::board::{Board, Line};
+use super::runner::{Next, Worker};
 use crate::namespace::{self, Op};
 use crate::placement::{self, Facts, Plan};
 use crate::reads::reader::StateReader;
-use crate::runtime::{self, Failures};
+use crate::runtime;
 use crate::types::{
-    ClusterMap, Epoch, FsError, Group, GroupId, Level, NodeId, NodeState, Orders, StorageClass, UpkeepStep,
+    ClusterMap, Epoch, FsError, Group, GroupId, Job, Level, NodeId, NodeState, Orders, StorageClass,
+    UpkeepStep,
 };
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
@@ -77,22 +81,9 @@ impl Upkeep {
         }
     }
 
-    /// Runs rounds until the future is dropped.
-    pub(crate) async fn run(&self) {
-        let (failures, mut settled) = (Failures::new(), None);
-        loop {
-            runtime::sleep(ROUND_PAUSE).await;
-            match self.round(&mut settled).await {
-                Ok(took) => runtime::sleep(took * ROUND_REST).await,
-                // The cluster is being restored.
-                Err(RpcError::NotReady { .. }) => {}
-                Err(error) => {
-                    if let Some(failures) = failures.failed(&error) {
-                        logs::warn!(%error, failures, "an upkeep step failed: the leader will plan again");
-                    }
-                }
-            }
-        }
+    /// The job that runs the rounds.
+    pub(crate) const fn job(&self) -> Rounds<'_> {
+        Rounds { upkeep: self, settled: None }
     }
 
     /// Notes the report of a data server, and tells it what to do.
@@ -149,11 +140,13 @@ impl Upkeep {
     }
 
     /// The status of the cluster's policy and of all background work. `None` while the state cannot be read.
-    pub(crate) fn status(&self) -> Option<UpkeepStatus> {
+    pub(crate) fn status(&self, board: &Board) -> Option<UpkeepStatus> {
         let (map, orders) = self.state().ok()?;
         let mut work = self.moves.lock().clone();
         work.extend(self.rewrite.lock().clone());
         work.extend(progress::of_workers(&map, &self.table.lock()));
+        // The line of the rewriter comes from the server that has that job.
+        work.extend(board.work().into_iter().filter(|line| line.name != Job::Rewrite.name()));
         progress::mark_paused(&mut work, &orders.paused);
         Some(UpkeepStatus {
             replicas: map.layout.replica_count,
@@ -328,5 +321,25 @@ impl Upkeep {
                 Err(RpcError::Internal { reason: format!("the namespace refuses the step: {error}") })
             }
         }
+    }
+}
+
+pub(crate) struct Rounds<'a> {
+    upkeep: &'a Upkeep,
+    settled: Option<Settled>,
+}
+
+impl Worker for Rounds<'_> {
+    const NAME: &'static str = "upkeep";
+    const PAUSE: Duration = ROUND_PAUSE;
+    const DELAY: Duration = ROUND_PAUSE;
+
+    async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
+        let took = self.upkeep.round(&mut self.settled).await?;
+        Ok(Next::IDLE.after(took * ROUND_REST))
+    }
+
+    fn warn(error: &dyn Display, failures: u64) {
+        logs::warn!(%error, failures, "an upkeep step failed: the leader will plan again");
     }
 }
