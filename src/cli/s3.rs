@@ -42,6 +42,10 @@ pub(super) struct S3Args {
     /// Most memory for the bytes of objects on their way [default: 1GiB, at most half of the memory]
     #[arg(long, value_name = "SIZE", value_parser = memory, hide_short_help = true)]
     memory: Option<usize>,
+    /// Who may use a new object or bucket with the ACL `private`: the users that its directory allows, or
+    /// only its owner. rclone sends this ACL unasked
+    #[arg(long, value_name = "WHO", default_value = "directory", value_parser = ["directory", "owner"], hide_short_help = true)]
+    private_acl: String,
     /// The process id of the parent, set by `serve` and `try`. The gateway stops when the parent ends
     #[arg(long, env = "POHMELFS_PARENT", hide = true, value_name = "PID")]
     pub(super) parent: Option<i32>,
@@ -75,7 +79,7 @@ pub(super) fn run(global: &Global, args: &S3Args) -> Result<ExitCode, Failure> {
 }
 
 async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
-    let S3Args { listen, domain, tls_cert, tls_key, upload_expiry, memory, .. } = args;
+    let S3Args { listen, domain, tls_cert, tls_key, upload_expiry, memory, private_acl, .. } = args;
     let memory = memory.unwrap_or_else(|| crate::config::resources::share(1 << 30, 2).max(16 << 20));
     // Fewer blocks in flight than usual, because clients of S3 open several connections for one object.
     let options = ClientOptions { memory_max: memory, blocks_in_flight: 4, ..ClientOptions::default() };
@@ -94,7 +98,13 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
             logs::warn!("nobody can use the gateway yet: `pohmelfs keys s3 add NAME` makes an access key");
         }
         let mut stop = Stop::listen()?;
-        let options = Options { listen, domain, tls: tls_cert.zip(tls_key), upload_expiry };
+        let options = Options {
+            listen,
+            domain,
+            tls: tls_cert.zip(tls_key),
+            upload_expiry,
+            closes_private: private_acl == "owner",
+        };
         let gateway = Gateway::start(&client, options).await.map_err(Failure::new)?;
         logs::info!(url = gateway.url(), "s3 listens");
         text::print(&format!("{}\n", gateway.url()))?;

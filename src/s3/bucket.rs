@@ -12,8 +12,8 @@ use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Error, Result};
 use crate::types::copies::ACCESS_LIST;
 use crate::types::objects::{
-    Body, EMPTIED, Expect, KEY_LEN_MAX, Note, Notes, ObjectUpdate, Put, Source, Trail, UMASK, UPLOADS,
-    flags_in,
+    Body, EMPTIED, Expect, KEY_LEN_MAX, Note, Notes, ObjectUpdate, Put, SOURCES_MAX, Source, Trail, UMASK,
+    UPLOADS, flags_in,
 };
 use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, NameError, ROOT_INODE, Unlink, Update};
 
@@ -75,6 +75,8 @@ pub(crate) struct Described {
     pub(crate) notes: Notes,
     /// The files from which the bytes were copied.
     pub(crate) sources: Vec<Source>,
+    /// True if only its owner may use the file.
+    pub(crate) is_private: bool,
 }
 
 /// True if a call has failed because its path or file has changed since the last look.
@@ -219,8 +221,12 @@ impl Bucket {
         mut look: Look,
         conditions: &Conditions,
         (mut draft, only_replaces): (Draft, bool),
-        Described { notes, mut sources }: Described,
+        Described { notes, mut sources, is_private }: Described,
     ) -> Result<Attr> {
+        // An object of very many kinds of files is private too.
+        if is_private || sources.len() > SOURCES_MAX {
+            sources = vec![Source { mode: 0o600, uid: 0, gid: 0, list: None }];
+        }
         for _ in 0..LOOKS_MAX {
             let (mut expect, (parent, depth)) = (look.admit(conditions)?, look.parent());
             if only_replaces {
@@ -238,6 +244,9 @@ impl Bucket {
                 // Below format level 5, a file takes no rights from others.
                 Err(error) if only_replaces && error.is_unknown_to_servers() => {
                     return Err(FsError::Quota.into());
+                }
+                Err(error) if is_private && error.is_unknown_to_servers() => {
+                    return Err(Error::not_offered("private objects below format level 5"));
                 }
                 Err(error) if is_copy && error.is_unknown_to_servers() => sources.clear(),
                 done => return Ok(done?),

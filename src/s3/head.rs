@@ -31,6 +31,8 @@ const HEADERS_LEN_MAX: usize = 8 << 10;
 
 /// A part keeps no headers. One that was copied has the rights of its source under this name.
 const SOURCE: &str = "source";
+/// An upload keeps this header if its object will be private.
+pub(crate) const ACL: &str = "x-amz-acl";
 
 /// Headers or tags.
 pub(crate) type Pairs = BTreeMap<String, String>;

@@ -56,6 +56,8 @@ pub struct Options {
     pub tls: Option<(PathBuf, PathBuf)>,
     /// An upload that gets no part for so long is removed.
     pub upload_expiry: Duration,
+    /// True if the ACL `private` closes a new object or bucket to all but its owner.
+    pub closes_private: bool,
 }
 
 /// A running gateway.
@@ -86,8 +88,10 @@ impl Gateway {
         let url = format!("{scheme}://{}", listener.local_addr()?);
         // With leases, each write through another gateway would wait for a recall.
         client.pause_caching(Duration::MAX);
-        let (service, spelling) =
-            (Service::new(client, scheme, &options.domain), spelling::extensions().await?);
+        let (service, spelling) = (
+            Service::new(client, scheme, &options.domain, options.closes_private),
+            spelling::extensions().await?,
+        );
         let shared =
             Arc::new(Shared { options, service, spelling, tls: Mutex::new(tls), tasks: Tasks::new() });
         let (own, stop) = (shared.clone(), shared.tasks.stopping());

@@ -40,6 +40,7 @@ pub(crate) struct Service {
     client: Client,
     scheme: &'static str,
     domain: String,
+    closes_private: bool,
     credentials: Credentials,
     documents: Semaphore,
     sharing: Arc<Semaphore>,
@@ -47,11 +48,20 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    pub(crate) fn new(client: &Client, scheme: &'static str, domain: &str) -> Self {
+    pub(crate) fn new(client: &Client, scheme: &'static str, domain: &str, closes_private: bool) -> Self {
         let client = client.with_cred(Cred::root()).with_umask(UMASK);
         let (credentials, documents) = (Credentials::new(client.clone()), Semaphore::new(DOCUMENTS_LEN_MAX));
         let (domain, sharing) = (domain.to_ascii_lowercase(), Arc::new(Semaphore::new(SHARING_MAX)));
-        Self { client, scheme, domain, credentials, documents, sharing, metrics: Arc::default() }
+        Self {
+            client,
+            scheme,
+            domain,
+            closes_private,
+            credentials,
+            documents,
+            sharing,
+            metrics: Arc::default(),
+        }
     }
 
     /// Notifies `signed` if the signature is right.
@@ -117,7 +127,9 @@ impl Service {
         request.restore_headers()?;
         let client = self.client.with_cred(Cred { uid: access.uid, gid: access.gid, groups: Vec::new() });
         let (scheme, documents, sharing) = (self.scheme, &self.documents, &self.sharing);
-        let call = Call { request: &request, access: &access, client, scheme, documents, sharing };
+        let is_private = self.closes_private && request.header("x-amz-acl") == Some("private");
+        let call =
+            Call { request: &request, access: &access, client, is_private, scheme, documents, sharing };
         if request.header("origin").is_some() && !request.bucket.is_empty() {
             *cors = cors::permission(call.bucket()?, &request).await?;
         }

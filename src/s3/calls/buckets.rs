@@ -71,7 +71,8 @@ pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Respo
         && name.split('.').all(is_label)
         && name.parse::<Ipv4Addr>().is_err()
     {
-        match call.client.mkdir_at(top(call).await?, bucket::name(name)?, 0o777).await {
+        let mode = if call.is_private { 0o700 } else { 0o777 };
+        match call.client.mkdir_at(top(call).await?, bucket::name(name)?, mode).await {
             Err(error) if !error.is_exists() => return Err(error.into()),
             _ => Code::BucketAlreadyExists.because("a file, or a directory of another user, has this name"),
         }

@@ -25,6 +25,8 @@ pub(crate) struct Call<'r> {
     pub(crate) access: &'r AccessKey,
     /// It has the rights of the access key's user.
     pub(crate) client: Client,
+    /// True if only its owner may use what the request makes.
+    pub(crate) is_private: bool,
     /// `http` or `https`.
     pub(crate) scheme: &'static str,
     /// The bytes that all documents may take while they arrive.

@@ -18,7 +18,7 @@ use crate::protocol::checksum::{Algorithm, Summing};
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
-use crate::types::objects::{Note, SOURCES_MAX, Source};
+use crate::types::objects::{Note, Source};
 use crate::types::space::Account;
 use crate::types::{Attr, Cred, FsError};
 
@@ -51,7 +51,8 @@ async fn join(
     let unfinished = Unfinished::of(call).await?;
     let found = listed_parts(&unfinished, document).await?;
     let kind = call.request.header("x-amz-checksum-type").filter(|kind| !kind.is_empty());
-    let (head, parts) = describe(&unfinished, &found, stated, kind)?;
+    let (mut head, parts) = describe(&unfinished, &found, stated, kind)?;
+    let is_private = head.headers.remove(head::ACL).is_some();
     let size: u64 = parts.iter().map(|(len, _)| len).sum();
     let has_size = call.request.number::<u64>("x-amz-mp-object-size")?.is_none_or(|stated| stated == size);
     Code::InvalidRequest.unless(has_size, "x-amz-mp-object-size is not the length of the parts")?;
@@ -62,7 +63,7 @@ async fn join(
         (Note::Head, head::encode(&head)?),
         (Note::Parts, head::encode(&parts)?),
     ];
-    let described = Described { notes, sources: sources_of(&found)? };
+    let described = Described { notes, sources: sources_of(&found)?, is_private };
     let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
     let (bucket, conditions) =
         (Bucket { client: unfinished.client.clone(), ..call.bucket()? }, call.conditions());
@@ -86,14 +87,13 @@ async fn join(
     Ok((attr, head))
 }
 
-/// The rights of the files from which parts were copied. An object of very many kinds of files is private.
+/// The rights of the files from which parts were copied.
 fn sources_of(parts: &[(Attr, Head)]) -> Result<Vec<Source>> {
     let mut sources = BTreeSet::new();
     for (_, head) in parts {
         sources.extend(head.source_of_part()?);
     }
-    let private = Source { mode: 0o600, uid: 0, gid: 0, list: None };
-    Ok(if sources.len() > SOURCES_MAX { vec![private] } else { Vec::from_iter(sources) })
+    Ok(Vec::from_iter(sources))
 }
 
 /// Joins parts for which a quota has room only once. It removes them first: a removed file does not count,

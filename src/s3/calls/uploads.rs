@@ -28,7 +28,8 @@ pub(super) async fn create(call: &Call<'_>) -> Result<Response> {
         (None | Some("COMPOSITE"), Some(_)) => true,
         _ => return Err(Code::InvalidRequest.because("x-amz-checksum-type does not fit the algorithm")),
     };
-    let (headers, tags) = (head::headers_of(request)?, tags::in_header(request)?);
+    let (mut headers, tags) = (head::headers_of(request)?, tags::in_header(request)?);
+    headers.extend(call.is_private.then(|| (head::ACL.to_owned(), "private".to_owned())));
     let look = call.target().await?;
     Code::InvalidArgument.unless(!look.key.is_dir, DIRECTORY_IS_EMPTY)?;
     let upload = Upload { key: request.key.clone(), algorithm, is_composite, headers, tags };

@@ -37,7 +37,7 @@ pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response
     }
     let head = Head::new(body.sums()?, headers);
     let notes = vec![(Note::Tags, head::encode(&tags)?), (Note::Head, head::encode(&head)?)];
-    let described = Described { notes, sources: Vec::new() };
+    let described = Described { notes, sources: Vec::new(), is_private: call.is_private };
     let attr = call.bucket()?.put(look, &call.conditions(), draft, described).await?;
     Ok(head.with_checksum(Response::empty(200).with("etag", head.etag(&attr))))
 }
