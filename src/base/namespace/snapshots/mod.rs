@@ -28,6 +28,8 @@ mod walk;
 pub use answers::{all, answer, chore, in_the_way, is_delayed, schedules};
 pub(super) use records::{TAGS, has_any, is_scheduled};
 pub(super) use save::saving;
+#[cfg(test)]
+pub(super) use tests::shown;
 pub(super) use updates::{step, update};
 pub(super) use verify::{old_blocks, validate, verify};
 pub(super) use walk::may_keep;

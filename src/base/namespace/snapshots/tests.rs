@@ -1,5 +1,7 @@
 //! The rules that a comparison with copies does not show: space, rights, schedules, dumps.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::super::ops::fixture::{Bench, T0, name};
@@ -71,6 +73,54 @@ fn a_snapshot_keeps_neither_neighbours_nor_claims_nor_temporary_names() {
     }
     bench.view.records.remove(&old_key(&keys::inode(file), 1)).unwrap();
     assert!(check(&bench.view).unwrap().iter().any(|line| line.contains("has no old record")));
+}
+
+/// The records without those that change no answer: an old record "absent" that only absence follows, its
+/// entries, and their count. Any command that touches the key may drop them.
+pub(crate) fn shown(records: &BTreeMap<Vec<u8>, Bytes>) -> BTreeMap<Vec<u8>, Bytes> {
+    let (mut shown, mut present) = (records.clone(), None);
+    for (place, old) in records.range(vec![OLD]..vec![OLD + 1]).rev() {
+        let ((key, _), old) = (split_old(place).unwrap(), Old::decode(old).unwrap());
+        if old.value.is_some() || records.contains_key(&key) || present.as_ref() == Some(&key) {
+            present = Some(key);
+            continue;
+        }
+        shown.remove(place);
+        for list in old.lists {
+            shown.remove(&list.entry(&key)[..]);
+            if let Some(bytes) = shown.get_mut(&list.key(HEAD)[..]) {
+                let head = Head::decode(bytes).unwrap();
+                *bytes = Head { entry_count: head.entry_count - 1, ..head }.encode();
+            }
+        }
+    }
+    shown
+}
+
+#[test]
+fn a_refused_update_drops_only_old_records_that_no_snapshot_shows() {
+    let (mut bench, [(a, _), _]) = two_trees();
+    take(&mut bench, a, "gone").unwrap();
+    make(&mut bench, a, "t", FileKind::File, 0o600);
+    run(&mut bench, SnapshotUpdate::ForceRemove(1)).unwrap();
+    bench.update(unlink(a, "t")).unwrap();
+    take(&mut bench, a, "kept").unwrap();
+    bench.update(unlink(a, "f")).unwrap();
+    let (account, limit) = (space::Account::Dir(a), space::Limit::new(None, Some(0)));
+    bench.update(Update::Space(space::SpaceUpdate::SetLimit { account, limit, force: true })).unwrap();
+    for (text, is_tidied) in [("f", false), ("t", true)] {
+        let before = bench.without_replies();
+        assert_eq!(
+            bench.update(Update::Make(MakeNode { parent: a, ..bench.file(text) })),
+            Err(FsError::Quota)
+        );
+        assert_eq!(bench.without_replies() != before, is_tidied);
+        assert_eq!(shown(&bench.without_replies()), shown(&before));
+        let query =
+            PastQuery::At { number: 2, query: Query::Lookup { parent: a, name: name(text) }, skipped: 0 };
+        assert_eq!(answer(&bench.view, None, &Cred::root(), &query).unwrap().is_ok(), !is_tidied);
+    }
+    assert_eq!(check(&bench.view).unwrap(), [""; 0]);
 }
 
 #[test]

@@ -194,14 +194,9 @@ impl World {
         }
     }
 
-    /// A refusal changes no record, but may tidy those of snapshots: a name that was removed while no
-    /// snapshot existed still has its old record "absent", which goes when the name is next touched.
+    /// A refusal changes no record that the live tree or a snapshot shows.
     fn judge_refusal(&self, op: &Op, before: &BTreeMap<Vec<u8>, Bytes>) {
-        let now = self.bench.without_replies();
-        for key in before.keys().chain(now.keys()) {
-            let may_be_tidied = snapshots::TAGS.contains(&key[0]) && before.contains_key(key);
-            assert!(may_be_tidied || before.get(key) == now.get(key), "{op:?} has changed {key:02x?}");
-        }
+        assert!(snapshots::shown(before) == snapshots::shown(&self.bench.without_replies()), "{op:?}");
     }
 
     fn usages(&self) -> Vec<(Account, (u64, u64))> {
