@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use pohmelfs_kit::{Cluster, Load, Shape, rounds, until};
 
-use super::done;
+use super::{cluster_command, done};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_pause_only_briefly_when_leadership_moves() {
@@ -61,6 +61,11 @@ async fn writes_pause_only_briefly_when_leadership_moves() {
     report("leader stopped (SIGTERM)", &mut pauses);
     load.finish(&cluster).await.assert_clean("load while leadership moved");
     cluster.same_state().await;
+
+    let frozen = cluster.follower().await;
+    cluster.nodes[frozen].pause();
+    let told = cluster_command(&cluster, &["transfer-leader", &cluster.nodes[frozen].id.to_string()]);
+    assert!(told.is_err(), "a frozen server cannot lead: {told:?}");
 }
 
 fn report(what: &str, pauses: &mut [Duration]) {

@@ -1,10 +1,12 @@
 """Requests made by hand: each bad one gets the error of S3, and leaves nothing."""
 
+import contextlib
 import hashlib
 import hmac
 import http.client
 import os
 import re
+import signal
 import socket
 import subprocess
 import time
@@ -175,6 +177,22 @@ class Requests(Case):
                 allowed = sent.getresponse().getheader("access-control-allow-origin")
                 sent.close()
                 self.assertEqual(allowed, origin if is_allowed else None)
+
+    def test_a_gateway_without_its_cluster_says_that_it_is_not_ready(self) -> None:
+        def probe() -> int:
+            with contextlib.closing(send("GET", "/readyz", {})) as sent:
+                sent.sock.settimeout(10)
+                return sent.getresponse().status
+
+        pids = [int(file.read_text()) for file in world().dir.glob("meta-*.pid")]
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            until("the refusal", lambda: probe() == 503)
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
+        until("the gateway", lambda: probe() == 200)
 
     def test_a_plus_in_a_source_is_a_space_unless_only_the_plus_exists(self) -> None:
         request = Signed("PUT", f"/{self.bucket}/copy", {"x-amz-copy-source": f"{self.bucket}/a+b"})

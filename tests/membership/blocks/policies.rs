@@ -89,6 +89,27 @@ async fn the_replicas_of_a_directory_change_under_load_and_across_a_change_of_le
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn health_tells_until_live_bytes_under_a_snapshot_have_their_replicas() {
+    let (cluster, client) = start(1, 2).await;
+    for line in ["fs mkdir /a", "policy set /a --replicas 1", "workers pause rewrite"] {
+        run(&cluster, line).unwrap();
+    }
+    write(&cluster.client().await, "/a/old").await;
+    client.create_snapshot("/a", "s").await.unwrap();
+    client.copy("/a/old", "/a/live").await.unwrap();
+    client.unlink("/a/old").await.unwrap();
+    for (line, tells) in [("policy set /a --replicas 2", true), ("workers resume rewrite", false)] {
+        run(&cluster, line).unwrap();
+        until("the health", async || {
+            let (Ok(said) | Err(said)) = run(&cluster, "status --json");
+            if said.contains("than their policy asks for") == tells { Ok(()) } else { Err(said) }
+        })
+        .await;
+    }
+    assert_eq!(told(&cluster, "fs du --stored /a")["replicas"], json!([2]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn new_files_follow_a_policy_at_once_and_moved_ones_later() {
     let (mut cluster, client) = start(1, 3).await;
     run(&cluster, "fs mkdir -p /a/b /tree").unwrap();
