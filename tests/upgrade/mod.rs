@@ -7,6 +7,7 @@
 //! instead.
 
 mod before;
+mod jobs;
 mod library;
 mod rolling;
 mod strangers;
