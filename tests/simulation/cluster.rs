@@ -187,6 +187,12 @@ impl Cluster {
         !self.idle.contains(&host)
     }
 
+    /// True unless a fault keeps the server from working. That it gives up by itself is no such fault.
+    pub fn works(&self, id: HostId) -> bool {
+        let host = &self.hosts[id];
+        self.is_in_service(id) && !self.down.contains(&id) && !host.is_paused && !host.is_full()
+    }
+
     /// Adds a host that runs `program`, and starts it.
     pub fn add(&mut self, name: &str, program: Program) -> HostId {
         let mut host = Host::new(&self.network, name, program);

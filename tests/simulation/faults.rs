@@ -40,6 +40,11 @@ pub enum Fault {
     AwaitBorrower(Option<Silence>),
     Pause(HostId),
     Resume(HostId),
+    /// The whole machine is suspended: see `sleepers`.
+    Sleep(HostId),
+    Wake(HostId),
+    /// The plan stands still until an update completes: see `progress`.
+    AwaitProgress,
     Cut(HostId, HostId),
     Mend(HostId, HostId),
     Reset(usize),
@@ -330,6 +335,9 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         Fault::Rot(host, draw) => rot(cluster, host, draw),
         Fault::Pause(host) => cluster.hosts[host].is_paused = true,
         Fault::Resume(host) => cluster.hosts[host].is_paused = false,
+        Fault::Sleep(host) => cluster.hosts[host].set_asleep(true),
+        Fault::Wake(host) => cluster.hosts[host].set_asleep(false),
+        Fault::AwaitProgress => {}
         Fault::Cut(from, to) => cluster.network.cut(from, to, true),
         Fault::Mend(from, to) => cluster.network.cut(from, to, false),
         Fault::Reset(count) => cluster.network.reset_some(count),
@@ -339,8 +347,8 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         Fault::ClockJump(host, millis) => cluster.hosts[host].skew += millis * 1_000_000,
         Fault::FastClock(host) => cluster.hosts[host].is_fast = true,
         Fault::DiskError(host, calls, error) => cluster.hosts[host].disk.fail_call(calls, error),
-        Fault::DiskFull(host) => cluster.hosts[host].disk.set_total(0),
-        Fault::DiskRoom(host) => cluster.hosts[host].disk.set_total(1 << 40),
+        Fault::DiskFull(host) => cluster.hosts[host].set_full(true),
+        Fault::DiskRoom(host) => cluster.hosts[host].set_full(false),
         Fault::Wipe(host) => {
             // A wiped server must ask a voter for the current members, but its configuration names only the
             // founders. So a server is wiped only if one of the other founders is still a voter.
@@ -402,7 +410,7 @@ pub fn mend_all(cluster: &mut Cluster) {
     }
     cluster.network.set_quality(quality(0, 2, 0));
     for host in cluster.servers() {
-        cluster.hosts[host].disk.set_total(1 << 40);
+        cluster.hosts[host].set_full(false);
         cluster.hosts[host].is_paused = false;
         if (META..META + DATA).contains(&host) {
             // Restart each data server: after a restart, it uses a failed directory again at once. A running

@@ -51,6 +51,10 @@ pub enum Feature {
     SlowLinks,
     /// Large packets of one server vanish.
     SmallPackets,
+    /// A machine is suspended while it writes (`sleepers`).
+    Sleepers,
+    /// Faults last until an update has completed beside them (`progress`).
+    Progress,
 }
 
 use Feature::*;
@@ -75,6 +79,8 @@ const CHANCES: &[(Feature, f64)] = &[
     (SlowDisks, 0.2),
     (SlowLinks, 0.2),
     (SmallPackets, 0.1),
+    (Sleepers, 0.3),
+    (Progress, 1.0),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
@@ -89,7 +95,7 @@ pub struct Features(BTreeSet<Feature>);
 impl Features {
     pub fn of(seed: u64) -> Self {
         if let Some((_, features)) = super::BROKE_ONCE.iter().find(|(broke, _)| *broke == seed) {
-            return Self(features.iter().copied().collect());
+            return features.iter().copied().collect();
         }
         let (mut dice, mut drawn) = (StdRng::seed_from_u64(seed ^ STREAM), Self::default());
         for &(feature, chance) in CHANCES {
@@ -105,6 +111,12 @@ impl Features {
 
     pub fn has(&self, feature: Feature) -> bool {
         self.0.contains(&feature)
+    }
+}
+
+impl FromIterator<Feature> for Features {
+    fn from_iter<T: IntoIterator<Item = Feature>>(features: T) -> Self {
+        Self(features.into_iter().collect())
     }
 }
 

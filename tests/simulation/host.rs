@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use pohmelfs::net::simulated::{HostId, Network};
 use pohmelfs::runtime::disk::{CrashKeeps, MemoryDisk};
-use pohmelfs::runtime::simulated::set_wall_clock;
+use pohmelfs::runtime::simulated::{run_for, set_wall_clock};
 use pohmelfs::types::Timestamp;
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
@@ -41,6 +41,8 @@ pub struct Host {
     pub is_fast: bool,
     /// If true, the host's program is paused (as by SIGSTOP), but its kernel keeps running.
     pub is_paused: bool,
+    is_asleep: bool,
+    is_full: bool,
     /// How far the host's clock must jump before the program continues: the time that passed during a pause,
     /// or that a fast clock has gained.
     lag: Duration,
@@ -58,6 +60,8 @@ impl Host {
             skew: 0,
             is_fast: false,
             is_paused: false,
+            is_asleep: false,
+            is_full: false,
             lag: Duration::ZERO,
             network: network.clone(),
             program,
@@ -72,6 +76,21 @@ impl Host {
     /// True if the host's program has ended by itself.
     pub fn has_ended(&self) -> bool {
         self.running.as_ref().is_some_and(|(_, program)| program.is_finished())
+    }
+
+    /// Suspends or wakes the machine. Of its clocks, only the wall clock goes on meanwhile.
+    pub fn set_asleep(&mut self, is_asleep: bool) {
+        self.is_asleep = is_asleep;
+        self.network.set_asleep(self.id, is_asleep);
+    }
+
+    pub fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
+        self.disk.set_total(if is_full { 0 } else { 1 << 40 });
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.is_full
     }
 
     /// Starts the host's program, unless it is already running.
@@ -91,6 +110,9 @@ impl Host {
     /// Runs the host for one tick; `at` is the time since the start.
     pub fn tick(&mut self, at: Duration) {
         let Some((runtime, program)) = &self.running else { return };
+        if self.is_asleep {
+            return;
+        }
         if self.is_fast && (at.as_nanos() / TICK.as_nanos()).is_multiple_of(GAINS_EVERY) {
             self.lag += TICK;
             self.skew += i64::try_from(TICK.as_nanos()).unwrap();
@@ -103,12 +125,13 @@ impl Host {
         let since = i64::try_from(at.as_nanos()).unwrap();
         set_wall_clock(Timestamp(EPOCH + since + self.skew));
         let lag = std::mem::take(&mut self.lag);
+        if lag.is_zero() {
+            return run_for(runtime, TICK);
+        }
         runtime.block_on(async {
             // Advance the clock by the whole lag at once. A sleep would run the tasks at the moments in
             // between, but a real process sees only the current time after SIGCONT.
-            if !lag.is_zero() {
-                tokio::time::advance(lag).await;
-            }
+            tokio::time::advance(lag).await;
             tokio::time::sleep(TICK).await;
         });
     }
@@ -138,7 +161,7 @@ impl Host {
     /// Replaces the host's disk by an empty one. The host must not be running.
     pub fn new_disk(&mut self) {
         assert!(!self.is_running(), "{} runs", self.name);
-        self.disk = fresh_disk(self.id as u64);
+        (self.disk, self.is_full) = (fresh_disk(self.id as u64), false);
     }
 
     fn end(&mut self, keeps: CrashKeeps) {
@@ -157,9 +180,9 @@ fn fresh_disk(seed: u64) -> Arc<MemoryDisk> {
     Arc::new(disk)
 }
 
-/// Runs a host for 10 s, and pauses it during the ticks `stopped`. Its program reads the clock once in each
-/// tick. Returns these readings, in milliseconds.
-fn readings(is_fast: bool, stopped: std::ops::Range<u32>) -> Vec<u128> {
+/// Runs a host for 10 s, and stops it by `stop` during the ticks `stopped`. Its program reads the clock once
+/// in each tick. Returns these readings, in milliseconds.
+fn readings(is_fast: bool, stopped: std::ops::Range<u32>, stop: fn(&mut Host, bool)) -> Vec<u128> {
     let readings = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let told = readings.clone();
     let program: Program = Box::new(move |_disk| {
@@ -176,17 +199,26 @@ fn readings(is_fast: bool, stopped: std::ops::Range<u32>) -> Vec<u128> {
     host.is_fast = is_fast;
     host.start();
     for tick in 1..=10_001 {
-        host.is_paused = stopped.contains(&tick);
+        stop(&mut host, stopped.contains(&tick));
         host.tick(TICK * tick);
     }
     readings.lock().clone()
+}
+
+fn pause(host: &mut Host, is_paused: bool) {
+    host.is_paused = is_paused;
+}
+
+#[test]
+fn the_clock_of_a_sleeping_machine_stands_still() {
+    assert_eq!(readings(false, 2_000..7_000, Host::set_asleep), Vec::from_iter(1..=5_000));
 }
 
 #[test]
 fn a_clock_keeps_the_time_of_the_cluster_or_gains_one_percent() {
     for (is_fast, millis) in [(false, 10_000), (true, 10_100)] {
         for stopped in [0..0, 2_000..7_000] {
-            let last = *readings(is_fast, stopped.clone()).last().unwrap();
+            let last = *readings(is_fast, stopped.clone(), pause).last().unwrap();
             assert!(last.abs_diff(millis) <= 1, "{last} ms; fast: {is_fast}, stopped: {stopped:?}");
         }
     }
@@ -194,6 +226,6 @@ fn a_clock_keeps_the_time_of_the_cluster_or_gains_one_percent() {
 
 #[test]
 fn the_clock_of_a_paused_program_jumps_over_the_pause() {
-    let seen = readings(false, 2_000..7_000);
+    let seen = readings(false, 2_000..7_000, pause);
     assert_eq!(seen.iter().find(|millis| (2_000..6_999).contains(*millis)), None);
 }

@@ -24,12 +24,14 @@ mod moves;
 mod owner_outage;
 mod owner_stories;
 mod owners;
+mod progress;
 mod rewrites;
 mod rights;
 mod roll;
 mod run;
 mod seeded;
 mod shrink;
+mod sleepers;
 mod slow_stories;
 mod slowness;
 mod stage;
@@ -207,7 +209,7 @@ fn a_run() {
     }
     println!(
         "RUN {} calls ({} unknown), {} records, {} reads, {} faults, {} orders, {:.1} s, {} looks, \
-         {} answers on loan, {} borrowers silenced, trace {:016x}",
+         {} answers on loan, {} borrowers silenced, progress after {:.1?}, trace {:016x}",
         verdict.calls,
         verdict.unknown,
         verdict.records,
@@ -218,6 +220,7 @@ fn a_run() {
         verdict.looks,
         verdict.on_loan,
         verdict.silenced,
+        verdict.progress,
         verdict.trace,
     );
     assert!(verdict.broken.is_empty(), "seed {seed}:\n{}", verdict.broken.join("\n"));

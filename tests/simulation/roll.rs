@@ -168,6 +168,15 @@ impl Roll {
         book.servers.iter().filter(|(_, server)| server.standing == standing).map(|(node, _)| *node).collect()
     }
 
+    pub fn is_founded(&self) -> bool {
+        self.0.lock().is_founded
+    }
+
+    /// True until the server on this host has caught up after the loss of its disk.
+    pub fn has_lost_disk(&self, host: HostId) -> bool {
+        self.0.lock().servers.values().any(|server| server.host == host && server.loss.is_some())
+    }
+
     /// Whether this server may lose its disk now and come back under its id.
     pub fn may_wipe(&self, host: HostId) -> bool {
         let book = self.0.lock();

@@ -28,9 +28,12 @@ use super::features::Feature::{self, *};
 use super::features::Features;
 use super::host::Program;
 use super::owners;
+use super::progress::{self, Prober};
 use super::roll::Standing;
 use super::workload::{self, Work};
-use super::{borrowers, disasters, lease_stories, members, moves, owner_outage, rewrites, rights, slowness};
+use super::{
+    borrowers, disasters, lease_stories, members, moves, owner_outage, rewrites, rights, sleepers, slowness,
+};
 
 /// Time between two checks of the metadata servers' status.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
@@ -90,7 +93,19 @@ impl Plan {
         }
         disturbances.extend(features.has(Owners).then(|| owners::stop_one(seed, from, to)));
         disturbances.extend(features.has(SilentBorrower).then(|| faults::silent_borrower(seed, from, to)));
-        disturbances.extend(slowness::plan(seed, &features, clients, from, to));
+        let mut hosts = Vec::from_iter((META + DATA..).take(clients as usize));
+        // `run` adds the hosts in this order: clients, newcomers, the prober, the sleepers.
+        let mut next = META + DATA + hosts.len() + usize::from(features.has(Newcomers)) * members::NEWCOMERS;
+        if features.has(Progress) {
+            disturbances.extend(progress::plan(seed, &disturbances, from, to));
+            hosts.push(next);
+            next += 1;
+        }
+        if features.has(Sleepers) {
+            disturbances.extend(sleepers::plan(seed, next, from, to));
+            hosts.push(next);
+        }
+        disturbances.extend(slowness::plan(seed, &features, &hosts, from, to));
         Self { seed, clients, calls, disturbances, features }
     }
 
@@ -117,6 +132,8 @@ pub struct Verdict {
     /// How many questions for records followers answered, and how many of these followers were silenced.
     pub on_loan: u64,
     pub silenced: u32,
+    /// How long each update took that the judge of progress awaited.
+    pub progress: Vec<Duration>,
     /// Orders of operators, and their outcome.
     pub orders: Vec<String>,
     /// Servers that gave up and were started again, with the reason.
@@ -135,6 +152,7 @@ pub fn run(plan: &Plan) -> Verdict {
     let mut running = Running {
         cluster: Cluster::new(has_moves, has_rewrites, plan.has(OlderServer), plan.has(UnequalTimers)),
         watch: Watch::default(),
+        prober: Prober::default(),
         verdict: Verdict::default(),
         trace: DefaultHasher::new(),
         looked: Duration::ZERO,
@@ -152,14 +170,20 @@ pub fn run(plan: &Plan) -> Verdict {
             running.cluster.newcomer();
         }
     }
+    let prober = plan.has(Progress).then(|| running.cluster.add("prober", running.prober.program(&work)));
+    let (seed, shared) = (plan.seed, work.clone());
+    let sleepers = move || sleepers::run(seed, shared.clone(), FAULTS_UNTIL);
+    let mut stories =
+        Vec::from_iter(plan.has(Sleepers).then(|| ("sleepers", running.begin("sleepers", sleepers))));
     if has_rewrites {
         let program = move || rewrites::change_policies(FAULTS_UNTIL);
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
     }
-    let stories = running.start_stories(plan);
+    stories.extend(running.start_stories(plan));
     let is_over = Arc::new(AtomicBool::new(false));
     let of_health = (plan.seed >= FULL_FROM).then(|| running.watch_health(is_over.clone()));
     running.strike_and_mend(plan, &work);
+    prober.into_iter().for_each(|host| running.cluster.hosts[host].kill());
     if has_moves {
         running.end_moves();
     }
@@ -218,6 +242,7 @@ type Found = Arc<Mutex<Option<Vec<String>>>>;
 struct Running {
     cluster: Cluster,
     watch: Watch,
+    prober: Prober,
     verdict: Verdict,
     trace: DefaultHasher,
     looked: Duration,
@@ -243,11 +268,14 @@ impl Running {
     fn strike_and_mend(&mut self, plan: &Plan, work: &Work) {
         let mut faults: Vec<Timed> = plan.disturbances.iter().flatten().cloned().collect();
         faults.sort_by_key(|timed| timed.at);
+        let mut delay = Duration::ZERO;
         for Timed { at, fault } in faults {
-            let wait = at.saturating_sub(self.cluster.at);
+            let wait = (at + delay).saturating_sub(self.cluster.at);
             self.go_on(wait, || false);
-            if let Fault::KillClient(number) = fault {
-                work.ended.lock().insert(number);
+            match fault {
+                Fault::KillClient(number) => drop(work.ended.lock().insert(number)),
+                Fault::AwaitProgress => delay += self.await_progress(),
+                _ => {}
             }
             faults::strike(&mut self.cluster, &fault);
         }
@@ -263,6 +291,27 @@ impl Running {
         self.verdict
             .broken
             .extend(roll.open().iter().map(|order| format!("all is mended, and it is not done: {order}")));
+    }
+
+    /// Runs the cluster until a new update has completed, as long as a majority is connected. Returns the
+    /// time that has passed.
+    fn await_progress(&mut self) -> Duration {
+        let (prober, began) = (self.prober.clone(), self.cluster.at);
+        prober.ask();
+        while progress::has_majority(&self.cluster) {
+            if self.go_on(LOOK_EVERY, || prober.is_done()) {
+                self.verdict.progress.push(self.cluster.at - began);
+                break;
+            }
+            if self.cluster.at > began + progress::WITHIN {
+                let (until, error) = (self.cluster.at, prober.last_error());
+                self.verdict.broken.push(format!(
+                    "a majority is connected, but no update completes: from {began:?} to {until:?}, {error:?}"
+                ));
+                break;
+            }
+        }
+        self.cluster.at - began
     }
 
     fn look(&mut self) {

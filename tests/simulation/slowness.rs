@@ -1,7 +1,7 @@
 //! Disks and links are slow for a while, anywhere within the range that `docs/limits.md` supports, or a link
 //! drops large packets. The other faults strike meanwhile.
 //!
-//! Not here: that work ends while they are slow (`slow_stories`).
+//! Not here: that work ends while they are slow (`progress`, `slow_stories`).
 
 use std::time::Duration;
 
@@ -27,21 +27,29 @@ pub enum Event {
     PacketMax(HostId, HostId, Option<usize>),
 }
 
-pub fn plan(seed: u64, features: &Features, clients: u32, from: Duration, to: Duration) -> Vec<Disturbance> {
+/// In a quarter of the runs, all disks or lines are at the edge of the range, which single draws never reach.
+pub fn plan(
+    seed: u64,
+    features: &Features,
+    clients: &[HostId],
+    from: Duration,
+    to: Duration,
+) -> Vec<Disturbance> {
     let (mut dice, mut pairs) = (StdRng::seed_from_u64(seed ^ STREAM), Vec::new());
-    let servers = META + DATA;
-    for host in 0..servers + clients as usize {
-        if features.has(Feature::SlowDisks) && host < servers && dice.random() {
-            let longest = Duration::from_millis(2000 >> dice.random_range(0..6));
+    let (servers, is_edge) = (META + DATA, dice.random_bool(0.25));
+    let mut ease = |most: u64| if is_edge { 0 } else { dice.random_range(0..=most) };
+    for host in (0..servers).chain(clients.iter().copied()) {
+        if features.has(Feature::SlowDisks) && host < servers && ease(1) == 0 {
+            let longest = Duration::from_millis(2000 >> ease(5));
             pairs.push([Some(longest), None].map(|syncs| Event::Syncs(host, syncs)));
         }
-        if features.has(Feature::SlowLinks) && dice.random_bool(0.3) {
-            // The delay is that of one direction, and both ends of a link may add theirs.
-            let (mbit_min, delay_ms_max) = if host < servers { (5, 37) } else { (1, 260) };
+        if features.has(Feature::SlowLinks) && ease(2) == 0 {
+            // The delay is that of one direction. Both ends of a link add theirs, and the network 2 ms.
+            let (mbit_min, delay_ms_max) = if host < servers { (5, 36) } else { (1, 262) };
             let line = Line {
-                bits_per_second: (mbit_min * 1_000_000) << dice.random_range(0..5),
-                latency: Duration::from_millis(dice.random_range(0..=delay_ms_max)),
-                queue: Duration::from_millis(dice.random_range(1..=20)),
+                bits_per_second: (mbit_min * 1_000_000) << ease(4),
+                latency: Duration::from_millis(delay_ms_max - ease(delay_ms_max)),
+                queue: Duration::from_millis(20 - ease(19)),
             };
             pairs.push([Some(line), None].map(|line| Event::Line(host, line)));
         }

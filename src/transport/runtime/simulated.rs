@@ -36,6 +36,12 @@ pub fn set_wall_clock(at: Timestamp) {
     WALL_CLOCK.set(Some(at));
 }
 
+/// Runs the tasks of a host until its paused clock has advanced by `span`. A run does this a million times,
+/// and this crate is optimised where the tests are not.
+pub fn run_for(runtime: &tokio::runtime::Runtime, span: std::time::Duration) {
+    runtime.block_on(async { tokio::time::sleep(span).await });
+}
+
 pub(super) fn wall_clock() -> Option<Timestamp> {
     WALL_CLOCK.get()
 }

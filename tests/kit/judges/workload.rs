@@ -34,6 +34,8 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const XATTR: &str = "user.mark";
 /// Average number of calls that a client makes without a pause.
 const BURST: u32 = 6;
+/// The client number of programs beside the workload.
+const ASIDE: u32 = 999;
 /// Longest time for a client to connect, before it tries again.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// A call gives up after this time; its outcome is then unknown.
@@ -113,6 +115,19 @@ impl Work {
     /// True if no more calls may begin.
     pub fn is_done(&self) -> bool {
         self.left.load(Ordering::Relaxed) == 0
+    }
+
+    /// Makes a directory for a program beside these clients. The history has its name, and nothing below it.
+    pub async fn make_aside(&self, client: &Client, text: &str) -> InodeId {
+        let name = fs::Name::new(text).unwrap();
+        until_done(|| async {
+            let op = Op::Mkdir { path: self.path_of(self.root, text), mode: 0o755 };
+            let call =
+                async { client.mkdir_at(self.root, name.clone(), 0o755).await.map(|attr| Made(attr, true)) };
+            self.record(ASIDE, op, call).await;
+            client.lookup(self.root, &name).await.map(|found| found.attr.inode)
+        })
+        .await
     }
 
     /// The path in the history for a name in a directory; with an empty name, for the directory itself.
@@ -282,16 +297,30 @@ pub async fn connect(label: &str, addresses: &[NodeAddress]) -> Client {
 
 /// As [`connect`], with this key or without one.
 pub async fn connect_with(key: Option<Key>, label: &str, addresses: &[NodeAddress]) -> Client {
+    connect_as(key, options(label), addresses).await
+}
+
+/// As [`connect_with`], with other options.
+pub async fn connect_as(key: Option<Key>, options: ClientOptions, addresses: &[NodeAddress]) -> Client {
+    until_done(|| Client::connect_with_key(addresses, options.clone(), key.clone())).await
+}
+
+/// The usual options of a client.
+pub fn options(label: &str) -> ClientOptions {
+    ClientOptions {
+        label: label.to_owned(),
+        connect_timeout: CONNECT_TIMEOUT,
+        call_timeout: CALL_TIMEOUT,
+        ..ClientOptions::default()
+    }
+}
+
+/// Repeats a call until it succeeds.
+pub async fn until_done<T, E, F: Future<Output = Result<T, E>>>(call: impl Fn() -> F) -> T {
     loop {
-        let options = ClientOptions {
-            label: label.to_owned(),
-            connect_timeout: CONNECT_TIMEOUT,
-            call_timeout: CALL_TIMEOUT,
-            ..ClientOptions::default()
-        };
-        match Client::connect_with_key(addresses, options, key.clone()).await {
-            Ok(client) => return client,
-            Err(_) => pohmelfs_transport::runtime::sleep(Duration::from_millis(500)).await,
+        match Box::pin(call()).await.ok() {
+            Some(value) => return value,
+            None => pohmelfs_transport::runtime::sleep(Duration::from_millis(500)).await,
         }
     }
 }

@@ -118,6 +118,18 @@ impl Network {
         self.world.lock().hosts[host].is_up = true;
     }
 
+    /// Suspends or wakes a machine. It keeps its connections, but sends and receives nothing meanwhile.
+    pub fn set_asleep(&self, host: HostId, is_asleep: bool) {
+        self.world.lock().hosts[host].is_up = !is_asleep;
+    }
+
+    /// The mean time from one host to another, without queues and losses. `None` unless packets of all sizes
+    /// arrive.
+    #[must_use]
+    pub fn latency(&self, from: HostId, to: HostId) -> Option<Duration> {
+        self.world.lock().latency(from, to)
+    }
+
     /// Counts of what has happened so far.
     #[must_use]
     pub fn counts(&self) -> NetworkCounts {

@@ -158,6 +158,13 @@ impl World {
         self.now + latency + again + self.lines(from, to).map(|line| nanos(line.latency)).sum::<u64>()
     }
 
+    pub(super) fn latency(&self, from: HostId, to: HostId) -> Option<Duration> {
+        let is_whole = self.packet_max.get(&(from, to)).is_none_or(|max| *max == usize::MAX);
+        let lines: Duration = self.lines(from, to).map(|line| line.latency).sum();
+        let latency = (self.quality.latency_min + self.quality.latency_max) / 2 + lines;
+        (is_whole && self.is_open(from, to)).then_some(latency)
+    }
+
     fn lines(&self, from: HostId, to: HostId) -> impl Iterator<Item = Line> {
         [self.hosts[from].line, self.hosts[to].line].into_iter().flatten().filter(move |_| from != to)
     }
@@ -377,6 +384,11 @@ impl World {
         let both_ways = self.is_open(here, there) && self.is_open(there, here);
         let end = &mut connection.ends[this];
         if end.is_gone || end.broken.is_some() {
+            return;
+        }
+        // The timers of a suspended kernel do not run out.
+        if !self.hosts[here].is_up {
+            (end.heard, end.acknowledged) = (self.now, self.now);
             return;
         }
         if both_ways {
