@@ -262,7 +262,10 @@ impl Cluster {
         let mut last = String::new();
         loop {
             for (address, channel) in &self.channels {
-                let error = match channel.call(kind::META, bytes.clone(), Bytes::new(), attempt).await {
+                let error = match channel
+                    .call_patiently(kind::META, bytes.clone(), Bytes::new(), None, attempt)
+                    .await
+                {
                     Ok(reply) => return codec::decode(&reply.meta).map_err(Failure::new),
                     Err(e) => e,
                 };

@@ -132,7 +132,7 @@ async fn ask(
 
 async fn ask_one(channel: &Channel) -> Result<Activity, Failure> {
     let request = codec::encode(&MetaRequest::Show(Topic::Activity)).map_err(Failure::new)?;
-    let reply = channel.call(kind::META, request, Bytes::new(), status::ANSWER_TIMEOUT).await;
+    let reply = channel.call_patiently(kind::META, request, Bytes::new(), None, status::ANSWER_TIMEOUT).await;
     let reply = reply.map_err(|e| Failure::new(StatusError::no_report(&e)))?;
     let json = report_in(codec::decode(&reply.meta).map_err(Failure::new)?).map_err(Failure::new)?;
     serde_json::from_str(&json).map_err(Failure::new)

@@ -214,7 +214,10 @@ impl ClientError {
     /// True if the call may succeed once servers are back or can be reached again.
     pub(crate) fn is_outage(&self) -> bool {
         match self {
-            Self::Rpc { last, .. } => last.retry() != RetryClass::Never && !last.is_about_key(),
+            // In another network, a login page or another cluster may answer at the servers' addresses.
+            Self::Rpc { last, .. } => {
+                (last.retry() != RetryClass::Never || last.is_by_stranger()) && !last.is_about_key()
+            }
             Self::Fs(error) => error.retry() != RetryClass::Never,
             Self::SessionExpired { .. }
             | Self::NotDurable { .. }

@@ -43,6 +43,8 @@ pub enum Fault {
     Silent,
     /// The server refuses requests without executing them.
     Refuses,
+    /// A web server answers in place of the metadata server.
+    Stranger,
     /// The server executes requests and then answers that it does not know the outcome.
     Forgetful,
     /// The server answers this many milliseconds late.
@@ -243,6 +245,7 @@ impl Handler for MetaHandler {
         match fault {
             Fault::Silent => std::future::pending().await,
             Fault::Refuses => Err(RpcError::NoLeader),
+            Fault::Stranger => Err(RpcError::wrong_service(&NodeAddress::default(), "an HTTP server")),
             Fault::Forgetful => {
                 self.answer(request);
                 Err(RpcError::LeaderLost)

@@ -121,7 +121,7 @@ async fn ask(server: &DataNode, map: &ClusterMap, name: &str, key: Option<&Key>)
     let options = ChannelOptions { node: Some(server.node), ..ChannelOptions::with_key(key) };
     let channel = Channel::new(server.address.clone(), hello, Class::Bulk, options);
     let request = codec::encode(&DataRequest::Status).ok()?;
-    let reply = channel.call(kind::DATA, request, Bytes::new(), PATIENCE).await.ok()?;
+    let reply = channel.call_patiently(kind::DATA, request, Bytes::new(), None, PATIENCE).await.ok()?;
     let DataReply::Status(json) = codec::decode(&reply.meta).ok()? else { return None };
     serde_json::from_str(&json).ok()
 }

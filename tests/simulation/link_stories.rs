@@ -1,14 +1,16 @@
-//! Stories about a client that is far from its servers, or on a slow line: slow is not dead.
+//! Stories about a client that is far from its servers, on a slow line, or served by slow disks: slow is not dead.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use pohmelfs::client::{Client, OpenOptions};
+use pohmelfs::client::{Client, ClientOptions, OpenOptions};
 use pohmelfs::config::DataConfig;
 use pohmelfs::data::DataServer;
 use pohmelfs::net::simulated::Line;
 use pohmelfs::runtime;
-use pohmelfs::types::ROOT_INODE;
+use pohmelfs::types::{ExtentSource, FilesOrder, Policy, ROOT_INODE};
+use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs::wire::upkeep::{Order, Ordered};
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::host::{Host, Program};
@@ -16,6 +18,19 @@ use super::owner_stories::{mkdir, name};
 use super::stage::{SHORT, Stage};
 
 const MBIT: u64 = 1_000_000;
+
+/// Saves files of 400 kB in `/dir`. Returns how many of them have waited for a server.
+async fn save(owner: &Client, numbers: std::ops::Range<u32>) -> usize {
+    let mut waited = 0;
+    for number in numbers {
+        let file = owner.open(format!("/dir/{number}"), OpenOptions::writing()).await.unwrap();
+        let began = runtime::now();
+        file.write_at(0, vec![7; 400_000].into()).await.unwrap();
+        file.close().await.unwrap();
+        waited += usize::from(runtime::now() > began);
+    }
+    waited
+}
 
 impl Stage {
     /// A client whose host has a line of its own.
@@ -96,6 +111,31 @@ fn an_owner_on_a_slow_line_keeps_its_log_short_and_its_connections_whole() {
     assert_eq!(stage.network.counts().connections, connections);
 }
 
+/// The log has taken ten times what the line now carries within the timeout of a call.
+#[test]
+fn calls_wait_for_a_log_whose_line_has_just_become_slow() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    let owner = stage.run(async {
+        let options = ClientOptions { call_timeout: Duration::from_secs(2), ..ClientOptions::default() };
+        let owner = Client::connect_with_key(&meta_addresses(), options, None).await.unwrap();
+        owner.start_write_back();
+        mkdir(&owner, ROOT_INODE, "dir").await.unwrap();
+        save(&owner, 0..6).await;
+        owner.store_changes().await;
+        owner
+    });
+    let line = Line { bits_per_second: 2 * MBIT, latency: Duration::ZERO, queue: Duration::from_millis(50) };
+    stage.network.set_line(stage.hosts[META].id, Some(line));
+    stage.run(async move {
+        save(&owner, 6..10).await;
+        assert!(owner.unstored().len > 1_500_000, "{:?}", owner.write_back_use());
+        runtime::sleep(Duration::from_secs(2)).await;
+        let (made, _) = tokio::join!(mkdir(&owner, ROOT_INODE, "beside"), save(&owner, 10..11));
+        made.unwrap();
+    });
+}
+
 #[test]
 fn short_calls_on_a_slow_line_pass_a_long_upload() {
     const SMALL: &[u8] = &[7; 50_000];
@@ -113,4 +153,49 @@ fn short_calls_on_a_slow_line_pass_a_long_upload() {
         (client, file)
     });
     assert_eq!(client.session_id(), session);
+}
+
+/// The first files of a burst wait in any case, until the client owns their directory.
+#[test]
+fn the_first_files_of_a_burst_measure_a_fast_line() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    let owner = stage.client(0);
+    owner.start_write_back();
+    let waited = stage.run(async move {
+        mkdir(&owner, ROOT_INODE, "dir").await.unwrap();
+        let fresh = save(&owner, 0..20).await;
+        runtime::sleep(Duration::from_secs(12)).await;
+        [fresh, save(&owner, 20..40).await]
+    });
+    assert!(waited.iter().all(|count| *count <= 4), "{waited:?}");
+}
+
+#[test]
+fn a_client_connects_and_meets_a_policy_although_all_syncs_take_two_seconds() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.start_data_servers();
+    let (operator, new) = (stage.client(0), Policy { replica_count: Some(2), ..Policy::default() });
+    let order =
+        MetaRequest::Order(Order::Files(FilesOrder::Policy { dir: ROOT_INODE, old: Policy::default(), new }));
+    stage.run(async move {
+        let is_done = |reply| matches!(reply, MetaReply::Ordered(Ordered::Done | Ordered::Already));
+        while !is_done(operator.request(&order, Duration::from_secs(5)).await.unwrap()) {
+            runtime::sleep(Duration::from_millis(500)).await;
+        }
+    });
+    stage.pass(2000);
+    let sync = Duration::from_secs(2);
+    stage.hosts[..META].iter().for_each(|host| host.disk.set_latency(sync..=sync, 1));
+    // A block needs a sync of its file, and one of its directory.
+    stage.hosts[META..].iter().for_each(|host| host.disk.set_latency(sync * 2..=sync * 2, 1));
+    let class = stage.run(async {
+        let options = ClientOptions { connect_timeout: Duration::from_secs(5), ..ClientOptions::default() };
+        let client = Client::connect_with_key(&meta_addresses(), options, None).await.unwrap();
+        client.write("/f", vec![7; 10_000]).await.unwrap();
+        let page = client.extents_page(client.stat("/f").await.unwrap().inode, 0, 1).await.unwrap();
+        let ExtentSource::Block { block, .. } = &page.extents[0].source else { panic!("no block") };
+        block.group.class()
+    });
+    assert_eq!(class, new.class());
 }

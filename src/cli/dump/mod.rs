@@ -308,7 +308,9 @@ async fn attempt(
 /// Tells the cluster that the dump is written. Fails unless the cluster confirms that it retains the blocks.
 async fn confirm(channel: &Channel, written: BackupRequest) -> Result<(), String> {
     let meta = codec::encode(&MetaRequest::Backup(written)).map_err(|e| e.to_string())?;
-    let Err(error) = channel.call(kind::META, meta, Bytes::new(), BLOCK_TIMEOUT).await else { return Ok(()) };
+    let Err(error) = channel.call_patiently(kind::META, meta, Bytes::new(), None, BLOCK_TIMEOUT).await else {
+        return Ok(());
+    };
     if channel.peer_program().is_some_and(|program| !program.levels.has(Level::SAFEGUARDS)) {
         return Err("the server runs an older release, which does not confirm dumps".into());
     }
@@ -348,7 +350,7 @@ async fn copy(
 
 async fn ask(channel: &Channel, request: DumpRequest, timeout: Duration) -> Result<DumpReply, Failed> {
     let meta = codec::encode(&MetaRequest::Dump(request)).map_err(|e| Failed::Everywhere(Failure::new(e)))?;
-    let reply = channel.call(kind::META, meta, Bytes::new(), timeout).await;
+    let reply = channel.call_patiently(kind::META, meta, Bytes::new(), None, timeout).await;
     let reply = reply.map_err(|e: RpcError| Failed::Here(e.to_string()))?;
     match codec::decode(&reply.meta) {
         Ok(MetaReply::Dump(reply)) => Ok(reply),

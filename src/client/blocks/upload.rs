@@ -106,9 +106,14 @@ struct Target {
 
 impl Target {
     fn patience(&self, rule_met: bool, usual: Option<Duration>) -> Duration {
-        let grown = if rule_met { Duration::ZERO } else { GROUP_TIMEOUT * (1 << self.ran_out.min(3)) };
+        let grown = if rule_met { Duration::ZERO } else { group_timeout(self.ran_out) };
         patience(rule_met, usual).max(grown) + self.lag
     }
+}
+
+/// The least wait for the write rule after `ran_out` waits in vain.
+fn group_timeout(ran_out: u32) -> Duration {
+    GROUP_TIMEOUT * (1 << ran_out.min(3))
 }
 
 /// How an attempt ended.
@@ -166,7 +171,7 @@ impl Transfers {
     ///
     /// # Errors
     /// Those of [`Transfers::upload`]. If too few servers are usable (they are away or have just failed), an
-    /// upload into the default class waits for them. An upload into another class fails at once.
+    /// upload into the default class waits for them. An upload into another class fails, unless they may only be slow.
     pub(crate) async fn upload_in(
         &self,
         session: &Session,
@@ -183,20 +188,24 @@ impl Transfers {
         let mut last = String::from("no group of data servers accepts blocks");
         let (mut failed_count, mut ran_out) = (0, 0);
         let mut is_renewed = false;
+        // `has_waited`: the last attempt has run out of time. `insists`: the next one may go to servers that
+        // failed lately.
+        let (mut has_waited, mut insists) = (false, class == StorageClass::DEFAULT);
         // Servers that have answered that they are full. The map may not show that yet: it has only the space
         // that each server last reported.
         let mut full: Vec<NodeId> = Vec::new();
         loop {
             session.require_live()?;
             self.connection.may_store(session, deadline).await?;
-            if let Some(target) = self.target(demand, u64::from(len), &full) {
+            if let Some(target) = self.target(demand, u64::from(len), &full, insists) {
                 let id = ids.id(target.group, session, &self.data.abandoned);
                 let block = BlockRef { id, group: target.group, len, checksum };
                 let durable_min = demand.durable_min(&self.connection.map());
                 let shards = shards(&target, block, &bytes).await?;
                 let (target, sent) = (Target { ran_out, ..target }, runtime::now());
                 let attempt = store(&target, block, &bytes, &shards, durable_min, deadline).await;
-                ran_out += u32::from(sent.elapsed() >= GROUP_TIMEOUT);
+                (has_waited, insists) = (sent.elapsed() >= GROUP_TIMEOUT, class == StorageClass::DEFAULT);
+                ran_out += u32::from(has_waited);
                 if attempt.durable_count >= durable_min {
                     self.connection.uplink.carried(
                         bytes.len() * Uplink::COPIES,
@@ -233,13 +242,16 @@ impl Transfers {
                 runtime::sleep(pause_after(failed_count)).await;
                 failed_count += 1;
             } else if runtime::now() < deadline {
-                // A newer map may show servers that are back.
+                // Silent servers that a newer map still shows as up may have slow disks. They get a longer wait,
+                // if that leaves the caller as much time for another class.
+                insists |= has_waited && runtime::now() + 2 * group_timeout(ran_out) < deadline;
+                // A newer map may also show servers that are back.
                 match self.connection.fetch_room(deadline).await {
                     // Servers are up but have no room: waiting would not help.
                     Ok(map) if is_full(&map, demand, u64::from(len), &full) => {
                         return Err(FsError::NoSpace.into());
                     }
-                    Ok(_) if self.target(demand, u64::from(len), &full).is_some() => continue,
+                    Ok(_) if self.target(demand, u64::from(len), &full, insists).is_some() => continue,
                     Ok(_) if class != StorageClass::DEFAULT => {
                         let last = format!("too few data servers are up for the class {class}: {last}");
                         return Err(ClientError::NotDurable { after: began.elapsed(), last });
@@ -255,16 +267,16 @@ impl Transfers {
         }
     }
 
-    /// Chooses a group and the members to send the block to. Servers that failed lately are avoided while
-    /// there are others; servers in `full`, which have just refused this block, are never chosen.
-    fn target(&self, demand: Demand, len: u64, full: &[NodeId]) -> Option<Target> {
+    /// Chooses a group and the members to send the block to. Servers that failed lately are chosen only if
+    /// there are no others and the caller `insists`; servers in `full`, which have just refused this block, are never chosen.
+    fn target(&self, demand: Demand, len: u64, full: &[NodeId], insists: bool) -> Option<Target> {
         let map = self.connection.map();
         let mut avoided = self.data.avoided();
         avoided.extend(full);
         let seed = runtime::random_u64();
         let (choice, avoid): (_, &[NodeId]) = match choose_in(&map, demand, len, seed, &avoided) {
             Some(choice) => (choice, &avoided),
-            None if demand.class != StorageClass::DEFAULT => return None,
+            None if !insists => return None,
             None => (choose_in(&map, demand, len, seed, full)?, &[]),
         };
         // The leavers of a coded group get no shard.

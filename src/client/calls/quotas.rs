@@ -17,7 +17,7 @@ impl Client {
     pub(crate) async fn ask_space(&self, query: SpaceQuery) -> Result<SpaceAnswer, ClientError> {
         let deadline = self.core.deadline();
         self.core.owner.flush_log(Some(deadline)).await?;
-        self.core.ask_space(&self.cred, query, deadline).await
+        self.core.ask_space(&self.cred, query, self.core.owner.prolong(deadline)).await
     }
 
     pub(crate) async fn update_space(&self, update: SpaceUpdate) -> Result<UpdateReply, ClientError> {

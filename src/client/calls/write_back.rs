@@ -103,6 +103,13 @@ impl Client {
         self.core.lost_writes.lock().tell(is_root)
     }
 
+    /// `deadline`, or a later time if the log is overdue but advances. Any call may have to wait for the log.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn prolong(&self, deadline: crate::runtime::Instant) -> crate::runtime::Instant {
+        self.core.owner.prolong(deadline)
+    }
+
     /// How much the log has to store.
     #[doc(hidden)]
     #[must_use]

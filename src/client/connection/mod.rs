@@ -282,7 +282,18 @@ impl Connection {
                 update: Update::OpenSession(open),
             });
             let sent = runtime::now();
-            match self.request(&request, Patience::Short, deadline).await? {
+            // A second attempt cannot take over the outcome of the first, as it can under a request id. So
+            // the first one goes on, in case the disks are slow, while later ones look for a better server.
+            let later = async {
+                runtime::sleep(metadata::retry::ATTEMPT_TIMEOUT + self.servers.lag()).await;
+                self.request(&request, Patience::Short, deadline).await
+            };
+            let reply = tokio::select! {
+                biased;
+                reply = self.request(&request, Patience::Whole, deadline) => reply,
+                Ok(reply) = later => Ok(reply),
+            };
+            match reply? {
                 MetaReply::Updated { result, epoch } => match result? {
                     UpdateReply::Session { session, ttl_ms } => {
                         let ttl = Duration::from_millis(u64::from(ttl_ms));

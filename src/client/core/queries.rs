@@ -125,6 +125,7 @@ impl Core {
         let mut is_flushed = !self.owner.is_on() || (since.is_none() && self.owner.is_log_empty());
         let mut recalls = GrantRecalls::new(&self.connection, query, only_names);
         loop {
+            let deadline = self.owner.prolong(deadline);
             let mut answer = self.query_published(cred, query, since.take(), deadline).await?;
             let (grants, meets_own) = recalls.due(&mut answer.claims);
             if meets_own && !is_flushed {

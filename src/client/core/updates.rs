@@ -69,7 +69,7 @@ impl Core {
             {
                 return Ok(reply);
             }
-            self.send_within_quotas(session, cred, update, Some(deadline))
+            self.send_within_quotas(session, cred, update, Some(self.owner.prolong(deadline)))
                 .await
                 .inspect(|reply| self.owner.note_sent(reply))
         })

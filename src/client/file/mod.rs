@@ -590,18 +590,18 @@ impl File {
     async fn settle(&self, state: &mut State) -> Result<Option<UpdateReply>, ClientError> {
         let Some(outstanding) = &mut state.outstanding else { return Ok(None) };
         let began = runtime::now();
-        let answer = runtime::timeout_at(self.core().deadline(), &mut outstanding.task).await;
+        let answer = self.core().owner.in_time(self.core().deadline(), &mut outstanding.task).await;
         let pending_count = outstanding.pending_count;
         let answer = match answer {
-            Ok(answer) => answer,
-            Err(_) if pending_count > 0 => {
+            Some(answer) => answer,
+            None if pending_count > 0 => {
                 return Err(ClientError::Unsettled { after: began.elapsed() });
             }
             // The deadline has passed. This update is not a publish of pending writes, but for example an
             // append or a truncate. The caller gets an error, so the update must not take effect after later
             // updates. Cancelling the task drops the `Ticket` of the update, and the session settles that
             // ticket before it sends the next update.
-            Err(_) => match outstanding.task.cancel().await {
+            None => match outstanding.task.cancel().await {
                 None => {
                     state.outstanding = None;
                     return Err(ClientError::GivenUp { after: began.elapsed() });

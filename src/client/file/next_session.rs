@@ -250,4 +250,16 @@ mod tests {
         file.flush_and_report(&file.told()).await.unwrap();
         assert!(client.read("/f").await.unwrap() == vec![7; LEN + 10]);
     }
+
+    #[tokio::test]
+    async fn a_closed_file_is_kept_while_a_stranger_answers_at_the_address_of_the_cluster() {
+        let fake = Fake::start(1, 3).await;
+        let (client, file) = written(&fake).await;
+        fake.meta[0].set(Fault::Stranger);
+        assert!(!file.store_closed(|| true).await);
+        end_sessions(&fake);
+        fake.meta[0].set(Fault::None);
+        while !file.store_closed(|| true).await {}
+        assert!(client.read("/f").await.unwrap() == vec![7; LEN]);
+    }
 }

@@ -18,8 +18,8 @@ use crate::wire::dump::{BackupRequest, DumpRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::upkeep::{Order, Ordered};
 
-/// Longest wait for the leader: enough for an election.
-const TELL_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the leader: enough for an election, or for a commit behind others with syncs of 2 s.
+const TELL_MAX: Duration = Duration::from_secs(8);
 
 impl Service {
     pub(super) async fn dump(

@@ -331,7 +331,7 @@ impl MountFs {
     }
 
     /// Returns when a request has timed out. If the request moves bytes of files (`moves_bytes`), its timeout
-    /// begins anew each time the client is seen to move bytes.
+    /// begins anew each time the client is seen to move bytes. Any request waits for a log that advances.
     async fn out_of_time(&self, moves_bytes: bool) {
         let patience = self.shared.options.timeout + DEADLINE_SLACK;
         let mut deadline = runtime::now() + patience;
@@ -341,7 +341,13 @@ impl MountFs {
                 deadline = runtime::now() + patience;
             }
         }
-        runtime::sleep_until(deadline).await;
+        loop {
+            runtime::sleep_until(deadline).await;
+            deadline = self.shared.client.prolong(deadline);
+            if deadline <= runtime::now() {
+                return;
+            }
+        }
     }
 
     /// Called after a request has changed names in `dirs`. Tells the kernel to forget the attributes of these

@@ -152,16 +152,7 @@ impl Ownership {
         if !self.is_on() {
             return Ok(());
         }
-        let end = self.state.write().log.hurry();
-        let batches = || self.state.read().counts.batches;
-        let mut before = batches();
-        // On a slow link, the wait goes on for as long as the log advances.
-        while let Err(error) = self.wait_for_log(|log| log.has_passed(end), Some(connection.deadline())).await
-        {
-            if std::mem::replace(&mut before, batches()) == before {
-                return Err(error);
-            }
-        }
+        self.flush_log(Some(connection.deadline())).await?;
         self.state.write().losses.tell_sync(inode, mark)
     }
 
@@ -200,10 +191,30 @@ impl Ownership {
             self.work.notify_one();
             match deadline {
                 None => progress.await,
-                Some(deadline) => runtime::timeout_at(deadline, progress).await.map_err(|_| {
+                Some(deadline) => self.in_time(deadline, progress).await.ok_or_else(|| {
                     put_off("earlier changes are not written back yet".into(), began, Applied::No)
                 })?,
             }
+        }
+    }
+
+    /// The deadline of a call that may have to wait for the log. A link that has just become slow may need
+    /// minutes for what the log has taken, so the time counts from the last progress.
+    pub(crate) fn prolong(&self, deadline: Instant) -> Instant {
+        self.state.read().patient_until.map_or(deadline, |until| until.max(deadline))
+    }
+
+    /// Awaits `work` until the [prolonged](Self::prolong) deadline.
+    pub(crate) async fn in_time<T>(
+        &self,
+        mut deadline: Instant,
+        mut work: impl Future<Output = T> + Unpin,
+    ) -> Option<T> {
+        loop {
+            if let Ok(done) = runtime::timeout_at(deadline, &mut work).await {
+                return Some(done);
+            }
+            deadline = Some(self.prolong(deadline)).filter(|later| *later > deadline)?;
         }
     }
 

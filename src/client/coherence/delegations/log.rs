@@ -157,9 +157,11 @@ impl Log {
     /// True if another change may be logged. The log holds no more than the link's `allowance`, because every
     /// later call, and every other client that needs an owned inode, may have to wait for all of it.
     pub(super) fn has_room(&self, allowance: usize) -> bool {
-        self.len < LEN_MAX
-            && self.len + self.packed_len * Uplink::COPIES < allowance
-            && self.entries.front().is_none_or(|oldest| oldest.at.elapsed() < AGE_MAX)
+        self.len < LEN_MAX && self.len + self.packed_len * Uplink::COPIES < allowance && !self.is_overdue()
+    }
+
+    pub(super) fn is_overdue(&self) -> bool {
+        self.entries.front().is_some_and(|oldest| oldest.at.elapsed() >= AGE_MAX)
     }
 
     pub(super) const fn has_room_to_pack(&self) -> bool {

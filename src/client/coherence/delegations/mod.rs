@@ -88,6 +88,8 @@ struct State {
     log: Log,
     /// How often the client has begun to send a log again.
     resends: u64,
+    /// Calls that wait for the log do not time out before this. See [`Ownership::prolong`].
+    patient_until: Option<runtime::Instant>,
     habits: Habits,
     losses: Losses,
     /// The inodes that waiting calls have asked the sender task to take. A call wakes up when the

@@ -44,6 +44,8 @@ const ID_COUNT_MAX: u16 = 4096;
 const ROOM_MIN: u64 = 64 << 20;
 /// If no server has accepted a request, it is sent again after this pause.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Time between two looks whether an overdue log advances.
+const LOOK_PERIOD: Duration = Duration::from_millis(250);
 
 /// The parts of a client that the sender task uses.
 pub(crate) struct Sender {
@@ -58,10 +60,19 @@ pub(crate) struct Sender {
 /// Sends the log until the stop signal.
 pub(crate) async fn serve(sender: Sender, stop: StopSignal) {
     let work = async {
+        let mut looked = (runtime::now(), 0);
         loop {
             sender.next_work().await;
-            sender.send_due_batch().await;
-            sender.take_wished().await;
+            let sending = async {
+                sender.send_due_batch().await;
+                sender.take_wished().await;
+            };
+            // The watch never ends, and loses nothing when it is dropped.
+            tokio::select! {
+                biased;
+                () = sending => {}
+                () = sender.watch_progress(&mut looked) => {}
+            }
         }
     };
     // `Client::close` has already waited for the log. Steps that remain at the stop signal are lost.
@@ -94,6 +105,20 @@ impl Sender {
                 // The result does not matter: the loop checks again after a wake-up and after a timeout.
                 Some(until) => drop(runtime::timeout_at(until, self.owner.work.notified()).await),
                 None => self.owner.work.notified().await,
+            }
+        }
+    }
+
+    /// Gives waiting calls their time anew while an overdue log advances. `looked` has the time of the last
+    /// look, and the position of the log then.
+    async fn watch_progress(&self, looked: &mut (runtime::Instant, u64)) {
+        loop {
+            runtime::sleep_until(looked.0 + LOOK_PERIOD).await;
+            let (is_moving, deadline) = (self.transfers.data.is_moving(), self.connection.deadline());
+            let mut state = self.owner.state.write();
+            let (_, before) = std::mem::replace(looked, (runtime::now(), state.log.position()));
+            if state.log.is_overdue() && (is_moving || before != looked.1) {
+                state.patient_until = Some(deadline);
             }
         }
     }
@@ -218,7 +243,9 @@ impl Sender {
                 Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))) => return Err(error.into()),
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to an owner"))),
                 // The update had no effect, so it may be sent again under another request id.
-                Err(ClientError::Rpc { last, .. }) if last.retry() != RetryClass::Never => {
+                Err(ref error @ ClientError::Rpc { ref last, .. })
+                    if error.is_outage() || last.retry() != RetryClass::Never =>
+                {
                     runtime::sleep(RETRY_PAUSE).await;
                 }
                 Err(error) => return Err(error),

@@ -42,8 +42,6 @@ use crate::wire::status::WorkStatus;
 const TICK: Duration = Duration::from_millis(250);
 /// Blocks that are copied at a time: reading, writing and swapping overlap.
 const IN_FLIGHT: usize = 4;
-/// A transfer is given up if it makes no progress for this long.
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The line of a rewriter that has found no work yet.
 pub(crate) fn idle_line() -> WorkStatus {
@@ -210,7 +208,7 @@ impl Rewriter {
 
     async fn connect(&self) -> Result<Client, RpcError> {
         let label = format!("rewriter of {}", self.own.node);
-        let options = ClientOptions { label, call_timeout: CALL_TIMEOUT, ..ClientOptions::default() };
+        let options = ClientOptions { label, ..ClientOptions::default() };
         let (servers, key) = (std::slice::from_ref(&self.own.address), self.tools.desk.peers.key().cloned());
         let connected = Box::pin(Client::connect_with_key(servers, options, key)).await;
         connected
