@@ -375,6 +375,8 @@ impl MetaStatusSource {
         let own_meta = own.meta.unwrap_or_default();
         let leader = if self.has_majority(&meta).await { leader } else { None };
         let mut reasons = health::of_metadata_servers(&meta, leader);
+        // Causes come first: a server whose directory has failed also lacks blocks and room.
+        reasons.extend(leads.iter().flat_map(|leader| health::of_troubles(&map, &leader.troubles)));
         // A server without a state knows nothing of the data servers, and of the format level.
         let has_state = own.cluster.is_some();
         if has_state {
@@ -393,7 +395,6 @@ impl MetaStatusSource {
             &parts.pulses.disks(&parts.consensus),
             parts.pulses.is_full(),
         ));
-        reasons.extend(leads.iter().flat_map(|leader| health::of_troubles(&map, &leader.troubles)));
         let upkeep = leads.and_then(|leader| leader.upkeep);
         reasons.extend(upkeep::reasons(&in_use, upkeep.as_ref()));
         notes.extend(upkeep::of_domains(&map));
