@@ -50,7 +50,7 @@ impl Frozen {
             last_grant: core.owner.last_ended_grant()?,
             loans: core.loans.handed(),
             tokens: core.connection.tokens.all(),
-            lost_writes: *core.lost_writes.lock(),
+            lost_writes: core.lost_writes.lock().clone(),
         })
     }
 
@@ -120,7 +120,7 @@ impl Client {
         core.claims.continue_after(handed.last_claim);
         core.owner.continue_after(handed.last_grant);
         core.connection.tokens.keep(handed.tokens);
-        *core.lost_writes.lock() = handed.lost_writes;
+        core.lost_writes.lock().clone_from(&handed.lost_writes);
         Ok(Inherited { _holds_all: session.making(), session, loans: handed.loans })
     }
 

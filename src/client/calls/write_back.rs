@@ -94,13 +94,13 @@ impl Client {
         of_files + self.write_back_use().lost
     }
 
-    /// Call this for the sync of a directory. `is_root` is true for the top directory of a mount.
+    /// Call this for the sync of a directory. `None` stands for the top directory of a mount.
     ///
     /// # Errors
-    /// After written bytes of any file were lost: once for the root, and once for any other directory.
+    /// Once after written bytes of a file below the directory were lost.
     #[doc(hidden)]
-    pub fn tell_lost_writes(&self, is_root: bool) -> Result<(), ClientError> {
-        self.core.lost_writes.lock().tell(is_root)
+    pub fn tell_lost_writes(&self, dir: Option<InodeId>) -> Result<(), ClientError> {
+        self.core.lost_writes.lock().tell(dir)
     }
 
     /// `deadline`, or a later time if the log is overdue but advances. Any call may have to wait for the log.

@@ -1,20 +1,29 @@
 //! The losses of written bytes in all files of a client, for syncs of directories, the unmount and the
 //! status.
 //!
-//! An open file does not know its directory, so the next sync of any directory reports a loss.
+//! Holds: the next sync of each directory above the file reports a loss; of any directory, if those are unknown.
 //! Not here: what the openers of the file are told (`file/lost_writes`).
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
 use super::super::ClientError;
+use crate::types::InodeId;
 
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+/// Beyond this many directories with a loss, further ones count as unknown.
+const DIRS_MAX: usize = 1 << 16;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct LostWrites {
     count: u64,
     /// True from a loss until a sync of the root has reported it.
     is_untold_at_root: bool,
     /// The same for a sync of any other directory.
     is_untold_below: bool,
+    /// The directories whose next sync reports a loss.
+    #[serde(default)]
+    untold: BTreeSet<InodeId>,
 }
 
 impl LostWrites {
@@ -26,14 +35,22 @@ impl LostWrites {
         self.count == 0
     }
 
-    pub(crate) const fn add(&mut self) {
-        *self = Self { count: self.count + 1, is_untold_at_root: true, is_untold_below: true };
+    pub(crate) fn add(&mut self, dirs: Vec<InodeId>) {
+        (self.count, self.is_untold_at_root) = (self.count + 1, true);
+        if dirs.is_empty() || self.untold.len() >= DIRS_MAX {
+            self.is_untold_below = true;
+        } else {
+            self.untold.extend(dirs);
+        }
     }
 
     /// See [`Client::tell_lost_writes`](crate::Client::tell_lost_writes).
-    pub(crate) fn tell(&mut self, is_root: bool) -> Result<(), ClientError> {
+    pub(crate) fn tell(&mut self, dir: Option<InodeId>) -> Result<(), ClientError> {
         const LOST: &str = "bytes that were written earlier are lost: the log names the file and the reason";
-        let is_untold = if is_root { &mut self.is_untold_at_root } else { &mut self.is_untold_below };
-        if std::mem::take(is_untold) { Err(std::io::Error::other(LOST).into()) } else { Ok(()) }
+        let is_untold = match dir {
+            None => std::mem::take(&mut self.is_untold_at_root),
+            Some(dir) => self.untold.remove(&dir) || std::mem::take(&mut self.is_untold_below),
+        };
+        if is_untold { Err(std::io::Error::other(LOST).into()) } else { Ok(()) }
     }
 }

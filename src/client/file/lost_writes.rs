@@ -186,14 +186,20 @@ impl File {
         if lost > 0 {
             logs::error!(
                 inode = self.inode().0,
+                path = self.shown_path(),
                 session = session.0,
                 lost,
                 reason,
                 "unpublished bytes are lost"
             );
             self.0.losses.lock().add(session);
-            self.core().lost_writes.lock().add();
+            self.count_loss();
         }
+    }
+
+    fn count_loss(&self) {
+        let dirs = Vec::from_iter(self.places().into_iter().map(|(dir, _)| dir));
+        self.core().lost_writes.lock().add(dirs);
     }
 
     /// Records that `len` bytes were refused with `errno`, and that their writer cannot be told: they come
@@ -204,12 +210,12 @@ impl File {
         static FAILURES: Failures = Failures::new();
         let (inode, error) = (self.inode().0, std::io::Error::from_raw_os_error(errno));
         if let Some(failures) = FAILURES.failed(&error) {
-            logs::error!(inode, len, %error, failures, "bytes written through a mapping are lost");
+            logs::error!(inode, path = self.shown_path(), len, %error, failures, "bytes written through a mapping are lost");
         }
         let session = self.session().id();
         // A lack of space concerns this file's openers, not every program that syncs a directory.
         if errno != FsError::Quota.errno() && errno != FsError::NoSpace.errno() {
-            self.core().lost_writes.lock().add();
+            self.count_loss();
         }
         let mut losses = self.0.losses.lock();
         let refused = losses.refused + 1;
@@ -269,7 +275,7 @@ impl File {
             return false;
         }
         if has_name {
-            logs::error!(inode = self.inode().0, %error, "written bytes are lost: the file is closed, and the cluster refuses them");
+            logs::error!(inode = self.inode().0, path = self.shown_path(), %error, "written bytes are lost: the file is closed, and the cluster refuses them");
         }
         self.give_up(is_closed, has_name).await;
         true
@@ -296,7 +302,7 @@ impl File {
             let is_untold = self.overlay().is_untold();
             if self.forget(&mut state) > 0 && is_loss {
                 self.0.losses.lock().add_told(self.session().id(), !is_untold);
-                self.core().lost_writes.lock().add();
+                self.count_loss();
             }
             blocks
         };

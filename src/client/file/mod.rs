@@ -22,6 +22,7 @@ pub(super) mod by_inode;
 mod changes;
 mod claimed;
 mod clone_range;
+mod conflict_copy;
 mod contents;
 pub(super) mod cursor;
 mod discard_blocks;

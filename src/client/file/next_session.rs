@@ -10,7 +10,7 @@
 //!
 //! Holds: the writes are kept or lost together, so none is published behind a gap. If the cluster cannot be
 //! asked, nothing changes, and the next call asks again.
-//! Not here: reporting a loss (`lost_writes`).
+//! Not here: saving lost writes elsewhere (`conflict_copy`), and reporting them (`lost_writes`).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -52,9 +52,11 @@ impl File {
         let had_locks = old.has_lockers(self.inode());
         if had_locks {
             // Published now, the bytes would overwrite what the next holder of the lock has written.
+            self.save_conflict(state).await?;
             self.lose(state, old.id(), "they were written under a lock that has ended with its session");
             self.0.losses.lock().add_locks(old.id());
         } else if !state.is_published() && self.conflicts(state).await? {
+            self.save_conflict(state).await?;
             self.lose(state, old.id(), "another client has changed the file during an outage");
         }
         state.in_doubt = 0;
@@ -160,7 +162,8 @@ mod tests {
 
     use super::*;
     use crate::testing::{Fake, Fault};
-    use crate::{Client, ClientOptions, OpenOptions};
+    use crate::types::{InodeId, Name, ROOT_INODE};
+    use crate::{Client, ClientOptions, Kernel, OpenOptions};
 
     const LEN: usize = 200_000;
 
@@ -231,9 +234,9 @@ mod tests {
         let write_on = async || file.clone().aware_of(&told).write_at(5, "more".into()).await;
         write_on().await.unwrap_err();
         assert_eq!((client.read("/f").await.unwrap(), client.lost_count()), (b"other".into(), 1));
-        for is_root in [false, true] {
-            client.tell_lost_writes(is_root).unwrap_err();
-            client.tell_lost_writes(is_root).unwrap();
+        for dir in [Some(InodeId(99)), None] {
+            client.tell_lost_writes(dir).unwrap_err();
+            client.tell_lost_writes(dir).unwrap();
         }
         file.flush_and_report(&told).await.unwrap_err();
         write_on().await.unwrap();
@@ -261,5 +264,41 @@ mod tests {
         fake.meta[0].set(Fault::None);
         while !file.store_closed(|| true).await {}
         assert!(client.read("/f").await.unwrap() == vec![7; LEN]);
+    }
+
+    /// A kernel that knows every file as `/f`.
+    #[derive(Debug)]
+    struct OneName;
+
+    impl Kernel for OneName {
+        fn give_up(&self, _: Option<InodeId>) {}
+
+        fn end_lease(&self, _: Option<InodeId>) {}
+
+        fn holds(&self, _: InodeId) -> bool {
+            false
+        }
+
+        fn place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
+            (inode != ROOT_INODE).then(|| (ROOT_INODE, Name::new("f").unwrap()))
+        }
+    }
+
+    #[tokio::test]
+    async fn writes_in_conflict_are_saved_beside_the_file_and_reported_by_its_directory() {
+        let fake = Fake::start(1, 3).await;
+        fake.raise_level();
+        let (client, file) = written(&fake).await;
+        client.attach_kernel(std::sync::Arc::new(OneName));
+        let copy = format!("/f.conflict-{}-{}.partial", file.session().id().0, file.inode().0);
+        end_sessions(&fake);
+        fake.client().await.write("/f", b"other").await.unwrap();
+        file.flush_and_report(&file.told()).await.unwrap_err();
+        assert_eq!(client.read(file.shown_path()).await.unwrap(), b"other");
+        assert!(client.read(&copy).await.unwrap() == vec![7; LEN]);
+        assert_eq!(client.stat(&copy).await.unwrap().mode & 0o777, 0o600);
+        let syncs =
+            [InodeId(99), ROOT_INODE, ROOT_INODE].map(|dir| client.tell_lost_writes(Some(dir)).is_ok());
+        assert_eq!(syncs, [true, false, true]);
     }
 }

@@ -91,7 +91,7 @@ impl MountFs {
     /// The open files of the backlog.
     pub(crate) fn unpublished_names(&self) -> Vec<String> {
         let open = self.shared.inodes.unpublished();
-        open.iter().map(|file| format!("<open file with inode {}>", file.inode().0)).collect()
+        open.iter().map(File::shown_path).collect()
     }
 
     /// Stores all writes and changes, also the bytes that the kernel has in mapped pages.
@@ -121,7 +121,7 @@ impl MountFs {
                 StoreError::Pages(errno) => errno,
             }
         })?;
-        let told = client.tell_lost_writes(true);
+        let told = client.tell_lost_writes(None);
         if client.write_back_use().lost > 0 {
             client.sync_changes(ROOT_INODE, &mark).await.map_err(|e| errno(&e))?;
         }
@@ -133,7 +133,7 @@ impl MountFs {
         let client = &self.shared.client;
         flush_all(self.shared.inodes.left_behind()).await?;
         let synced = client.sync_changes(dir, mark).await;
-        synced.and_then(|()| client.tell_lost_writes(dir == self.shared.options.root))
+        synced.and_then(|()| client.tell_lost_writes((dir != self.shared.options.root).then_some(dir)))
     }
 
     /// Stores what the mount has received. Files come first, because their flushes may add to the log.

@@ -18,9 +18,9 @@ mod habits;
 mod log;
 mod lost_log;
 mod packs;
-mod resend;
+pub(crate) mod resend;
 pub(crate) mod sender;
-mod unstored;
+pub(crate) mod unstored;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};

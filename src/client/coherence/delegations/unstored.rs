@@ -9,7 +9,7 @@ use super::Ownership;
 use crate::types::{InodeId, ROOT_INODE};
 
 /// Maximum number of names in a reported path. Names from different moments may form a circle.
-pub(super) const DEPTH_MAX: usize = 64;
+pub(crate) const DEPTH_MAX: usize = 64;
 
 /// The changes of the write-back mode that are not durable yet.
 #[doc(hidden)]
@@ -24,7 +24,7 @@ pub struct Unstored {
 }
 
 /// The path that leads from `top` along `below`, which is empty or begins with a slash.
-pub(super) fn path_from(top: InodeId, below: &str) -> String {
+pub(crate) fn path_from(top: InodeId, below: &str) -> String {
     if top == ROOT_INODE { below.to_owned() } else { format!("<inode {top}>{below}") }
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::runtime;
-use crate::types::{InodeId, Logged, OwnerUpdate, Update};
+use crate::types::{InodeId, Logged, Name, OwnerUpdate, Update};
 
 use super::{KeptRecords, State};
 
@@ -26,6 +26,11 @@ pub trait Kernel: Debug + Send + Sync {
 
     /// True if a program may still use this orphan without having opened it. The cluster then asks again.
     fn holds(&self, orphan: InodeId) -> bool;
+
+    /// The directory and the name under which the kernel last saw an inode.
+    fn place(&self, _inode: InodeId) -> Option<(InodeId, Name)> {
+        None
+    }
 }
 
 impl KeptRecords {
@@ -36,6 +41,12 @@ impl KeptRecords {
     /// True if the leases hold for the next `span`.
     pub(crate) fn are_leased_for(&self, span: Duration) -> bool {
         self.state.read().until.is_some_and(|until| runtime::now() + span < until)
+    }
+
+    /// See [`Kernel::place`].
+    pub(crate) fn kernel_place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
+        let kernel = self.state.read().kernel.clone();
+        kernel?.place(inode)
     }
 
     /// See [`Kernel::holds`].

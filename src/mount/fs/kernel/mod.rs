@@ -31,7 +31,7 @@ use super::known::Owner;
 use super::wakeup::STARVED_MAX;
 use crate::client::Kernel;
 use crate::runtime::{self, Instant};
-use crate::types::{FileKind, InodeId};
+use crate::types::{FileKind, InodeId, Name};
 
 pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
@@ -356,6 +356,12 @@ impl Kernel for KernelCache {
         self.give_up(inode);
         let dirs = self.state.lock().lasting.end_lease(inode.map(|inode| self.number(inode)), runtime::now());
         BTreeSet::from_iter(dirs).into_iter().for_each(|dir| self.notifier.barrier(dir));
+    }
+
+    fn place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
+        let (dir, name) = self.state.lock().nodes.name_of(self.number(inode))?;
+        let dir = if number_of(dir) == Request::ROOT { self.root } else { InodeId(number_of(dir)) };
+        Some((dir, Name::new(name).ok()?))
     }
 
     fn holds(&self, orphan: InodeId) -> bool {

@@ -315,6 +315,11 @@ impl Nodes {
         before
     }
 
+    /// The newest name of the inode with this number.
+    pub(super) fn name_of(&self, number: u64) -> Option<Dentry> {
+        self.all_of(number).find_map(|(_, node)| node.names.last().cloned())
+    }
+
     /// The node that has a name.
     pub(super) fn named(&self, name: &Dentry) -> Option<u64> {
         self.names.get(name).map(|(id, _)| *id)

@@ -224,7 +224,7 @@ impl Resender<'_> {
 }
 
 /// The suffix comes last, so that patterns such as `*.conf` do not match the copy.
-fn conflict_name(name: &Name, suffix: &str) -> Result<Name, ClientError> {
+pub(crate) fn conflict_name(name: &Name, suffix: &str) -> Result<Name, ClientError> {
     let name = name.as_bytes();
     let len = name.len().min(NAME_LEN_MAX - suffix.len());
     let len = str::from_utf8(name).map_or(len, |text| text.floor_char_boundary(len));

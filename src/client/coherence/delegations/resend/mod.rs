@@ -10,7 +10,7 @@
 //! log until it is durable or reported, so calls wait for it as for any other step. (Decision 0036.)
 
 mod change;
-mod conflicts;
+pub(crate) mod conflicts;
 mod contents;
 mod doubt;
 
