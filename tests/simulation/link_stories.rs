@@ -1,4 +1,4 @@
-//! Stories about a client that is far from its servers, on a slow line, or served by slow disks: slow is not dead.
+//! Stories about a client that is far from its servers, on a slow line, or served by slow disks.
 
 use std::time::Duration;
 
@@ -176,9 +176,9 @@ fn a_client_connects_and_meets_a_policy_although_all_syncs_take_two_seconds() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();
     let (operator, new) = (stage.client(0), Policy { replica_count: Some(2), ..Policy::default() });
-    let order =
-        MetaRequest::Order(Order::Files(FilesOrder::Policy { dir: ROOT_INODE, old: Policy::default(), new }));
     stage.run(async move {
+        let dir = mkdir(&operator, ROOT_INODE, "dir").await.unwrap();
+        let order = MetaRequest::Order(Order::Files(FilesOrder::Policy { dir, old: Policy::default(), new }));
         let is_done = |reply| matches!(reply, MetaReply::Ordered(Ordered::Done | Ordered::Already));
         while !is_done(operator.request(&order, Duration::from_secs(5)).await.unwrap()) {
             runtime::sleep(Duration::from_millis(500)).await;
@@ -192,8 +192,8 @@ fn a_client_connects_and_meets_a_policy_although_all_syncs_take_two_seconds() {
     let class = stage.run(async {
         let options = ClientOptions { connect_timeout: Duration::from_secs(5), ..ClientOptions::default() };
         let client = Client::connect_with_key(&meta_addresses(), options, None).await.unwrap();
-        client.write("/f", vec![7; 10_000]).await.unwrap();
-        let page = client.extents_page(client.stat("/f").await.unwrap().inode, 0, 1).await.unwrap();
+        client.write("/dir/f", vec![7; 10_000]).await.unwrap();
+        let page = client.extents_page(client.stat("/dir/f").await.unwrap().inode, 0, 1).await.unwrap();
         let ExtentSource::Block { block, .. } = &page.extents[0].source else { panic!("no block") };
         block.group.class()
     });

@@ -171,7 +171,8 @@ impl Transfers {
     ///
     /// # Errors
     /// Those of [`Transfers::upload`]. If too few servers are usable (they are away or have just failed), an
-    /// upload into the default class waits for them. An upload into another class fails, unless they may only be slow.
+    /// upload into the default class waits for them. An upload into another class fails, unless they may only
+    /// be slow.
     pub(crate) async fn upload_in(
         &self,
         session: &Session,
@@ -242,8 +243,8 @@ impl Transfers {
                 runtime::sleep(pause_after(failed_count)).await;
                 failed_count += 1;
             } else if runtime::now() < deadline {
-                // Silent servers that a newer map still shows as up may have slow disks. They get a longer wait,
-                // if that leaves the caller as much time for another class.
+                // Silent servers that a newer map still shows as up may have slow disks. They get a longer
+                // wait, if that leaves the caller as much time for another class.
                 insists |= has_waited && runtime::now() + 2 * group_timeout(ran_out) < deadline;
                 // A newer map may also show servers that are back.
                 match self.connection.fetch_room(deadline).await {
@@ -268,7 +269,8 @@ impl Transfers {
     }
 
     /// Chooses a group and the members to send the block to. Servers that failed lately are chosen only if
-    /// there are no others and the caller `insists`; servers in `full`, which have just refused this block, are never chosen.
+    /// there are no others and the caller `insists`; servers in `full`, which have just refused this block,
+    /// are never chosen.
     fn target(&self, demand: Demand, len: u64, full: &[NodeId], insists: bool) -> Option<Target> {
         let map = self.connection.map();
         let mut avoided = self.data.avoided();

@@ -1,7 +1,8 @@
 //! The losses of written bytes in all files of a client, for syncs of directories, the unmount and the
 //! status.
 //!
-//! Holds: the next sync of each directory above the file reports a loss; of any directory, if those are unknown.
+//! Holds: the next sync of each directory above the file reports a loss; of any directory, if those are
+//! unknown.
 //! Not here: what the openers of the file are told (`file/lost_writes`).
 
 use std::collections::BTreeSet;

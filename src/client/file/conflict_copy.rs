@@ -14,7 +14,8 @@ use crate::types::{Cred, InodeId, Name};
 use crate::{ClientError, OpenOptions};
 
 impl File {
-    /// The directory and the name of this file, and then of each directory above it, as far as they are known.
+    /// The directory and the name of this file, and then of each directory above it, as far as they are
+    /// known.
     pub(super) fn places(&self) -> Vec<(InodeId, Name)> {
         let place = |inode| self.core().records.kernel_place(inode);
         std::iter::successors(place(self.inode()), |(dir, _)| place(*dir)).take(DEPTH_MAX).collect()

@@ -1,8 +1,8 @@
 //! Followers campaign early when their leader's process is gone.
 //!
-//! openraft waits for the leader's lease and then for an election timeout, because a silent leader may only be
-//! busy. A leader whose connection has broken too is not worth the second wait. Its followers campaign as soon
-//! as the lease is over, in the order of their ids, so that they do not split the vote.
+//! openraft waits for the leader's lease and then for an election timeout, because a silent leader may only
+//! be busy. A leader whose connection has broken too is not worth the second wait. Its followers campaign as
+//! soon as the lease is over, in the order of their ids, so that they do not split the vote.
 //!
 //! Started by `take_part`. Holds: no lease is cut short. The campaign begins with a pre-vote, which openraft
 //! neither asks for nor gives while the lease lasts. If it fails, the election timeouts apply.
@@ -43,7 +43,8 @@ impl Consensus {
         }
     }
 
-    /// On a voter that follows: its leader, a channel to it, and the silence after which it is this node's turn.
+    /// On a voter that follows: its leader, a channel to it, and the silence after which it is this node's
+    /// turn.
     fn followed(&self) -> Option<(Leader, Channel, Duration)> {
         let (leader, voters, timers) = (self.leader()?, self.voters()?, self.timers());
         let others = voters.iter().filter(|node| **node != leader.node);
