@@ -54,6 +54,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
+use futures::future::LocalBoxFuture;
 use tokio::signal::unix::SignalKind;
 
 use self::threads::runtime;
@@ -370,9 +371,17 @@ fn tool(
     global: &Global,
     command: impl Future<Output = Result<ExitCode, Failure>>,
 ) -> Result<ExitCode, Failure> {
+    boxed_tool(global, Box::pin(command))
+}
+
+/// Not generic, so that tokio's `block_on` is compiled once for all commands.
+fn boxed_tool(
+    global: &Global,
+    command: LocalBoxFuture<'_, Result<ExitCode, Failure>>,
+) -> Result<ExitCode, Failure> {
     logging::start(global, "warn").map_err(Failure::usage)?;
     logging::raise_file_limit();
-    let ended = run_to_end(runtime(global)?, progress::showing(Box::pin(command)));
+    let ended = run_to_end(runtime(global)?, progress::showing(command));
     // The reader of a command's messages may be a pager.
     logging::flush(std::time::Duration::MAX);
     ended
