@@ -113,6 +113,7 @@ pub(super) struct Keeper {
     lost_owners: AtomicU64,
     lost_xattrs: AtomicU64,
     lost_rights: AtomicU64,
+    opened: AtomicU64,
 }
 
 impl Keeper {
@@ -144,6 +145,9 @@ impl Keeper {
         has_list: bool,
     ) -> Result<u32, ClientError> {
         let mode = self.mode(source, old.uid, old.gid);
+        if self.owns(old.uid) {
+            self.compare(old.mode, mode);
+        }
         let mode = if has_list && source.is_for_its_group() { for_any_group(mode) } else { mode };
         match self.owns(old.uid) {
             true => Ok((old.mode & (mode | 0o7000)) | (mode & 0o1000) | 0o700),
@@ -214,8 +218,20 @@ impl Keeper {
         self.lost_rights.fetch_add((source.mode & !mode != 0).into(), Ordering::Relaxed);
     }
 
-    /// Says what was not kept, if anything.
+    /// Counts an existing name whose new mode lets in a class of users that the old one kept out.
+    pub(super) fn compare(&self, old: u32, new: u32) {
+        let is_opened = [0o70, 0o7].into_iter().any(|class| old & class == 0 && new & class != 0);
+        self.opened.fetch_add(is_opened.into(), Ordering::Relaxed);
+    }
+
+    /// Says what was not kept or was opened, if anything.
     pub(super) fn tell(&self) {
+        if let count @ 1.. = self.opened.load(Ordering::Relaxed) {
+            text::complain(&format!(
+                "open to more users than before: {count} of the existing files and directories, which took \
+                 the modes of their sources; chmod closes them again"
+            ));
+        }
         let counts = [
             ("the owner or group", &self.lost_owners),
             ("the extended attributes", &self.lost_xattrs),

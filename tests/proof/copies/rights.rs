@@ -38,6 +38,10 @@ async fn owners_and_attributes_are_kept_or_named() {
         # A public file leaves the target its owner; a secret is not handed to that user.
         echo text >file; fs put file /tree/program; is "$(field uid /tree/program)" 4321
         chmod 600 file; fs put file /tree/program; is "$(field uid /tree/program)" 0
+        mkdir -m700 home out; cp -p file home; fs put -r home /; fs get -r /home out; chmod -R a+rX home
+        fs put -r home / 2>said; grep 'more users than before: 2 ' said
+        fs get -r /home out 2>said; grep 'more users than before: 2 ' said
+        fs put -r home / 2>said; refused grep before said
         "#,
     );
     sides.client.setxattr("/", "system.posix_acl_default", list()).await.unwrap();

@@ -290,6 +290,9 @@ impl Copier<'_> {
             // The mode and the times are those of the contents that were read.
             let source = Attributes { xattrs: listed.xattrs, ..Attributes::from(&read) };
             let kept = self.keeper.apply(&source, &*file, &(&file.metadata()?).into()).await?;
+            if let Some(old) = existing(&local)? {
+                self.keeper.compare(Attributes::from(&old).mode, source.mode);
+            }
             runtime::blocking("store local file", move || temporary.store(&file, &local)).await?;
             return Ok(kept);
         }

@@ -158,8 +158,10 @@ impl Copier<'_> {
             {
                 let new = client.put_over(bytes, &file).await?;
                 self.keeper.count(&source, new.uid, new.gid, new.mode);
+                self.keeper.compare(old.mode, new.mode);
                 return Ok(stored(new.inode, Ok(())));
             }
+            self.keeper.compare(old.mode, source.mode);
             name = Name::new(format!(".pohmelfs-put-{:016x}", runtime::random_u64()))?;
             self.temporary.lock().push((dir.inode, name.clone()));
         }
