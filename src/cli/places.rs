@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use clap::ArgMatches;
@@ -126,11 +127,20 @@ fn local<'m>(path: &Path, cwd: &Path, mounts: &'m [MountEntry]) -> Option<Local<
     Some(Local { mount, inside: mount.root.join(at.strip_prefix(&mount.dir).ok()?), entrance })
 }
 
+/// The working directory, also after its removal: that is when people turn to the trash.
+fn working_dir() -> PathBuf {
+    std::env::current_dir().unwrap_or_else(|_| {
+        let link = std::fs::read_link("/proc/self/cwd").unwrap_or_default();
+        let text = link.as_os_str().as_bytes();
+        OsStr::from_bytes(text.strip_suffix(b" (deleted)").unwrap_or(text)).into()
+    })
+}
+
 /// Fails if the command line has a path that would silently mean another place.
 pub(super) fn check(global: &Global, matches: impl FnOnce() -> Option<ArgMatches>) -> Result<(), Failure> {
     let mounts = table::all();
     let Some(matches) = (!mounts.is_empty()).then(matches).flatten() else { return Ok(()) };
-    let ((command, paths), cwd) = (given(&matches), std::env::current_dir().unwrap_or_default());
+    let ((command, paths), cwd) = (given(&matches), working_dir());
     let mut doubts = Vec::new();
     for text in paths {
         let snapshot = SnapshotPath::parse(text).ok();
