@@ -3,10 +3,14 @@
 use std::io;
 use std::path::Path;
 
+use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
 use crate::runtime;
-use crate::types::{Access, Attr, FsError, Name, NewContents, NodeAddress, Replace, Update, UpdateReply};
+use crate::types::copies::{ACCESS_LIST, Original, for_any_group};
+use crate::types::{
+    Access, Attr, FsError, InodeId, Name, NewContents, NodeAddress, Replace, SetAttr, Update, UpdateReply,
+};
 
 use crate::error::At;
 use crate::{Client, ClientError, ClientOptions, FileCursor, OpenOptions, PutOptions};
@@ -97,15 +101,17 @@ impl Client {
     }
 
     /// Copies a file within the cluster and returns its length. Both files share their blocks, so no bytes
-    /// move. A new file gets the permission bits of `from`, less the umask. The target changes in one step,
-    /// as with [`Client::put`].
+    /// move. A new file gets the permission bits of `from`, less the umask and those that would open it to
+    /// more users. The target changes in one step, as with [`Client::put`].
     ///
     /// # Errors
     /// Those of [`Client::open`]. Also fails if both paths lead to the same file.
     pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<u64, ClientError> {
         let (from, to) = (from.as_ref(), to.as_ref());
         let source = self.open(from, OpenOptions::reading()).await?;
-        let mode = source.attr().await.at(from)?.mode & 0o777;
+        let Attr { inode, kind, mode, uid, gid, .. } = source.attr().await.at(from)?;
+        let (mode, list) = (mode & 0o777, self.access_list(inode).await.at(from)?);
+        let original = Original { kind, mode, uid, gid, list: list.as_deref() };
         if !self.exists(to).await? {
             let spot = self.spot(to).await?;
             if spot.must_be_dir {
@@ -113,12 +119,15 @@ impl Client {
             }
             let options = OpenOptions { mode, ..OpenOptions::writing() };
             let new = self.tmpfile_open_at(spot.parent, options).await.at(to)?.file;
+            Box::pin(self.narrow(new.attr().await.at(to)?, original)).await.at(to)?;
             let (_, len) = new.clone_range(0, &source, 0, 0).await.at(to)?;
             match self.link_at(new.inode(), spot.parent, spot.name).await {
                 Err(error) if error.is_exists() => {}
                 linked => return linked.map(|_| len).at(to),
             }
         }
+        // If the open makes the file after all, its group is not known beforehand.
+        let mode = for_any_group(original.mode_of_copy(uid, gid, gid));
         let target = self.open(to, OpenOptions { read: false, mode, ..OpenOptions::writing() }).await?;
         if source.inode() == target.inode() {
             return Err(invalid_input("source and target are the same file").at(to));
@@ -136,6 +145,38 @@ impl Client {
             target.truncate(len).await.at(to)?;
         }
         Ok(len)
+    }
+
+    /// Gives a new copy the group of its original where that matters, or takes rights from it.
+    async fn narrow(&self, copy: Attr, original: Original<'_>) -> Result<(), ClientError> {
+        let caller = self.as_key_user().cred().clone();
+        let may_keep_group = caller.is_root() || caller.in_group(original.gid);
+        let gid = if may_keep_group && !original.suits_group(copy.gid, caller.gid) {
+            original.gid
+        } else {
+            copy.gid
+        };
+        let plain = original.mode_of_copy(copy.uid, gid, caller.gid);
+        let allowed = match self.access_list(copy.inode).await? {
+            Some(list) if original.list == Some(&list[..]) => {
+                original.mode_with_list(copy.uid, gid).unwrap_or(for_any_group(plain))
+            }
+            // The group bits are the mask of an inherited list, which may name anybody.
+            Some(_) if original.list.is_some() || original.is_for_its_group() => for_any_group(plain),
+            _ => plain,
+        };
+        if (copy.mode & allowed, gid) != (copy.mode, copy.gid) {
+            let (mode, gid) = (Some(copy.mode & allowed), (gid != copy.gid).then_some(gid));
+            self.setattr_at(copy.inode, SetAttr { mode, gid, ..SetAttr::default() }, false).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn access_list(&self, inode: InodeId) -> Result<Option<Bytes>, ClientError> {
+        match self.getxattr_at(inode, ACCESS_LIST).await {
+            Err(error) if error.fs() == Some(FsError::NoXattr) => Ok(None),
+            list => list.map(Some),
+        }
     }
 
     /// True if `path` leads to a file or directory, following symlinks.
