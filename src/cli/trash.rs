@@ -14,7 +14,7 @@ use super::connect::connect;
 use super::fs::shown::Owners;
 use super::text::{self, Out};
 use super::{Failure, Global, progress};
-use crate::client::{Client, ClientOptions, RestoreOptions};
+use crate::client::{Client, ClientOptions, RestoreOptions, RestoredTrash};
 use crate::config::units;
 use crate::runtime;
 use crate::types::{FileKind, InodeId, Timestamp};
@@ -143,6 +143,7 @@ async fn dispatch(client: &Client, args: &TrashArgs) -> Result<ExitCode, Failure
                 let advice = if error.is_exists() { "; --to gives it another path" } else { "" };
                 text::complain(&format!("{error}: it stays in the trash{advice}").replace('\n', "\\n"));
             }
+            complain_of_settings(&done);
             let of_others = done.of_others();
             if of_others > 0 {
                 text::complain(&format!(
@@ -181,6 +182,15 @@ async fn dispatch(client: &Client, args: &TrashArgs) -> Result<ExitCode, Failure
             let words = format!("Freed {} files and directories, {}.", items.len(), text::size(bytes, false));
             say(json!({ "inodes": items.len(), "bytes": bytes }), words, ExitCode::SUCCESS)
         }
+    }
+}
+
+fn complain_of_settings(done: &RestoredTrash) {
+    for (path, setting) in done.lost_settings() {
+        let path = text::shown(path.as_os_str().as_bytes());
+        text::complain(&format!(
+            "{path} was made again, and lacks the {setting} of the removed directory: set it anew"
+        ));
     }
 }
 

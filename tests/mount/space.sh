@@ -123,6 +123,9 @@ import os, shutil, sqlite3
 os.mkdir("a/ways/db")
 db = sqlite3.connect("a/ways/db/file", isolation_level=None)
 db.execute("create table t(x)")
+db.executescript("begin; insert into t values(1)")
+assert "file-journal" in os.listdir("a/ways/db")
+db.commit()
 db.close()
 shutil.rmtree("a/ways/db")
 PY
@@ -143,11 +146,12 @@ PY
     # A private directory that was made again takes no file while it is open.
     mkdir -m 700 a/ways/mail
     echo secret >a/ways/mail/letter
+    p trash set /ways/mail --keep 9d
     rm -r a/ways/mail
     mkdir -m 755 a/ways/mail a/ways/mail/new
     fails 'had the mode 700' p trash restore /ways/mail/letter
     rmdir a/ways/mail/new
-    says 'Restored 1 ' p trash restore /ways/mail/letter
+    says $'lacks the rule of the trash of the removed directory: set it anew\nRestored 1 ' p trash restore /ways/mail/letter
     equal "$(stat -c %a b/ways/mail)" 700
 }
 
@@ -180,6 +184,7 @@ meanings() {
         # shellcheck disable=SC2086
         (cd a/here && fails 'type /here' p $line)
     done
+    (cd a/here/sub && rmdir ../sub && fails 'type /here/sub' p trash empty . && mkdir ../sub)
     fails 'type /here/new' p fs mkdir -p "$PWD/a/here/new"
     (cd a && says sub p fs ls ./here)
     fails 'minutes or months' p trash empty / --older-than 1M
@@ -195,7 +200,9 @@ bad_input() {
     fails 'trash is off' p trash restore /q/never
     for _ in 1 2; do p init --hosts localhost --no-keys --trash 24h >/dev/null; done
     says 'trash = "1d"' cat localhost.toml
-    sed -i 's/"1d"/1/' localhost.toml
+    sed -i 's/^trash = "1d"/trash = "1M"/' localhost.toml
+    says 'minutes or months' p config check localhost.toml
+    sed -i 's/"1M"/1/' localhost.toml
     fails 'trash must be a time' p config check localhost.toml
 }
 

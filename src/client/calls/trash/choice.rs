@@ -44,7 +44,7 @@ pub(super) fn chosen<'i>(items: &'i [Removed], path: &Path, options: &RestoreOpt
     {
         return vec![named];
     }
-    let mut last = last_removal(items, Cause::Removal);
+    let mut last = without_older_generations(last_removal(items, Cause::Removal));
     if last.is_empty() {
         return last_removal(items, Cause::Work);
     }
@@ -84,6 +84,38 @@ fn last_removal(items: &[Removed], cause: Cause) -> Vec<&Removed> {
     }
     last.reverse();
     last
+}
+
+/// A path that was removed twice was made again in between. What went with its older inode does not belong
+/// beside the newer one: all below a directory, and the neighbours of a file up to the clearest break.
+fn without_older_generations(mut items: Vec<&Removed>) -> Vec<&Removed> {
+    let mut by_dir = BTreeMap::<&Path, Vec<&Removed>>::new();
+    for &one in items.iter().filter(|one| one.origin.is_some() && !one.is_marker()) {
+        by_dir.entry(one.item.path().parent().unwrap_or(Path::new(""))).or_default().push(one);
+    }
+    // The last item of the older generations at and below a path.
+    let mut ends = BTreeMap::<&Path, u64>::new();
+    for (dir, neighbours) in by_dir {
+        let mut newer = BTreeMap::new();
+        for (at, &one) in neighbours.iter().enumerate().rev() {
+            let Some(next) = newer.insert(one.item.path(), at) else { continue };
+            if one.is_dir() {
+                ends.entry(one.item.path()).or_insert(one.item.id.number);
+                continue;
+            }
+            let clearest = neighbours[at..=next].windows(2).max_by_key(|pair| {
+                (
+                    pair[0].program() != pair[1].program(),
+                    pair[1].item.removed.0.abs_diff(pair[0].item.removed.0),
+                )
+            });
+            let end = ends.entry(dir).or_default();
+            *end = clearest.map_or(0, |pair| pair[0].item.id.number).max(*end);
+            break;
+        }
+    }
+    items.retain(|one| one.item.path().ancestors().all(|path| ends.get(path) < Some(&one.item.id.number)));
+    items
 }
 
 #[cfg(test)]
@@ -134,6 +166,11 @@ mod tests {
             ("1 0 r /d/a, 30 0 r /d/b, 30 0 r /d/", "/d/a /d/b /d"),
             // What another process has removed some time before an `rm -rf`.
             ("1 7 r /d/stale, 11 8 r /d/a, 12 9 r /d/b, 12 9 r /d/", "/d/a /d/b /d"),
+            // Two generations of a directory, and of its files.
+            ("1 7 r /d/wal, 1 7 r /d/, 2 8 r /d/db, 2 8 r /d/", "/d/db /d"),
+            ("1 7 r /d/db, 1 7 r /d/wal, 2 8 r /d/a, 9 8 r /d/db", "/d/a /d/db"),
+            ("1 0 r /d/db, 1 0 r /d/wal, 9 0 r /d/a, 9 0 r /d/db", "/d/a /d/db"),
+            ("1 7 r /d/a, 2 8 r /d/t/f, 3 9 r /d/t/f", "/d/a /d/t/f"),
             // A script removes its own results.
             ("1 7 w /d/a, 1 7 w /d/b", "/d/a /d/b"),
             ("1 6 w /d/lock, 1 7 w /d/a, 1 7 r /d/", "/d/a /d"),

@@ -13,9 +13,11 @@ use std::time::Duration;
 use crate::connection::unexpected;
 use crate::error::At;
 use crate::types::space::{
-    ItemId, Origin, Removals, Remover, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed,
+    Cause, ItemId, Origin, Removals, Remover, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed,
 };
-use crate::types::{FileKind, FsError, InodeId, Timestamp, Unlink, Update};
+use crate::types::{
+    FileKind, FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name, Timestamp, Unlink, Update,
+};
 use crate::{Client, ClientError};
 
 /// What [`Client::restore_trash`] brings back, and where.
@@ -44,6 +46,7 @@ pub struct RestoredTrash {
     pub refused: Vec<ClientError>,
     left: Vec<PathBuf>,
     of_others: u64,
+    unprotected: Vec<(PathBuf, &'static str)>,
 }
 
 impl RestoredTrash {
@@ -51,6 +54,13 @@ impl RestoredTrash {
     #[must_use]
     pub fn left_out_paths(&self) -> &[PathBuf] {
         &self.left
+    }
+
+    /// The directories that were made again, each with a setting that only the removed one had.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lost_settings(&self) -> &[(PathBuf, &'static str)] {
+        &self.unprotected
     }
 
     /// How many items of the same removal stay in the trash because the caller neither owns them nor has
@@ -86,6 +96,14 @@ struct Listing {
     ways: Vec<Trashed>,
     /// Who has removed the items that the caller may not see, and when.
     hidden: Vec<(u32, Timestamp)>,
+}
+
+/// The database of which `name` may be a journal. A process that removes the journal under its lock on the
+/// database ends a commit, whatever else a mount has seen of that process.
+fn database_of(name: &Name) -> Option<Name> {
+    let stem =
+        ["-journal", "-wal", "-shm"].iter().find_map(|end| name.as_bytes().strip_suffix(end.as_bytes()))?;
+    Name::new(stem).ok()
 }
 
 impl Client {
@@ -138,8 +156,27 @@ impl Client {
     /// Those of these calls; below format level 5 [`FsError::Unsupported`], or one that is unknown to the
     /// servers.
     #[doc(hidden)]
-    pub async fn unlink_by(&self, unlink: Unlink, remover: Remover) -> Result<(), ClientError> {
+    pub async fn unlink_by(&self, unlink: Unlink, mut remover: Remover) -> Result<(), ClientError> {
+        if remover.cause != Cause::Scratch
+            && let Some(database) = database_of(&unlink.name)
+        {
+            match Box::pin(self.is_locked_by(unlink.parent, &database, remover.process)).await {
+                Ok(true) => remover.cause = Cause::Scratch,
+                Err(error) if error.fs().is_none() => return Err(error),
+                Ok(false) | Err(_) => {}
+            }
+        }
         self.core.update(&self.cred, Update::UnlinkBy(unlink, remover)).await.map(drop)
+    }
+
+    /// True if a process of this client has an exclusive record lock on a file.
+    async fn is_locked_by(&self, dir: InodeId, name: &Name, pid: u32) -> Result<bool, ClientError> {
+        let (inode, owner) =
+            (self.lookup(dir, name).await?.attr.inode, LockOwner { kind: LockKind::Posix, id: 0 });
+        let held = self
+            .test_lock(Lock { inode, owner, pid, range: LockRange::WHOLE, write: false, wait: false })
+            .await?;
+        Ok(held.is_some_and(|held| held.pid == pid && Some(held.session) == self.session_id()))
     }
 
     /// The last directory of a path that exists.

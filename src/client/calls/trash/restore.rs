@@ -15,9 +15,8 @@ use super::choice::{GAP_MS, chosen};
 use super::{Listing, Removed, RestoreOptions, RestoredTrash};
 use crate::connection::unexpected;
 use crate::error::At;
-use crate::types::copies::ACCESS_LIST;
-use crate::types::space::{SpaceUpdate, Trashed};
-use crate::types::{Attr, FileKind, FsError, InodeId, Name, SetAttr, UpdateReply};
+use crate::types::space::{Account, Limit, SpaceAnswer, SpaceQuery, SpaceUpdate, Trashed};
+use crate::types::{Attr, FileKind, FsError, InodeId, Name, Policy, SetAttr, UpdateReply};
 use crate::{Client, ClientError};
 
 /// How many items are restored at a time. They share commits.
@@ -128,12 +127,32 @@ impl Client {
     }
 
     async fn rights(&self, inode: InodeId) -> Result<Rights, ClientError> {
-        let list = match self.getxattr_at(inode, ACCESS_LIST).await {
-            Err(error) if error.fs() == Some(FsError::NoXattr) => None,
-            list => Some(list?),
-        };
+        let list = self.access_list(inode).await?;
         let Attr { uid, gid, mode, .. } = self.getattr(inode).await?;
         Ok(Rights { uid, gid, mode, list })
+    }
+
+    /// The settings that the removed directory `old` had, and that `new` lacks.
+    async fn lost_settings(&self, new: InodeId, old: InodeId) -> Result<Vec<&'static str>, ClientError> {
+        // Nothing lies above a removed directory, so these answers show its own settings.
+        let room = self.ask_space(SpaceQuery::Room(old)).await?;
+        let had_quota = matches!(room, SpaceAnswer::Room(room) if room.bytes.or(room.inodes).is_some());
+        let (schedules, mut found) = (self.snapshot_schedules().await?, Vec::new());
+        for dir in [old, new] {
+            let policy = self.core.transfers.ask_policy(dir, self.core.deadline()).await?.own;
+            let keep = self.ask_space(SpaceQuery::Keep(dir)).await?;
+            let keep_ms = if let SpaceAnswer::Keep { keep_ms, .. } = keep { keep_ms } else { 0 };
+            found.push((policy != Policy::default(), schedules.iter().any(|one| one.dir == dir), keep_ms));
+        }
+        let lacks_quota = had_quota && self.quota(Account::Dir(new)).await?.limit == Limit::default();
+        let (had, has) = (found[0], found[1]);
+        let all = [
+            ("quota", lacks_quota),
+            ("policy", had.0 && !has.0),
+            ("schedule", had.1 && !has.1),
+            ("rule of the trash", had.2 > has.2),
+        ];
+        Ok(all.into_iter().filter_map(|(setting, is_lost)| is_lost.then_some(setting)).collect())
     }
 
     /// Makes sure that the directory `new` may take the items of the removed directory `old`. An empty one
@@ -187,7 +206,11 @@ impl Restore<'_> {
             let Some(parent) = self.dir(&dir).await? else { continue };
             for items in items.chunks(AT_A_TIME) {
                 let calls = Vec::from_iter(items.iter().map(|(to, item)| self.name(item, parent, to)));
-                for (result, barred) in join_all(calls).await {
+                let results = join_all(calls).await;
+                for ((to, item), (result, barred)) in items.iter().zip(results) {
+                    if matches!(result, Ok(false)) {
+                        Box::pin(self.note_settings(to, item.inode)).await?;
+                    }
                     self.barred.extend(barred);
                     self.outcome.note(result)?;
                 }
@@ -202,6 +225,18 @@ impl Restore<'_> {
             }
         }
         Ok(self.outcome)
+    }
+
+    /// Notes what the directory at `path` lacks of the removed one, as far as the caller may see that.
+    async fn note_settings(&mut self, path: &Path, old: InodeId) -> Result<(), ClientError> {
+        let client = self.client;
+        let lost = async { client.lost_settings(client.lstat(path).await?.inode, old).await };
+        match lost.await {
+            Ok(lost) => self.outcome.unprotected.extend(lost.into_iter().map(|one| (path.to_owned(), one))),
+            Err(error) if error.fs().is_some() || error.is_about_key() => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
     }
 
     /// The directory at a path of the plan. `None` after a refusal.
