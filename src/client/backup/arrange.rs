@@ -15,7 +15,7 @@ use futures::channel::mpsc::Sender;
 
 use super::changes::{Changes, Kept};
 use super::frozen::Frozen;
-use super::step::{Action, MOVING, Names, Step};
+use super::step::{Action, Names, Step, temporary_dir};
 use super::walk::{Visit, Walk};
 use crate::ClientError;
 use crate::types::{FileKind, InodeId, Name, Seen};
@@ -51,7 +51,7 @@ pub(super) async fn arrange(
         return arranger.attach(Walk::new(new, Names::new(), new.seen(new.top()).await?)).await;
     };
     let Changes { lost, gained, kept } = Changes::between(old, new).await?;
-    let temporary = Name::new(format!("{MOVING}{:x}", old.origin().id ^ new.origin().id))?;
+    let temporary = temporary_dir(old.origin().id, new.origin().id)?;
     let has_moves = lost.values().any(|seen| kept.contains_key(&seen.attr.inode));
     if has_moves {
         arranger.step(vec![temporary.clone()], make_dir()).await?;

@@ -14,9 +14,13 @@
 mod arrange;
 mod changes;
 mod diff;
+mod flat;
+mod forecast;
 mod frozen;
 mod in_use;
 mod local;
+#[cfg(test)]
+mod model;
 mod offline;
 mod origins;
 mod plan;
@@ -24,9 +28,11 @@ mod progress;
 mod ranges;
 mod rebuild;
 mod receive;
+mod room;
 #[doc(hidden)]
 pub mod samples;
 mod send;
+mod spool;
 mod staging;
 mod step;
 mod stream;

@@ -25,7 +25,7 @@ impl Origins {
         None
     }
 
-    fn of(&self, path: &[Name]) -> Option<Names> {
+    pub(super) fn of(&self, path: &[Name]) -> Option<Names> {
         match (1..=path.len()).rev().find_map(|len| Some((self.0.get(&path[..len])?, len))) {
             Some((origin, len)) => Some([origin.as_deref()?, &path[len..]].concat()),
             None => Some(path.to_vec()),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 
+use super::forecast::Forecast;
 use super::frozen::Frozen;
 use super::plan::{Plan, STEPS_AHEAD};
 use super::progress::Progress;
@@ -18,7 +19,7 @@ use super::target::{Source, Target};
 use crate::connection::unexpected;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, SnapshotUpdate, Which};
-use crate::types::{FsError, InodeId};
+use crate::types::{FsError, InodeId, Lock, LockKind, LockOwner, LockRange};
 use crate::{Client, ClientError, runtime};
 
 /// Pause between two attempts to begin while another rebuild runs.
@@ -78,6 +79,10 @@ impl Rebuilder {
     ) -> Result<Snapshot, ClientError> {
         let _in_use = self.client.use_scheduled([Some(to), None]).await;
         let present = self.begin_rollback(to.dir).await?;
+        if let Err(error) = self.foresee(&present, to).boxed().await {
+            self.client.remove_snapshot(&present).await?;
+            return Err(partial(error, "the rollback has not begun".into()));
+        }
         let Err(error) = self.turn(&present, to, progress).boxed().await else { return Ok(present) };
         // Another attempt would meet the quota again, and what moves would stay in its temporary directory.
         if error.fs() == Some(FsError::Quota) {
@@ -85,14 +90,37 @@ impl Rebuilder {
                 self.turn(&self.begin_rollback(to.dir).await?, &present, &Progress::default()).await
             };
             match undo.boxed().await {
-                Ok(()) => return Err(partial(error, "the directory is as before: raise the quota".into())),
+                Ok(()) => {
+                    return Err(partial(
+                        error,
+                        "the rollback is undone, partly with new inodes: raise the quota".into(),
+                    ));
+                }
                 Err(error) => logs::warn!(%error, "cannot take back a rollback that has met a quota"),
             }
         }
+        let first = match error.fs() {
+            Some(FsError::Quota) => "raise the quota, and ",
+            Some(FsError::Denied | FsError::NotOwner) => "as root, ",
+            _ => "",
+        };
         Err(partial(
             error,
-            format!("the rollback is incomplete: repeat it, or roll back to {}", present.name),
+            format!("the rollback is incomplete: {first}repeat it, or roll back to {}", present.name),
         ))
+    }
+
+    async fn foresee(&self, old: &Snapshot, new: &Snapshot) -> Result<(), ClientError> {
+        let client = &self.client;
+        let Some(mut forecast) = Forecast::begin(client, old).await? else { return Ok(()) };
+        let mut steps =
+            Plan::new(Some(Frozen::open(client, old).await?), Frozen::open(client, new).await?).steps();
+        while let Some(planned) = steps.next().await {
+            if !forecast.follow(planned?.0).await? {
+                return Ok(());
+            }
+        }
+        forecast.judge().await
     }
 
     async fn begin_rollback(&self, dir: InodeId) -> Result<Snapshot, ClientError> {
@@ -117,7 +145,8 @@ impl Rebuilder {
         plan.only_kept = true;
         run(&plan, &Target::new(client, new.dir, progress).preparing(), &Progress::default()).boxed().await?;
         plan.only_kept = false;
-        run(&plan, &Target::new(client, new.dir, progress), progress).boxed().await?;
+        let target = Target::new(client, new.dir, progress).between(old.id, new.id).boxed().await?;
+        run(&plan, &target, progress).boxed().await?;
         self.pass_settings_on(old).await?;
         self.pass_settings_on(new).await
     }
@@ -176,6 +205,23 @@ pub(super) async fn free_names(
     let used = all.iter().filter_map(|one| one.name.strip_prefix(&stem)?.parse::<u32>().ok()).max();
     let numbers = (u64::from(used.unwrap_or(0)) + 1..).take(Snapshot::OF_DIR_MAX);
     Ok(numbers.map(|number| format!("{stem}{number}")).collect())
+}
+
+/// Takes a lock for the rest of a rebuild's session.
+pub(super) async fn lock(
+    client: &Client,
+    inode: InodeId,
+    kind: LockKind,
+    range: LockRange,
+) -> Result<(), ClientError> {
+    let owner = LockOwner { kind, id: 0 };
+    let lock = Lock { inode, owner, pid: std::process::id(), range, write: true, wait: true };
+    // The lock of a receiver that was killed ends with its session.
+    let patience = runtime::sleep(client.core.connection.options.session_ttl * 2);
+    match Box::pin(client.lock_unless(lock, patience)).await {
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(busy().into()),
+        locked => locked,
+    }
 }
 
 pub(super) fn busy() -> io::Error {

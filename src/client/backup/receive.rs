@@ -17,14 +17,14 @@ use futures::FutureExt;
 use super::diff::{Change, Difference, unexpected_change};
 use super::frozen::{Frozen, staging_inside};
 use super::progress::Progress;
-use super::rebuild::{Rebuilder, partial};
+use super::rebuild::{self, Rebuilder, partial};
 use super::staging::{self, Staging};
 use super::stream::{Header, Input, Position, Reader};
 use super::target::Target;
 use crate::error::At;
 use crate::types::objects::UPLOADS;
 use crate::types::snapshots::{Snapshot, Which};
-use crate::types::{Cookie, FsError, InodeId, Name, ROOT_INODE, SetAttr, SetTime};
+use crate::types::{Cookie, FsError, InodeId, LockKind, LockRange, Name, ROOT_INODE, SetAttr, SetTime};
 use crate::{Client, ClientError};
 
 /// The name of the snapshot that exists while a receive changes its target.
@@ -138,9 +138,19 @@ fn unfinished(all: &[Snapshot]) -> Option<&Snapshot> {
     (!all.iter().any(|one| one.number > mark.number && is_received(one))).then_some(mark)
 }
 
-/// Takes back what a receive has left unfinished. Returns the target, if it exists.
+/// Keeps other receivers from changing a target. Their streams may wait elsewhere, so the lock of
+/// [`Staging`] is not enough. No snapshot has the number 0 (`in_use`).
+async fn lock(client: &Client, target: InodeId) -> Result<InodeId, ClientError> {
+    rebuild::lock(client, target, LockKind::Posix, LockRange { first: 0, last: 0 }).await.map(|()| target)
+}
+
+/// Locks the target, and takes back what a receive has left unfinished. Returns the target, if it exists.
 async fn recover(rebuilder: &Rebuilder, target: &Path) -> Result<Option<InodeId>, ClientError> {
-    let (dir, all) = look(&rebuilder.client, target).await?;
+    let dir = match rebuilder.client.stat(target).await {
+        Err(error) if error.is_not_found() => return Ok(None),
+        found => lock(&rebuilder.client, found?.inode).await?,
+    };
+    let all = rebuilder.client.list_snapshots(Which::Of(dir), None).await.at(target)?;
     if let Some(mark) = unfinished(&all) {
         // The snapshot stays, because somebody may have written since the crash.
         let kept = rebuilder.roll_back(mark, &Progress::default()).boxed().await?;
@@ -149,7 +159,7 @@ async fn recover(rebuilder: &Rebuilder, target: &Path) -> Result<Option<InodeId>
     if let Some(mark) = all.iter().find(|one| one.name == UNFINISHED) {
         rebuilder.client.remove_snapshot(mark).await?;
     }
-    Ok(dir)
+    Ok(Some(dir))
 }
 
 /// S3 gateways remove abandoned uploads, in a copy of a bucket as in the original.
@@ -196,9 +206,10 @@ impl Receiver<'_> {
         if unfinished(&look(self.client, self.target).await?.1).is_some() {
             self.fit(staging).boxed().await?;
         }
+        staging.make_room().boxed().await?;
         let (dir, is_new) = match recover(self.rebuilder, self.target).boxed().await? {
             Some(dir) => (dir, false),
-            None => (self.client.mkdir(self.target, 0o700).await?.inode, true),
+            None => (lock(self.client, self.client.mkdir(self.target, 0o700).await?.inode).await?, true),
         };
         let applied = self.apply_or_undo(dir, is_new, staging).boxed().await;
         if applied.is_err()
@@ -256,7 +267,6 @@ impl Receiver<'_> {
     ) -> Result<Snapshot, ClientError> {
         let (rebuilder, client, dir, unseen) = (self.rebuilder, self.client, mark.dir, Progress::default());
         let mut began_with = mark.clone();
-        staging.make_room().boxed().await?;
         match fit {
             Fit::Tidied(base) => {
                 rebuilder.turn(mark, &base, &unseen).boxed().await?;
@@ -269,11 +279,12 @@ impl Receiver<'_> {
             }
             Fit::Ready | Fit::Done(_) => {}
         }
-        let is_incremental = self.header.base.is_some();
-        if is_incremental {
+        let mut target = Target::new(client, dir, self.progress);
+        if let Some(base) = &self.header.base {
+            staging.foresee(&began_with).boxed().await?;
             staging.prepare(&Target::new(client, dir, &unseen).preparing()).boxed().await?;
+            target = target.collecting().between(base.id, self.header.snapshot.id).boxed().await?;
         }
-        let target = Target::new(client, dir, self.progress).collecting(is_incremental);
         staging.play(&target).boxed().await?;
         rebuilder.pass_settings_on(mark).boxed().await?;
         if staging.parent == dir {

@@ -3,32 +3,29 @@
 //! The file `steps` has batches of steps, each behind its length. The file `bytes` has the bytes of all
 //! writes; the received files later share its blocks, so small files cost no block each.
 //! Holds: the checkpoint, an attribute of `steps`, covers only what is durable. A lock on `steps` keeps
-//! a second receiver out.
+//! a second receiver out. No quota refuses a stream whose files fit (`spool`).
 
 use std::io;
 use std::path::Path;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::frozen::{CHECKPOINT, Frozen, STAGING, staging_inside};
+use super::forecast::Forecast;
+use super::frozen::{CHECKPOINT, STAGING, staging_inside};
 use super::origins::Origins;
 use super::progress::Progress;
-use super::rebuild::busy;
-use super::step::Step;
+use super::rebuild::{self, busy};
+use super::room::{Room, is_refusal};
+use super::spool::Spool;
+use super::step::{Action, Step};
 use super::stream::{Position, Reader, bad, encode};
 use super::target::{self, Source, Target};
-use crate::connection::unexpected;
-use crate::types::snapshots::Which;
-use crate::types::space::{Account, SpaceAnswer, SpaceQuery};
-use crate::types::{
-    Access, FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name, ROOT_INODE, XattrMode, codec,
-};
-use crate::{Client, ClientError, File, OpenOptions, runtime};
+use crate::types::snapshots::Snapshot;
+use crate::types::{Access, FsError, InodeId, LockKind, LockRange, Name, ROOT_INODE, XattrMode, codec};
+use crate::{Client, ClientError, OpenOptions};
 
-/// The name of the snapshot of [`Staging::make_room`].
-const SEAL: &str = "received-stream";
 /// A receiver that is killed loses at most this many bytes of the stream.
 const CHECKPOINT_DISTANCE: u64 = 128 << 20;
 /// A batch of steps ends at about this many bytes.
@@ -49,14 +46,12 @@ pub(super) struct Staging<'a> {
     /// The directory that contains it: the target itself, or one above it.
     pub(super) parent: InodeId,
     pub(super) name: Name,
-    dir: InodeId,
+    /// `None` once it is removed, or if a quota has no inodes for it.
+    dir: Option<InodeId>,
     is_inside: bool,
-    steps: File,
-    bytes: File,
+    steps: Spool,
+    bytes: Spool,
     stored: Checkpoint,
-    /// The snapshot that has the stream in place of the live files: see [`Staging::make_room`].
-    sealed: Option<Frozen>,
-    is_removed: bool,
 }
 
 /// The directory lies outside the target, so that the target stays untouched. Only if the caller cannot
@@ -79,10 +74,6 @@ async fn place(client: &Client, target: &Path) -> Result<(InodeId, Name, bool), 
     }
 }
 
-fn is_refusal(error: &ClientError) -> bool {
-    error.fs().is_some() || error.is_about_key() || error.is_unknown_to_servers()
-}
-
 /// Where an earlier receive has left the directory. Otherwise the nearest directory above the target that no
 /// quota covers, and failing that the target's parent.
 async fn place_outside(client: &Client, target: &Path) -> Result<(InodeId, Name), ClientError> {
@@ -100,7 +91,7 @@ async fn place_outside(client: &Client, target: &Path) -> Result<(InodeId, Name)
         loop {
             if client.child(dir, &name).await?.is_some() {
                 free = Some(dir);
-            } else if free.is_none() && room_below(client, dir).await?.is_none() {
+            } else if free.is_none() && Room::below(client, dir).await?.is_unlimited() {
                 free = client.access(dir, Access::WRITE).await.is_ok().then_some(dir);
             }
             if dir == ROOT_INODE {
@@ -112,14 +103,6 @@ async fn place_outside(client: &Client, target: &Path) -> Result<(InodeId, Name)
     match Box::pin(climb).await {
         Err(error) if !is_refusal(&error) => Err(error),
         _ => Ok(free.filter(|free| *free != spot.parent).map_or(beside, |free| (free, name))),
-    }
-}
-
-/// The bytes that the quotas of `dir` and of the directories above it leave; `None` without such a quota.
-async fn room_below(client: &Client, dir: InodeId) -> Result<Option<u64>, ClientError> {
-    match client.ask_space(SpaceQuery::Room(dir)).await? {
-        SpaceAnswer::Room(room) => Ok(room.bytes.map(|(_, free)| free).or(room.inodes.map(|_| u64::MAX))),
-        other => Err(unexpected(&other)),
     }
 }
 
@@ -143,6 +126,18 @@ async fn checkpoint(client: &Client, steps: InodeId) -> Result<Checkpoint, Clien
 impl<'a> Staging<'a> {
     pub(super) async fn lock(client: &'a Client, target: &Path) -> Result<Self, ClientError> {
         let (parent, name, is_inside) = place(client, target).await?;
+        let [steps, bytes] = [(); 2].map(|()| Spool::new(client, parent, None));
+        let stored = Checkpoint::default();
+        let mut staging = Self { client, parent, name, dir: None, is_inside, steps, bytes, stored };
+        match Box::pin(staging.open()).await {
+            Err(error) if error.fs() == Some(FsError::Quota) => staging.remove_names().await?,
+            opened => opened?,
+        }
+        Ok(staging)
+    }
+
+    async fn open(&mut self) -> Result<(), ClientError> {
+        let (client, parent, name) = (self.client, self.parent, self.name.clone());
         let dir = match client.mkdir_at(parent, name.clone(), 0o700).await {
             Err(error) if error.is_exists() => client.lookup(parent, &name).await?.attr,
             made => made?,
@@ -153,37 +148,18 @@ impl<'a> Staging<'a> {
                 format!("other users may change the directory {name} of an earlier receive: remove it");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text).into());
         }
+        self.dir = Some(dir.inode);
         let steps =
             Box::pin(client.open_at(dir.inode, &Name::new("steps")?, OpenOptions::writing())).await?.file;
         let bytes =
             Box::pin(client.open_at(dir.inode, &Name::new("bytes")?, OpenOptions::writing())).await?.file;
-        let (inode, owner) = (steps.inode(), LockOwner { kind: LockKind::Flock, id: runtime::random_u64() });
-        let lock =
-            Lock { inode, owner, pid: std::process::id(), range: LockRange::WHOLE, write: true, wait: true };
-        // The lock of a receiver that was killed ends with its session.
-        let patience = runtime::sleep(client.core.connection.options.session_ttl * 2);
-        match Box::pin(client.lock_unless(lock, patience)).await {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => return Err(busy().into()),
-            locked => locked?,
-        }
-        let mut staging = Self {
-            client,
-            parent,
-            name,
-            dir: dir.inode,
-            is_inside,
-            steps,
-            bytes,
-            stored: Checkpoint::default(),
-            sealed: None,
-            is_removed: false,
-        };
-        if client.getattr(inode).await?.nlink == 0 {
+        rebuild::lock(client, steps.inode(), LockKind::Flock, LockRange::WHOLE).await?;
+        if client.getattr(steps.inode()).await?.nlink == 0 {
             return Err(busy().into());
         }
-        staging.stored = checkpoint(client, inode).await?;
-        staging.remove_seal().await?;
-        Ok(staging)
+        self.stored = checkpoint(client, steps.inode()).await?;
+        [self.steps, self.bytes] = [steps, bytes].map(|file| Spool::new(client, dir.inode, Some(file)));
+        Ok(())
     }
 
     /// Stores the stream up to its end, or up to its first bad frame.
@@ -193,16 +169,16 @@ impl<'a> Staging<'a> {
         progress: &Progress,
     ) -> Result<(), ClientError> {
         if reader.position.step_count == 0 {
-            self.store(Checkpoint::default()).await?;
+            self.set_checkpoint(Checkpoint::default()).await?;
         } else if reader.position != self.stored.position {
             return Err(bad(
                 "the stream resumes at another place than this target has reached: get a new token",
             )
             .into());
         }
-        let (mut now, mut stored_at) = (self.stored, 0);
-        self.steps.truncate(now.steps_len).await?;
-        self.bytes.truncate(now.bytes_len).await?;
+        let mut stored_at = 0;
+        self.steps.cut(self.stored.steps_len).await?;
+        self.bytes.cut(self.stored.bytes_len).await?;
         loop {
             let (mut batch, mut batch_len, mut end) = (Vec::new(), 0, None);
             while end.is_none() && batch_len < BATCH_LEN && reader.offset < stored_at + CHECKPOINT_DISTANCE {
@@ -210,10 +186,7 @@ impl<'a> Staging<'a> {
                 match reader.next().await {
                     Ok(Some((step, data))) => {
                         self.check(&step)?;
-                        if !data.is_empty() {
-                            Box::pin(self.bytes.write_at(now.bytes_len, data)).await?;
-                        }
-                        now.bytes_len += step.data_len();
+                        self.bytes.append(&data).await?;
                         batch_len += reader.offset - before - step.data_len();
                         progress.count_bytes(&step);
                         batch.push(step);
@@ -222,11 +195,9 @@ impl<'a> Staging<'a> {
                 }
             }
             let batch = encode(&batch)?;
-            let record = Bytes::from([&(batch.len() as u64).to_le_bytes()[..], &batch].concat());
-            Box::pin(self.steps.write_at(now.steps_len, record.clone())).await?;
-            (now.position, now.steps_len) = (reader.position, now.steps_len + record.len() as u64);
+            self.steps.append(&[&(batch.len() as u64).to_le_bytes()[..], &batch].concat()).await?;
             if end.is_some() || reader.offset >= stored_at + CHECKPOINT_DISTANCE {
-                self.store(now).await?;
+                Box::pin(self.store(reader.position)).await?;
                 stored_at = reader.offset;
             }
             if let Some(end) = end {
@@ -235,10 +206,21 @@ impl<'a> Staging<'a> {
         }
     }
 
-    async fn store(&mut self, now: Checkpoint) -> Result<(), ClientError> {
-        Box::pin(self.bytes.sync()).await?;
-        Box::pin(self.steps.sync()).await?;
-        self.client.setxattr_at(self.steps.inode(), CHECKPOINT, encode(&now)?, XattrMode::Any).await?;
+    async fn store(&mut self, position: Position) -> Result<(), ClientError> {
+        let (steps_len, bytes_len) = (self.steps.len, self.bytes.len);
+        if [self.bytes.store().await?, self.steps.store().await?] == [true; 2] {
+            self.set_checkpoint(Checkpoint { position, steps_len, bytes_len }).await
+        } else if bytes_len > Room::of_caller(self.client, self.parent).await?.capacity {
+            Err(FsError::Quota.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn set_checkpoint(&mut self, now: Checkpoint) -> Result<(), ClientError> {
+        if let Some(steps) = &self.steps.file {
+            self.client.setxattr_at(steps.inode(), CHECKPOINT, encode(&now)?, XattrMode::Any).await?;
+        }
         self.stored = now;
         Ok(())
     }
@@ -250,25 +232,38 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// If a quota has no room for both the stream and its files, leaves the stream to a snapshot, which no
-    /// quota counts. It cannot be resumed then.
+    /// Removes the directory if a quota may lack the room for both the stream and its files. Its own files
+    /// stay open, and no longer count. The stream cannot be resumed then.
     pub(super) async fn make_room(&mut self) -> Result<(), ClientError> {
-        let (client, attr) = (self.client, self.client.getattr(self.dir).await?);
-        let mut room = room_below(client, self.dir).await?.unwrap_or(u64::MAX);
-        for account in [Account::User(attr.uid), Account::Group(attr.gid)] {
-            let quota = match client.quota(account).await {
-                Err(error) if is_refusal(&error) => continue,
-                quota => quota?,
-            };
-            let free = quota.limit.bytes.zip(quota.usage).map(|(max, usage)| max.saturating_sub(usage.used));
-            room = room.min(free.unwrap_or(u64::MAX));
+        let room = Room::of_caller(self.client, self.parent).await?;
+        let (mut bytes, mut inodes, mut at) = (self.steps.len + self.bytes.len, 1, 0);
+        while !room.is_unlimited()
+            && let Some(batch) = self.batch(&mut at).await?
+        {
+            for step in batch {
+                match step.action {
+                    Action::Make { .. } => inodes += 1,
+                    Action::Reserve(range) => bytes = bytes.saturating_add(range.end - range.start),
+                    _ => {}
+                }
+            }
         }
-        if room < self.stored.steps_len + self.stored.bytes_len {
-            let snapshot = Box::pin(client.create_snapshot_of(self.dir, SEAL, None)).await?;
-            self.sealed = Some(Frozen::open(client, &snapshot).await?);
-            self.empty().await?;
+        if room.bytes < bytes || room.inodes < inodes { self.remove_names().await } else { Ok(()) }
+    }
+
+    /// Fails if a quota will refuse the steps in a target that is equal to `old`.
+    pub(super) async fn foresee(&self, old: &Snapshot) -> Result<(), ClientError> {
+        let (Some(mut forecast), mut at) = (Forecast::begin(self.client, old).await?, 0) else {
+            return Ok(());
+        };
+        while let Some(batch) = self.batch(&mut at).await? {
+            for step in batch {
+                if !forecast.follow(step).await? {
+                    return Ok(());
+                }
+            }
         }
-        Ok(())
+        forecast.judge().await
     }
 
     /// Gives a [preparing](Target::preparing) target its steps.
@@ -284,14 +279,11 @@ impl<'a> Staging<'a> {
 
     /// Does all stored steps.
     pub(super) async fn play(&self, target: &Target<'_>) -> Result<(), ClientError> {
-        let (file, mut steps_at, mut bytes_at) = (self.bytes.inode(), 0, 0);
+        let (mut steps_at, mut bytes_at) = (0, 0);
         while let Some(batch) = self.batch(&mut steps_at).await? {
             let mut steps = Vec::new();
             for step in batch {
-                let source = match &self.sealed {
-                    Some(tree) => Source::OldFile(tree, file, bytes_at),
-                    None => Source::File(file, bytes_at),
-                };
+                let source = Source::Stream(&self.bytes, bytes_at);
                 bytes_at += step.data_len();
                 steps.push((step, source));
             }
@@ -302,54 +294,38 @@ impl<'a> Staging<'a> {
 
     /// The batch of steps at the offset `at`, which moves behind it.
     async fn batch(&self, at: &mut u64) -> Result<Option<Vec<Step>>, ClientError> {
-        if *at >= self.stored.steps_len {
+        if *at >= self.steps.len {
             return Ok(None);
         }
         let changed =
             || bad(format!("somebody has changed the directory {}: send the stream again", self.name));
-        let len = self.read_steps(*at, 8).await?.try_get_u64_le().map_err(|_| changed())?;
+        let len = self.steps.read(*at, 8).await?.as_slice().try_get_u64_le().map_err(|_| changed())?;
         let len = u32::try_from(len.min(codec::ENCODED_LEN_MAX)).map_err(|_| changed())?;
-        let steps: Vec<Step> = codec::decode(&self.read_steps(*at + 8, len).await?).map_err(|_| changed())?;
+        let steps: Vec<Step> = codec::decode(&self.steps.read(*at + 8, len).await?).map_err(|_| changed())?;
         steps.iter().try_for_each(|step| self.check(step))?;
         *at += 8 + u64::from(len);
         Ok(Some(steps))
     }
 
-    async fn read_steps(&self, at: u64, len: u32) -> Result<Bytes, ClientError> {
-        match &self.sealed {
-            Some(tree) => Ok(Box::pin(tree.read(self.steps.inode(), at, len)).await?.concat().into()),
-            None => Box::pin(self.steps.read_at(at, len as usize)).await,
-        }
-    }
-
     /// True if enough has arrived for a later resumption.
     pub(super) const fn is_worth_keeping(&self) -> bool {
-        self.sealed.is_none() && self.stored.steps_len + self.stored.bytes_len >= KEPT_LEN_MIN
+        self.dir.is_some() && self.stored.steps_len + self.stored.bytes_len >= KEPT_LEN_MIN
     }
 
     /// Removes the directory. Its files are emptied first, so that no trash keeps their bytes.
     pub(super) async fn remove(&mut self) -> Result<(), ClientError> {
-        if std::mem::replace(&mut self.is_removed, true) {
+        if self.dir.is_none() && self.steps.len == 0 {
             return Ok(());
         }
         self.stored = Checkpoint::default();
-        self.empty().await?;
-        self.remove_seal().await?;
-        target::remove(self.client, self.parent, self.name.clone()).await
+        self.set_checkpoint(self.stored).await?;
+        self.steps.cut(0).await?;
+        self.bytes.cut(0).await?;
+        self.remove_names().await
     }
 
-    async fn empty(&self) -> Result<(), ClientError> {
-        let empty = encode(&Checkpoint::default())?;
-        self.client.setxattr_at(self.steps.inode(), CHECKPOINT, empty, XattrMode::Any).await?;
-        Box::pin(self.steps.truncate(0)).await?;
-        Box::pin(self.bytes.truncate(0)).await?;
-        Ok(())
-    }
-
-    async fn remove_seal(&self) -> Result<(), ClientError> {
-        for seal in self.client.list_snapshots(Which::Of(self.dir), Some(SEAL)).await? {
-            self.client.remove_snapshot(&seal).await?;
-        }
-        Ok(())
+    async fn remove_names(&mut self) -> Result<(), ClientError> {
+        let Some(dir) = self.dir.take() else { return Ok(()) };
+        Box::pin(target::remove_temporary(self.client, self.parent, self.name.clone(), dir)).await
     }
 }

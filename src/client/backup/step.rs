@@ -14,14 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::copies::{ACCESS_LIST, Original};
 use crate::types::objects::{NOTES_LEN_MAX, Note};
-use crate::types::{FileKind, INLINE_LEN_MAX, MODE_BITS, Name, Timestamp};
+use crate::types::{FileKind, INLINE_LEN_MAX, MODE_BITS, Name, NameError, Timestamp};
 
 /// Maximum number of names in a path: twice as many as the longest path of Linux has.
 pub(super) const DEPTH_MAX: usize = 4096;
 /// Maximum number of ranges in one step of a stream.
 pub(super) const RANGES_MAX: usize = 1024;
 /// How the name of the temporary directory begins, in which inodes wait for their new names.
-pub(super) const MOVING: &str = ".pohmelfs-moving-";
+const MOVING: &str = ".pohmelfs-moving-";
 
 /// A path below the top of a tree. The top itself has no names.
 pub(super) type Names = Vec<Name>;
@@ -119,13 +119,23 @@ impl Step {
 
     /// True if a name goes, for good or into the temporary directory. That makes room in quotas.
     fn makes_room(&self) -> bool {
-        let is_temporary = |name: &Name| name.as_bytes().starts_with(MOVING.as_bytes());
-        match self.action {
-            Action::Remove => true,
-            Action::MoveFrom(_) => self.path.first().is_some_and(is_temporary),
-            _ => false,
-        }
+        self.action == Action::Remove || self.sets_aside()
     }
+
+    /// True if an inode begins to wait for its new name.
+    pub(super) fn sets_aside(&self) -> bool {
+        matches!(self.action, Action::MoveFrom(_)) && self.is_temporary()
+    }
+
+    /// True for a step at the temporary directory, or in it.
+    pub(super) fn is_temporary(&self) -> bool {
+        self.path.first().is_some_and(|name| name.as_bytes().starts_with(MOVING.as_bytes()))
+    }
+}
+
+/// The temporary directory of the steps between two snapshots with these ids.
+pub(super) fn temporary_dir(old: u128, new: u128) -> Result<Name, NameError> {
+    Name::new(format!("{MOVING}{:x}", old ^ new))
 }
 
 /// Sorts steps into waves. The steps of one wave may run in any order, because none of their paths begins

@@ -11,17 +11,21 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
+use super::flat::Flat;
 use super::frozen::Frozen;
 use super::progress::Progress;
-use super::step::{Action, Attributes, Names, Step, private_mode, relative, waves};
+use super::room::{Room, is_refusal};
+use super::spool::{Spool, publish};
+use super::step::{Action, Attributes, Names, Step, private_mode, relative, temporary_dir, waves};
 use super::stream::bad;
 use crate::connection::unexpected;
 use crate::error::At;
 use crate::types::copies::ACCESS_LIST;
 use crate::types::objects::ObjectUpdate;
+use crate::types::space::{Cause, Remover};
 use crate::types::{
     Access, Attr, CloneRange, Cred, Extent, FallocateMode, FileKind, FsError, InodeId, MakeNode, Name,
-    Publish, RangeChange, Rename, RenameMode, Seen, SetAttr, SetTime, Update, UpdateReply, XattrMode,
+    RangeChange, Rename, RenameMode, Seen, SetAttr, SetTime, Unlink, Update, UpdateReply, XattrMode,
 };
 use crate::{Client, ClientError, Spot};
 
@@ -29,18 +33,16 @@ use crate::{Client, ClientError, Spot};
 const UPDATES_IN_FLIGHT: usize = 256;
 /// Maximum number of resolved paths that are kept: some tens of MB.
 const KNOWN_MAX: usize = 50_000;
-/// Maximum number of extents in one update: 512 KiB if all are inline.
-const SHARED_MAX: usize = 128;
 
 /// Where the bytes of a write are.
+#[derive(Default)]
 pub(super) enum Source<'a> {
+    #[default]
     None,
     /// In these extents of a file of a snapshot.
     Snapshot(&'a Frozen, InodeId, Vec<Extent>),
-    /// In a live file, from this offset on.
-    File(InodeId, u64),
-    /// In a file of a snapshot, from this offset on.
-    OldFile(&'a Frozen, InodeId, u64),
+    /// In a stream, from this offset on.
+    Stream(&'a Spool, u64),
 }
 
 /// A directory that is being changed.
@@ -51,6 +53,7 @@ pub(super) struct Target<'a> {
     top: InodeId,
     progress: &'a Progress,
     is_preparing: bool,
+    flat: Option<Mutex<Flat>>,
     known: Mutex<BTreeMap<Names, Seen>>,
     /// The inodes that steps have made, or had in their paths. `None` unless the target collects inodes.
     reached: Option<Mutex<BTreeSet<InodeId>>>,
@@ -59,7 +62,16 @@ pub(super) struct Target<'a> {
 impl<'a> Target<'a> {
     pub(super) fn new(client: &'a Client, top: InodeId, progress: &'a Progress) -> Self {
         let caller = client.as_key_user().cred().clone();
-        Self { client, caller, top, progress, is_preparing: false, known: Mutex::default(), reached: None }
+        Self {
+            client,
+            caller,
+            top,
+            progress,
+            is_preparing: false,
+            flat: None,
+            known: Mutex::default(),
+            reached: None,
+        }
     }
 
     /// Makes the target do only what takes room or rights away. It gets the steps for the inodes that stay,
@@ -69,9 +81,16 @@ impl<'a> Target<'a> {
         Self { is_preparing: true, ..self }
     }
 
-    /// Makes the target collect the inodes for [`Target::into_reached`], if `collects` is true.
-    pub(super) fn collecting(self, collects: bool) -> Self {
-        Self { reached: collects.then(Mutex::default), ..self }
+    /// Tells the target the ids of the two snapshots. Under a quota of inodes, whatever moves then waits at
+    /// the top: both states may leave no inode for a temporary directory.
+    pub(super) async fn between(self, old: u128, new: u128) -> Result<Self, ClientError> {
+        let is_limited = Room::of_caller(self.client, self.top).await?.inodes < u64::MAX;
+        Ok(Self { flat: is_limited.then_some(Mutex::new(Flat::new(temporary_dir(old, new)?))), ..self })
+    }
+
+    /// Makes the target collect the inodes for [`Target::into_reached`].
+    pub(super) fn collecting(self) -> Self {
+        Self { reached: Some(Mutex::default()), ..self }
     }
 
     pub(super) fn into_reached(self) -> Option<BTreeSet<InodeId>> {
@@ -85,9 +104,12 @@ impl<'a> Target<'a> {
         self.known.lock().insert(path.to_vec(), seen);
     }
 
-    pub(super) async fn run(&self, steps: Vec<(Step, Source<'_>)>) -> Result<(), ClientError> {
+    pub(super) async fn run(&self, mut steps: Vec<(Step, Source<'_>)>) -> Result<(), ClientError> {
         if self.known.lock().len() > KNOWN_MAX {
             self.known.lock().clear();
+        }
+        if let Some(flat) = &self.flat {
+            steps = flat.lock().rewrite(steps)?;
         }
         for wave in waves(steps) {
             let (mut waiting, mut running, mut outcome) = (wave.iter(), FuturesUnordered::new(), Ok(()));
@@ -122,6 +144,7 @@ impl<'a> Target<'a> {
             Action::Set(set) => set,
             _ => return Ok(()),
         };
+        self.drop_shrinking_xattrs(&step.path, set).await?;
         let attr = self.find(&step.path).await?.attr;
         // Root holds an inode that changes hands, so that it counts for neither of its owners.
         let moves = self.caller.is_root() && !step.path.is_empty();
@@ -143,15 +166,52 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    async fn step(&self, Step { path, action }: &Step, source: &Source<'_>) -> Result<(), ClientError> {
-        let client = self.client;
+    /// Long attributes count in quotas. Access lists and labels stay, because they keep users out.
+    async fn drop_shrinking_xattrs(&self, path: &[Name], set: &Attributes) -> Result<(), ClientError> {
+        let Seen { attr: Attr { inode, .. }, bare: false, .. } = self.find(path).await? else {
+            return Ok(());
+        };
+        for name in self.client.listxattr_at(inode).await? {
+            let shrinks = match set.xattrs.iter().find(|(new, _)| *new == name) {
+                _ if !name.starts_with(b"user.") && !name.starts_with(b"trusted.") => false,
+                Some((_, new)) => match self.client.getxattr_at(inode, name.clone()).await {
+                    Err(error) if error.fs() == Some(FsError::Denied) => true,
+                    old => old?.len() > new.len(),
+                },
+                None => true,
+            };
+            if shrinks {
+                self.unlocked(path).await?;
+                self.if_permitted(self.client.removexattr_at(inode, name).await)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Leaves an inode to its owner until its last step. It may leave a directory that has kept others out,
+    /// and gets the contents for its new place only later.
+    async fn close(&self, attr: &Attr) -> Result<(), ClientError> {
+        if attr.kind != FileKind::Symlink && attr.mode & 0o77 != 0 {
+            let set = SetAttr { mode: Some(attr.mode & !0o77), ..SetAttr::default() };
+            self.client.setattr_at(attr.inode, set, false).await?;
+        }
+        Ok(())
+    }
+
+    async fn step(&self, step: &Step, source: &Source<'_>) -> Result<(), ClientError> {
+        let (client, Step { path, action }) = (self.client, step);
         match action {
             Action::Make { kind, rdev, content } => {
                 let (dir, name) = self.spot(path).await?;
                 let (parent, kind, rdev, content) = (dir.attr.inode, *kind, *rdev, content.clone());
                 let mode = private_mode(kind);
                 let make = MakeNode { parent, name, kind, mode, umask: 0, rdev, content, exclusive: true };
-                let (attr, _) = client.make(make).await?;
+                let (mut attr, _) = client.make(make).await?;
+                // The quota of a setgid directory's group must not count what another group will get.
+                if self.caller.is_root() && attr.gid != self.caller.gid {
+                    let set = SetAttr { gid: Some(self.caller.gid), ..SetAttr::default() };
+                    attr = client.setattr_at(attr.inode, set, false).await?;
+                }
                 // Only a directory with extended attributes can pass on an access list.
                 self.remember(path, Seen { attr, ..dir });
             }
@@ -159,7 +219,10 @@ impl<'a> Target<'a> {
                 let ((from_dir, from_name), (to_dir, to_name)) =
                     (self.spot(from).await?, self.spot(path).await?);
                 let (from_parent, to_parent) = (from_dir.attr.inode, to_dir.attr.inode);
-                self.unlocked(from).await?;
+                let moved = self.unlocked(from).await?;
+                if step.sets_aside() {
+                    self.close(&moved.attr).await?;
+                }
                 let mode = RenameMode::NoReplace;
                 client.rename_at(Rename { from_parent, from_name, to_parent, to_name, mode }).await?;
                 self.forget(from);
@@ -170,10 +233,13 @@ impl<'a> Target<'a> {
             }
             Action::Remove => {
                 let (dir, name) = self.spot(path).await?;
-                if self.reached.is_some() {
-                    self.find(path).await?;
+                match self.find(path).await?.attr {
+                    Attr { kind: FileKind::Dir, inode, .. } if step.is_temporary() => {
+                        Box::pin(remove_temporary(client, dir.attr.inode, name, inode)).await?;
+                    }
+                    Attr { kind: FileKind::Dir, .. } => remove(client, dir.attr.inode, name).await?,
+                    _ => discard(client, Unlink { parent: dir.attr.inode, name, dir: false }).await?,
                 }
-                remove(client, dir.attr.inode, name).await?;
                 self.forget(path);
             }
             Action::Write(ranges) => self.write(self.file(path).await?, ranges, source).await?,
@@ -211,48 +277,46 @@ impl<'a> Target<'a> {
     ) -> Result<(), ClientError> {
         match *source {
             Source::None => Err(FsError::Invalid.into()),
-            Source::Snapshot(tree, file, ref extents) => match self.publish(to, extents).await {
+            Source::Snapshot(tree, file, ref extents) => match publish(self.client, to, extents).await {
                 // A rewrite has replaced a block since the plan was made, or the block's token has expired.
                 Err(error) if error.fs() == Some(FsError::BadExtent) || error.is_about_key() => {
                     for range in ranges {
-                        self.publish(to, &tree.extents(file, range.clone(), range.end).await?.0).await?;
+                        publish(self.client, to, &tree.extents(file, range.clone(), range.end).await?.0)
+                            .await?;
                     }
                     Ok(())
                 }
                 published => published,
             },
-            Source::OldFile(tree, from, mut from_offset) => {
-                for range in ranges {
-                    let end = from_offset + (range.end - range.start);
-                    let (mut extents, _) = tree.extents(from, from_offset..end, end).await?;
-                    extents.iter_mut().for_each(|one| one.offset = one.offset - from_offset + range.start);
-                    self.publish(to, &extents).await?;
-                    from_offset = end;
-                }
-                Ok(())
-            }
-            Source::File(from, mut from_offset) => {
+            Source::Stream(spool, mut at) => {
                 for ranges in ranges.chunks(UPDATES_IN_FLIGHT / 16) {
-                    let mut clones = Vec::new();
+                    let mut writes = Vec::new();
                     for range in ranges {
-                        let (to_offset, len) = (range.start, range.end - range.start);
-                        clones.push(self.clone_range(CloneRange { from, from_offset, to, to_offset, len }));
-                        from_offset += len;
+                        let from = at..at + (range.end - range.start);
+                        at = from.end;
+                        writes.push(self.write_from(spool, from, to, range.start));
                     }
-                    join_all(clones).await.into_iter().collect::<Result<(), _>>()?;
+                    join_all(writes).await.into_iter().collect::<Result<(), _>>()?;
                 }
                 Ok(())
             }
         }
     }
 
-    async fn publish(&self, inode: InodeId, extents: &[Extent]) -> Result<(), ClientError> {
-        for extents in extents.chunks(SHARED_MAX) {
-            let publish =
-                Publish { inode, extents: extents.to_vec(), grow_to: None, append: false, mtime: None };
-            self.client.core.update(&self.client.cred, Update::Publish(publish)).await?;
+    async fn write_from(
+        &self,
+        spool: &Spool,
+        from: Range<u64>,
+        to: InodeId,
+        to_offset: u64,
+    ) -> Result<(), ClientError> {
+        let (from_offset, len) = (from.start, from.end.min(spool.filed_len).saturating_sub(from.start));
+        if let Some(file) = spool.file.as_ref().filter(|_| len > 0) {
+            self.clone_range(CloneRange { from: file.inode(), from_offset, to, to_offset, len }).await?;
         }
-        Ok(())
+        let mut held = spool.held_in(&from);
+        held.iter_mut().for_each(|extent| extent.offset = extent.offset - from_offset + to_offset);
+        publish(self.client, to, &held).await
     }
 
     async fn clone_range(&self, mut range: CloneRange) -> Result<(), ClientError> {
@@ -385,6 +449,34 @@ fn require_dir(seen: &Seen) -> Result<(), ClientError> {
         FileKind::Dir => Ok(()),
         _ => Err(bad("the path leads through a file or a symlink").into()),
     }
+}
+
+/// Removes a name so that a plain `trash restore` leaves it out: it does not belong beside the files that
+/// stay, as the journal of a later state of a database does not.
+async fn discard(client: &Client, unlink: Unlink) -> Result<(), ClientError> {
+    let remover = Remover { process: 0, cause: Cause::Scratch };
+    match Box::pin(client.unlink_by(unlink.clone(), remover)).await {
+        Err(error) if is_refusal(&error) => remove(client, unlink.parent, unlink.name).await,
+        removed => removed,
+    }
+}
+
+/// Discards the directory `dir` with its files.
+pub(super) async fn remove_temporary(
+    client: &Client,
+    parent: InodeId,
+    name: Name,
+    dir: InodeId,
+) -> Result<(), ClientError> {
+    let entries = client.readdir_at(dir, false).all().await?;
+    for entries in entries.chunks(UPDATES_IN_FLIGHT) {
+        let mut removals = Vec::new();
+        for entry in entries {
+            removals.push(discard(client, Unlink { parent: dir, name: entry.name.clone(), dir: false }));
+        }
+        join_all(removals).await.into_iter().collect::<Result<(), _>>()?;
+    }
+    discard(client, Unlink { parent, name, dir: true }).await
 }
 
 /// Removes a name with everything below it, also the caller's own read-only directories.

@@ -16,7 +16,7 @@ use crate::{Client, ClientError};
 
 const ANN: Cred = Cred { uid: 7, gid: 7, groups: Vec::new() };
 
-async fn cluster(level: Level) -> (Fake, Client) {
+pub(super) async fn cluster(level: Level) -> (Fake, Client) {
     let fake = Fake::start(1, 1).await;
     fake.world.apply(Op::RaiseLevel(level)).unwrap();
     fake.world.knows_snapshots.store(true, Ordering::Relaxed);
@@ -30,7 +30,7 @@ async fn write(client: &Client, path: &str, len: usize) {
     client.write(path, Vec::from_iter(path.bytes().cycle().take(len))).boxed().await.unwrap();
 }
 
-async fn set(client: &Client, path: &str, mode: u32, uid: u32, gid: u32) {
+pub(super) async fn set(client: &Client, path: &str, mode: u32, uid: u32, gid: u32) {
     let set = SetAttr { mode: Some(mode), uid: Some(uid), gid: Some(gid), ..SetAttr::default() };
     client.setattr(path, set, false).await.unwrap();
 }
@@ -44,14 +44,18 @@ async fn dir(client: &Client, path: &str) -> Account {
 }
 
 /// Takes a snapshot of `/home`, and returns it with its stream.
-async fn night(client: &Client, name: &str, since: Option<&Snapshot>) -> (Snapshot, Vec<u8>) {
+pub(super) async fn night(client: &Client, name: &str, since: Option<&Snapshot>) -> (Snapshot, Vec<u8>) {
     let (snapshot, mut stream) = (client.create_snapshot("/home", name).await.unwrap(), Vec::new());
     let sending = client.send_snapshot(&snapshot, since, Position::default()).boxed().await.unwrap();
     sending.write(&mut stream, &Progress::default()).boxed().await.unwrap();
     (snapshot, stream)
 }
 
-async fn receive(client: &Client, target: &str, mut stream: &[u8]) -> Result<Snapshot, ClientError> {
+pub(super) async fn receive(
+    client: &Client,
+    target: &str,
+    mut stream: &[u8],
+) -> Result<Snapshot, ClientError> {
     client.receive_snapshot(&mut stream, target, IfChanged::Refuse, &Progress::default()).boxed().await
 }
 
@@ -193,15 +197,88 @@ async fn a_result_that_fits_the_quotas_is_reached() {
 
 #[tokio::test]
 async fn a_users_quota_does_not_count_a_stream_beside_its_files() {
+    // The stream finds no inode, too few of them, no byte, and room for a part.
+    for (level, bytes, inodes) in [(5, 0, 0), (5, 0, 2), (5, 0, 3), (5, 70_000, 9), (4, 70_000, 9)] {
+        let (fake, root) = cluster(Level(level)).await;
+        let (ann, limit) = (root.with_cred(ANN), Limit::new(Some(200_000 + bytes), Some(3 + inodes)));
+        write(&root, "/home/one", 170_000).await;
+        write(&root, "/home/two", 30_000).await;
+        root.mkdir("/tmp", 0o777).await.unwrap();
+        root.set_quota(Account::User(ANN.uid), limit, true).await.unwrap();
+        let (mon, full) = night(&root, "mon", None).await;
+        receive(&ann, "/tmp/far", &full).await.unwrap();
+        root.rename("/home/two", "/home/one", RenameMode::Replace).await.unwrap();
+        write(&root, "/home/three", 170_000).await;
+        let (tue, step) = night(&root, "tue", Some(&mon)).await;
+        receive(&ann, "/tmp/far", &step).await.unwrap();
+        write(&root, "/home/four", 70_001).await;
+        let refused = receive(&ann, "/tmp/far", &night(&root, "wed", Some(&tue)).await.1).await;
+        assert_eq!(refused.unwrap_err().fs(), Some(FsError::Quota));
+        assert_same(&root, "one", "/tmp/far").await;
+        assert_same(&root, "three", "/tmp/far").await;
+        let usage = root.quota(Account::User(ANN.uid)).await.unwrap().usage.unwrap();
+        assert_eq!((usage.used, usage.inodes(), fake.violations()), (200_000, 3, Vec::new()));
+    }
+}
+
+#[tokio::test]
+async fn a_result_that_cannot_fit_leaves_the_inodes_of_an_overfull_quota_alone() {
     let (_fake, root) = cluster(Level::NEWEST).await;
-    write(&root, "/home/one", 70_000).await;
-    write(&root, "/home/two", 30_000).await;
-    root.mkdir("/tmp", 0o777).await.unwrap();
-    limit(&root, Account::User(ANN.uid), 110_000).await;
-    receive(&root.with_cred(ANN), "/tmp/far", &night(&root, "mon", None).await.1).await.unwrap();
-    assert_same(&root, "one", "/tmp/far").await;
-    assert_same(&root, "two", "/tmp/far").await;
-    assert_eq!(root.all_snapshots().await.unwrap().len(), 2);
+    write(&root, "/home/q/old", 7000).await;
+    let (mon, full) = night(&root, "mon", None).await;
+    receive(&root, "/far", &full).await.unwrap();
+    root.unlink("/home/q/old").await.unwrap();
+    write(&root, "/home/q/new", 9000).await;
+    let (_, step) = night(&root, "tue", Some(&mon)).await;
+    for (top, path) in [("/home/q", "/home/q/new"), ("/far", "/far/q/old")] {
+        limit(&root, dir(&root, top).await, 5000).await;
+        let before = root.stat(path).await.unwrap();
+        let refused = match top {
+            "/far" => receive(&root, top, &step).await,
+            _ => root.roll_back(&mon, &Progress::default()).await,
+        };
+        assert_eq!(refused.unwrap_err().fs(), Some(FsError::Quota));
+        assert_eq!(root.stat(path).await.unwrap(), before);
+    }
+}
+
+#[tokio::test]
+async fn a_full_group_does_not_count_the_files_of_others_in_its_directory() {
+    let (_fake, root) = cluster(Level::NEWEST).await;
+    write(&root, "/home/guest", 9000).await;
+    set(&root, "/home", 0o2775, 0, 50).await;
+    let (mon, _) = night(&root, "mon", None).await;
+    root.unlink("/home/guest").await.unwrap();
+    limit(&root, Account::Group(50), 1).await;
+    root.roll_back(&mon, &Progress::default()).await.unwrap();
+}
+
+#[tokio::test]
+async fn what_a_receive_or_a_rollback_removes_is_not_the_last_removal() {
+    let (_fake, root) = cluster(Level::NEWEST).await;
+    root.set_trash("/", Some(Duration::from_secs(999))).await.unwrap();
+    write(&root, "/home/text", 9).await;
+    root.unlink("/home/text").await.unwrap();
+    write(&root, "/home/db", 9).await;
+    let (mon, full) = night(&root, "mon", None).await;
+    receive(&root, "/far", &full).await.unwrap();
+    write(&root, "/home/db-wal", 9).await;
+    root.link("/home/db", "/home/link").await.unwrap();
+    root.roll_back(&mon, &Progress::default()).await.unwrap();
+    assert_eq!(root.restore_trash("/", &crate::RestoreOptions::default()).await.unwrap().restored, 1);
+}
+
+#[tokio::test]
+async fn a_rollback_closes_a_file_before_it_leaves_a_private_directory() {
+    let (fake, client) = cluster(Level::NEWEST).await;
+    write(&client, "/home/draft", 9).await;
+    let (mon, _) = night(&client, "mon", None).await;
+    client.mkdir("/home/private", 0o700).await.unwrap();
+    client.rename("/home/draft", "/home/private/draft", RenameMode::Replace).await.unwrap();
+    client.write("/home/private/draft", "secret").await.unwrap();
+    once_there(&fake, "/home/draft", |world, _| end_sessions(world));
+    client.roll_back(&mon, &Progress::default()).await.unwrap_err();
+    assert_eq!(client.stat("/home/draft").await.unwrap().mode, 0o600);
 }
 
 #[tokio::test]

@@ -51,6 +51,11 @@ impl Draft {
         }
     }
 
+    /// The extents of [`Client::draft_from`]. The caller must publish their blocks, or give them up.
+    pub(crate) fn into_extents(mut self) -> Vec<Extent> {
+        std::mem::take(&mut self.contents.extents)
+    }
+
     /// Stores the bytes of `reader` behind the present ones, which must be too many to be inline.
     pub async fn extend(&mut self, mut reader: impl BlockReader, dir: InodeId) -> Result<(), ClientError> {
         self.client.upload_blocks(&[], &mut reader, dir, &mut self.contents).await
