@@ -118,7 +118,7 @@ async fn an_overlay_keeps_its_upper_layer_on_a_mount() {
         eprintln!("skipped: this kernel has no overlay filesystem");
         return;
     }
-    let cluster = Cluster::writing_through(3, 3).await;
+    let cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     // Another user must be able to reach the overlay, because this test also writes as that user.

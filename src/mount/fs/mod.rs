@@ -18,6 +18,7 @@ mod access_times;
 mod askers;
 mod attrs;
 mod background_flush;
+mod by_handle;
 mod caller;
 mod convert;
 mod data;
@@ -140,6 +141,7 @@ struct Shared {
     page_cache: page_cache::PageCache,
     read_targets: read_targets::ReadTargets,
     size_limits: size_limit::SizeLimits,
+    file_servers: by_handle::FileServers,
     losers: Losers,
     known: Known,
     past: snapshots::Past,
@@ -167,6 +169,7 @@ impl MountFs {
             page_cache: page_cache::PageCache::default(),
             read_targets: read_targets::ReadTargets::default(),
             size_limits: size_limit::SizeLimits::default(),
+            file_servers: by_handle::FileServers::default(),
             losers: Losers::default(),
             known: Known::default(),
             past: snapshots::Past::default(),
@@ -428,6 +431,11 @@ impl MountFs {
 
 impl Filesystem for MountFs {
     async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        if by_handle::is_asked(&request)
+            && !Box::pin(self.shared.file_servers.admit(request.caller.pid)).await
+        {
+            return Err(Errno::STALE);
+        }
         if self.shared.past.concerns(&request)
             && let Some(answer) = Box::pin(self.answer_from_past(&request, &interrupt)).await
         {
