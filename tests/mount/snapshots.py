@@ -95,10 +95,23 @@ def open_files() -> None:
     soon(lambda: ask("snapshot ls /open")[1]["kept_bytes"] >= 200_000)
 
 
+def scheduled() -> list[str]:
+    return [one["name"] for one in ask("snapshot ls /timed") if not one["name"].startswith("daily")]
+
+
 def schedules() -> None:
-    Path("b/timed").mkdir()
+    Path("b/timed/below").mkdir(parents=True)
+    Path("b/timed/below/file").write_text("old")
     ask("snapshot schedule /timed --daily 3")
     assert len(ask("snapshot schedule /timed --every 1s --keep 2")[0]["periods"]) == 2
+    soon(lambda: len(scheduled()) > 0)
+    used = scheduled()[-1]
+    with Path(f"a/timed/below/.snapshot/{used}/file").open() as file:
+        soon(lambda: scheduled()[-1] > used)
+        later = scheduled()[-1]
+        soon(lambda: later not in scheduled())
+        assert used in scheduled() and file.read() == "old"
+    soon(lambda: used not in scheduled())
     soon(lambda: len(found := ask("snapshot ls /timed")) == 3 and found[2]["number"] > found[0]["number"] + 2)
     assert ask("snapshot schedule /timed --off") == []
     daily = "/timed@" + ask("snapshot ls /timed")[0]["name"]

@@ -27,7 +27,13 @@ impl Client {
     /// reads it gets an error if it is removed.
     #[doc(hidden)]
     pub async fn use_snapshot(&self, dir: InodeId, number: u32) -> InUse {
-        let owner = LockOwner { kind: LockKind::Posix, id: runtime::random_u64() };
+        self.use_snapshot_as(runtime::random_u64(), dir, number).await
+    }
+
+    /// As [`Client::use_snapshot`]. A client that has inherited the session continues a use under its `id`.
+    #[doc(hidden)]
+    pub async fn use_snapshot_as(&self, id: u64, dir: InodeId, number: u32) -> InUse {
+        let owner = LockOwner { kind: LockKind::Posix, id };
         let range = LockRange { first: number.into(), last: number.into() };
         let lock = Lock { inode: dir, owner, pid: std::process::id(), range, write: false, wait: false };
         let (client, mut is_possible) = (self.clone(), take(self, lock).await);

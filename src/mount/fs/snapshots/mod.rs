@@ -5,6 +5,7 @@
 
 mod numbers;
 mod opens;
+mod uses;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -154,20 +155,6 @@ impl MountFs {
         self.shared.past.numbers.lock().mounted.map(|tree| tree.snapshot)
     }
 
-    /// Keeps schedules from removing the snapshot that the whole filesystem shows, until `stop`.
-    pub(crate) async fn use_shown_snapshot(self, stop: crate::runtime::StopSignal) {
-        let Some(number) = self.shown_snapshot() else { return };
-        let using = async {
-            let _in_use = self.shared.client.use_snapshot(self.shared.options.root, number).await;
-            std::future::pending::<()>().await;
-        };
-        tokio::select! {
-            () = stop.stopped() => {}
-            // The lock is released in the background.
-            () = using => {}
-        }
-    }
-
     /// `None` for a lookup that finds a real entry called `.snapshot`.
     pub(super) async fn answer_from_past(
         &self,
@@ -185,7 +172,7 @@ impl MountFs {
             interrupt.interrupted().await;
             caller::dying(request.caller.pid, || interrupt.is_unmounted()).await;
         };
-        // Only queries are dropped.
+        // Only queries are dropped, and holds that `use_snapshots` takes again.
         tokio::select! {
             biased;
             answer = Box::pin(acting.as_ref().unwrap_or(self).in_past(request)) => answer.transpose(),
@@ -212,11 +199,12 @@ impl MountFs {
             }
             Op::Open { .. } => {
                 let flags = OpenFlags { keep_cache: true, ..OpenFlags::default() };
-                Answer::Open(Opened { handle: past.opens.lock().open(false), flags })
+                Answer::Open(Opened { handle: self.open_in_past(request.inode, false).await?, flags })
             }
             Op::Opendir { flags } => {
                 let is_long = self.shared.options.long_cookies || goes_on_elsewhere(&request.caller, *flags);
-                Answer::Open(Opened { handle: past.opens.lock().open(!is_long), ..Opened::default() })
+                let handle = self.open_in_past(request.inode, !is_long).await?;
+                Answer::Open(Opened { handle, ..Opened::default() })
             }
             Op::Release { handle, .. } | Op::Releasedir { handle } => {
                 past.change_locks(|opens| opens.release(request.inode, *handle));

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::super::fuse::{Lock, LockCall, LockKind};
 use super::super::places::{Next, Places};
+use super::uses::Uses;
 use crate::types::LockRange;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -18,6 +19,8 @@ pub(in super::super) struct Opens {
     places: BTreeMap<u64, Places>,
     /// By node.
     locks: BTreeMap<u64, Vec<Held>>,
+    #[serde(default, skip_serializing_if = "Uses::is_empty")]
+    pub(super) uses: Uses,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -47,6 +50,7 @@ impl Opens {
     /// Ends an opener of `node`, with its locks.
     pub(super) fn release(&mut self, node: u64, handle: u64) {
         self.places.remove(&handle);
+        self.uses.release(handle);
         self.change(node, |held| held.retain(|lock| lock.handle != handle));
     }
 
