@@ -442,6 +442,7 @@ impl Server {
 
     /// Starts the background tasks and the sockets.
     fn around(mount: Mount, fs: MountFs, options: &MountOptions) -> Self {
+        fs.mounted_as(mount.minor());
         let tasks = Tasks::new();
         tasks.spawn("mount-flush", fs.clone().flush_behind(tasks.stopping()));
         tasks.spawn("mount-kernel", fs.clone().watch_kernel(tasks.stopping()));

@@ -16,7 +16,7 @@ use rustix::process::Uid;
 
 use super::aio;
 use super::kernel_names::two_machines;
-use super::mappings::{Mapping, PAGE, open};
+use super::mappings::{Mapping, PAGE, ReadBy, open};
 use super::record_lock::{Family, Want, is_free, set, set_waiting};
 
 const MIB: usize = 1 << 20;
@@ -152,7 +152,8 @@ async fn bytes_in_the_pages_of_the_kernel_are_not_lost() {
     cluster.client().await.set_quota(Account::User(POOR), limit, false).await.unwrap();
     unmapped_pages_are_written_like_other_bytes(&a, &b);
     refused_pages_are_reported_by_every_close(&a, &b);
-    reads_into_mappings_arrive(&a, &b);
+    ReadBy::SEEN.into_iter().for_each(|by| reads_into_mappings_arrive(&a, &b, by));
+    a_read_into_a_mapping_fails_if_its_buffer_is_hidden(&a);
     a_change_of_attributes_hides_no_change_of_bytes(&a, &b);
     threads_unmap_files_and_open_a_directory(&a);
 }
@@ -189,8 +190,8 @@ fn refused_pages_are_reported_by_every_close(a: &Mount, b: &Mount) {
 }
 
 /// Each new mapping makes the kernel drop the pages that the other threads are reading into.
-fn reads_into_mappings_arrive(a: &Mount, b: &Mount) {
-    const PART: usize = 256 << 10;
+fn reads_into_mappings_arrive(a: &Mount, b: &Mount, by: ReadBy) {
+    const PART: usize = 64 << 10;
     let bytes: Vec<u8> = (1..=16).flat_map(|part| vec![part; PART]).collect();
     fs::write(a.path("parts"), &bytes).unwrap();
     File::create(a.path("joined")).unwrap().set_len(bytes.len() as u64).unwrap();
@@ -200,13 +201,20 @@ fn reads_into_mappings_arrive(a: &Mount, b: &Mount) {
             let target = &target;
             scope.spawn(move || {
                 for at in (thread * PART..len).step_by(4 * PART) {
-                    Mapping::new(target, len).read_from(source, at as u64, &(at..at + PART));
+                    Mapping::new(target, len).fill_from(source, at as u64, &(at..at + PART), by);
                 }
             });
         }
     });
     close(target).unwrap();
-    assert!(fs::read(b.path("joined")).unwrap() == bytes);
+    assert!(fs::read(b.path("joined")).unwrap() == bytes, "{by:?}");
+}
+
+fn a_read_into_a_mapping_fails_if_its_buffer_is_hidden(a: &Mount) {
+    let source = OpenOptions::new().read(true).custom_flags(libc::O_DIRECT).open(a.path("parts")).unwrap();
+    fs::write(a.path("hidden"), [0; PAGE]).unwrap();
+    let mapping = Mapping::new(&open(&a.path("hidden")), PAGE);
+    assert_eq!(errno(mapping.read_from(&source, 0, &(0..PAGE), ReadBy::Worker)), Some(libc::EFAULT));
 }
 
 fn a_change_of_attributes_hides_no_change_of_bytes(a: &Mount, b: &Mount) {

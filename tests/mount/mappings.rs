@@ -5,6 +5,7 @@
 //! files that are being written.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::{self, IoSliceMut};
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
@@ -15,11 +16,27 @@ use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::{Cluster, rounds};
 use rustix::fs::{SeekFrom, seek};
 
+use super::aio::{self, InRing};
 use super::locks::waiting;
 use super::record_lock::{Family, Want, set, set_waiting};
 
 /// The smallest size of a memory page on any machine, in bytes.
 pub const PAGE: usize = 4096;
+
+/// The call with which a program reads into a mapping.
+#[derive(Clone, Copy, Debug)]
+pub enum ReadBy {
+    Pread,
+    Preadv,
+    Aio,
+    Ring,
+    Worker,
+}
+
+impl ReadBy {
+    /// Those whose buffers the mount can find.
+    pub const SEEN: [Self; 4] = [Self::Pread, Self::Preadv, Self::Aio, Self::Ring];
+}
 
 /// A shared mapping of a file, to read and write.
 pub struct Mapping {
@@ -66,10 +83,35 @@ impl Mapping {
     }
 
     /// Reads from `source` at `offset` straight into a range of the mapping.
-    pub fn read_from(&self, source: &File, offset: u64, range: &Range<usize>) {
+    pub fn read_from(
+        &self,
+        source: &File,
+        offset: u64,
+        range: &Range<usize>,
+        by: ReadBy,
+    ) -> io::Result<usize> {
         // SAFETY: the range lies within the mapping, and nobody else uses it meanwhile.
         let buffer = unsafe { std::slice::from_raw_parts_mut(self.start_of(range), range.len()) };
-        source.read_exact_at(buffer, offset).unwrap();
+        match by {
+            ReadBy::Pread => source.read_at(buffer, offset),
+            ReadBy::Preadv => {
+                let mut buffers: Vec<_> =
+                    buffer.chunks_mut(range.len() / 3 + 1).map(IoSliceMut::new).collect();
+                Ok(rustix::io::preadv(source, &mut buffers, offset)?)
+            }
+            ReadBy::Aio => aio::read(source, buffer, offset),
+            ReadBy::Ring => InRing::READ.call(source, buffer, offset),
+            ReadBy::Worker => InRing::READ_BY_WORKER.call(source, buffer, offset),
+        }
+    }
+
+    /// As [`Self::read_from`], for a program that falls back to `pread`: before Linux 6.12, workers serve all rings.
+    pub fn fill_from(&self, source: &File, offset: u64, range: &Range<usize>, by: ReadBy) {
+        match (self.read_from(source, offset, range, by), by) {
+            (Ok(len), _) if len == range.len() => {}
+            (_, ReadBy::Ring) if rings_use_workers() => self.fill_from(source, offset, range, ReadBy::Pread),
+            (read, _) => panic!("{by:?} of {range:?}: {read:?}"),
+        }
     }
 
     fn word(&self, at: usize) -> *mut u64 {
@@ -94,6 +136,11 @@ impl Drop for Mapping {
         // SAFETY: no address in the mapping is used any more.
         assert_eq!(unsafe { libc::munmap(self.at.as_ptr().cast(), self.len) }, 0);
     }
+}
+
+fn rings_use_workers() -> bool {
+    let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
+    release.split('.').take(2).map(|number| number.parse::<u32>().unwrap()).lt([6, 12])
 }
 
 /// One way to bring a mapping up to date: a call on its file.

@@ -16,9 +16,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::fs::{FallocateFlags, fallocate};
 
-use super::aio;
+use super::aio::{self, InRing};
 use super::kernel_names::two_machines;
-use super::mappings::{Mapping, open};
+use super::mappings::{Mapping, ReadBy, open};
 use super::record_lock::{Family, Want, set, set_waiting};
 use super::two_mounts::steps;
 
@@ -100,18 +100,25 @@ impl Worker {
 
 /// One read or write. Returns the bytes of a read.
 fn transfer(side: &Side, disk: &File, kind: u32, range: &Range<usize>, bytes: &[u8]) -> Option<Vec<u8>> {
-    let at = range.start as u64;
+    let (at, variant) = (range.start as u64, usize::from(bytes[0]) % 4);
     match kind {
         0 => side.plain.write_all_at(bytes, at).unwrap(),
         1 => side.direct.write_all_at(bytes, at).unwrap(),
+        2 if variant < 2 => {
+            let file = [&side.plain, &side.direct][variant];
+            assert_eq!(InRing::WRITE.call(file, &mut bytes.to_vec(), at).unwrap(), bytes.len());
+        }
         2 => assert_eq!(aio::write(&side.direct, bytes, at).unwrap(), bytes.len()),
         3 => return Some(read(&side.plain, range)),
         4 => return Some(read(&side.direct, range)),
         5 => {
             assert_eq!(len_of(&side.direct), len_of(disk));
             let mut seen = vec![0; range.len()];
-            let len = aio::read(&side.direct, &mut seen, at).unwrap();
-            return Some(seen[..len].to_vec());
+            let len = match variant {
+                0 | 1 => InRing::READ.call([&side.plain, &side.direct][variant], &mut seen, at),
+                _ => aio::read(&side.direct, &mut seen, at),
+            };
+            return Some(seen[..len.unwrap()].to_vec());
         }
         6 => {
             assert_eq!(len_of(&side.plain), len_of(disk));
@@ -136,7 +143,7 @@ fn transfer(side: &Side, disk: &File, kind: u32, range: &Range<usize>, bytes: &[
         _ => {
             let mut source = tempfile::NamedTempFile::new_in(side.path.parent().unwrap()).unwrap();
             source.write_all(bytes).unwrap();
-            side.mapping.read_from(source.as_file(), 0, range);
+            side.mapping.fill_from(source.as_file(), 0, range, ReadBy::SEEN[variant]);
         }
     }
     disk.write_all_at(bytes, at).unwrap();

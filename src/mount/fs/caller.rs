@@ -194,6 +194,8 @@ pub(super) fn proc_file(pid: u32, name: &str) -> Option<String> {
 pub(super) struct SystemCall {
     pub(super) number: libc::c_long,
     pub(super) args: [u64; 4],
+    /// True for a worker of io_uring. It has no place in the program, and no call of its own.
+    pub(super) is_of_worker: bool,
 }
 
 impl SystemCall {
@@ -215,7 +217,9 @@ impl SystemCall {
         let mut words = line.split_ascii_whitespace();
         let number = words.next()?.parse().ok()?;
         let mut arg = || u64::from_str_radix(words.next()?.strip_prefix("0x")?, 16).ok();
-        Some(Self { number, args: [arg()?, arg()?, arg()?, arg()?] })
+        let is_of_worker = line.trim_end().ends_with(" 0x0");
+        let args = if is_of_worker { [0; 4] } else { [arg()?, arg()?, arg()?, arg()?] };
+        Some(Self { number: if is_of_worker { -1 } else { number }, args, is_of_worker })
     }
 }
 
@@ -305,7 +309,7 @@ mod tests {
     #[test]
     fn a_system_call_has_a_number_and_arguments() {
         let call = SystemCall::parse("72 0x3 0x26 0x7f00 0x0 0x0 0x0 0x7ffc 0x7f2a\n");
-        assert_eq!(call, Some(SystemCall { number: 72, args: [3, 0x26, 0x7f00, 0] }));
+        assert_eq!(call, Some(SystemCall { number: 72, args: [3, 0x26, 0x7f00, 0], is_of_worker: false }));
         assert_eq!(SystemCall::parse("-1 0x7ffc 0x7f2a\n"), None, "a page fault");
     }
 

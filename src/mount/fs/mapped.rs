@@ -156,9 +156,7 @@ impl MountFs {
     ) -> Result<Answer, Errno> {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         open.pages.read();
-        if open.writable {
-            self.shared.read_targets.paged(thread, open.file.inode());
-        }
+        self.shared.read_targets.paged(Some(thread), open.file.inode(), &open.pages);
         let answer = self.read(handle, offset, len, flags).await?;
         if let Answer::Data(parts) = &answer {
             let read_len = parts.iter().map(|part| part.len() as u64).sum::<u64>();

@@ -92,7 +92,7 @@ impl MountFs {
         let len = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
         let range = offset..offset.saturating_add(len.into());
         if from_cache {
-            self.shared.read_targets.written_back();
+            self.shared.read_targets.written_back(inode);
             let _storing = pages.storing.lock().await;
             let parts = uncovered(range, &pages.writes.lock());
             let index = |at: u64| usize::try_from(at - offset).expect("within the request");

@@ -36,6 +36,7 @@ mod open_files;
 mod opening;
 mod page_cache;
 mod places;
+mod read_buffers;
 mod read_targets;
 mod removers;
 mod rollback;
@@ -70,6 +71,7 @@ use self::known::Known;
 use self::locks::owners::Owners;
 use self::lost_race::Losers;
 use self::open_files::{Handles, OpenFile, OpenInodes};
+use self::read_targets::Piece;
 use self::space::LastSpace;
 #[doc(hidden)]
 pub use self::storing::Backlog;
@@ -247,16 +249,19 @@ impl MountFs {
             }
             Op::Link { target, name } => Box::pin(self.link(self.inode(target), inode, name)),
             Op::Open { flags, kill_suid_sgid } => {
-                let caller = caller::without_privileges(caller, kill_suid_sgid);
-                Box::pin(self.open(caller, inode, flags))
+                Box::pin(self.open(caller::without_privileges(caller, kill_suid_sgid), inode, flags))
             }
             Op::Create { name, mode, umask, flags, .. } => {
                 Box::pin(self.create(caller, inode, name, mode, umask, flags))
             }
             Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
             // Only a request from read(2) has a lock owner.
-            Op::Read { handle, offset, len, flags, lock_owner } => {
-                Box::pin(self.read_call(caller.pid, handle, offset, len, flags, lock_owner.is_none()))
+            Op::Read { handle, offset, len, flags, lock_owner: Some(_) } => {
+                let piece = Piece { thread: caller.pid, source: number, offset, arrived: arrival.at };
+                Box::pin(self.read_call(piece, handle, len, flags))
+            }
+            Op::Read { handle, offset, len, flags, .. } => {
+                Box::pin(self.read_pages(caller.pid, handle, offset, len, flags))
             }
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
                 let caller = caller::without_privileges(caller, kill_suid_sgid);

@@ -90,6 +90,7 @@ impl Opening<'_> {
         let (owed, endings) = self.fs.shared.inodes.unlocks(file.inode());
         let pages = self.fs.shared.inodes.pages(file.inode());
         pages.opened(file.version(), is_readable(flags) && is_writable(flags));
+        shared.read_targets.paged(None, file.inode(), &pages);
         pages.growth.opened(is_readable(flags));
         pages.truncates.opened(file.version());
         shared.kernel.size(file.inode()).into_iter().for_each(|size| pages.sizes.add(size));

@@ -1,196 +1,292 @@
-//! Makes a read(2) arrive whose buffer is a shared mapping of a file on this mount.
+//! Keeps a read from losing its bytes if its buffer is a shared mapping of a file on this mount.
 //!
 //! A direct read pins the pages of its buffer before the request is sent (`fuse_get_user_pages`). Any mmap(2)
 //! of the mapped file, and any drop of its pages, removes pinned pages too. The kernel then copies the answer
-//! into pages of no file, and reports success. No request names the buffer. So the mount looks it up in
-//! `/proc`, and writes the bytes to the mapped file itself before it answers the read.
+//! into pages of no file, and reports success. No request names the buffer, so the mount looks at the caller:
 //!
-//! The mount looks only if there is a sign: the thread has just read pages of a file that is open for
-//! writing, or its last read went into a mapping, or the kernel has written pages back, which it does before
-//! it removes a pinned one.
+//! ```text
+//! the buffer is found (`read_buffers`) ── the mount writes the bytes to the mapped file, and then answers
+//! the buffer is hidden                 ── the read fails if pages of a file that the caller maps were written
+//!                                         back meanwhile: the kernel does that before it removes a pinned one
+//! ```
+//!
 //! Holds: a mount on which nobody maps a file that is open for writing never looks.
-//! Not here: reads with several buffers, asynchronous reads, and callers that the mount may not trace.
+//! Not here: callers that the mount may not trace. Their reads into plain memory would fail as well.
 
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::super::fuse::{Answer, Caller, Errno};
+use super::MountFs;
 use super::caller::{self, Descriptor, LOOK_MAX, SystemCall};
 use super::convert::errno;
-use super::{MountFs, Request};
+use super::mapped::Pages;
+use super::read_buffers::{self, Mapping, Read};
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 
 /// Maximum number of threads that are remembered: more than read at the same time.
 const THREADS_MAX: usize = 4096;
-/// A thread sends its read within this time after it has pinned pages that the kernel had already.
+/// A thread sends its next request within this time after it has pinned pages that the kernel had already.
 const PINNING_MAX: Duration = Duration::from_secs(1);
-/// A process that has no such mapping is spared this many times as long as the look has taken.
+/// A look can take as long as hundreds of reads. So after a read into plain memory, the mount looks at a thread
+/// only for a reason, for this many times as long as the look has taken.
 const SPARED_FACTOR: u32 = 20;
+/// The bound of that time: a look is also slow while its process maps a file.
+const SPARED_MAX: Duration = Duration::from_millis(100);
 
-/// The signs that a read may go into a mapping.
+/// The files that reads may go into, and the threads that read.
 #[derive(Debug, Default)]
 pub(super) struct ReadTargets {
-    has_signs: AtomicBool,
-    signs: Mutex<Signs>,
+    has_files: AtomicBool,
+    /// The minor device number of the filesystem. The major one is 0.
+    minor: AtomicU32,
+    state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
-struct Signs {
+struct State {
+    /// With the time at which the kernel last wrote pages back.
+    files: HashMap<InodeId, (Weak<Pages>, Option<Instant>)>,
     written_back: Option<Instant>,
     threads: HashMap<u32, Thread>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Thread {
-    has_sign: bool,
-    /// The file whose pages it has read last.
-    paged: Option<InodeId>,
+    /// When it first read pages of such a file, since its last read.
+    paged: Option<Instant>,
     /// When its last read ended.
     read: Option<Instant>,
     spared_until: Option<Instant>,
+    has_mappings: bool,
+    has_read_into_one: bool,
+}
+
+/// What is known of a read before the look at its caller.
+#[derive(Clone, Copy, Debug)]
+struct Signs {
+    /// It has pinned no page before this time.
+    since: Instant,
+    has_paged: bool,
+}
+
+/// A request of a direct read.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Piece {
+    pub(super) thread: u32,
+    /// The `st_ino` of the file that is read.
+    pub(super) source: u64,
+    pub(super) offset: u64,
+    pub(super) arrived: Instant,
+}
+
+impl State {
+    fn thread(&mut self, thread: u32) -> &mut Thread {
+        if self.threads.len() >= THREADS_MAX {
+            self.threads.clear();
+        }
+        self.threads.entry(thread).or_default()
+    }
+
+    fn forget_closed(&mut self) {
+        self.files.retain(|_, (pages, _)| pages.strong_count() > 0);
+    }
 }
 
 impl ReadTargets {
-    fn with_thread<T>(&self, thread: u32, change: impl FnOnce(&mut Thread, Option<Instant>) -> T) -> T {
-        let mut signs = self.signs.lock();
-        if signs.threads.len() >= THREADS_MAX {
-            signs.threads.clear();
+    /// Notes that the kernel has pages of a file; `thread` is reading them.
+    pub(super) fn paged(&self, thread: Option<u32>, inode: InodeId, pages: &Arc<Pages>) {
+        if !pages.may_be_dirty() {
+            return;
         }
-        let written_back = signs.written_back;
-        change(signs.threads.entry(thread).or_default(), written_back)
+        let mut state = self.state.lock();
+        if state.files.len() == state.files.capacity() {
+            state.forget_closed();
+        }
+        state.files.entry(inode).or_default().0 = Arc::downgrade(pages);
+        self.has_files.store(true, Ordering::SeqCst);
+        if let Some(thread) = thread {
+            state.thread(thread).paged.get_or_insert_with(runtime::now);
+        }
     }
 
-    /// Notes that `thread` reads pages of a file that it has opened for writing.
-    pub(super) fn paged(&self, thread: u32, inode: InodeId) {
-        self.has_signs.store(true, Ordering::SeqCst);
-        self.with_thread(thread, |thread, _| {
-            if thread.paged.replace(inode) != Some(inode) {
-                thread.spared_until = None;
+    /// Notes that the kernel writes pages of a file back.
+    pub(super) fn written_back(&self, inode: InodeId) {
+        let (mut state, now) = (self.state.lock(), Some(runtime::now()));
+        state.written_back = now;
+        state.files.entry(inode).and_modify(|file| file.1 = now);
+    }
+
+    fn is_written_back(&self, mappings: &[Mapping], since: Instant) -> bool {
+        let state = self.state.lock();
+        mappings.iter().filter_map(|one| state.files.get(&InodeId(one.number))?.1).any(|at| at >= since)
+    }
+
+    /// Notes the end of a read. `None` if the mount need not look for its buffer.
+    fn signs(&self, thread: u32, arrived: Instant) -> Option<Signs> {
+        if thread == 0 || !self.has_files.load(Ordering::SeqCst) {
+            return None;
+        }
+        let (mut state, now) = (self.state.lock(), runtime::now());
+        let written_back = state.written_back;
+        let thread = state.thread(thread);
+        let (paged, earlier) = (thread.paged.take(), thread.read.replace(now));
+        let first = paged.unwrap_or(arrived).min(arrived);
+        let since = first.checked_sub(PINNING_MAX).max(earlier.filter(|at| *at <= arrived)).unwrap_or(first);
+        let has_reason = paged.is_some()
+            || (thread.has_mappings && (thread.has_read_into_one || written_back >= Some(since)));
+        if !has_reason && thread.spared_until > Some(now) {
+            return None;
+        }
+        state.forget_closed();
+        self.has_files.store(!state.files.is_empty(), Ordering::SeqCst);
+        (!state.files.is_empty()).then_some(Signs { since, has_paged: paged.is_some() })
+    }
+
+    /// Notes the end of a look that began at `began`.
+    fn looked(&self, thread: u32, began: Instant, has_mappings: bool) {
+        let mut state = self.state.lock();
+        let thread = state.thread(thread);
+        thread.has_mappings = has_mappings;
+        thread.spared_until = Some(runtime::now() + SPARED_MAX.min(began.elapsed() * SPARED_FACTOR));
+    }
+
+    /// As [`caller::look`], but waits as long as pages are written back: a process holds the lock of its
+    /// mappings during that.
+    async fn look<T: Send + 'static>(&self, read: impl FnOnce() -> Option<T> + Send + 'static) -> Option<T> {
+        let mut looking = pin!(runtime::blocking("mount-look", read));
+        loop {
+            let began = runtime::now();
+            match runtime::timeout(LOOK_MAX, &mut looking).await {
+                Err(_) if self.state.lock().written_back >= Some(began) => {}
+                seen => return seen.ok().flatten(),
             }
-            thread.has_sign = true;
-        });
-    }
-
-    /// Notes that the kernel writes pages back.
-    pub(super) fn written_back(&self) {
-        self.has_signs.store(true, Ordering::SeqCst);
-        self.signs.lock().written_back = Some(runtime::now());
-    }
-
-    /// Notes the end of a read that arrived at `began`. True if the mount must look for its buffer.
-    fn must_look(&self, thread: u32, began: Instant) -> bool {
-        self.has_signs.load(Ordering::SeqCst)
-            && self.with_thread(thread, |thread, written_back| {
-                let now = runtime::now();
-                let earlier = thread.read.replace(now);
-                let is_new = |at: Instant| at + PINNING_MAX >= began && earlier.is_none_or(|read| at >= read);
-                (std::mem::take(&mut thread.has_sign) || written_back.is_some_and(is_new))
-                    && thread.spared_until.is_none_or(|until| now >= until)
-            })
-    }
-}
-
-/// A line of `/proc/PID/maps` for a mapping that is shared and writable.
-#[derive(Debug, PartialEq, Eq)]
-struct Mapping {
-    addresses: Range<u64>,
-    offset: u64,
-    device: (u32, u32),
-    number: u64,
-}
-
-impl Mapping {
-    fn parse(line: &str) -> Option<Self> {
-        let mut words = line.split_ascii_whitespace();
-        let (start, end) = words.next()?.split_once('-')?;
-        words.next().filter(|rights| matches!(rights.as_bytes(), [_, b'w', _, b's']))?;
-        let hex = |word: &str| u64::from_str_radix(word, 16).ok();
-        let offset = hex(words.next()?)?;
-        let (major, minor) = words.next()?.split_once(':')?;
-        let device = (u32::from_str_radix(major, 16).ok()?, u32::from_str_radix(minor, 16).ok()?);
-        Some(Self { addresses: hex(start)?..hex(end)?, offset, device, number: words.next()?.parse().ok()? })
-    }
-
-    /// The bytes of a buffer that lie in this mapping, and the offset of the first one in the mapped file.
-    fn part(&self, buffer: &Range<u64>) -> Option<(Range<u64>, u64)> {
-        let (start, end) = (buffer.start.max(self.addresses.start), buffer.end.min(self.addresses.end));
-        (start < end)
-            .then(|| (start - buffer.start..end - buffer.start, self.offset + (start - self.addresses.start)))
+        }
     }
 }
 
 impl MountFs {
-    /// Answers a read request. It comes from read(2), unless it `fills_pages` of the kernel.
+    /// Tells the minor device number that the kernel has given to the filesystem.
+    pub(crate) fn mounted_as(&self, minor: u32) {
+        self.shared.read_targets.minor.store(minor, Ordering::SeqCst);
+    }
+
+    /// Answers a request of a direct read.
     pub(super) async fn read_call(
         &self,
-        thread: u32,
+        piece: Piece,
         handle: u64,
-        offset: u64,
         len: u32,
         flags: u32,
-        fills_pages: bool,
     ) -> Result<Answer, Errno> {
-        if fills_pages {
-            return self.read_pages(thread, handle, offset, len, flags).await;
-        }
-        let began = runtime::now();
-        let answer = self.read(handle, offset, len, flags).await?;
-        if let Answer::Data(parts) = &answer
-            && self.shared.read_targets.must_look(thread, began)
-            && let Some(source) = self.shared.files.get(handle)
-        {
-            Box::pin(self.deliver(thread, source.file.inode(), offset, parts)).await?;
+        let answer = self.read(handle, piece.offset, len, flags).await?;
+        if let Answer::Data(parts) = &answer {
+            self.secure(piece, parts).await?;
         }
         Ok(answer)
     }
 
-    /// Writes the bytes that `thread` has read at `offset` of `source` to the files that its buffer maps.
-    async fn deliver(&self, thread: u32, source: InodeId, offset: u64, parts: &[Bytes]) -> Result<(), Errno> {
+    /// Call this before a direct read is answered with `parts`.
+    ///
+    /// # Errors
+    /// The bytes might not arrive.
+    pub(super) async fn secure(&self, piece: Piece, parts: &[Bytes]) -> Result<(), Errno> {
+        let (targets, thread) = (&self.shared.read_targets, piece.thread);
+        let has_bytes = parts.iter().any(|part| !part.is_empty());
+        let Some(signs) = targets.signs(thread, piece.arrived).filter(|_| has_bytes) else { return Ok(()) };
         let began = runtime::now();
         let lines =
             move || Some(caller::proc_file(thread, "maps")?.lines().filter_map(Mapping::parse).collect());
-        let mut mappings: Vec<Mapping> = caller::look(LOOK_MAX, lines).await.unwrap_or_default();
-        // FUSE filesystems have the major number 0.
-        mappings.retain(|mapping| {
-            let is_file = mapping.device.0 == 0 && mapping.number != Request::ROOT;
-            is_file && self.shared.inodes.may_be_dirty(InodeId(mapping.number))
-        });
-        if mappings.is_empty() {
-            let until = runtime::now() + began.elapsed() * SPARED_FACTOR;
-            self.shared.read_targets.with_thread(thread, |thread, _| thread.spared_until = Some(until));
-            return Ok(());
-        }
-        let Some(SystemCall { number, args: [fd, address, count, position] }) = SystemCall::of(thread).await
-        else {
+        let all: Vec<Mapping> = Box::pin(targets.look(lines)).await.unwrap_or_default();
+        let (rings, mut files): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.is_ring);
+        // An overlay shows its own minor number.
+        files.retain(|one| one.device.0 == 0 && self.shared.inodes.may_be_dirty(InodeId(one.number)));
+        let secured = if files.is_empty() {
+            Ok(())
+        } else {
+            Box::pin(self.secure_in(&files, rings, piece, signs, parts)).await
+        };
+        targets.looked(thread, began, !files.is_empty());
+        secured
+    }
+
+    /// As [`Self::secure`], for a caller that maps `files`.
+    async fn secure_in(
+        &self,
+        files: &[Mapping],
+        rings: Vec<Mapping>,
+        piece: Piece,
+        signs: Signs,
+        parts: &[Bytes],
+    ) -> Result<(), Errno> {
+        let (targets, thread, has_rings) = (&self.shared.read_targets, piece.thread, !rings.is_empty());
+        let Some(call) = SystemCall::of(thread).await else { return Ok(()) };
+        let mut reads =
+            targets.look(move || read_buffers::reads_of(thread, call, &rings)).await.unwrap_or_default();
+        reads.retain(|read| read.may_cover(piece.offset));
+        let is_mapped = |read: &Read| files.iter().any(|file| !read.parts(&(0..u64::MAX), file).is_empty());
+        let error = if reads.iter().any(is_mapped) {
+            targets.state.lock().thread(thread).has_read_into_one = true;
+            if self.deliver(files, &reads, piece, parts.concat().into()).await? {
+                return Ok(());
+            }
+            Errno::INTR
+        } else if call.is_of_worker && signs.has_paged {
+            // A worker of the kernel uses a mapping only as a buffer. Pages that it reads into are dirty, so a
+            // drop shows them, and no repeat would succeed.
+            for file in files {
+                let dropping = self.shared.notifier.drop_pages(file.number);
+                runtime::timeout(LOOK_MAX, dropping).await.map_err(|_| Errno::AGAIN)??;
+            }
+            Errno::FAULT
+        } else if reads.is_empty() && (has_rings || call.is_of_worker) {
+            Errno::AGAIN
+        } else {
             return Ok(());
         };
-        let whole = address..address.saturating_add(count);
-        if ![libc::SYS_read, libc::SYS_pread64].contains(&number)
-            || mappings.iter().all(|mapping| mapping.part(&whole).is_none())
-        {
-            return Ok(());
-        }
-        let Some(descriptor) = Descriptor::of(thread, fd, source.0).await else { return Ok(()) };
-        let first = if number == libc::SYS_read { descriptor.position } else { position };
-        let Some(done) = offset.checked_sub(first).filter(|done| *done < count) else { return Ok(()) };
-        let bytes = Bytes::from(parts.concat());
-        let start = address.saturating_add(done);
-        let buffer = start..whole.end.min(start.saturating_add(bytes.len() as u64));
-        self.shared.read_targets.with_thread(thread, |thread, _| thread.has_sign = true);
-        for mapping in mappings.iter().filter(|mapping| mapping.device == descriptor.device) {
-            if let Some((part, at)) = mapping.part(&buffer) {
-                let index = |at: u64| usize::try_from(at).expect("within the bytes");
-                let part = bytes.slice(index(part.start)..index(part.end));
-                self.write_mapped(InodeId(mapping.number), at, part).await?;
+        if targets.is_written_back(files, signs.since) { Err(error) } else { Ok(()) }
+    }
+
+    /// Writes the bytes of a piece to the files that its buffer maps. False if it is not certain to which of
+    /// `reads` the piece belongs, or to which filesystem a mapping does.
+    async fn deliver(
+        &self,
+        files: &[Mapping],
+        reads: &[Read],
+        piece: Piece,
+        bytes: Bytes,
+    ) -> Result<bool, Errno> {
+        let (device, mut is_found) = ((0, self.shared.read_targets.minor.load(Ordering::SeqCst)), false);
+        for read in reads {
+            let first = match read.fd {
+                Some(fd) => Descriptor::of(piece.thread, fd, piece.source)
+                    .await
+                    .filter(|descriptor| descriptor.device == device)
+                    .and_then(|descriptor| read.offset.or((reads.len() == 1).then_some(descriptor.position))),
+                None => read.offset.filter(|_| reads.len() == 1),
+            };
+            let Some(done) = first.and_then(|first| piece.offset.checked_sub(first)) else { continue };
+            is_found = true;
+            for file in files {
+                for (Range { start, end }, at) in read.parts(&(done..done + bytes.len() as u64), file) {
+                    if file.device != device {
+                        return Ok(false);
+                    }
+                    let index = |at: u64| usize::try_from(at).expect("within the bytes");
+                    self.write_mapped(InodeId(file.number), at, bytes.slice(index(start)..index(end)))
+                        .await?;
+                }
             }
         }
-        Ok(())
+        Ok(is_found)
     }
 
     /// Has the effect of storing `bytes` into a mapping of a file.
@@ -213,28 +309,27 @@ impl MountFs {
 mod tests {
     use super::*;
 
-    #[test]
-    fn only_the_part_of_a_buffer_in_a_shared_writable_mapping_counts() {
-        let line = |rights| format!("7000-9000 {rights} 00100000 00:2c 17   /mnt/a file");
-        assert_eq!([Mapping::parse(&line("r--s")), Mapping::parse(&line("rw-p"))], [None, None]);
-        let mapping = Mapping::parse(&line("rw-s")).unwrap();
-        assert_eq!((mapping.device, mapping.number), ((0, 44), 17));
-        assert_eq!(mapping.part(&(0x6ff0..0x7010)), Some((0x10..0x20, 0x10_0000)));
-        assert_eq!(mapping.part(&(0x8ff0..0x9010)), Some((0..0x10, 0x10_1ff0)));
-        assert_eq!(mapping.part(&(0x9000..0x9010)), None);
-    }
-
     #[tokio::test(start_paused = true)]
-    async fn each_sign_causes_one_look() {
-        let targets = ReadTargets::default();
+    async fn a_thread_is_spared_only_for_a_while_and_without_a_reason() {
+        let (targets, pages) = (ReadTargets::default(), Arc::<Pages>::default());
+        // Only the process of thread 7 has mappings.
         let looks = async |thread| {
-            runtime::sleep(PINNING_MAX / 10).await;
-            targets.must_look(thread, runtime::now())
+            let began = runtime::now();
+            runtime::sleep(SPARED_MAX / 20).await;
+            targets.signs(thread, began).inspect(|_| targets.looked(thread, began, thread == 7)).is_some()
         };
         assert!(!looks(7).await);
-        targets.paged(7, InodeId(5));
-        assert_eq!([looks(8).await, looks(7).await, looks(7).await], [false, true, false]);
-        targets.written_back();
+        pages.opened(None, true);
+        pages.read();
+        targets.paged(None, InodeId(5), &pages);
         assert_eq!([looks(8).await, looks(7).await, looks(7).await], [true, true, false]);
+        targets.paged(Some(7), InodeId(5), &pages);
+        assert_eq!([looks(8).await, looks(7).await, looks(7).await], [false, true, false]);
+        targets.written_back(InodeId(5));
+        assert_eq!([looks(8).await, looks(7).await, looks(7).await], [false, true, false]);
+        runtime::sleep(SPARED_MAX).await;
+        assert!(looks(8).await);
+        drop(pages);
+        assert!(!looks(7).await, "the file is closed");
     }
 }

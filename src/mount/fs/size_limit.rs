@@ -47,7 +47,7 @@ impl SizeLimits {
         }
         let writes =
             [libc::SYS_write, libc::SYS_writev, libc::SYS_pwrite64, libc::SYS_pwritev, libc::SYS_pwritev2];
-        if let Some(SystemCall { number, args: [fd, ..] }) = SystemCall::of(thread).await
+        if let Some(SystemCall { number, args: [fd, ..], .. }) = SystemCall::of(thread).await
             && writes.contains(&number)
             && let Some(descriptor) = Descriptor::of(thread, fd, inode.0).await
             && self.asker.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0)

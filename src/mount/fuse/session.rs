@@ -97,7 +97,11 @@ impl Mount {
     /// The device number, as in the table of mounts.
     #[must_use]
     pub fn number(&self) -> String {
-        format!("0:{}", self.mountpoint.connection().minor)
+        format!("0:{}", self.minor())
+    }
+
+    pub(crate) fn minor(&self) -> u32 {
+        self.mountpoint.connection().minor
     }
 
     /// The descriptor of `/dev/fuse` for this mount. A program that has it can mount the filesystem once more

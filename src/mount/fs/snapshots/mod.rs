@@ -25,6 +25,7 @@ use super::data::HOLE_UNIT;
 use super::dirs::goes_on_elsewhere;
 use super::opening::flag;
 use super::places::Next;
+use super::read_targets::Piece;
 use super::{MountFs, caller, name};
 use crate::client::{ClientError, SeekFor};
 use crate::types::snapshots::Which;
@@ -277,7 +278,14 @@ impl MountFs {
             }
             Op::Getattr { .. } => self.stat_in_past((Some(tree), inode)).await,
             Op::Readlink => told(view.read_link(inode).await).map(Answer::data),
-            &Op::Read { offset, len, .. } => told(view.read(inode, offset, len).await).map(Answer::Data),
+            &Op::Read { offset, len, lock_owner, .. } => {
+                let (thread, arrived) = (request.caller.pid, crate::runtime::now());
+                let parts = told(view.read(inode, offset, len).await)?;
+                if lock_owner.is_some() {
+                    self.secure(Piece { thread, source: request.inode, offset, arrived }, &parts).await?;
+                }
+                Ok(Answer::Data(parts))
+            }
             &Op::Lseek { offset, seek, .. } => {
                 let size = told(view.seen(inode).await)?.attr.size;
                 let find = |from, what| view.seek(inode, from, what);
