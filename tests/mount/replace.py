@@ -265,6 +265,9 @@ def revival() -> None:
     os.mkdir("local")
     mount("--bind", "local", "homes/bob/local")
     mount("--bind", "-o", "ro", "homes/ann", "homes/bob/ann")
+    for file in ["ann/settings", "bob/settings"]:
+        Path(f"homes/{file}").touch()
+    mount("--bind", "homes/ann/settings", "homes/bob/settings")
     mount("-t", "tmpfs", "none", "homes/bob/memory")
     mount("-t", "devpts", "none", "homes/bob/lost")
     Path("homes/bob/memory/secret").write_text("kept")
@@ -289,6 +292,7 @@ def revival() -> None:
     assert os.listdir("local") == ["private"]
     for closed in ["bob/ann", "bob/lost", "eve"]:
         assert fails(Path(f"homes/{closed}/new").touch), closed
+    assert fails(Path("homes/bob/settings").read_text), "no path leads to the file that it showed"
     assert "seems to use it" not in Path("log").read_text()
     subprocess.run("umount -ilc $PWD/homes/*", shell=True, check=True)
 

@@ -140,7 +140,7 @@ impl Plan<'_> {
 }
 
 /// The path of the directory `dir`, which was `last`. That path stays if the directory is removed: a rollback
-/// or a restore puts another one there.
+/// or a restore puts another one there. It also stays for the bind mount of a file, which names no parent.
 async fn find(client: &Client, dir: InodeId, last: PathBuf) -> Result<PathBuf, ClientError> {
     if client.stat(&last).await.is_ok_and(|attr| attr.inode == dir) {
         return Ok(last);
@@ -162,7 +162,9 @@ async fn find(client: &Client, dir: InodeId, last: PathBuf) -> Result<PathBuf, C
         Ok::<_, ClientError>(Path::new("/").join(PathBuf::from_iter(names.iter().rev())))
     };
     match Box::pin(climb).await {
-        Err(error) if matches!(error.fs(), Some(FsError::Stale | FsError::NotFound)) => Ok(last),
+        Err(error) if matches!(error.fs(), Some(FsError::Stale | FsError::NotFound | FsError::NotDir)) => {
+            Ok(last)
+        }
         found => found,
     }
 }
