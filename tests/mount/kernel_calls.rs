@@ -91,10 +91,16 @@ fn a_failed_write_cuts_nothing_off(a: &Mount, b: &Mount) {
     // The kernel sends whole pages of 1 MiB as one piece. The same length at another address is two pieces.
     let buffer = vec![8_u8; MIB + 2 * PAGE];
     let aligned = &buffer[PAGE - buffer.as_ptr().addr() % PAGE..];
-    for (name, error) in [("bad address", libc::EFAULT), ("no room", libc::EDQUOT)] {
+    for (name, error) in
+        [("bad address", libc::EFAULT), ("after a hole", libc::EFAULT), ("no room", libc::EDQUOT)]
+    {
         let (plain, there) = on_both(a, b, name, b"");
         fchown(&plain, Some(POOR), None).unwrap();
         let here = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(a.path(name)).unwrap();
+        if name == "after a hole" {
+            // From then on, the kernel may not ask for capabilities before the program's own truncates either.
+            fallocate(&plain, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, 1).unwrap();
+        }
         there.write_all_at(&[7; 5000], 0).unwrap();
         there.sync_all().unwrap();
         let failed = match error {

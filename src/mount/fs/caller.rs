@@ -213,6 +213,12 @@ impl SystemCall {
         None
     }
 
+    /// True for `write(2)` and its variants. Their first argument is the descriptor.
+    pub(super) fn is_write(self) -> bool {
+        [libc::SYS_write, libc::SYS_writev, libc::SYS_pwrite64, libc::SYS_pwritev, libc::SYS_pwritev2]
+            .contains(&self.number)
+    }
+
     fn parse(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
         let number = words.next()?.parse().ok()?;

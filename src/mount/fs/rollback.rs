@@ -3,7 +3,8 @@
 //! When an asynchronous write beyond that size fails, the kernel truncates the file to it (`fuse_direct_IO`),
 //! to take back the pieces that were stored. That would also cut off what other machines have written. The
 //! request looks like `ftruncate(2)`. But before `ftruncate` the kernel asks for the file's capabilities,
-//! unless a write has lately shown that there are none (`dentry_needs_remove_privs`).
+//! unless a write has lately shown that there are none (`dentry_needs_remove_privs`). If the mount can trace
+//! the caller, its system call tells as well.
 //!
 //! Holds: such a rollback is obeyed only if no other machine has changed the file since the kernel surely had
 //! its size. Otherwise it is refused: the kernel ignores the error, and a program that was mistaken for the
@@ -14,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use parking_lot::Mutex;
 
 use super::super::fuse::Errno;
+use super::caller::SystemCall;
 use super::convert::errno;
 use super::sizes::Sizes;
 use crate::client::File;
@@ -21,6 +23,8 @@ use crate::types::{Attr, Version};
 
 /// Maximum number of threads that are remembered for one file.
 const THREADS_MAX: usize = 256;
+/// The calls that begin asynchronous writes. A ring leaves the truncates of its program to workers.
+const SUBMITS: [libc::c_long; 2] = [libc::SYS_io_submit, libc::SYS_io_uring_enter];
 
 /// What tells the truncates of one open file apart.
 #[derive(Debug, Default)]
@@ -117,20 +121,30 @@ impl Truncates {
         size: u64,
     ) -> Result<Option<Attr>, Errno> {
         let refusal = match self.sign(thread) {
-            Some(Sign::Failed(error)) => error,
-            Some(Sign::Unasked) if sizes.may_be(size) => Errno::IO,
-            _ => return Ok(None),
+            Some(Sign::Failed(error)) => Some(error),
+            _ if !sizes.may_be(size) => return Ok(None),
+            Some(Sign::Unasked) => Some(Errno::IO),
+            None => None,
         };
         // The pieces that were stored have not raised the kernel's size.
         sizes.add(size);
         let attr = file.attr().await.map_err(|e| errno(&e))?;
         if attr.size == size {
-            return Ok(Some(attr));
+            return Ok(refusal.and(Some(attr)));
         }
         file.saw(&attr);
         let since = self.0.lock().since;
         let is_alone = since.is_some_and(|since| file.has_changed_alone(since, attr.version));
-        if is_alone { Ok(None) } else { Err(refusal) }
+        if is_alone {
+            return Ok(None);
+        }
+        match Box::pin(SystemCall::of(thread)).await {
+            Some(call) if call.number == libc::SYS_ftruncate => Ok(None),
+            Some(call) if call.is_write() || SUBMITS.contains(&call.number) => {
+                Err(refusal.unwrap_or(Errno::IO))
+            }
+            _ => refusal.map_or(Ok(None), Err),
+        }
     }
 }
 

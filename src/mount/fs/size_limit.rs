@@ -45,10 +45,8 @@ impl SizeLimits {
             *self.spared.lock() = Some((thread, runtime::now()));
             return;
         }
-        let writes =
-            [libc::SYS_write, libc::SYS_writev, libc::SYS_pwrite64, libc::SYS_pwritev, libc::SYS_pwritev2];
-        if let Some(SystemCall { number, args: [fd, ..], .. }) = SystemCall::of(thread).await
-            && writes.contains(&number)
+        if let Some(call @ SystemCall { args: [fd, ..], .. }) = SystemCall::of(thread).await
+            && call.is_write()
             && let Some(descriptor) = Descriptor::of(thread, fd, inode.0).await
             && self.asker.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0)
         {
