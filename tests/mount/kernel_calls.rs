@@ -242,6 +242,13 @@ fn a_read_into_a_mapping_fails_if_its_buffer_is_hidden(a: &Mount) {
     fs::write(a.path("hidden"), [0; PAGE]).unwrap();
     let mapping = Mapping::new(&open(&a.path("hidden")), PAGE);
     assert_eq!(errno(mapping.read_from(&source, 0, &(0..PAGE), ReadBy::Worker)), Some(libc::EFAULT));
+    if !super::mappings::rings_use_workers() {
+        assert_eq!(
+            aio::InRing::READ_BY_WORKER.call(&source, &mut [0; 8], 0).unwrap(),
+            8,
+            "into plain memory"
+        );
+    }
 }
 
 fn a_change_of_attributes_hides_no_change_of_bytes(a: &Mount, b: &Mount) {

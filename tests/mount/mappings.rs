@@ -138,7 +138,7 @@ impl Drop for Mapping {
     }
 }
 
-fn rings_use_workers() -> bool {
+pub fn rings_use_workers() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     release.split('.').take(2).map(|number| number.parse::<u32>().unwrap()).lt([6, 12])
 }

@@ -1,7 +1,7 @@
 //! Finds the buffers of the reads that a thread is making, in its system call and its memory.
 //!
 //! `read_targets` calls this within a [`look`](super::caller::look).
-//! Holds: nothing is guessed. Only calls count that the kernel is working on, not older entries of a ring.
+//! Holds: [`reads_of`] gives only calls that the kernel is working on, not older entries of a ring.
 
 use std::fs::File;
 use std::ops::Range;
@@ -25,7 +25,7 @@ pub(super) struct Mapping {
     offset: u64,
     pub(super) device: (u32, u32),
     pub(super) number: u64,
-    /// True for a ring of io_uring or of `io_setup(2)`.
+    /// True for a ring of io_uring.
     pub(super) is_ring: bool,
 }
 
@@ -39,7 +39,7 @@ impl Mapping {
         let (major, minor) = words.next()?.split_once(':')?;
         let device = (u32::from_str_radix(major, 16).ok()?, u32::from_str_radix(minor, 16).ok()?);
         let number = words.next()?.parse().ok()?;
-        let is_ring = matches!(words.next(), Some("anon_inode:[io_uring]" | "/[aio]"));
+        let is_ring = words.next() == Some("anon_inode:[io_uring]");
         Some(Self { addresses: hex(start)?..hex(end)?, offset, device, number, is_ring })
     }
 }
@@ -133,7 +133,7 @@ struct Memory(File);
 
 /// The reads of `thread`, which waits in `call`. `None` if they cannot be seen.
 pub(super) fn reads_of(thread: u32, call: SystemCall, mappings: &[Mapping]) -> Option<Vec<Read>> {
-    let memory = || File::open(format!("/proc/{thread}/mem")).ok().map(Memory);
+    let memory = || Memory::of(thread);
     let [fd, address, count, offset] = call.args;
     Some(vec![match call.number {
         libc::SYS_read => Read::new(fd, u64::MAX, vec![[address, count]]),
@@ -154,7 +154,28 @@ pub(super) fn reads_of(thread: u32, call: SystemCall, mappings: &[Mapping]) -> O
     }])
 }
 
+/// The reads for `offset` that are still in the rings of a process, running or ended.
+pub(super) fn left_in(thread: u32, rings: &[Mapping], offset: u64) -> Option<Vec<Read>> {
+    let (memory, step) = (Memory::of(thread)?, usize::try_from(COUNT_MAX * RingCall::LEN).ok()?);
+    let mut reads = Vec::new();
+    for Mapping { addresses, .. } in rings.iter().filter(|ring| ring.offset == RingCall::MAPPED_AT) {
+        for at in addresses.clone().step_by(step) {
+            // Another thread may have closed its ring.
+            let calls = memory.list(at, (addresses.end - at) / RingCall::LEN).unwrap_or_default();
+            reads.extend(
+                calls.iter().filter_map(|call| memory.read_of(call)).filter(|read| read.may_cover(offset)),
+            );
+            reads.truncate(usize::try_from(COUNT_MAX).ok()?);
+        }
+    }
+    Some(reads)
+}
+
 impl Memory {
+    fn of(thread: u32) -> Option<Self> {
+        File::open(format!("/proc/{thread}/mem")).ok().map(Self)
+    }
+
     fn get<T: FromBytes + IntoBytes>(&self, address: u64) -> Option<T> {
         self.list(address, 1)?.pop()
     }
@@ -194,19 +215,19 @@ impl Memory {
         if count != mask.wrapping_add(1) || u64::from(pending) > COUNT_MAX.min(count.into()) || is_wide {
             return None;
         }
-        let mut reads = Vec::new();
-        for index in 0..pending {
-            let call: RingCall = self.get(place(head.wrapping_add(index) & mask))?;
-            let buffers = match call.kind {
-                _ if call.flags & RingCall::BUFFER_SELECT != 0 => continue,
-                RingCall::READ | RingCall::READ_FIXED => vec![[call.address, call.len.into()]],
-                RingCall::READV => self.list(call.address, call.len.into())?,
-                _ => continue,
-            };
-            let read = Read::new(call.fd.into(), call.offset, buffers);
-            reads.push(Read { fd: read.fd.filter(|_| call.flags & RingCall::FIXED_FILE == 0), ..read });
-        }
-        Some(reads)
+        let calls = (0..pending).filter_map(|index| self.get(place(head.wrapping_add(index) & mask)));
+        Some(calls.filter_map(|call| self.read_of(&call)).collect())
+    }
+
+    fn read_of(&self, call: &RingCall) -> Option<Read> {
+        let buffers = match call.kind {
+            _ if call.flags & RingCall::BUFFER_SELECT != 0 => return None,
+            RingCall::READ | RingCall::READ_FIXED => vec![[call.address, call.len.into()]],
+            RingCall::READV => self.list(call.address, call.len.into())?,
+            _ => return None,
+        };
+        let read = Read::new(call.fd.into(), call.offset, buffers);
+        Some(Read { fd: read.fd.filter(|_| call.flags & RingCall::FIXED_FILE == 0), ..read })
     }
 }
 

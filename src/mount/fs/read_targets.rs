@@ -227,11 +227,13 @@ impl MountFs {
         signs: Signs,
         parts: &[Bytes],
     ) -> Result<(), Errno> {
-        let (targets, thread, has_rings) = (&self.shared.read_targets, piece.thread, !rings.is_empty());
+        let (targets, Piece { thread, offset, .. }) = (&self.shared.read_targets, piece);
         let Some(call) = SystemCall::of(thread).await else { return Ok(()) };
+        let rings: Arc<[Mapping]> = rings.into();
+        let entered = rings.clone();
         let mut reads =
-            targets.look(move || read_buffers::reads_of(thread, call, &rings)).await.unwrap_or_default();
-        reads.retain(|read| read.may_cover(piece.offset));
+            targets.look(move || read_buffers::reads_of(thread, call, &entered)).await.unwrap_or_default();
+        reads.retain(|read| read.may_cover(offset));
         let is_mapped = |read: &Read| files.iter().any(|file| !read.parts(&(0..u64::MAX), file).is_empty());
         let error = if reads.iter().any(is_mapped) {
             targets.state.lock().thread(thread).has_read_into_one = true;
@@ -239,16 +241,24 @@ impl MountFs {
                 return Ok(());
             }
             Errno::INTR
-        } else if call.is_of_worker && signs.has_paged {
-            // A worker of the kernel uses a mapping only as a buffer. Pages that it reads into are dirty, so a
-            // drop shows them, and no repeat would succeed.
-            for file in files {
-                let dropping = self.shared.notifier.drop_pages(file.number);
-                runtime::timeout(LOOK_MAX, dropping).await.map_err(|_| Errno::AGAIN)??;
+        } else if reads.is_empty() && (!rings.is_empty() || call.is_of_worker) {
+            let left =
+                targets.look(move || read_buffers::left_in(thread, &rings, offset)).await.unwrap_or_default();
+            let (mapped, plain): (Vec<_>, Vec<_>) = left.into_iter().partition(is_mapped);
+            // A worker of the kernel uses a mapping only as a buffer.
+            match (!mapped.is_empty() || (call.is_of_worker && signs.has_paged), !plain.is_empty()) {
+                (false, true) => return Ok(()),
+                (true, false) => {
+                    // Pinned pages are dirty, so a drop shows them. No repeat would succeed.
+                    targets.state.lock().thread(thread).has_read_into_one = true;
+                    for file in files {
+                        let dropping = self.shared.notifier.drop_pages(file.number);
+                        runtime::timeout(LOOK_MAX, dropping).await.map_err(|_| Errno::AGAIN)??;
+                    }
+                    Errno::FAULT
+                }
+                _ => Errno::AGAIN,
             }
-            Errno::FAULT
-        } else if reads.is_empty() && (has_rings || call.is_of_worker) {
-            Errno::AGAIN
         } else {
             return Ok(());
         };
