@@ -97,6 +97,7 @@ impl MountFs {
         let written = if open.is_cached {
             // The kernel has put the bytes into its pages, and may keep one of them locked until the answer.
             pages.read();
+            pages.dropped.filled(offset..end);
             self.shared.read_targets.paged(None, open.file.inode(), pages);
             self.write(caller, handle, offset, data, flags, false).await
         } else {

@@ -33,6 +33,7 @@ use super::super::fuse::{Answer, Errno};
 use super::MountFs;
 use super::convert::errno;
 use super::growth::Growth;
+use super::mapped_writes::Dropped;
 use super::open_files::OpenFile;
 use super::rollback::Truncates;
 use super::sizes::Sizes;
@@ -61,6 +62,7 @@ pub(super) struct Pages {
     turn: tokio::sync::Mutex<()>,
     /// The ranges of the write(2) calls in progress.
     pub(super) writes: Mutex<Vec<Range<u64>>>,
+    pub(super) dropped: Dropped,
     /// Held while the mount stores pages that the kernel has written back.
     pub(super) storing: tokio::sync::Mutex<()>,
     pub(super) growth: Growth,
@@ -156,6 +158,7 @@ impl MountFs {
     ) -> Result<Answer, Errno> {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         open.pages.read();
+        open.pages.dropped.filled(offset..offset.saturating_add(len.into()));
         self.shared.read_targets.paged(Some(thread), open.file.inode(), &open.pages);
         let answer = self.read(handle, offset, len, flags).await?;
         if let Answer::Data(parts) = &answer {
@@ -224,6 +227,7 @@ impl MountFs {
         // No byte: the file is shorter again.
         if let Some(byte) = last.first() {
             pages.sizes.add(size);
+            pages.dropped.filled(size - 1..size);
             self.shared.notifier.lengthen(self.number(file.inode()), size - 1, *byte).await?;
             pages.sizes.raise(size);
         }
