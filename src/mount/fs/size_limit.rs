@@ -48,12 +48,20 @@ impl SizeLimits {
         if let Some(call @ SystemCall { args: [fd, ..], .. }) = SystemCall::of(thread).await
             && call.is_write()
             && let Some(descriptor) = Descriptor::of(thread, fd, inode.0).await
-            && self.asker.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0)
         {
-            let began = runtime::now();
-            while self.asker.is_running() && began.elapsed() < START_MAX && !self.asker_waits().await {
-                runtime::sleep(Duration::from_millis(1)).await;
+            // The thread for the previous append may have done its work, and not have ended yet.
+            self.let_asker_run().await;
+            if self.asker.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0) {
+                self.let_asker_run().await;
             }
+        }
+    }
+
+    /// Returns when the thread has ended, or waits for the lock.
+    async fn let_asker_run(&self) {
+        let began = runtime::now();
+        while self.asker.is_running() && began.elapsed() < START_MAX && !self.asker_waits().await {
+            runtime::sleep(Duration::from_millis(1)).await;
         }
     }
 
