@@ -98,7 +98,8 @@ fn a_failed_write_cuts_nothing_off(a: &Mount, b: &Mount) {
         fchown(&plain, Some(POOR), None).unwrap();
         let here = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(a.path(name)).unwrap();
         if name == "after a hole" {
-            // From then on, the kernel may not ask for capabilities before the program's own truncates either.
+            // From then on, the kernel may not ask for capabilities before the program's own truncates
+            // either.
             fallocate(&plain, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, 0, 1).unwrap();
         }
         there.write_all_at(&[7; 5000], 0).unwrap();

@@ -105,7 +105,8 @@ impl Mapping {
         }
     }
 
-    /// As [`Self::read_from`], for a program that falls back to `pread`: before Linux 6.12, workers serve all rings.
+    /// As [`Self::read_from`], for a program that falls back to `pread`: before Linux 6.12, workers serve all
+    /// rings.
     pub fn fill_from(&self, source: &File, offset: u64, range: &Range<usize>, by: ReadBy) {
         match (self.read_from(source, offset, range, by), by) {
             (Ok(len), _) if len == range.len() => {}

@@ -9,8 +9,8 @@
 //!
 //! So the mount drops the page again before it answers the write. Until that answer, the mount skips the
 //! range of the write when it stores pages that the kernel writes back.
-//! Before Linux 6.16, a drop does not wait for copies of the page that are on their way to the mount. The next
-//! read of the page does (`fuse_wait_on_page_writeback`), so the range is skipped until then.
+//! Before Linux 6.16, a drop does not wait for copies of the page that are on their way to the mount. The
+//! next read of the page does (`fuse_wait_on_page_writeback`), so the range is skipped until then.
 //! Holds: when write(2) returns, the kernel has no page of its range that lacks the written bytes.
 
 use std::collections::VecDeque;
@@ -33,8 +33,8 @@ const DROP_PATIENCE: Duration = Duration::from_secs(5);
 /// Maximum number of [`Dropped`] ranges: more than writes overtake a request that the kernel has queued.
 const DROPPED_MAX: usize = 256;
 
-/// Written ranges whose pages the kernel has not filled since their drop, the oldest first. What it writes back
-/// there is older than the write.
+/// Written ranges whose pages the kernel has not filled since their drop, the oldest first. What it writes
+/// back there is older than the write.
 #[derive(Debug, Default)]
 pub(super) struct Dropped(Mutex<VecDeque<Range<u64>>>);
 

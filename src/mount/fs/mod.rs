@@ -36,7 +36,6 @@ mod open_files;
 mod opening;
 mod page_cache;
 mod places;
-mod read_buffers;
 mod read_targets;
 mod removers;
 mod rollback;
@@ -263,12 +262,9 @@ impl MountFs {
             }
             Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
             // Only a request from read(2) has a lock owner.
-            Op::Read { handle, offset, len, flags, lock_owner: Some(_) } => {
+            Op::Read { handle, offset, len, flags, lock_owner } => {
                 let piece = Piece { thread: caller.pid, source: number, offset, arrived: arrival.at };
-                Box::pin(self.read_call(piece, handle, len, flags))
-            }
-            Op::Read { handle, offset, len, flags, .. } => {
-                Box::pin(self.read_pages(caller.pid, handle, offset, len, flags))
+                Box::pin(self.read_call(piece, handle, len, flags, lock_owner.is_none()))
             }
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
                 let caller = caller::without_privileges(caller, kill_suid_sgid);

@@ -5,9 +5,9 @@
 //! into pages of no file, and reports success. No request names the buffer, so the mount looks at the caller:
 //!
 //! ```text
-//! the buffer is found (`read_buffers`) ── the mount writes the bytes to the mapped file, and then answers
-//! the buffer is hidden                 ── the read fails if pages of a file that the caller maps were written
-//!                                         back meanwhile: the kernel does that before it removes a pinned one
+//! the buffer is found  ── the mount writes the bytes to the mapped file, and then answers
+//! the buffer is hidden ── the read fails if pages of a file that the caller maps were written back
+//!                         meanwhile: the kernel does that before it removes a pinned one
 //! ```
 //!
 //! Holds: a mount on which nobody maps a file that is open for writing never looks.
@@ -23,12 +23,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::super::fuse::read_buffers::{self, Mapping, Read};
 use super::super::fuse::{Answer, Caller, Errno};
 use super::MountFs;
 use super::caller::{self, Descriptor, LOOK_MAX, SystemCall};
 use super::convert::errno;
 use super::mapped::Pages;
-use super::read_buffers::{self, Mapping, Read};
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 
@@ -36,8 +36,8 @@ use crate::types::InodeId;
 const THREADS_MAX: usize = 4096;
 /// A thread sends its next request within this time after it has pinned pages that the kernel had already.
 const PINNING_MAX: Duration = Duration::from_secs(1);
-/// A look can take as long as hundreds of reads. So after a read into plain memory, the mount looks at a thread
-/// only for a reason, for this many times as long as the look has taken.
+/// A look can take as long as hundreds of reads. So after a read into plain memory, the mount looks at a
+/// thread only for a reason, for this many times as long as the look has taken.
 const SPARED_FACTOR: u32 = 20;
 /// The bound of that time: a look is also slow while its process maps a file.
 const SPARED_MAX: Duration = Duration::from_millis(100);
@@ -78,7 +78,7 @@ struct Signs {
     has_paged: bool,
 }
 
-/// A request of a direct read.
+/// A read request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece {
     pub(super) thread: u32,
@@ -179,14 +179,18 @@ impl MountFs {
         self.shared.read_targets.minor.store(minor, Ordering::SeqCst);
     }
 
-    /// Answers a request of a direct read.
+    /// Answers a read request. It comes from a direct read, unless it `fills_pages` of the kernel.
     pub(super) async fn read_call(
         &self,
         piece: Piece,
         handle: u64,
         len: u32,
         flags: u32,
+        fills_pages: bool,
     ) -> Result<Answer, Errno> {
+        if fills_pages {
+            return self.read_pages(piece.thread, handle, piece.offset, len, flags).await;
+        }
         let answer = self.read(handle, piece.offset, len, flags).await?;
         if let Answer::Data(parts) = &answer {
             self.secure(piece, parts).await?;
@@ -231,8 +235,10 @@ impl MountFs {
         let Some(call) = SystemCall::of(thread).await else { return Ok(()) };
         let rings: Arc<[Mapping]> = rings.into();
         let entered = rings.clone();
-        let mut reads =
-            targets.look(move || read_buffers::reads_of(thread, call, &entered)).await.unwrap_or_default();
+        let mut reads = targets
+            .look(move || read_buffers::reads_of(thread, call.number, call.args, &entered))
+            .await
+            .unwrap_or_default();
         reads.retain(|read| read.may_cover(offset));
         let is_mapped = |read: &Read| files.iter().any(|file| !read.parts(&(0..u64::MAX), file).is_empty());
         let error = if reads.iter().any(is_mapped) {

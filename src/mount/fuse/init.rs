@@ -26,8 +26,8 @@ use super::options::{Negotiated, Options, Transport};
 /// - `.` and `..` can be looked up (for NFS export).
 ///
 /// `ATOMIC_O_TRUNC` is not among them: the kernel checks only after the open whether the caller may truncate
-/// (`handle_truncate`), so a refused call would have emptied the file. Nor is `ASYNC_DIO`: with it, the kernel
-/// sends all pieces of a write at once, and fails the whole call if one fails (`fuse_get_res_by_io`).
+/// (`handle_truncate`), so a refused call would have emptied the file. Nor is `ASYNC_DIO`: with it, the
+/// kernel sends all pieces of a write at once, and fails the whole call if one fails (`fuse_get_res_by_io`).
 const WANTED: u64 = cap::POSIX_ACL
     | cap::ASYNC_READ
     | cap::POSIX_LOCKS

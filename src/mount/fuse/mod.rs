@@ -30,6 +30,7 @@ mod notify;
 mod op;
 mod options;
 mod parse;
+pub(crate) mod read_buffers;
 mod request_timeout;
 mod ring;
 mod ring_memory;

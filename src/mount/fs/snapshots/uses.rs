@@ -57,7 +57,8 @@ impl Uses {
         self.0.values_mut().for_each(|used| used.is_recent |= used.handles.remove(&handle));
     }
 
-    /// Ends idle uses. Returns the holds that are not taken: those of an earlier program, or of a failed open.
+    /// Ends idle uses. Returns the holds that are not taken: those of an earlier program, or of a failed
+    /// open.
     fn sweep(&mut self) -> Vec<(u32, Hold)> {
         self.0.retain(|_, Use { handles, is_recent, hold }| {
             let is_beginning = !hold.taken.initialized() || Arc::strong_count(&hold.taken) > 1;

@@ -1,6 +1,6 @@
 //! Finds the buffers of the reads that a thread is making, in its system call and its memory.
 //!
-//! `read_targets` calls this within a [`look`](super::caller::look).
+//! Each function may wait for a lock of the process, so a handler must call it in another thread.
 //! Holds: [`reads_of`] gives only calls that the kernel is working on, not older entries of a ring.
 
 use std::fs::File;
@@ -10,8 +10,6 @@ use std::os::unix::fs::FileExt;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::caller::SystemCall;
-
 /// Maximum number of buffers in a read (`IOV_MAX`), and of reads in a call that are looked at.
 const COUNT_MAX: u64 = 1024;
 /// These calls read into memory of the kernel.
@@ -20,17 +18,17 @@ const WITHOUT_BUFFERS: [libc::c_long; 5] =
 
 /// A line of `/proc/PID/maps` for a mapping that is shared and writable.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Mapping {
+pub(crate) struct Mapping {
     addresses: Range<u64>,
     offset: u64,
-    pub(super) device: (u32, u32),
-    pub(super) number: u64,
+    pub(crate) device: (u32, u32),
+    pub(crate) number: u64,
     /// True for a ring of io_uring.
-    pub(super) is_ring: bool,
+    pub(crate) is_ring: bool,
 }
 
 impl Mapping {
-    pub(super) fn parse(line: &str) -> Option<Self> {
+    pub(crate) fn parse(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
         let (start, end) = words.next()?.split_once('-')?;
         words.next().filter(|rights| matches!(rights.as_bytes(), [_, b'w', _, b's']))?;
@@ -46,11 +44,11 @@ impl Mapping {
 
 /// One read of a program.
 #[derive(Debug)]
-pub(super) struct Read {
+pub(crate) struct Read {
     /// `None` for a file that is registered with a ring.
-    pub(super) fd: Option<u64>,
+    pub(crate) fd: Option<u64>,
     /// `None` for the position of the descriptor.
-    pub(super) offset: Option<u64>,
+    pub(crate) offset: Option<u64>,
     /// The address and the length of each buffer.
     buffers: Vec<[u64; 2]>,
 }
@@ -61,14 +59,14 @@ impl Read {
     }
 
     /// False if the request for `offset` cannot belong to this read.
-    pub(super) fn may_cover(&self, offset: u64) -> bool {
+    pub(crate) fn may_cover(&self, offset: u64) -> bool {
         let len = self.buffers.iter().fold(0_u64, |sum, [_, len]| sum.saturating_add(*len));
         self.offset.is_none_or(|first| offset.checked_sub(first).is_some_and(|done| done < len))
     }
 
     /// The parts of a `piece` of the read's bytes that go into `mapping`: their ranges within the piece, and
     /// their offsets in the mapped file.
-    pub(super) fn parts(&self, piece: &Range<u64>, mapping: &Mapping) -> Vec<(Range<u64>, u64)> {
+    pub(crate) fn parts(&self, piece: &Range<u64>, mapping: &Mapping) -> Vec<(Range<u64>, u64)> {
         let (mut parts, mut done) = (Vec::new(), 0_u64);
         for &[address, len] in &self.buffers {
             let address_of = |byte: u64| address.saturating_add(byte.saturating_sub(done).min(len));
@@ -131,16 +129,21 @@ impl RingCall {
 /// The memory of a process.
 struct Memory(File);
 
-/// The reads of `thread`, which waits in `call`. `None` if they cannot be seen.
-pub(super) fn reads_of(thread: u32, call: SystemCall, mappings: &[Mapping]) -> Option<Vec<Read>> {
+/// The reads of `thread`, which waits in this system call. `None` if they cannot be seen.
+pub(crate) fn reads_of(
+    thread: u32,
+    number: libc::c_long,
+    args: [u64; 4],
+    mappings: &[Mapping],
+) -> Option<Vec<Read>> {
     let memory = || Memory::of(thread);
-    let [fd, address, count, offset] = call.args;
-    Some(vec![match call.number {
+    let [fd, address, count, offset] = args;
+    Some(vec![match number {
         libc::SYS_read => Read::new(fd, u64::MAX, vec![[address, count]]),
         libc::SYS_pread64 => Read::new(fd, offset, vec![[address, count]]),
         libc::SYS_readv => Read::new(fd, u64::MAX, memory()?.list(address, count)?),
         libc::SYS_preadv | libc::SYS_preadv2 => Read::new(fd, offset, memory()?.list(address, count)?),
-        libc::SYS_io_submit => return memory()?.submitted(call.args),
+        libc::SYS_io_submit => return memory()?.submitted(args),
         libc::SYS_io_uring_enter => {
             // `fdinfo` would wait for the lock of the ring, which the thread holds.
             let (path, flags) = (format!("/proc/{thread}/fd/{fd}"), AtFlags::STATX_DONT_SYNC);
@@ -155,7 +158,7 @@ pub(super) fn reads_of(thread: u32, call: SystemCall, mappings: &[Mapping]) -> O
 }
 
 /// The reads for `offset` that are still in the rings of a process, running or ended.
-pub(super) fn left_in(thread: u32, rings: &[Mapping], offset: u64) -> Option<Vec<Read>> {
+pub(crate) fn left_in(thread: u32, rings: &[Mapping], offset: u64) -> Option<Vec<Read>> {
     let (memory, step) = (Memory::of(thread)?, usize::try_from(COUNT_MAX * RingCall::LEN).ok()?);
     let mut reads = Vec::new();
     for Mapping { addresses, .. } in rings.iter().filter(|ring| ring.offset == RingCall::MAPPED_AT) {
