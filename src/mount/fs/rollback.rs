@@ -23,7 +23,7 @@ use crate::types::{Attr, Version};
 
 /// Maximum number of threads that are remembered for one file.
 const THREADS_MAX: usize = 256;
-/// The calls that begin asynchronous writes. A ring leaves the truncates of its program to workers.
+/// The calls that begin asynchronous writes.
 const SUBMITS: [libc::c_long; 2] = [libc::SYS_io_submit, libc::SYS_io_uring_enter];
 
 /// What tells the truncates of one open file apart.
@@ -140,7 +140,7 @@ impl Truncates {
         }
         match Box::pin(SystemCall::of(thread)).await {
             Some(call) if call.number == libc::SYS_ftruncate => Ok(None),
-            Some(call) if call.is_write() || SUBMITS.contains(&call.number) => {
+            Some(call) if call.is_write() || call.is_of_worker || SUBMITS.contains(&call.number) => {
                 Err(refusal.unwrap_or(Errno::IO))
             }
             _ => refusal.map_or(Ok(None), Err),
