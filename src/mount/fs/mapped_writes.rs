@@ -13,15 +13,14 @@
 //! next read of the page does (`fuse_wait_on_page_writeback`), so the range is skipped until then.
 //! Holds: when write(2) returns, the kernel has no page of its range that lacks the written bytes.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 
 use super::super::fuse::{Answer, Caller, Errno};
 use super::MountFs;
+use super::dropped::around;
 use super::mapped::Pages;
 use crate::runtime;
 
@@ -29,48 +28,6 @@ use crate::runtime;
 /// the kernel may have to send another request. It cannot queue that request while many asynchronous writes
 /// are waiting, so a wait without a limit might never end.
 const DROP_PATIENCE: Duration = Duration::from_secs(5);
-
-/// Maximum number of [`Dropped`] ranges: more than writes overtake a request that the kernel has queued.
-const DROPPED_MAX: usize = 256;
-
-/// Written ranges whose pages the kernel has not filled since their drop, the oldest first. What it writes
-/// back there is older than the write.
-#[derive(Debug, Default)]
-pub(super) struct Dropped(Mutex<VecDeque<Range<u64>>>);
-
-impl Dropped {
-    fn begin(&self, range: Range<u64>) -> Dropping<'_> {
-        let mut ranges = self.0.lock();
-        let excess = ranges.len().saturating_sub(DROPPED_MAX);
-        ranges.drain(..excess);
-        ranges.push_back(range.clone());
-        Dropping(self, Some(range))
-    }
-
-    /// Notes that the kernel may have the pages that `range` touches.
-    pub(super) fn filled(&self, range: Range<u64>) {
-        let (mut ranges, page_len) = (self.0.lock(), rustix::param::page_size() as u64);
-        let pages = range.start - range.start % page_len..range.end.next_multiple_of(page_len);
-        *ranges = ranges.drain(..).flat_map(|old| around(&old, &pages)).collect();
-    }
-}
-
-/// A drop, with its range until the kernel has done it.
-struct Dropping<'d>(&'d Dropped, Option<Range<u64>>);
-
-impl Dropping<'_> {
-    fn done(mut self) {
-        self.1.take();
-    }
-}
-
-impl Drop for Dropping<'_> {
-    fn drop(&mut self) {
-        if let Some(range) = self.1.take() {
-            self.0.filled(range);
-        }
-    }
-}
 
 /// A write(2) in progress.
 struct Writing<'p>(&'p Pages, Range<u64>);
@@ -96,11 +53,6 @@ fn uncovered(range: Range<u64>, writes: &[Range<u64>]) -> Vec<Range<u64>> {
     writes
         .iter()
         .fold(vec![range], |parts, write| parts.iter().flat_map(|part| around(part, write)).collect())
-}
-
-fn around(range: &Range<u64>, gap: &Range<u64>) -> impl Iterator<Item = Range<u64>> + use<> {
-    let parts = [range.start..range.end.min(gap.start), range.start.max(gap.end)..range.end];
-    parts.into_iter().filter(|part| !part.is_empty())
 }
 
 impl MountFs {
@@ -144,15 +96,7 @@ impl MountFs {
             self.shared.read_targets.written_back(inode);
             let _storing = pages.storing.lock().await;
             let mut newer = pages.writes.lock().clone();
-            newer.extend(
-                pages
-                    .dropped
-                    .0
-                    .lock()
-                    .iter()
-                    .filter(|one| one.start < range.end && range.start < one.end)
-                    .cloned(),
-            );
+            newer.extend(pages.dropped.within(&range));
             let parts = uncovered(range, &newer);
             let index = |at: u64| usize::try_from(at - offset).expect("within the request");
             for part in parts {
@@ -188,15 +132,6 @@ impl MountFs {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_range_counts_as_dropped_until_its_page_is_filled_or_its_drop_fails() {
-        let (dropped, page) = (Dropped::default(), rustix::param::page_size() as u64);
-        dropped.begin(10..3 * page).done();
-        drop(dropped.begin(5 * page..6 * page));
-        dropped.filled(page + 1..page + 2);
-        assert_eq!(*dropped.0.lock(), [10..page, 2 * page..3 * page]);
-    }
 
     #[test]
     fn a_page_is_stored_around_the_writes_in_progress() {

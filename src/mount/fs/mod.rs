@@ -23,6 +23,7 @@ mod caller;
 mod convert;
 mod data;
 mod dirs;
+mod dropped;
 mod growth;
 pub(crate) mod handover;
 mod kernel;
