@@ -142,9 +142,23 @@ mod tests {
     fn without(hosts: &[HostId]) -> Verdict {
         let each = |fault: fn(HostId) -> Fault| hosts.iter().copied().map(fault);
         let faults = each(Fault::Pause).chain([Fault::AwaitProgress]).chain(each(Fault::Resume));
-        let disturbances = vec![faults.map(|fault| Timed { at: Duration::from_secs(3), fault }).collect()];
+        verdict_of(faults.map(|fault| (3_000, fault)))
+    }
+
+    /// Runs these faults, each at its millisecond.
+    fn verdict_of(faults: impl IntoIterator<Item = (u64, Fault)>) -> Verdict {
+        let timed = |(millis, fault)| Timed { at: Duration::from_millis(millis), fault };
+        let disturbances = vec![faults.into_iter().map(timed).collect()];
         let features = Features::from_iter([Feature::Progress]);
         run::run(&Plan { seed: 1, clients: 1, calls: 0, disturbances, features })
+    }
+
+    /// The founder that starts last hears from all others first, so it makes the cluster.
+    #[test]
+    fn two_founders_go_on_if_the_first_leader_is_lost_before_its_first_entry() {
+        let start = [(0, Fault::Kill(2)), (100, Fault::Start(2)), (100, Fault::BeginAmbush)];
+        let verdict = verdict_of(start.into_iter().chain([(3_000, Fault::AwaitProgress)]));
+        assert_eq!((verdict.broken, verdict.progress.len()), (Vec::new(), 1));
     }
 
     #[test]

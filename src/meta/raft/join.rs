@@ -58,11 +58,11 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 enum Verdict {
     /// There is no cluster: make it.
     Found,
-    /// Other servers are making the cluster. This node waits for their leader, and refuses all terms up to
-    /// `floor`.
+    /// Other servers are making the cluster, from another list of founders or addresses. This node waits for
+    /// the first entry of their leader, and refuses all terms up to `floor`.
     Follow { floor: u64 },
-    /// Other servers have voted, but the only server with the first entry was wiped. A server needs that
-    /// entry to campaign, so this node writes the entry again, and refuses all terms up to `floor`.
+    /// Other servers have voted. A server needs the first entry to campaign, and the only one that has it may
+    /// fail, or was wiped. So this node writes the same entry, and refuses all terms up to `floor`.
     FoundAgain { floor: u64 },
     /// There is a cluster, and this node is a member of it. The node refuses all terms up to `floor`.
     Join { floor: u64 },
@@ -99,10 +99,12 @@ fn judge(
         };
     }
     let Some(founders) = founders else { return Verdict::Stranger };
+    let own = || founders.iter().map(|(node, address)| (&node.0, &address.0));
+    let all_agree = answers.values().all(|roster| roster.at.is_none() || own().eq(&roster.addresses));
     match founders.keys().all(|node| node.0 == me || answers.contains_key(&node.0)) {
         // Some server has a state or entries, but shows no list of members yet: ask again.
         true if answers.values().any(has_history) => Verdict::Wait,
-        true if floor > 0 && newest.is_none() => Verdict::FoundAgain { floor },
+        true if floor > 0 && all_agree => Verdict::FoundAgain { floor },
         true if floor > 0 => Verdict::Follow { floor },
         true => Verdict::Found,
         false => Verdict::Wait,
@@ -418,6 +420,8 @@ mod tests {
             Verdict::FoundAgain { floor: 2 }
         );
         let candidate = Roster { at: Some(LogId::new_term_index(0, 0)), ..answer(3, 2, false) };
+        let same = Roster { addresses: (1..=3).map(|id| (id, String::new())).collect(), ..candidate.clone() };
+        assert_eq!(judged(1, &[1, 2, 3], &[answer(2, 0, false), same]), Verdict::FoundAgain { floor: 2 });
         assert_eq!(judged(1, &[1, 2, 3], &[answer(2, 0, false), candidate]), Verdict::Follow { floor: 2 });
         assert_eq!(judged(1, &[], &[answer(2, 0, false), answer(3, 0, false)]), Verdict::Stranger);
     }
