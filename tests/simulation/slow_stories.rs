@@ -185,6 +185,19 @@ fn a_leader_whose_large_packets_vanish_makes_way_and_names_its_links() {
 }
 
 #[test]
+fn a_leader_makes_way_if_one_follower_is_cut_off_and_the_other_gets_no_entries() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    let client = stage.client(0);
+    stage.network.set_packet_max(0, 1, Some(1400));
+    stage.network.cut(0, 2, true);
+    stage.network.cut(2, 0, true);
+    stage.fill_log(&client, 1);
+    stage.until(|stage| {
+        (1..META).find(|server| stage.status(*server).unwrap().meta.unwrap().raft_state == "leader")
+    });
+}
+
+#[test]
 fn a_leader_that_is_cut_off_no_longer_says_that_it_leads() {
     let mut stage = Stage::new(1, [SHORT; META]);
     for follower in [1, 2] {

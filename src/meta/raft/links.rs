@@ -35,7 +35,18 @@ struct Link {
     backlog: Option<(Instant, u64, u64)>,
 }
 
+impl Link {
+    fn drops_entries(&self) -> bool {
+        self.breaks.is_some_and(|(first, last)| last - first >= BREAKS_FOR && last.elapsed() < TOLD_FOR)
+    }
+}
+
 impl Links {
+    /// True if some link carries heartbeats, but no entries.
+    pub(super) fn any_drops_entries(&self) -> bool {
+        self.0.lock().values().any(Link::drops_entries)
+    }
+
     /// Entries did not reach `node`, because the connection broke or could not be made.
     pub(super) fn broke(&self, node: u64) {
         let (mut links, now) = (self.0.lock(), runtime::now());
@@ -67,10 +78,7 @@ impl Links {
         let mut troubles = Vec::new();
         for (node, link) in self.0.lock().iter() {
             let name = format!("the link from metadata server {own} to {}", NodeId(*node));
-            if link
-                .breaks
-                .is_some_and(|(first, last)| last - first >= BREAKS_FOR && last.elapsed() < TOLD_FOR)
-            {
+            if link.drops_entries() {
                 troubles.push(Trouble {
                     what: format!("{name} carries heartbeats, but no entries"),
                     hint:

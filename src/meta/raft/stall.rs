@@ -35,12 +35,14 @@ struct Stall {
 }
 
 /// True on a leader that has stored an entry which is not committed, while the voters that answer it are a
-/// majority by themselves.
-fn waits_for_others(metrics: &Metrics) -> bool {
+/// majority by themselves. If the leader's links are known to be bad, silent voters count too: the others
+/// may reach them.
+fn waits_for_others(metrics: &Metrics, has_bad_link: bool) -> bool {
     let (Some(matched), Some(answers)) = (&metrics.replication, &metrics.heartbeat) else { return false };
     let stored = matched.get(&metrics.id).copied().flatten().map(|id| id.index);
     let answers = |node: &&u64| {
-        **node != metrics.id && answers.get(*node).copied().flatten().is_some_and(|at| at.elapsed() < LATELY)
+        let has_answered = answers.get(*node).copied().flatten().is_some_and(|at| at.elapsed() < LATELY);
+        **node != metrics.id && (has_answered || has_bad_link)
     };
     let is_majority = |voters: &BTreeSet<u64>| voters.iter().filter(answers).count() > voters.len() / 2;
     metrics.state == ServerState::Leader
@@ -58,9 +60,10 @@ impl Consensus {
             runtime::sleep(LOOK).await;
             let Ok(raft) = self.raft() else { return };
             let (term, committed, waits) = {
-                let metrics = raft.metrics();
+                let (metrics, has_bad_link) = (raft.metrics(), network.links.any_drops_entries());
                 let now = metrics.borrow_watched();
-                (now.current_term, now.cluster_committed.map(|id| id.index), waits_for_others(&now))
+                let waits = waits_for_others(&now, has_bad_link);
+                (now.current_term, now.cluster_committed.map(|id| id.index), waits)
             };
             let delivered = self.look_at_links();
             if let Some(over) = stall.take_if(|stall| stall.committed != committed) {
