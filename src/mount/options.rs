@@ -36,18 +36,13 @@ pub struct MountOptions {
     pub separate: bool,
     /// All mounts of a filesystem have the same values for some options. This list names those of them that
     /// the user gave explicitly, spelled as in [`settings`](super::status::MountStatus::settings). For the
-    /// others, the values of the first mount apply. `pagecache` and `async_dio` are on if they are in this
-    /// list.
+    /// others, the values of the first mount apply. `pagecache` is on if it is in this list.
     pub asked: Vec<&'static str>,
     /// Options of the transport.
     pub fuse: fuse::Options,
 }
 
 impl MountOptions {
-    pub(crate) fn has_async_dio(&self) -> bool {
-        self.asked.contains(&"async_dio")
-    }
-
     pub(crate) fn keeps_pages(&self) -> bool {
         self.asked.contains(&"pagecache")
     }

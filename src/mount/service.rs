@@ -425,7 +425,6 @@ impl Server {
     ) -> Result<Self, StartError> {
         let notifier = Notifier::default();
         let fs = MountFs::new(client.clone(), fs_options(options, root), notifier.clone());
-        fs.allow_async_dio(options.has_async_dio());
         fs.keep_pages(options.keeps_pages());
         if let Some(number) = snapshot {
             fs.show_snapshot(number);
@@ -511,9 +510,6 @@ impl Server {
         let mut settings = sharing::settings(options);
         settings
             .extend(sharing::key_serial(self.fs.client()).map(|serial| (sharing::KEY.to_owned(), serial)));
-        if mount.negotiated().has_async_dio() {
-            settings.insert("async_dio".to_owned(), "yes".to_owned());
-        }
         settings.insert("transport".to_owned(), mount.negotiated().transport.name().to_owned());
         settings.extend(self.fs.shown_snapshot().map(|n| (sharing::SNAPSHOT.to_owned(), n.to_string())));
         let status = Status {

@@ -131,7 +131,6 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
         ("transport", options.fuse.transport.name().to_owned()),
         ("sync", yes(options.fuse.sync)),
         ("pagecache", yes(options.keeps_pages())),
-        ("async_dio", yes(options.has_async_dio())),
         ("long_cookies", yes(options.long_cookies)),
         ("direct_io", options.fuse.direct_io.map_or_else(|| "auto".to_owned(), yes)),
         ("atime", options.atime.name().to_owned()),

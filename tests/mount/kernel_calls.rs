@@ -59,32 +59,11 @@ async fn a_size_that_the_kernel_has_cached_decides_nothing() {
     let (cluster, a, b) = two_machines(&[]).await;
     let limit = Limit::new(Some(MIB as u64), None);
     cluster.client().await.set_quota(Account::User(POOR), limit, false).await.unwrap();
-    a_write_stores_what_it_reports(&a, &b);
-    let parallel = Mount::start(&cluster, "parallel", &["-o", "async_dio"]).await;
     a_failed_write_cuts_nothing_off(&a, &b);
-    a_failed_write_cuts_nothing_off(&parallel, &b);
-    an_append_keeps_the_order_of_its_pieces(&parallel, &b);
+    an_append_keeps_the_order_of_its_pieces(&a, &b);
     a_lock_makes_a_mapping_as_long_as_its_file(&a, &b);
     a_refused_open_truncates_nothing(&a);
     a_log_that_is_emptied_elsewhere_stays_below_its_limit(&a, &b);
-}
-
-/// Only the second piece of the write fits into the quota, and then only the first one.
-fn a_write_stores_what_it_reports(a: &Mount, b: &Mount) {
-    let buffer = vec![8_u8; MIB + 2 * PAGE];
-    let two_pieces = &buffer[buffer.as_ptr().align_offset(PAGE)..][..MIB + PAGE];
-    for (name, used) in [("tail", 5000), ("head", 0)] {
-        let (plain, _there) = on_both(a, b, name, b"");
-        fchown(&plain, Some(POOR), None).unwrap();
-        plain.set_len(3 * MIB as u64).unwrap();
-        let here = OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(a.path(name)).unwrap();
-        here.write_all_at(&vec![7; used], 0).unwrap();
-        let reported = aio::write(&here, two_pieces, 8192).map_err(|error| error.raw_os_error());
-        assert!(matches!(reported, Ok(..=MIB) | Err(Some(libc::EDQUOT))), "{name}: {reported:?}");
-        let stored = fs::read(b.path(name)).unwrap().into_iter().filter(|byte| *byte == 8).count();
-        assert_eq!(stored, reported.unwrap_or(0), "{name}");
-        here.set_len(0).unwrap();
-    }
 }
 
 fn a_failed_write_cuts_nothing_off(a: &Mount, b: &Mount) {
@@ -112,7 +91,7 @@ fn a_failed_write_cuts_nothing_off(a: &Mount, b: &Mount) {
         assert_eq!(errno(here.write_all_at(&vec![8; MIB], 8192)), Some(libc::EDQUOT));
         there.write_all_at(&[7], 5000).unwrap();
         if error == libc::EDQUOT {
-            // The short second piece fits into the quota, and may stay with `async_dio`.
+            // The short second piece fits into the quota, and may stay.
             there.sync_all().unwrap();
             assert_eq!(errno(aio::write(&here, &aligned[16..MIB + 16], 8192)), Some(error));
             assert!(fs::read(b.path(name)).unwrap().starts_with(&[7; 5001]));

@@ -16,7 +16,7 @@ use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::{Cluster, rounds};
 use rustix::fs::{SeekFrom, seek};
 
-use super::aio::{self, InRing};
+use super::aio::InRing;
 use super::locks::waiting;
 use super::record_lock::{Family, Want, set, set_waiting};
 
@@ -28,14 +28,13 @@ pub const PAGE: usize = 4096;
 pub enum ReadBy {
     Pread,
     Preadv,
-    Aio,
     Ring,
     Worker,
 }
 
 impl ReadBy {
     /// Those whose buffers the mount can find.
-    pub const SEEN: [Self; 4] = [Self::Pread, Self::Preadv, Self::Aio, Self::Ring];
+    pub const SEEN: [Self; 3] = [Self::Pread, Self::Preadv, Self::Ring];
 }
 
 /// A shared mapping of a file, to read and write.
@@ -99,18 +98,16 @@ impl Mapping {
                     buffer.chunks_mut(range.len() / 3 + 1).map(IoSliceMut::new).collect();
                 Ok(rustix::io::preadv(source, &mut buffers, offset)?)
             }
-            ReadBy::Aio => aio::read(source, buffer, offset),
             ReadBy::Ring => InRing::READ.call(source, buffer, offset),
             ReadBy::Worker => InRing::READ_BY_WORKER.call(source, buffer, offset),
         }
     }
 
-    /// As [`Self::read_from`], for a program that falls back to `pread`: before Linux 6.12, workers serve all
-    /// rings.
+    /// As [`Self::read_from`], for a program that falls back to `pread` if the mount refuses its ring.
     pub fn fill_from(&self, source: &File, offset: u64, range: &Range<usize>, by: ReadBy) {
         match (self.read_from(source, offset, range, by), by) {
             (Ok(len), _) if len == range.len() => {}
-            (_, ReadBy::Ring) if rings_use_workers() => self.fill_from(source, offset, range, ReadBy::Pread),
+            (_, ReadBy::Ring) => self.fill_from(source, offset, range, ReadBy::Pread),
             (read, _) => panic!("{by:?} of {range:?}: {read:?}"),
         }
     }

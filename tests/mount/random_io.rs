@@ -114,11 +114,16 @@ fn transfer(side: &Side, disk: &File, kind: u32, range: &Range<usize>, bytes: &[
         5 => {
             assert_eq!(len_of(&side.direct), len_of(disk));
             let mut seen = vec![0; range.len()];
-            let len = match variant {
-                0 | 1 => InRing::READ.call([&side.plain, &side.direct][variant], &mut seen, at),
-                _ => aio::read(&side.direct, &mut seen, at),
-            };
-            return Some(seen[..len.unwrap()].to_vec());
+            loop {
+                let len = match variant {
+                    0 | 1 => InRing::READ.call([&side.plain, &side.direct][variant], &mut seen, at),
+                    _ => aio::read(&side.direct, &mut seen, at),
+                };
+                // The ring of another thread may leave in doubt whether this read goes into a mapping.
+                if !len.as_ref().is_err_and(|error| error.raw_os_error() == Some(libc::EAGAIN)) {
+                    return Some(seen[..len.unwrap()].to_vec());
+                }
+            }
         }
         6 => {
             assert_eq!(len_of(&side.plain), len_of(disk));
@@ -143,7 +148,7 @@ fn transfer(side: &Side, disk: &File, kind: u32, range: &Range<usize>, bytes: &[
         _ => {
             let mut source = tempfile::NamedTempFile::new_in(side.path.parent().unwrap()).unwrap();
             source.write_all(bytes).unwrap();
-            side.mapping.fill_from(source.as_file(), 0, range, ReadBy::SEEN[variant]);
+            side.mapping.fill_from(source.as_file(), 0, range, ReadBy::SEEN[variant % 3]);
         }
     }
     disk.write_all_at(bytes, at).unwrap();

@@ -48,7 +48,7 @@ In fstab, for a client that starts together with its servers:\n  \
 If root mounts a cluster on several directories, they are one filesystem, served by the program of the first mount until \
 the last one is unmounted. So programs can tell that two paths lead to the same file: otherwise `cp` or `mv` of a file onto \
 itself would destroy it. A mount is a filesystem of its own with -o separate, with another key, with other values of the \
-shared options (sync, transport, memory, timeout, writeback, long_cookies, direct_io, async_dio, pagecache), and for users other than root; a \
+shared options (sync, transport, memory, timeout, writeback, long_cookies, direct_io, pagecache), and for users other than root; a \
 warning says so.")]
 pub(crate) struct MountArgs {
     /// The directory to mount on
@@ -65,7 +65,6 @@ pub(crate) struct MountArgs {
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its own),
     /// cache=DIR and cache_size=SIZE (keep what was read on a local disk; default 10G), pagecache (read
     /// through the kernel's cache: faster, and exact at each open),
-    /// async_dio (libaio and io_uring work in parallel; a failed write may leave pieces),
     /// nosupervisor (do not mount anew after a crash),
     /// writeback (changes are durable after fsync, or else within a second), nowriteback, long_cookies,
     /// direct_io (exact reads, but no shared mappings before Linux 6.6; the default from 6.6 on),
@@ -171,7 +170,6 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         (fuse.sync, "sync"),
         (fuse.direct_io.is_some(), "direct_io"),
         (given.long_cookies, "long_cookies"),
-        (given.async_dio, "async_dio"),
         (given.page_cache, "pagecache"),
         (given.write_back.is_some(), "writeback"),
     ];

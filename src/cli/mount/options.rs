@@ -44,7 +44,6 @@ pub(super) struct Given {
     pub(super) timeout: Option<Duration>,
     /// True if `list_ttl` or `call_window` was given. These options had an effect only in release 0.1.
     pub(super) has_old_times: bool,
-    pub(super) async_dio: bool,
     pub(super) long_cookies: bool,
     no_atime: bool,
     no_dir_atime: bool,
@@ -178,14 +177,12 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "atime" | "relatime" | "strictatime" | "noatime" => given.no_atime = name == "noatime",
             "diratime" | "nodiratime" => given.no_dir_atime = name == "nodiratime",
             "direct_io" | "nodirect_io" | "writeback" | "nowriteback" | "pagecache" | "nopagecache"
-            | "async_dio" | "noasync_dio"
                 if option != name =>
             {
                 let on = name.trim_start_matches("no");
                 return Err(format!("-o {name} takes no value: use {on} or no{on}"));
             }
             "direct_io" | "nodirect_io" => given.fuse.direct_io = Some(name == "direct_io"),
-            "async_dio" | "noasync_dio" => given.async_dio = name == "async_dio",
             "long_cookies" => given.long_cookies = true,
             "cache" => given.cache = Some(PathBuf::from(value("a directory")?)),
             "cache_size" => given.cache_size = Some(size(value("a size")?).map_err(named)?),
@@ -202,7 +199,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                     "unknown option -o {name}: use ro, suid, dev, noexec, sync, allow_other, separate, subdir=PATH, \
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
                      cache=DIR, cache_size=SIZE, pagecache, nosupervisor, \
-                     writeback, nowriteback, noatime, long_cookies, direct_io, nodirect_io, async_dio, \
+                     writeback, nowriteback, noatime, long_cookies, direct_io, nodirect_io, \
                      key=FILE, log=FILE, fsname=NAME, read_from=SERVER, and those of mount(8)"
                 ));
             }

@@ -140,7 +140,6 @@ struct Shared {
     kernel: Arc<KernelCache>,
     /// True if files that programs may map are read and written through the kernel's cache.
     uses_page_cache: AtomicBool,
-    async_dio: AtomicBool,
     page_cache: page_cache::PageCache,
     read_targets: read_targets::ReadTargets,
     size_limits: size_limit::SizeLimits,
@@ -169,7 +168,6 @@ impl MountFs {
             notifier,
             kernel,
             uses_page_cache: AtomicBool::new(false),
-            async_dio: AtomicBool::new(false),
             page_cache: page_cache::PageCache::default(),
             read_targets: read_targets::ReadTargets::default(),
             size_limits: size_limit::SizeLimits::default(),
@@ -187,11 +185,6 @@ impl MountFs {
             dirs: Handles::default(),
         };
         Self { shared: Arc::new(shared), acting: None }
-    }
-
-    /// Sets `-o async_dio`. Call this before the filesystem is mounted.
-    pub(crate) fn allow_async_dio(&self, is_on: bool) {
-        self.shared.async_dio.store(is_on, Ordering::Relaxed);
     }
 
     /// The client of this mount.
@@ -498,10 +491,6 @@ impl Filesystem for MountFs {
         }
         self.forget_dirs(dirs);
         answer
-    }
-
-    fn has_async_dio(&self) -> bool {
-        self.shared.async_dio.load(Ordering::Relaxed)
     }
 
     fn agreed(&self, negotiated: Negotiated) {

@@ -247,7 +247,10 @@ impl MountFs {
                 return Ok(());
             }
             Errno::INTR
-        } else if reads.is_empty() && (!rings.is_empty() || call.is_of_worker) {
+        } else if reads.is_empty()
+            && (!rings.is_empty() || call.is_of_worker)
+            && call.number != libc::SYS_io_getevents
+        {
             let left =
                 targets.look(move || read_buffers::left_in(thread, &rings, offset)).await.unwrap_or_default();
             let (mapped, plain): (Vec<_>, Vec<_>) = left.into_iter().partition(is_mapped);

@@ -1,9 +1,9 @@
 //! The sizes that the kernel may have for an open file, and the order of the pieces of an append.
 //!
 //! The kernel takes a size from answers with attributes, unless it discards them, and raises it after its own
-//! writes. An append begins at that size. With `-o async_dio`, the kernel sends all pieces of an append at
-//! once, with consecutive offsets, and different threads of the mount receive them. So a piece whose offset
-//! lies above the kernel's size waits for the piece before it.
+//! writes. An append begins at that size. The kernel sends all pieces of an asynchronous append at once, with
+//! consecutive offsets, and different threads of the mount receive them. So a piece whose offset lies above
+//! the kernel's size waits for the piece before it.
 //!
 //! Holds: the offset of a piece gives only its order, never its place in the file. After a piece has failed,
 //! no later piece of that call is stored.

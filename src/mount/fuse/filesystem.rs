@@ -25,12 +25,6 @@ pub trait Filesystem: Send + Sync + 'static {
         interrupt: Interrupt,
     ) -> impl Future<Output = Result<Answer, Errno>> + Send;
 
-    /// True if `io_submit(2)` and io_uring may send direct reads and writes without waiting for earlier ones.
-    #[doc(hidden)]
-    fn has_async_dio(&self) -> bool {
-        true
-    }
-
     /// Tells what the kernel has agreed to, before the first request.
     fn agreed(&self, negotiated: Negotiated) {
         let _ = negotiated;

@@ -11,7 +11,7 @@ use super::options::{Negotiated, Options, Transport};
 /// The capabilities that are requested if the kernel offers them:
 /// - the kernel checks permissions and access lists, because only the kernel knows all rights of a caller
 ///   (this implies `default_permissions`);
-/// - simultaneous reads and lookups of the same file;
+/// - simultaneous reads, lookups and direct I/O of the same file;
 /// - both kinds of file locks are sent to the mount;
 /// - each create carries the caller's umask, because a default ACL may replace the umask; it also carries the
 ///   group of the parent directory if the caller is a member of that group;
@@ -26,8 +26,8 @@ use super::options::{Negotiated, Options, Transport};
 /// - `.` and `..` can be looked up (for NFS export).
 ///
 /// `ATOMIC_O_TRUNC` is not among them: the kernel checks only after the open whether the caller may truncate
-/// (`handle_truncate`), so a refused call would have emptied the file. Nor is `ASYNC_DIO`: with it, the
-/// kernel sends all pieces of a write at once, and fails the whole call if one fails (`fuse_get_res_by_io`).
+/// (`handle_truncate`), so a refused call would have emptied the file. `ASYNC_DIO` must be among them:
+/// without it, io_uring repeats a short read at the same offset (decision 0037).
 const WANTED: u64 = cap::POSIX_ACL
     | cap::ASYNC_READ
     | cap::POSIX_LOCKS
@@ -38,6 +38,7 @@ const WANTED: u64 = cap::POSIX_ACL
     | cap::AUTO_INVAL_DATA
     | cap::DO_READDIRPLUS
     | cap::READDIRPLUS_AUTO
+    | cap::ASYNC_DIO
     | cap::PARALLEL_DIROPS
     | cap::ABORT_ERROR
     | cap::MAX_PAGES
@@ -61,11 +62,11 @@ pub enum Init {
     Refused(String),
 }
 
-/// Negotiates with the kernel. `more` has the capabilities that only this mount wants. `page_len` is the size
-/// of the kernel's memory pages (4, 16 or 64 KiB), the unit in which the kernel counts the length of the
-/// longest request.
-pub fn negotiate(body: &[u8], options: &Options, more: u64, page_len: u32) -> Init {
-    let Ok((asked, rest)) = abi::InitIn::read_from_prefix(body) else {
+/// Negotiates with the kernel. `rings` says that io_uring is ready for use. `page_len` is the size of the
+/// kernel's memory pages (4, 16 or 64 KiB), the unit in which the kernel counts the length of the longest
+/// request.
+pub fn negotiate(body: &[u8], options: &Options, rings: bool, page_len: u32) -> Init {
+    let Ok((asked, more)) = abi::InitIn::read_from_prefix(body) else {
         return Init::Refused("the kernel's first request is too short".to_owned());
     };
     let ours = abi::InitOut { major: abi::MAJOR, minor: abi::MINOR, ..Default::default() };
@@ -83,13 +84,16 @@ pub fn negotiate(body: &[u8], options: &Options, more: u64, page_len: u32) -> In
     }
     let mut offered = u64::from(asked.flags);
     if offered & cap::INIT_EXT != 0
-        && let Ok((rest, _)) = abi::InitMoreIn::read_from_prefix(rest)
+        && let Ok((more, _)) = abi::InitMoreIn::read_from_prefix(more)
     {
-        offered |= u64::from(rest.flags2) << 32;
+        offered |= u64::from(more.flags2) << 32;
     }
-    let mut wanted = WANTED | more;
+    let mut wanted = WANTED;
     if options.writeback_cache {
         wanted |= cap::WRITEBACK_CACHE;
+    }
+    if rings {
+        wanted |= cap::OVER_IO_URING;
     }
     let capabilities = offered & wanted;
     let has = |bit: u64| capabilities & bit != 0;
@@ -131,7 +135,6 @@ mod tests {
     use super::*;
 
     const PAGE: u32 = 4096;
-    const RINGS: u64 = cap::OVER_IO_URING;
 
     fn asked(major: u32, minor: u32, flags: u64) -> Vec<u8> {
         let low = u32::try_from(flags & 0xffff_ffff).unwrap();
@@ -143,7 +146,7 @@ mod tests {
     #[test]
     fn only_common_capabilities_are_agreed_on() {
         let options = Options::default();
-        let Init::Agreed(answer, negotiated) = negotiate(&asked(7, 45, u64::MAX), &options, RINGS, PAGE)
+        let Init::Agreed(answer, negotiated) = negotiate(&asked(7, 45, u64::MAX), &options, true, PAGE)
         else {
             panic!("a new kernel is refused")
         };
@@ -151,16 +154,17 @@ mod tests {
         assert_eq!(negotiated.io_len_max, 1 << 20);
         assert_ne!(answer.flags2 & 1 << 12, 0, "the mount asks for SYNCFS");
         assert_eq!((answer.write, answer.pages, answer.time_gran), (1 << 20, 256, 1));
-        assert_eq!(negotiated.capabilities & (cap::WRITEBACK_CACHE | cap::ASYNC_DIO), 0);
+        assert_eq!(negotiated.capabilities & cap::WRITEBACK_CACHE, 0);
         assert_ne!(negotiated.capabilities & cap::DIRECT_IO_ALLOW_MMAP, 0);
 
-        let Init::Agreed(answer, negotiated) = negotiate(&asked(7, 45, u64::MAX), &options, 0, PAGE) else {
+        let Init::Agreed(answer, negotiated) = negotiate(&asked(7, 45, u64::MAX), &options, false, PAGE)
+        else {
             panic!("a new kernel is refused")
         };
         assert_eq!((negotiated.transport, answer.flags2 & 1 << 9), (Transport::Dev, 0));
 
         let old = asked(7, 31, u64::from(u32::MAX) & !(cap::INIT_EXT | cap::MAX_PAGES));
-        let Init::Agreed(answer, negotiated) = negotiate(&old, &options, RINGS, PAGE) else {
+        let Init::Agreed(answer, negotiated) = negotiate(&old, &options, true, PAGE) else {
             panic!("Linux 5.4 is refused")
         };
         assert_eq!((negotiated.transport, answer.flags2), (Transport::Dev, 0));
@@ -173,7 +177,7 @@ mod tests {
     fn the_longest_request_does_not_depend_on_the_page_size() {
         let options = Options::default();
         for (page_len, pages) in [(4 << 10, 256), (16 << 10, 64), (64 << 10, 16), (2 << 20, 1)] {
-            let decided = negotiate(&asked(7, 45, u64::MAX), &options, RINGS, page_len);
+            let decided = negotiate(&asked(7, 45, u64::MAX), &options, true, page_len);
             let Init::Agreed(answer, negotiated) = decided else {
                 panic!("refused with pages of {page_len}")
             };
@@ -182,14 +186,16 @@ mod tests {
             assert_eq!(len, options.io_len_max.max(page_len));
         }
         let old = asked(7, 31, u64::from(u32::MAX) & !(cap::INIT_EXT | cap::MAX_PAGES));
-        let Init::Agreed(_, negotiated) = negotiate(&old, &options, 0, 64 << 10) else { panic!("refused") };
+        let Init::Agreed(_, negotiated) = negotiate(&old, &options, false, 64 << 10) else {
+            panic!("refused")
+        };
         assert_eq!(negotiated.io_len_max, 1 << 20, "32 pages would be 2 MiB");
     }
 
     #[test]
     fn other_versions_are_negotiated_again_or_refused() {
         let options = Options::default();
-        let decide = |body: &[u8]| negotiate(body, &options, RINGS, PAGE);
+        let decide = |body: &[u8]| negotiate(body, &options, true, PAGE);
         let Init::Again(answer) = decide(&asked(8, 0, 0)) else { panic!("8 is not ours") };
         assert_eq!((answer.major, answer.minor), (7, 45));
         assert!(matches!(decide(&asked(7, 30, 0)), Init::Refused(_)));

@@ -184,11 +184,6 @@ pub struct Negotiated {
 }
 
 impl Negotiated {
-    /// See [`Filesystem::has_async_dio`](super::Filesystem::has_async_dio).
-    pub(crate) const fn has_async_dio(&self) -> bool {
-        self.capabilities & super::abi::cap::ASYNC_DIO != 0
-    }
-
     /// True if files that bypass the kernel's cache can still be mapped shared.
     pub(crate) const fn maps_shared(&self) -> bool {
         self.capabilities & super::abi::cap::DIRECT_IO_ALLOW_MMAP != 0

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use zerocopy::FromBytes;
 
 use self::handover::Intake;
-use super::abi::{self, cap, opcode};
+use super::abi::{self, opcode};
 use super::device::{self, Device, DeviceSink};
 use super::encode::Encoded;
 use super::error::{Errno, MountError};
@@ -190,10 +190,7 @@ fn start<F: Filesystem>(
         Transport::Uring | Transport::Auto => Some(Rings::prepare(options).map_err(MountError::Uring)?),
     };
     let (mountpoint, device) = Mountpoint::mount(dir, options)?;
-    let wanted = |is_wanted, bit| if is_wanted { bit } else { 0 };
-    let more =
-        wanted(rings.is_some(), cap::OVER_IO_URING) | wanted(filesystem.has_async_dio(), cap::ASYNC_DIO);
-    let negotiated = agree(&device, options, more)?;
+    let negotiated = agree(&device, options, rings.is_some())?;
     if rings.is_some() && negotiated.transport != Transport::Uring {
         return Err(MountError::Uring(
             "the kernel does not offer FUSE over io_uring (Linux 6.14 and newer do)".to_owned(),
@@ -312,7 +309,7 @@ fn tell(device: &Device, notification: &Notification) {
 }
 
 /// The first request, INIT, and its answer.
-fn agree(device: &Device, options: &Options, more: u64) -> Result<Negotiated, MountError> {
+fn agree(device: &Device, options: &Options, rings: bool) -> Result<Negotiated, MountError> {
     let protocol = |what: &str| MountError::Protocol(what.to_owned());
     let page_len = u32::try_from(rustix::param::page_size())
         .map_err(|_| protocol("the memory pages of this machine are too large"))?;
@@ -328,7 +325,7 @@ fn agree(device: &Device, options: &Options, more: u64) -> Result<Negotiated, Mo
         if header.opcode != opcode::INIT {
             return Err(protocol("the kernel did not begin with INIT"));
         }
-        match init::negotiate(body, options, more, page_len) {
+        match init::negotiate(body, options, rings, page_len) {
             Init::Agreed(answer, negotiated) => {
                 let answer = super::request_timeout::lengthen(answer);
                 device.answer(header.unique, Ok(Encoded::head(&answer)));
