@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import BinaryIO
 
-from ._native import Download, Upload
+from ._native import Download, Upload, rights_of_copy
 
 PART_LEN = 4 << 20
 ACCESS_LIST = "system.posix_acl_access"
@@ -20,24 +20,15 @@ DEFAULT_LIST = "system.posix_acl_default"
 Progress = Callable[[int], object]
 
 
-def for_any_group(mode: int) -> int:
-    """Returns ``mode``, in which group and others keep only the rights that both have."""
-    return mode & ~0o77 | (mode >> 3 & mode & 7) * 0o11
-
-
 def mode_of_copy(mode: int, gid: int, has_list: bool, dir_mode: int, dir_gid: int, dir_has_list: bool) -> int:
     """Returns the mode of a new copy in a directory, before the umask.
 
     The copy is open to no more users than its source, also if it inherits the directory's default access
     list. Its owner may write it, so it can be repeated.
     """
-    if has_list:
-        mode &= ~0o77
-    elif gid != (dir_gid if dir_mode & stat.S_ISGID else os.getegid()) or (
-        dir_has_list and (mode >> 3 ^ mode) & 5
-    ):
-        mode = for_any_group(mode)
-    return mode & 0o777 | 0o700 if stat.S_ISDIR(mode) else mode & 0o666 | 0o600
+    new_gid = dir_gid if dir_mode & stat.S_ISGID else os.getegid()
+    rights = rights_of_copy(mode, gid, new_gid, has_list, dir_has_list)
+    return rights | 0o700 if stat.S_ISDIR(mode) else rights & 0o666 | 0o600
 
 
 def has_xattr(path: str, name: str) -> bool:

@@ -9,8 +9,8 @@ import uuid
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from ._copies import ACCESS_LIST, for_any_group
-from ._native import Connection, OpenFile, umask
+from ._copies import ACCESS_LIST
+from ._native import Connection, OpenFile, rights_of_copy, umask
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
@@ -196,8 +196,8 @@ class StagedWriter(Writer):
         paths = [self._temporary, self._target] if is_there else [self._temporary]
         if any(self._connection.has_xattr(path, ACCESS_LIST) for path in paths):
             return False
-        has_group = self._connection.stat(self._temporary, follow=False)["gid"] == old["gid"]
-        mode = (old["mode"] if has_group else for_any_group(old["mode"])) & 0o777
+        gid = self._connection.stat(self._temporary, follow=False)["gid"]
+        mode = rights_of_copy(old["mode"], old["gid"], gid, has_list=False, inherits_list=False)
         self._connection.chmod(self._temporary, mode)
         return bool(mode == old["mode"] & 0o777)
 
