@@ -82,7 +82,7 @@ impl InRing {
             entries.copy_from_slice(&entry);
             queues[tail] = 1;
             let mut count = 1_usize;
-            while queues[results_tail] == 0 {
+            while std::ptr::read_volatile(&raw const queues[results_tail]) == 0 {
                 libc::syscall(libc::SYS_io_uring_enter, fd, count, 1_usize, 1_usize, 0_usize, 0_usize);
                 count = 0;
             }

@@ -184,9 +184,9 @@ impl World {
         let (new, parent, at) =
             (dir.join(text), self.now[&dir].attr.inode, |path: &Path| Path::new("/home").join(path));
         match self.dice.random_range(0..if self.now.len() < 3 { 5 } else { 20 }) {
-            0 | 1 => drop(client.mkdir(at(&new), 0o777).await?),
+            0 | 1 => client.mkdir(at(&new), 0o777).await.map(drop)?,
             2..=4 => client.write(at(&new), bytes).boxed().await?,
-            5 | 6 => drop(client.link(at(&file), at(&new)).await?),
+            5 | 6 => client.link(at(&file), at(&new)).await.map(drop)?,
             7..=9 => client.rename(at(&any), at(&new), RenameMode::Replace).await.map(drop)?,
             10 | 11 => client.setxattr(at(&any), format!("user.{text}"), vec![7; len / 3]).await?,
             12 | 13 => {
