@@ -521,13 +521,7 @@ impl Cluster {
 
     /// Runs the check of the whole namespace, and returns what is broken.
     pub async fn check(&self) -> Vec<String> {
-        let client = self.client().await;
-        let found = match client.request(&MetaRequest::Check, LONG).await.unwrap() {
-            MetaReply::Checked { violations, .. } => violations,
-            other => panic!("to a check: {other:?}"),
-        };
-        client.close().await;
-        found
+        violations(self.client().await).await
     }
 
     /// Prints the end of every server's log.
@@ -561,6 +555,16 @@ impl Cluster {
     pub fn command(&self, arguments: &[&str]) -> std::process::Output {
         self.program().args(arguments).output().unwrap()
     }
+}
+
+/// Checks the whole namespace, and closes the client.
+pub(crate) async fn violations(client: Client) -> Vec<String> {
+    let found = match client.request(&MetaRequest::Check, LONG).await.unwrap() {
+        MetaReply::Checked { violations, .. } => violations,
+        other => panic!("to a check: {other:?}"),
+    };
+    client.close().await;
+    found
 }
 
 impl Drop for Cluster {

@@ -21,6 +21,7 @@ pub mod memory_fs;
 pub mod mounts;
 pub mod node;
 pub mod raw;
+mod share;
 pub mod small_disk;
 pub mod stall;
 mod turns;
@@ -28,6 +29,7 @@ pub mod wait;
 
 pub use cluster::{Cluster, Shape};
 pub use load::{Load, content_of};
+pub use share::Share;
 pub use wait::{LONG, until};
 
 /// Says that a test, or a part of it, is left out because this machine lacks something.

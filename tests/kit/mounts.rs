@@ -38,12 +38,17 @@ impl Mount {
 
     /// As [`Mount::start`], but `place` says where and how the program runs.
     pub async fn start_at(place: &Place, cluster: &Cluster, name: &str, flags: &[&str]) -> Self {
-        let dir = cluster.root().join(name);
-        std::fs::create_dir_all(&dir).unwrap();
-        let log = cluster.root().join(format!("{name}.log"));
-        let out = OpenOptions::new().create(true).append(true).open(&log).unwrap();
         let variables = [cluster.variables_for(KeyRole::Client), place.variables.clone()].concat();
-        let mut child = program_at(&Place { variables, ..place.clone() })
+        Self::start_in(&Place { variables, ..place.clone() }, cluster.root(), name, flags).await
+    }
+
+    /// The variables of `place` lead to the cluster. The mount point and the log are in `root`.
+    pub(crate) async fn start_in(place: &Place, root: &Path, name: &str, flags: &[&str]) -> Self {
+        let dir = root.join(name);
+        std::fs::create_dir_all(&dir).unwrap();
+        let log = root.join(format!("{name}.log"));
+        let out = OpenOptions::new().create(true).append(true).open(&log).unwrap();
+        let mut child = program_at(place)
             .args(["mount", "--foreground", "-o", "separate"])
             .args(flags)
             .arg(&dir)

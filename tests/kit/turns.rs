@@ -17,7 +17,7 @@ pub const SPARE_PORTS: std::ops::Range<u16> = 25_000..32_000;
 
 /// Maximum number of clusters that run on this machine at the same time, over all test processes. More
 /// would starve each other on two processors. `.config/nextest.toml` has the same number.
-const TURNS: u16 = 2;
+const TURNS: u16 = 3;
 /// The number of the [`Turn`] that this process holds, or held last. Each turn has its own range of ports, so
 /// that no other cluster takes the ports of a killed server.
 static TURN: AtomicU16 = AtomicU16::new(0);

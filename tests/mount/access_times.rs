@@ -7,8 +7,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::SystemTime;
 
-use pohmelfs_kit::mounts::{Mount, possible};
-use pohmelfs_kit::{Cluster, until};
+use pohmelfs_kit::mounts::possible;
+use pohmelfs_kit::{Share, until};
 use rustix::fs::OFlags;
 
 fn accessed(path: impl AsRef<Path>) -> SystemTime {
@@ -31,8 +31,8 @@ async fn the_first_read_after_a_change_sets_the_access_time() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 0).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::new().await;
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     fs::create_dir(a.path("dir")).unwrap();
     std::os::unix::fs::symlink("file", a.path("link")).unwrap();
     for name in ["file", "copied", "restored", "unnoticed"] {
@@ -74,8 +74,8 @@ async fn mount_options_turn_access_times_off_and_a_write_back_mount_sets_access_
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 0).await;
-    let mut owner = Mount::start(&cluster, "owner", &["-o", "writeback,nodiratime"]).await;
+    let share = Share::new().await;
+    let mut owner = share.mount("owner", &["-o", "writeback,nodiratime"]).await;
     fs::create_dir(owner.path("dir")).unwrap();
     fs::write(owner.path("dir/file"), "text").unwrap();
     fs::write(owner.path("unread"), "text").unwrap();
@@ -83,7 +83,7 @@ async fn mount_options_turn_access_times_off_and_a_write_back_mount_sets_access_
     assert_eq!(fs::read_dir(owner.path("dir")).unwrap().count(), 1);
     owner.terminate().await;
     for option in ["noatime", "ro"] {
-        let mount = Mount::start(&cluster, option, &["-o", option]).await;
+        let mount = share.mount(option, &["-o", option]).await;
         fs::read(mount.path("unread")).unwrap();
         assert_eq!(
             ["dir/file", "dir", "unread"].map(|name| was_read(mount.path(name))),

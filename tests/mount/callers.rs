@@ -12,9 +12,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use pohmelfs_kit::Cluster;
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
 use pohmelfs_kit::node::Place;
+use pohmelfs_kit::{Cluster, Share};
 use rustix::fs::{XattrFlags, setxattr};
 
 use super::record_lock::{Family, Want, holder, set};
@@ -288,10 +288,9 @@ async fn callers_have_the_same_rights_as_on_a_local_disk() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
-    cluster.at_newest_level().await;
-    fs::set_permissions(cluster.root(), Permissions::from_mode(0o755)).unwrap();
-    let (a, b) = (Mount::start(&cluster, "a", &["-o", "suid"]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::new().await;
+    fs::set_permissions(share.root(), Permissions::from_mode(0o755)).unwrap();
+    let (a, b) = (share.mount("a", &["-o", "suid"]).await, share.mount("b", &[]).await);
     let (here, there) = (a.dir.clone(), b.dir.clone());
     blocking(move || {
         root_without_capabilities(&here);
@@ -304,7 +303,7 @@ async fn callers_have_the_same_rights_as_on_a_local_disk() {
         holder_elsewhere(&here, &there);
     })
     .await;
-    assert_eq!(cluster.check().await, Vec::<String>::new());
+    assert_eq!(share.check().await, Vec::<String>::new());
 }
 
 /// The groups of callers are known even if the mount program runs in a container, where `/proc` does not show

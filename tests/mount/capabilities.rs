@@ -8,8 +8,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-use pohmelfs_kit::Cluster;
-use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::Share;
+use pohmelfs_kit::mounts::{blocking, possible};
 use rustix::fs::{
     FallocateFlags, XattrFlags, copy_file_range, fallocate, fsetxattr, getxattr, listxattr, setxattr,
 };
@@ -87,10 +87,9 @@ async fn a_program_that_is_written_loses_its_capabilities() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
-    cluster.at_newest_level().await;
-    fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::new().await;
+    fs::set_permissions(share.root(), fs::Permissions::from_mode(0o755)).unwrap();
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     let (here, there) = (a.path("program"), b.path("program"));
     fs::write(a.path("other"), "other").unwrap();
     blocking(move || {
@@ -115,5 +114,5 @@ async fn a_program_that_is_written_loses_its_capabilities() {
         assert!(has_it(&here), "a chmod leaves them");
     })
     .await;
-    assert_eq!(cluster.check().await, Vec::<String>::new());
+    assert_eq!(share.check().await, Vec::<String>::new());
 }

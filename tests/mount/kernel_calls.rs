@@ -273,7 +273,7 @@ async fn rights_locks_and_handles_are_those_of_a_local_disk() {
     let (cluster, a, b) = two_machines(&[]).await;
     a_new_name_brings_the_new_access_list(&a, &b);
     set_ids_go_with_a_hole_or_a_chown(&a);
-    open_files_that_wait_for_each_other_are_no_deadlock(&cluster, &a).await;
+    open_files_that_wait_for_each_other_are_no_deadlock(&a).await;
     the_handle_of_a_removed_file_is_stale(&a, &b).await;
 
     fs::create_dir(a.path("d")).unwrap();
@@ -328,7 +328,7 @@ fn set_ids_go_with_a_hole_or_a_chown(a: &Mount) {
     assert_eq!(mode_after(&|| drop(as_user(4001, || fchown(&reader, None, None)))), 0o6755, "a stranger");
 }
 
-async fn open_files_that_wait_for_each_other_are_no_deadlock(cluster: &pohmelfs_kit::Cluster, a: &Mount) {
+async fn open_files_that_wait_for_each_other_are_no_deadlock(a: &Mount) {
     fs::write(a.path("locked"), "").unwrap();
     let files = [0, 1].map(|_| open(&a.path("locked")));
     (0..).zip(&files).for_each(|(at, file)| set(file, Family::OpenFile, Want::Write, &(at..at + 1)).unwrap());
@@ -337,7 +337,7 @@ async fn open_files_that_wait_for_each_other_are_no_deadlock(cluster: &pohmelfs_
         std::thread::spawn(move || set_waiting(&file, Family::OpenFile, Want::Write, &(0..2)))
     };
     let [first, second] = files.each_ref().map(wait);
-    super::locks::waiting(cluster, a, 2).await;
+    super::locks::waiting(a, 2).await;
     set(&files[1], Family::OpenFile, Want::Unlock, &(0..2)).unwrap();
     blocking(move || first.join().unwrap()).await.unwrap();
     set(&files[0], Family::OpenFile, Want::Unlock, &(0..2)).unwrap();

@@ -10,8 +10,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use pohmelfs_kit::Cluster;
-use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::Share;
+use pohmelfs_kit::mounts::{blocking, possible};
 
 /// So many files that their listing does not fit into one memory page of the kernel.
 const FILES: usize = 300;
@@ -81,8 +81,8 @@ async fn what_the_kernel_keeps_of_a_listing_is_never_outdated() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::writing_through(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::writing_through().await;
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     let (here, there) = (a.path("dir"), b.path("dir"));
     let listing = {
         let (here, there) = (here.clone(), there.clone());
@@ -107,7 +107,7 @@ async fn what_the_kernel_keeps_of_a_listing_is_never_outdated() {
     };
     blocking(move || changes_of_others_show_at_once(&here, &there)).await;
     drop(listing);
-    assert_eq!(cluster.check().await, Vec::<String>::new());
+    assert_eq!(share.check().await, Vec::<String>::new());
 }
 
 /// The kernel keeps the names that root has listed, but still checks whether other users may search the
@@ -117,8 +117,8 @@ async fn a_listing_by_root_gives_other_users_no_access() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::writing_through(3, 3).await;
-    let mount = Mount::start(&cluster, "a", &[]).await;
+    let share = Share::writing_through().await;
+    let mount = share.mount("a", &[]).await;
     let root = mount.dir.clone();
     blocking(move || {
         for (dir, mode, may) in [("sealed", 0o700, false), ("group", 0o750, false), ("open", 0o755, true)] {

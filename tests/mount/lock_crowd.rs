@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
-use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::mounts::{blocking, possible};
 use pohmelfs_kit::wait::until_within;
-use pohmelfs_kit::{Cluster, LONG};
+use pohmelfs_kit::{LONG, Share};
 
 use super::locks::{flock_process, in_flight, waiting};
 use super::record_lock::{Family, Want, is_free, set, set_waiting};
@@ -104,8 +104,8 @@ async fn every_thread_gets_the_lock_although_the_file_has_no_room_for_so_many_wa
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 0).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::new().await;
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     fs::write(a.path("lock"), b"").unwrap();
     let held = open(&a.path("lock"));
     held.lock().unwrap();
@@ -120,7 +120,7 @@ async fn every_thread_gets_the_lock_although_the_file_has_no_room_for_so_many_wa
     })
     .await;
     let mut process = flock_process(&b.path("lock"));
-    waiting(&cluster, &b, 1).await;
+    waiting(&b, 1).await;
 
     let crowd = Arc::new(Crowd::default());
     let paths = [a.path("lock"), b.path("lock")];
@@ -136,8 +136,7 @@ async fn every_thread_gets_the_lock_although_the_file_has_no_room_for_so_many_wa
         })
         .collect();
     until_within(PATIENCE, "all to wait or to be refused", async || {
-        let (waiting, refused) =
-            (in_flight(&cluster, &a) + in_flight(&cluster, &b), crowd.refused.load(SeqCst));
+        let (waiting, refused) = (in_flight(&a) + in_flight(&b), crowd.refused.load(SeqCst));
         if (waiting, refused) == (ROOM, CROWD + 1 - ROOM) {
             Ok(())
         } else {
@@ -157,11 +156,9 @@ async fn every_thread_gets_the_lock_although_the_file_has_no_room_for_so_many_wa
         process.try_wait().unwrap().map(drop).ok_or_else(|| "it still waits".to_owned())
     })
     .await;
-    until_within(PATIENCE, "its place to be free", async || {
-        match in_flight(&cluster, &a) + in_flight(&cluster, &b) {
-            now if now == ROOM - 1 => Ok(()),
-            now => Err(format!("{now} wait")),
-        }
+    until_within(PATIENCE, "its place to be free", async || match in_flight(&a) + in_flight(&b) {
+        now if now == ROOM - 1 => Ok(()),
+        now => Err(format!("{now} wait")),
     })
     .await;
     set(&full, Family::OpenFile, Want::Write, &(1000..1001)).unwrap();
@@ -177,5 +174,5 @@ async fn every_thread_gets_the_lock_although_the_file_has_no_room_for_so_many_wa
     until_within(PATIENCE, "the lock", async || last.try_lock().map_err(|e| e.to_string())).await;
     set(&last, Family::OpenFile, Want::Write, &BYTES).unwrap();
     drop(last);
-    assert_eq!(cluster.check().await, Vec::<String>::new());
+    assert_eq!(share.check().await, Vec::<String>::new());
 }

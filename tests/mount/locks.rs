@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use pohmelfs_kit::mounts::{Mount, blocking, possible};
-use pohmelfs_kit::{Cluster, Shape, until};
+use pohmelfs_kit::{Cluster, Shape, Share, until};
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::record_lock::{Family, Want, set};
@@ -15,8 +15,8 @@ use super::record_lock::{Family, Want, set};
 const WAITERS: usize = 100;
 
 /// Number of requests that a mount has taken but not answered yet.
-pub fn in_flight(cluster: &Cluster, mount: &Mount) -> usize {
-    let stats = cluster.command(&["stats", "--json", mount.dir.to_str().unwrap()]);
+pub fn in_flight(mount: &Mount) -> usize {
+    let stats = pohmelfs_kit::node::program().args(["stats", "--json"]).arg(&mount.dir).output().unwrap();
     let stats: serde_json::Value = serde_json::from_slice(&stats.stdout).unwrap();
     usize::try_from(stats["in_flight"].as_u64().unwrap()).unwrap()
 }
@@ -26,8 +26,8 @@ fn open(path: &Path) -> File {
 }
 
 /// Waits until the given number of requests is in flight on a mount: calls that wait for locks.
-pub async fn waiting(cluster: &Cluster, mount: &Mount, count: usize) {
-    until(&format!("{count} to wait"), async || match in_flight(cluster, mount) {
+pub async fn waiting(mount: &Mount, count: usize) {
+    until(&format!("{count} to wait"), async || match in_flight(mount) {
         now if now == count => Ok(()),
         now => Err(format!("{now} requests in flight")),
     })
@@ -41,8 +41,8 @@ async fn a_lock_of_a_closed_file_is_free() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
-    let mount = Mount::start(&cluster, "mount", &[]).await;
+    let share = Share::new().await;
+    let mount = share.mount("mount", &[]).await;
     let path = mount.path("lock");
     fs::write(&path, b"").unwrap();
     blocking(move || {
@@ -70,8 +70,8 @@ async fn waiters_do_not_delay_other_calls() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::new().await;
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     fs::write(a.path("lock"), b"").unwrap();
     fs::write(a.path("count"), b"0").unwrap();
     let held = open(&a.path("lock"));
@@ -90,7 +90,7 @@ async fn waiters_do_not_delay_other_calls() {
         })
         .collect();
     for mount in [&a, &b] {
-        waiting(&cluster, mount, WAITERS).await;
+        waiting(mount, WAITERS).await;
     }
     let dirs = [a.dir.clone(), b.dir.clone()];
     blocking(move || {
@@ -110,7 +110,7 @@ async fn waiters_do_not_delay_other_calls() {
     })
     .await;
     for mount in [&a, &b] {
-        waiting(&cluster, mount, WAITERS).await;
+        waiting(mount, WAITERS).await;
     }
     assert_eq!(fs::read_to_string(a.path("count")).unwrap(), "0", "no waiter gets past the holder");
     drop(held);
@@ -129,19 +129,19 @@ async fn a_waiter_can_be_killed() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::new().await;
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     fs::write(a.path("lock"), b"").unwrap();
     let held = open(&a.path("lock"));
     held.lock().unwrap();
     let mut waiter = flock_process(&b.path("lock"));
-    waiting(&cluster, &b, 1).await;
+    waiting(&b, 1).await;
     waiter.kill().unwrap();
     until("the waiter to be gone", async || {
         waiter.try_wait().unwrap().map(drop).ok_or_else(|| "it still waits".to_owned())
     })
     .await;
-    waiting(&cluster, &b, 0).await;
+    waiting(&b, 0).await;
     drop(held);
     // If the dead waiter had been given the lock, the lock would never become free.
     let path = a.path("lock");
@@ -172,7 +172,7 @@ async fn a_dead_mount_holds_nothing() {
             }
         })
     });
-    waiting(&cluster, &b, 2).await;
+    waiting(&b, 2).await;
     let killed = std::time::Instant::now();
     a.kill();
     drop((whole, record));

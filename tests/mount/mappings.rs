@@ -12,8 +12,8 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::ptr::NonNull;
 
-use pohmelfs_kit::mounts::{Mount, blocking, possible};
-use pohmelfs_kit::{Cluster, rounds};
+use pohmelfs_kit::mounts::{blocking, possible};
+use pohmelfs_kit::{Share, rounds};
 use rustix::fs::{SeekFrom, seek};
 
 use super::aio::InRing;
@@ -161,8 +161,8 @@ async fn a_mapping_is_up_to_date_after_lock_fsync_or_open() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::new().await;
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     fs::write(a.path("f"), [0; 2 * PAGE]).unwrap();
     let (writer, reader) = (open(&a.path("f")), open(&b.path("f")));
     let path = b.path("f");
@@ -200,7 +200,7 @@ async fn a_mapping_is_up_to_date_after_lock_fsync_or_open() {
         reader.lock().unwrap();
         mapping.get(0)
     });
-    waiting(&cluster, &b, 1).await;
+    waiting(&b, 1).await;
     publish(&writer, 99);
     writer.unlock().unwrap();
     assert_eq!(blocking(move || waits.join().unwrap()).await, 99);
@@ -232,8 +232,8 @@ async fn writes_through_a_mapping_under_a_lock_are_not_lost() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::new().await;
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     // One file for each kind of lock, because `flock` and record locks do not see each other.
     let files = [("flock", true), ("record", false)];
     let mut counting = Vec::new();
@@ -259,8 +259,8 @@ async fn bytes_being_written_are_not_a_hole() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
-    let mount = Mount::start(&cluster, "m", &[]).await;
+    let share = Share::new().await;
+    let mount = share.mount("m", &[]).await;
     let dir = mount.dir.clone();
     blocking(move || {
         let written = File::create(dir.join("written")).unwrap();
@@ -309,8 +309,8 @@ async fn nothing_is_lost_when_a_mapping_and_write_calls_change_a_page_at_the_sam
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 1).await;
-    let mount = Mount::start(&cluster, "m", &[]).await;
+    let share = Share::new().await;
+    let mount = share.mount("m", &[]).await;
     let (path, len) = (mount.path("f"), rounds(1) * 400 * PAGE);
     blocking(move || {
         File::create(&path).unwrap().set_len(len as u64).unwrap();

@@ -8,8 +8,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use pohmelfs_kit::Cluster;
-use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::Share;
+use pohmelfs_kit::mounts::{blocking, possible};
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 /// An attribute that only processes with `CAP_SYS_ADMIN` can see.
@@ -118,12 +118,11 @@ async fn an_overlay_keeps_its_upper_layer_on_a_mount() {
         eprintln!("skipped: this kernel has no overlay filesystem");
         return;
     }
-    let cluster = Cluster::start(1, 1).await;
-    cluster.at_newest_level().await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::new().await;
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     // Another user must be able to reach the overlay, because this test also writes as that user.
-    fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();
-    let merged = cluster.root().join("merged");
+    fs::set_permissions(share.root(), fs::Permissions::from_mode(0o755)).unwrap();
+    let merged = share.root().join("merged");
     fs::create_dir(&merged).unwrap();
     let (here, there) = (a.dir.clone(), b.dir.clone());
     blocking(move || {
@@ -148,5 +147,5 @@ async fn an_overlay_keeps_its_upper_layer_on_a_mount() {
         assert!(!names(&merged).contains(&"arrived".into()));
     })
     .await;
-    assert_eq!(cluster.check().await, Vec::<String>::new());
+    assert_eq!(share.check().await, Vec::<String>::new());
 }

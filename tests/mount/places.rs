@@ -6,8 +6,8 @@ use std::fs::{self, File};
 use std::mem::MaybeUninit;
 use std::path::Path;
 
-use pohmelfs_kit::Cluster;
-use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::Share;
+use pohmelfs_kit::mounts::{blocking, possible};
 use rustix::fs::{RawDir, SeekFrom, seek, statvfs};
 
 /// More files than the mount asks for at a time.
@@ -66,9 +66,9 @@ async fn positions_and_counts_fit_into_32_bit_programs() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 1).await;
-    let mount = Mount::start(&cluster, "a", &[]).await;
-    let long = Mount::start(&cluster, "b", &["-o", "long_cookies"]).await;
+    let share = Share::new().await;
+    let mount = share.mount("a", &[]).await;
+    let long = share.mount("b", &["-o", "long_cookies"]).await;
     let (root, exported) = (mount.dir.clone(), long.path("dir"));
     blocking(move || {
         fill(&root.join("dir"));

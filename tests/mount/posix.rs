@@ -5,8 +5,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::process::Command;
 
-use pohmelfs_kit::Cluster;
-use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::Share;
+use pohmelfs_kit::mounts::{blocking, possible};
 use rustix::fs::{
     AtFlags, CWD, FallocateFlags, RenameFlags, SeekFrom, Timespec, Timestamps, XattrFlags, fallocate,
     getxattr, renameat_with, seek, setxattr, statvfs, utimensat,
@@ -120,11 +120,10 @@ async fn less_common_calls_work_as_on_linux() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(3, 3).await;
-    cluster.at_newest_level().await;
+    let share = Share::new().await;
     // Other users must be able to reach the mounts, because this test also reads as them.
-    fs::set_permissions(cluster.root(), fs::Permissions::from_mode(0o755)).unwrap();
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    fs::set_permissions(share.root(), fs::Permissions::from_mode(0o755)).unwrap();
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     let (root_a, root_b) = (a.dir.clone(), b.dir.clone());
     blocking(move || {
         names(&root_a, &root_b);
@@ -133,5 +132,5 @@ async fn less_common_calls_work_as_on_linux() {
         rights(&root_a, &root_b);
     })
     .await;
-    assert_eq!(cluster.check().await, Vec::<String>::new());
+    assert_eq!(share.check().await, Vec::<String>::new());
 }

@@ -7,8 +7,8 @@ use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
 use std::sync::{Arc, Barrier};
 
-use pohmelfs_kit::Cluster;
-use pohmelfs_kit::mounts::{Mount, blocking, possible};
+use pohmelfs_kit::Share;
+use pohmelfs_kit::mounts::{blocking, possible};
 
 fn race<T: Send + 'static>(
     roots: &[PathBuf; 2],
@@ -79,13 +79,13 @@ async fn one_creator_wins_and_no_append_is_lost() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::writing_through(3, 3).await;
-    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::writing_through().await;
+    let (a, b) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     let roots = [a.dir.clone(), b.dir.clone()];
     blocking(move || {
         exclusive_creates(&roots);
         appends(&roots);
     })
     .await;
-    assert_eq!(cluster.check().await, Vec::<String>::new());
+    assert_eq!(share.check().await, Vec::<String>::new());
 }

@@ -4,16 +4,16 @@
 use std::fs::{self, File, OpenOptions};
 use std::os::fd::AsRawFd;
 
-use pohmelfs_kit::mounts::{Mount, blocking, possible};
-use pohmelfs_kit::{Cluster, until};
+use pohmelfs_kit::mounts::{blocking, possible};
+use pohmelfs_kit::{Share, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_seen_without_a_sync_or_close() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::writing_through(3, 3).await;
-    let (one, other) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::writing_through().await;
+    let (one, other) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     let (path, there) = (one.path("log"), other.path("log"));
     let open = blocking(move || {
         let file = File::create(&path).unwrap();
@@ -48,8 +48,8 @@ async fn writes_through_a_mapping_are_seen_after_msync() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::writing_through(3, 3).await;
-    let (one, other) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let share = Share::writing_through().await;
+    let (one, other) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     let (path, there) = (one.path("f"), other.path("f"));
     blocking(move || {
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path).unwrap();

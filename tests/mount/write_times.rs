@@ -6,8 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
-use pohmelfs_kit::Cluster;
-use pohmelfs_kit::mounts::{Mount, possible};
+use pohmelfs_kit::Share;
+use pohmelfs_kit::mounts::possible;
 
 const SET_WHILE_MAPPED: &str = "
 import mmap, os, sys
@@ -25,12 +25,11 @@ async fn the_times_of_a_file_do_not_move_when_its_bytes_are_published() {
     if !possible() {
         return;
     }
-    let cluster = Cluster::start(1, 1).await;
-    cluster.at_newest_level().await;
+    let share = Share::new().await;
     let times = |of: fs::Metadata| (of.modified().unwrap(), of.ctime(), of.ctime_nsec());
-    let other = Mount::start(&cluster, "other", &[]).await;
+    let other = share.mount("other", &[]).await;
     for mode in ["writeback", "nowriteback"] {
-        let mount = Mount::start(&cluster, mode, &["-o", mode]).await;
+        let mount = share.mount(mode, &["-o", mode]).await;
         fs::create_dir(mount.path(mode)).unwrap();
         for len in [10, 20_000, 600_000] {
             let path = format!("{mode}/{len}");
