@@ -188,6 +188,8 @@ async fn a_drain_that_retained_blocks_prevent_says_how_to_free_them() {
     convert(&cluster, "/a", &["--erasure=3+1", "--cold-after=0"], &["3+1"]).await;
     dump(&cluster, &file);
     convert(&cluster, "/a", &["--erasure=off"], &["default"]).await;
+    // The leader judges an order by its last census.
+    status_says(&cluster, "retained for dumps").await;
     let drain = async || run(&cluster, &["cluster", "drain", "data-4", "--no-wait"]);
     until("the refusal to name the dumps", async || match drain().await.unwrap_err() {
         said if said.contains("two more runs of `pohmelfs dump FILE`") => Ok(()),

@@ -173,6 +173,8 @@ def volumes_reach_pods() -> None:
 
 
 def the_size_is_a_quota() -> None:
+    # The figures count only what is durable, and the mount repeats an answer for a moment.
+    until(lambda: MIB in fields(call("NodeGetVolumeStats", published("a", "one")), 1, 3))
     stats = call("NodeGetVolumeStats", published("a", "one"))
     assert (fields(stats, 1, 2)[0], fields(stats, 1, 3)[0]) == (8 * MIB, MIB), stats
     assert fails(errno.EDQUOT, lambda: Path("host/one/large").write_bytes(b"l" * 12 * MIB))

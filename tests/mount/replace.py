@@ -223,7 +223,7 @@ def crash() -> None:
         file.write(b"safe")
         os.fsync(file)
     lost = os.open("m/lost", os.O_WRONLY | os.O_CREAT)
-    inode, pid = os.fstat(lost).st_ino, stats()["pid"]
+    pid = stats()["pid"]
     os.kill(int(os.environ["DATA"]), signal.SIGSTOP)
     os.write(lost, bytes(1 << 20))
     # The supervisor gets a report each second, and nothing shows that it has one.
@@ -231,7 +231,7 @@ def crash() -> None:
     os.kill(pid, signal.SIGKILL)
     os.kill(int(os.environ["DATA"]), signal.SIGCONT)
     until(lambda: "mounted anew:" in Path("log").read_text())
-    assert f"inode {inode}>" in Path("log").read_text()
+    assert 'files=["/lost"]' in Path("log").read_text()
     assert Path("m/part/synced").read_text() == Path("n/synced").read_text() == "safe"
     assert os.path.samefile("m/part", "n")
     assert [bool(os.statvfs(directory).f_flag & os.ST_RDONLY) for directory in "mn"] == [False, True]
