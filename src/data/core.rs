@@ -12,6 +12,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore};
 
+use super::give_way::GiveWay;
 use super::guard::Guard;
 use super::meta_servers::MetaChannels;
 use super::store::{BlockStore, StoreError, Witness};
@@ -78,6 +79,7 @@ pub(super) struct Core {
     pub rate_max: AtomicU64,
     /// The moment when all fetches so far would end if they ran exactly at the rate limit.
     pub fetches_due: Mutex<Instant>,
+    pub give_way: GiveWay,
     pub reclaimed: AtomicU64,
     /// How many blocks and bytes this server keeps only because of the grace period after a restore, as
     /// `reclaim` counted them in its last pass over all blocks. `None` if no grace period is running, or if
@@ -227,6 +229,7 @@ impl Core {
             puts: AtomicU64::new(0),
             rate_max: AtomicU64::new(Orders::default().rate_max),
             fetches_due: Mutex::new(at),
+            give_way: GiveWay::default(),
             reclaimed: AtomicU64::new(0),
             kept: Mutex::new(None),
             looked_for: Mutex::new(None),
