@@ -14,7 +14,8 @@
 //!
 //! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `kept`,
 //! `next_session`, `changes`;
-//! `by_inode` (open files by inode), `reader`; `contents`, `replace`, `put`, `get` (whole files).
+//! `by_inode` (open files by inode), `runs`, `read_ahead`, `reader`;
+//! `contents`, `replace`, `put`, `get` (whole files).
 
 mod append;
 mod blocks;
@@ -38,8 +39,10 @@ mod own_changes;
 mod paid;
 mod peek;
 pub(super) mod put;
+pub(super) mod read_ahead;
 pub(super) mod reader;
 pub(super) mod replace;
+mod runs;
 mod stamp;
 pub(super) mod truncate_in_steps;
 mod unknown_outcome;
@@ -240,6 +243,7 @@ impl File {
     }
 
     /// The length of a full block in bytes.
+    #[cfg(test)]
     pub(super) fn block_len(&self) -> u64 {
         self.full_len() as u64
     }
