@@ -55,6 +55,9 @@ impl Level {
     /// blocks that a rewrite makes.
     #[doc(hidden)]
     pub const REBUILDS: Self = Self(5);
+    /// From this level on, data servers keep journals of short blocks.
+    #[doc(hidden)]
+    pub const JOURNALS: Self = Self(5);
     /// From this level on, an object keeps the rights of the file that it replaces or copies, and a directory
     /// that loses its last key keeps its settings.
     #[doc(hidden)]

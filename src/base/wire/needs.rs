@@ -106,6 +106,7 @@ impl Need {
             | MetaRequest::Report(_)
             | MetaRequest::Homes { .. }
             | MetaRequest::History(_)
+            | MetaRequest::Level
             | MetaRequest::Rights(RightsRequest::Signing) => Self::Server,
         }
     }
@@ -213,6 +214,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Troubles { .. }
         | MetaRequest::Report(_)
         | MetaRequest::History(_)
+        | MetaRequest::Level
         | MetaRequest::Homes { .. } => Vec::new(),
     }
 }
