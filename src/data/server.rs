@@ -197,7 +197,11 @@ impl DataServer {
     pub async fn stop(self) {
         self.tasks.stop().await;
         let store = self.core.store.clone();
-        for dir in runtime::blocking("close-store", move || store.close()).await {
+        let close = move || {
+            store.end_journals();
+            store.close()
+        };
+        for dir in runtime::blocking("close-store", close).await {
             logs::error!(dir = %dir.display(),
                 "this process cannot end before the data directory answers: calls to it have not returned. Its ports and its other directories are \
                  free already. To end the wait, repair the disk or the program that serves the mount, or `umount -f` the directory");
@@ -220,6 +224,7 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     tasks.spawn("shift", shift::run(core.clone(), stop()));
     tasks.spawn("troubles", troubles::run(core.clone(), stop()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
+    tasks.spawn("level", directories::await_level(core.clone(), stop()));
     for index in 0..core.store.directory_count() {
         tasks.spawn("directory", directories::run(core.clone(), index, stop()));
     }

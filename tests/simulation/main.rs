@@ -12,6 +12,7 @@
 mod borrowers;
 mod cluster;
 mod disasters;
+mod disk_stories;
 mod distant;
 mod faults;
 mod features;
