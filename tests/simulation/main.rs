@@ -26,6 +26,7 @@ mod owner_outage;
 mod owner_stories;
 mod owners;
 mod progress;
+mod read_stories;
 mod rewrites;
 mod rights;
 mod roll;
