@@ -215,7 +215,10 @@ impl Handler for MetaHandler {
     async fn handle(&self, _: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
         let request: MetaRequest = codec::decode(&request.meta).unwrap();
         let claims = |update: &UpdateRequest| {
-            matches!(update.update, Update::Claim { .. } | Update::MakeClaimed { .. })
+            matches!(
+                update.update,
+                Update::Claim { .. } | Update::ClaimRanges(..) | Update::MakeClaimed { .. }
+            )
         };
         if matches!(&request, MetaRequest::Update(update) if claims(update))
             || matches!(request, MetaRequest::Abandon(_))

@@ -66,6 +66,9 @@ impl Level {
     /// extended attributes.
     #[doc(hidden)]
     pub const ACCOUNTS: Self = Self(5);
+    /// From this level on, several sessions may claim ranges of one file, and a create may carry a batch.
+    #[doc(hidden)]
+    pub const SHARING: Self = Self(5);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(5);
 }

@@ -12,7 +12,7 @@ use super::super::{Client, ClientError};
 use super::File;
 use super::overlay::Overlay;
 use crate::runtime;
-use crate::types::{Attr, Claim, Query, QueryReply};
+use crate::types::{Access, Attr, Claim, InodeId, Query, QueryReply};
 use crate::wire::claims::Peek;
 
 /// The wait before the first peek. A writer that keeps up has published by then, so the answer is durable.
@@ -29,18 +29,39 @@ impl File {
     /// Those of [`File::attr`].
     #[doc(hidden)]
     pub async fn attr_or_peek(&self) -> Result<Attr, ClientError> {
-        if !self.overlay().is_empty() {
-            return self.attr().await;
-        }
-        let query = Query::GetAttr { inode: self.inode() };
-        match self.core().answer_from_here(self.cred(), &query) {
-            Some(Ok(QueryReply::Found(found))) => Ok(found.attr),
-            _ => Box::pin(self.0.client.stat_or_peek(&query)).await,
-        }
+        let overlay = self.overlay();
+        let mut attr = self.0.client.getattr_or_peek(self.inode()).await?;
+        overlay.apply(&mut attr);
+        Ok(attr)
     }
 }
 
 impl Client {
+    /// As [`Client::getattr`], but does not wait for the slow upload of another client.
+    ///
+    /// # Errors
+    /// Those of [`Client::getattr`].
+    #[doc(hidden)]
+    pub async fn getattr_or_peek(&self, inode: InodeId) -> Result<Attr, ClientError> {
+        let query = Query::GetAttr { inode };
+        match self.core.answer_from_here(&self.cred, &query) {
+            Some(Ok(QueryReply::Found(found))) => Ok(found.attr),
+            _ => Box::pin(self.stat_or_peek(&query)).await,
+        }
+    }
+
+    /// As [`Client::access`]. A writer does not wait for the slow upload of another client.
+    ///
+    /// # Errors
+    /// Those of [`Client::access`].
+    #[doc(hidden)]
+    pub async fn access_to_open(&self, inode: InodeId, access: Access) -> Result<Attr, ClientError> {
+        if access.0 & Access::WRITE.0 == 0 {
+            return self.access(inode, access).await;
+        }
+        Box::pin(self.stat_or_peek(&Query::Access { inode, access })).await
+    }
+
     /// The attributes of the one inode that `query` finds.
     pub(crate) async fn stat_or_peek(&self, query: &Query) -> Result<Attr, ClientError> {
         let only = |reply: QueryReply| reply.attrs().pop().cloned().ok_or_else(|| unexpected(&reply));
