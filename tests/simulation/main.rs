@@ -32,6 +32,8 @@ mod rights;
 mod roll;
 mod run;
 mod seeded;
+mod sharers;
+mod sharing_stories;
 mod shrink;
 mod sleepers;
 mod slow_stories;

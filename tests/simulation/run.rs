@@ -32,7 +32,8 @@ use super::progress::{self, Prober};
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{
-    borrowers, disasters, lease_stories, members, moves, owner_outage, rewrites, rights, sleepers, slowness,
+    borrowers, disasters, lease_stories, members, moves, owner_outage, rewrites, rights, sharers, sleepers,
+    slowness,
 };
 
 /// Time between two checks of the metadata servers' status.
@@ -94,7 +95,7 @@ impl Plan {
         disturbances.extend(features.has(Owners).then(|| owners::stop_one(seed, from, to)));
         disturbances.extend(features.has(SilentBorrower).then(|| faults::silent_borrower(seed, from, to)));
         let mut hosts = Vec::from_iter((META + DATA..).take(clients as usize));
-        // `run` adds the hosts in this order: clients, newcomers, the prober, the sleepers.
+        // `run` adds the hosts in this order: clients, newcomers, the prober, the sleepers, the sharers.
         let mut next = META + DATA + hosts.len() + usize::from(features.has(Newcomers)) * members::NEWCOMERS;
         if features.has(Progress) {
             disturbances.extend(progress::plan(seed, &disturbances, from, to));
@@ -103,6 +104,11 @@ impl Plan {
         }
         if features.has(Sleepers) {
             disturbances.extend(sleepers::plan(seed, next, from, to));
+            hosts.push(next);
+            next += 1;
+        }
+        if features.has(Sharers) {
+            disturbances.extend(sharers::plan(seed, next, from, to));
             hosts.push(next);
         }
         disturbances.extend(slowness::plan(seed, &features, &hosts, from, to));
@@ -175,6 +181,9 @@ pub fn run(plan: &Plan) -> Verdict {
     let sleepers = move || sleepers::run(seed, shared.clone(), FAULTS_UNTIL);
     let mut stories =
         Vec::from_iter(plan.has(Sleepers).then(|| ("sleepers", running.begin("sleepers", sleepers))));
+    let shared = work.clone();
+    let sharers = move || sharers::run(seed, shared.clone(), FAULTS_UNTIL);
+    stories.extend(plan.has(Sharers).then(|| ("sharers", running.begin("sharers", sharers))));
     if has_rewrites {
         let program = move || rewrites::change_policies(FAULTS_UNTIL);
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
