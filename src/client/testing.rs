@@ -285,6 +285,9 @@ struct DataHandler {
 
 impl Handler for DataHandler {
     async fn handle(&self, _: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
+        if let Ok(DataRequest::PutChunk { .. }) = codec::decode(&request.meta) {
+            return Err(RpcError::Refused { reason: "the fake takes only whole blocks".into() });
+        }
         let fault = *self.fault.lock();
         match fault {
             Fault::Silent => std::future::pending::<()>().await,

@@ -145,8 +145,8 @@ impl DataServer {
             rate_max: config.limits.requests_per_second,
             frame_limit,
             unix_socket: config.unix_socket,
-            // The network layer need not verify payloads: only a put carries one, and the store verifies its
-            // checksum.
+            // The network layer need not verify payloads: each is a block or a chunk of one, and the store
+            // verifies the block's checksum.
             payload_verified_by_handler: true,
             key: key.clone(),
             ..Limits::default()
@@ -214,6 +214,8 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     tasks.spawn("membership", membership::run(core.clone(), stop()));
     let (guarded, stopping) = (core.clone(), stop());
     tasks.spawn("guard", async move { guarded.guard.follow(&guarded.meta, stopping).await });
+    let (holder, stopping) = (core.clone(), stop());
+    tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });
     tasks.spawn("history", history::run(core.clone(), stop()));
     tasks.spawn("skipped", skipped::run(core.clone(), stop()));
     tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));

@@ -152,7 +152,10 @@ impl Need {
     pub const fn of_data(request: &DataRequest) -> Self {
         match request {
             DataRequest::Get { .. } | DataRequest::Status => Self::Read,
-            DataRequest::Put { .. } => Self::Write,
+            DataRequest::Put { .. } | DataRequest::PutChunk { .. } | DataRequest::Assemble { .. } => {
+                Self::Write
+            }
+            DataRequest::GetChunk { .. } => Self::Server,
             DataRequest::Stat { .. }
             | DataRequest::Verify { .. }
             | DataRequest::List { .. }

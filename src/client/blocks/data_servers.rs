@@ -135,6 +135,9 @@ pub(crate) struct DataServer {
     pub(super) refusals: Failures,
     /// Bytes that were requested from this server and have not arrived yet.
     awaited_len: AtomicU64,
+    /// Carries the bytes of chunks. Each answer frees a slot of a short window, so it must not queue behind
+    /// blocks that are read.
+    chunks: Channel,
 }
 
 impl DataServer {
@@ -175,6 +178,9 @@ impl DataServer {
         payload: Bytes,
         timeout: Duration,
     ) -> Result<Reply, RpcError> {
+        if matches!(request, DataRequest::PutChunk { from: None, .. }) {
+            return self.chunks.call(kind::DATA, meta, payload, timeout).await;
+        }
         if self.channel.is_local()
             && let Some(channel) = self.short_reads.channel_for(request, &self.address)
         {
@@ -238,6 +244,11 @@ impl DataServer {
         connection.servers.lag() * if self.channel.is_connected() { 1 } else { 3 }
     }
 
+    /// The main connection, for what it knows about the server.
+    pub(super) const fn channel(&self) -> &Channel {
+        &self.channel
+    }
+
     fn is_backed_up(&self) -> bool {
         let (pushed, taken) = self.channel.sending_progress();
         pushed.saturating_sub(taken) > PASSING_LEN as u64 && !self.channel.is_local()
@@ -253,8 +264,8 @@ impl DataServer {
     }
 
     /// True if bytes that the socket has taken are still on their way, and advance.
-    fn is_delivering(&self) -> bool {
-        self.channel.is_delivering(3 * self.gap()) || self.passing.is_delivering(3 * self.gap())
+    pub(super) fn is_delivering(&self) -> bool {
+        [&self.channel, &self.passing, &self.chunks].iter().any(|c| c.is_delivering(3 * self.gap()))
     }
 
     fn received_len(&self) -> u64 {
@@ -512,6 +523,7 @@ impl DataServers {
         let server = Arc::new(DataServer {
             node: node.node,
             address: node.address.clone(),
+            chunks: Channel::new(node.address.clone(), hello.clone(), Class::Bulk, options.clone()),
             short_reads: ShortReads::new(hello.clone(), options.clone()),
             passing: Channel::new(node.address.clone(), hello.clone(), Class::Bulk, options.clone()),
             channel: Channel::new(node.address.clone(), hello, Class::Bulk, options),

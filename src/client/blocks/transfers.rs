@@ -13,6 +13,7 @@ use super::super::connection::Connection;
 use super::budget::{self, Tally};
 use super::data_servers::DataServers;
 use super::fetches::Fetches;
+use super::inflow::Inflows;
 use super::known_policies::KnownPolicies;
 use super::local_cache::LocalCache;
 use super::nearby::Nearby;
@@ -22,6 +23,7 @@ use super::sector_cache::SectorCache;
 pub(crate) struct Transfers {
     pub(crate) data: Arc<DataServers>,
     pub(super) policies: KnownPolicies,
+    pub(super) inflows: Inflows,
     /// The unused part of the memory budget for blocks in flight (see [`budget`]).
     pub(crate) budget: Arc<Semaphore>,
     /// The unused part of a second memory budget, for blocks that are read ahead.
@@ -50,6 +52,7 @@ impl Transfers {
         Self {
             data,
             policies: KnownPolicies::default(),
+            inflows: Inflows::default(),
             budget: Arc::new(Semaphore::new(budget::units(options.memory_max))),
             ahead: Arc::new(Semaphore::new(budget::units(options.read_ahead_max))),
             sharers: Arc::default(),
