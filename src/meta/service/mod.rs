@@ -612,7 +612,7 @@ fn level_of(request: &MetaRequest) -> Level {
             update.update.level()
         }
         MetaRequest::Rights(request) if request.changes() => Level::RIGHTS,
-        MetaRequest::Order(_) => Level::UPKEEP,
+        MetaRequest::Order(order) => Upkeep::level_of(*order),
         MetaRequest::Flush(_) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
         _ => Level::FIRST,
     }
