@@ -55,6 +55,8 @@ pub enum Feature {
     Sleepers,
     /// Several clients write one file, and fill one directory (`sharers`).
     Sharers,
+    /// Blocks are forwarded, and coded while they are written (`large_files`).
+    LargeFiles,
     /// Faults last until an update has completed beside them (`progress`).
     Progress,
 }
@@ -84,6 +86,7 @@ const CHANCES: &[(Feature, f64)] = &[
     (Sleepers, 0.3),
     (Progress, 1.0),
     (Sharers, 0.3),
+    (LargeFiles, 0.4),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload

@@ -17,6 +17,7 @@ mod distant;
 mod faults;
 mod features;
 mod host;
+mod large_files;
 mod lease_stories;
 mod link_stories;
 mod loan_stories;
@@ -41,6 +42,7 @@ mod slowness;
 mod stage;
 mod timer_stories;
 mod walk_stories;
+mod writer_stories;
 
 use std::process::{Command, Output};
 use std::sync::Mutex;
