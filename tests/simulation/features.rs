@@ -53,10 +53,6 @@ pub enum Feature {
     SmallPackets,
     /// A machine is suspended while it writes (`sleepers`).
     Sleepers,
-    /// Several clients write one file, and fill one directory (`sharers`).
-    Sharers,
-    /// Blocks are forwarded, and coded while they are written (`large_files`).
-    LargeFiles,
     /// Faults last until an update has completed beside them (`progress`).
     Progress,
 }
@@ -85,15 +81,13 @@ const CHANCES: &[(Feature, f64)] = &[
     (SmallPackets, 0.1),
     (Sleepers, 0.3),
     (Progress, 1.0),
-    (Sharers, 0.3),
-    (LargeFiles, 0.4),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
 /// beside them. They need [`Owners`].
 const UNRECORDED: [Feature; 4] = [Quotas, Snapshots, Objects, Copies];
 /// These need a format level that the older server does not know.
-const NEWER: [Feature; 6] = [Newcomers, Keys, Owners, Rewrites, Moves, Sharers];
+const NEWER: [Feature; 5] = [Newcomers, Keys, Owners, Rewrites, Moves];
 
 #[derive(Clone, Debug, Default)]
 pub struct Features(BTreeSet<Feature>);

@@ -50,12 +50,7 @@ impl Table {
         }
     }
 
-    pub fn columns(&self) -> &[String] {
-        &self.columns
-    }
-
-    /// The figure of each run.
-    pub fn cell(&self, row: &str, column: &str) -> &[f64] {
+    fn cell(&self, row: &str, column: &str) -> &[f64] {
         self.cells.get(&(row.into(), column.into())).map_or(&[], Vec::as_slice)
     }
 

@@ -106,7 +106,6 @@ impl Need {
             | MetaRequest::Report(_)
             | MetaRequest::Homes { .. }
             | MetaRequest::History(_)
-            | MetaRequest::Level
             | MetaRequest::Rights(RightsRequest::Signing) => Self::Server,
         }
     }
@@ -152,10 +151,7 @@ impl Need {
     pub const fn of_data(request: &DataRequest) -> Self {
         match request {
             DataRequest::Get { .. } | DataRequest::Status => Self::Read,
-            DataRequest::Put { .. } | DataRequest::PutChunk { .. } | DataRequest::Assemble { .. } => {
-                Self::Write
-            }
-            DataRequest::GetChunk { .. } => Self::Server,
+            DataRequest::Put { .. } => Self::Write,
             DataRequest::Stat { .. }
             | DataRequest::Verify { .. }
             | DataRequest::List { .. }
@@ -217,7 +213,6 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Troubles { .. }
         | MetaRequest::Report(_)
         | MetaRequest::History(_)
-        | MetaRequest::Level
         | MetaRequest::Homes { .. } => Vec::new(),
     }
 }

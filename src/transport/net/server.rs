@@ -68,16 +68,9 @@ pub trait Handler: Send + Sync + 'static {
         request: Request,
     ) -> impl Future<Output = Result<Reply, RpcError>> + Send;
 
-    /// True if the rate limit must not delay this request, because it keeps something alive, or continues
-    /// work that was counted already.
+    /// True if the rate limit must not delay this request, because the request keeps something alive.
     fn is_urgent(&self, _request: &Request) -> bool {
         false
-    }
-
-    /// The bytes that a request brings, for the figures of traffic.
-    #[doc(hidden)]
-    fn brought_len(&self, request: &Request) -> usize {
-        request.payload.len()
     }
 }
 

@@ -5,7 +5,6 @@ mod damage;
 mod deleting;
 mod faults;
 mod group_commit;
-mod journal;
 mod model;
 mod opening;
 mod shift;

@@ -7,8 +7,7 @@ mod numbers;
 mod opens;
 mod uses;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -28,7 +27,6 @@ use super::opening::flag;
 use super::places::Next;
 use super::read_targets::Piece;
 use super::{MountFs, caller, name};
-use crate::client::backup::SnapshotReader;
 use crate::client::{ClientError, SeekFor};
 use crate::types::snapshots::Which;
 use crate::types::{Attr, Cookie, FileKind, FsError, InodeId};
@@ -44,8 +42,6 @@ const DOTS: u64 = 2;
 pub(super) struct Past {
     numbers: Mutex<Numbers>,
     pub(super) opens: Mutex<Opens>,
-    /// By handle, from the first read on.
-    readers: Mutex<BTreeMap<u64, Arc<SnapshotReader>>>,
     /// Notified when a lock may have become free.
     unlocked: Notify,
     /// True for `mount --snapshot`. Requests for live files read it without a lock.
@@ -64,10 +60,6 @@ impl Past {
     pub(super) fn inherit(&self, HandedPast(numbers): HandedPast) {
         self.is_everything.store(numbers.mounted.is_some(), Ordering::Relaxed);
         *self.numbers.lock() = numbers;
-    }
-
-    pub(super) fn rest_readers(&self) {
-        self.readers.lock().values().for_each(|reader| reader.rest());
     }
 
     fn has(&self, number: u64) -> bool {
@@ -217,7 +209,6 @@ impl MountFs {
             }
             Op::Release { handle, .. } | Op::Releasedir { handle } => {
                 past.change_locks(|opens| opens.release(request.inode, *handle));
-                past.readers.lock().remove(handle);
                 Answer::Done
             }
             Op::Flush { lock_owner, .. } => {
@@ -287,11 +278,9 @@ impl MountFs {
             }
             Op::Getattr { .. } => self.stat_in_past((Some(tree), inode)).await,
             Op::Readlink => told(view.read_link(inode).await).map(Answer::data),
-            &Op::Read { handle, offset, len, lock_owner, .. } => {
+            &Op::Read { offset, len, lock_owner, .. } => {
                 let (thread, arrived) = (request.caller.pid, crate::runtime::now());
-                let new = || Arc::new(SnapshotReader::new(view, inode));
-                let reader = self.shared.past.readers.lock().entry(handle).or_insert_with(new).clone();
-                let parts = told(reader.read(offset, len).await)?;
+                let parts = told(view.read(inode, offset, len).await)?;
                 if lock_owner.is_some() {
                     self.secure(Piece { thread, source: request.inode, offset, arrived }, &parts).await?;
                 }
