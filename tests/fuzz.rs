@@ -109,7 +109,7 @@ decoders! {
     frame hello key_file handshake login s3_request s3_chunks s3_xml
     rpc_error meta_request meta_reply data_message tokens
     consensus commands updates namespace_records
-    log_record log_segment snapshot dump backup_stream view_record block_file identity config
+    log_record log_segment snapshot dump backup_stream view_record block_file journal identity config
 }
 
 #[test]

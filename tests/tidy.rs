@@ -199,7 +199,6 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/base/namespace/store/records/tests.rs", "record_bytes_are_frozen"),
     // A loop of attempts, whose branches all change the same local state.
     ("src/client/blocks/download.rs", "ask_replicas"),
-    ("src/client/blocks/upload.rs", "store"),
     ("src/client/connection/metadata/retry.rs", "exchange"),
     // Each of these functions is a sequence of checks and steps whose order matters. Such a sequence is best
     // read in one piece.

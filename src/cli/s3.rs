@@ -82,7 +82,12 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
     let S3Args { listen, domain, tls_cert, tls_key, upload_expiry, memory, private_acl, .. } = args;
     let memory = memory.unwrap_or_else(|| crate::config::resources::share(1 << 30, 2).max(16 << 20));
     // Fewer blocks in flight than usual, because clients of S3 open several connections for one object.
-    let options = ClientOptions { memory_max: memory, blocks_in_flight: 4, ..ClientOptions::default() };
+    let options = ClientOptions {
+        memory_max: memory / 4 * 3,
+        read_ahead_max: memory / 4,
+        blocks_in_flight: 4,
+        ..ClientOptions::default()
+    };
     let client = connect(global, options).await?;
     let served = async {
         let keys = client.access_keys().await.map_err(|error| match () {

@@ -54,7 +54,8 @@ pub struct ClientOptions {
     pub cache_max: usize,
     /// Maximum number of blocks of one stream or file in flight at the same time. Eight blocks are enough for
     /// a data server to cover several of them with each fsync. Yet a disk that writes 100 MB/s needs less
-    /// than half a second for all eight.
+    /// than half a second for all eight. A reader may have this many for every three data servers, as far as
+    /// `read_ahead_max` allows.
     pub blocks_in_flight: usize,
 }
 

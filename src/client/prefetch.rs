@@ -113,6 +113,8 @@ struct Progress {
     branch_count: u32,
     after: u64,
     finished: Option<Instant>,
+    /// Whether the entries so far were fetched with the subdirectories among them.
+    with_dirs: Option<bool>,
 }
 
 impl Run {
@@ -170,6 +172,17 @@ impl Trail {
         path.truncate(if here < run.miss_count { listed_count.min(top + 1) } else { 0 });
         let left = run.near_credit.min(WASTE_MAX - run.waste).min(WINDOW_MAX);
         (left >= WINDOW_MIN).then_some(Window { dir, walked: path, is_listed, left })
+    }
+
+    /// True if the window should include subdirectories: in a walk, and from the first miss on one. If they
+    /// were passed over until then, the directory begins again.
+    pub(crate) fn includes_dirs(&self, window: &Window, misses_dir: bool) -> bool {
+        let mut run = self.run.lock();
+        let progress = run.dirs.entry(window.dir).or_default();
+        if misses_dir && progress.with_dirs.replace(true) == Some(false) {
+            (progress.after, progress.finished) = (0, None);
+        }
+        window.is_walk() || *progress.with_dirs.get_or_insert(false)
     }
 
     /// The pages to look at next: the rest of the miss's directory, then the directories that were seen

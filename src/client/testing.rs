@@ -215,7 +215,10 @@ impl Handler for MetaHandler {
     async fn handle(&self, _: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
         let request: MetaRequest = codec::decode(&request.meta).unwrap();
         let claims = |update: &UpdateRequest| {
-            matches!(update.update, Update::Claim { .. } | Update::MakeClaimed { .. })
+            matches!(
+                update.update,
+                Update::Claim { .. } | Update::ClaimRanges(..) | Update::MakeClaimed { .. }
+            )
         };
         if matches!(&request, MetaRequest::Update(update) if claims(update))
             || matches!(request, MetaRequest::Abandon(_))
@@ -282,6 +285,9 @@ struct DataHandler {
 
 impl Handler for DataHandler {
     async fn handle(&self, _: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
+        if let Ok(DataRequest::PutChunk { .. }) = codec::decode(&request.meta) {
+            return Err(RpcError::Refused { reason: "the fake takes only whole blocks".into() });
+        }
         let fault = *self.fault.lock();
         match fault {
             Fault::Silent => std::future::pending::<()>().await,

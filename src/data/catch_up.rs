@@ -9,8 +9,8 @@
 //! leader asks, and when damage was found. A pass also runs every ten minutes, for metadata servers that
 //! cannot tell `skipped` which blocks are new.
 //! Holds: a block is stored only if it has the length and checksum that the namespace names; a damaged block
-//! stays in place until good bytes are at hand; few fetches run at once, at a bounded rate, so that clients
-//! hardly notice. A paused worker still compares, so that the status names the missing replicas.
+//! stays in place until good bytes are at hand; few fetches run at once, at a bounded rate, and give way
+//! to clients. A paused worker still compares, so that the status names the missing replicas.
 //! Not here: which servers form a group.
 
 use std::collections::BTreeSet;
@@ -32,7 +32,8 @@ use crate::placement::newcomers;
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockRef, Checksum, ClusterMap, DataNode, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
-use crate::wire::message::{MetaReply, MetaRequest, ReplicaState};
+use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
+use crate::wire::status::ServerStatus;
 use crate::wire::upkeep::Comparison;
 
 /// For one page of the listing, a metadata server scans this many blocks of the whole cluster. It returns
@@ -40,6 +41,8 @@ use crate::wire::upkeep::Comparison;
 const PAGE: u32 = 1024;
 /// Timeout for one page of the listing: the metadata server has to scan [`PAGE`] blocks.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the status of another data server.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Parallel fetches: enough to hide the latency of the other server, and at most 16 MiB of memory.
 pub(super) const FETCHES_MAX: usize = 4;
 /// Time between two passes if nothing calls for one earlier.
@@ -261,7 +264,8 @@ pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
     let mut last =
         format!("block={} step=fetch reason=no other member of group {} is known", block.id, block.group);
     for member in &members {
-        match get_all(core, member, block).await {
+        let gives_way = gives_way(core, block, std::slice::from_ref(member)).await;
+        match core.give_way.run(gives_way, block.len, get_all(core, member, block)).await {
             Ok(data) => return store(core, block, data, &member.name).await,
             Err(error) => {
                 last = format!("block={} replica={} step=fetch reason={error}", block.id, member.name);
@@ -283,10 +287,12 @@ pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
 /// computes the shard from the other shards. As a last resort, searches the servers outside the group.
 async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<(), String> {
     let (members, rest) = search::others(core, &core.map(), shard);
-    if let Ok(Some(data)) = search::find(core, members, shard, 0, shard.len).await {
+    let gives_way = gives_way(core, block, &members).await;
+    let finding = async { search::find(core, members, shard, 0, shard.len).await.ok().flatten().ok_or(()) };
+    if let Ok(data) = core.give_way.run(gives_way, shard.len, finding).await {
         return store(core, shard, data, "a member").await;
     }
-    match shards::rebuild(core, block, shard).await {
+    match core.give_way.run(gives_way, block.len, shards::rebuild(core, block, shard)).await {
         Ok(data) => {
             // To rebuild one shard, the whole block was read, so its full length counts towards the rate
             // limit. `store` charges only the length of the shard; charge the rest here.
@@ -298,6 +304,34 @@ async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<()
             _ => Err(format!("block={} step=rebuild reason={error}", block.id)),
         },
     }
+}
+
+/// True if clients keep this server or one of the `sources` busy, and the block can wait. It cannot if its
+/// group would not survive the loss of another member.
+async fn gives_way(core: &Core, block: BlockRef, sources: &[DataNode]) -> bool {
+    let map = core.map();
+    let others = map.members(block.group).filter(|m| m.node != core.node && m.state.answers()).count();
+    let needed = block.code().map_or(1, |code| usize::from(code.data_count));
+    if others <= needed && others < map.width(block.group.class()) {
+        return false;
+    }
+    let servers = sources.iter().chain(map.data.get(&core.node)).filter(|server| server.state.answers());
+    let asked =
+        Vec::from_iter(servers.map(|server| core.give_way.is_busy(server.node, client_rate(core, server))));
+    futures::future::join_all(asked).await.contains(&true)
+}
+
+/// The bytes a second that clients read and write on `server`; `None` if it does not tell.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
+async fn client_rate(core: &Core, server: &DataNode) -> Option<u64> {
+    let traffic = if server.node == core.node {
+        core.server.traffic()
+    } else {
+        let answer = search::call(core, server, &DataRequest::Status, Bytes::new(), STATUS_TIMEOUT).await;
+        let (DataReply::Status(json), _) = answer.ok()? else { return None };
+        serde_json::from_str::<ServerStatus>(&json).ok()?.traffic?
+    };
+    Some((traffic.rates.read_bytes + traffic.rates.write_bytes) as u64)
 }
 
 /// Charges `len` fetched bytes to the rate limit. Returns the moment when these bytes and all earlier ones

@@ -12,6 +12,8 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore};
 
+use super::chunks::Chunks;
+use super::give_way::GiveWay;
 use super::guard::Guard;
 use super::meta_servers::MetaChannels;
 use super::store::{BlockStore, StoreError, Witness};
@@ -55,6 +57,7 @@ pub(super) struct Core {
     pub store: Arc<BlockStore>,
     pub server: Server,
     pub guard: Guard,
+    pub chunks: Chunks,
     /// Limits how many store calls run at a time; each call blocks one thread of the runtime. There is a
     /// permit for each request that may be in flight, plus [`WORKERS`], up to [`THREADS_MAX`] in all. So
     /// requests that wait for a slow directory do not use up the permits of other requests.
@@ -65,6 +68,8 @@ pub(super) struct Core {
     map: RwLock<Arc<ClusterMap>>,
     pub standing: Mutex<Standing>,
     peers: Mutex<HashMap<NodeId, Channel>>,
+    /// Further connections, on which chunks do not queue behind the blocks of a repair.
+    forwarders: Mutex<HashMap<NodeId, Channel>>,
     pub catch_up: Worker,
     pub reclaim: Worker,
     pub scrub: Worker,
@@ -78,6 +83,7 @@ pub(super) struct Core {
     pub rate_max: AtomicU64,
     /// The moment when all fetches so far would end if they ran exactly at the rate limit.
     pub fetches_due: Mutex<Instant>,
+    pub give_way: GiveWay,
     pub reclaimed: AtomicU64,
     /// How many blocks and bytes this server keeps only because of the grace period after a restore, as
     /// `reclaim` counted them in its last pass over all blocks. `None` if no grace period is running, or if
@@ -208,6 +214,7 @@ impl Core {
         Self {
             node: store.node(),
             guard: Guard::new(server.key().cloned()),
+            chunks: Chunks::new(requests / 2, address.clone()),
             config,
             address,
             store,
@@ -218,6 +225,7 @@ impl Core {
             map: RwLock::default(),
             standing: Mutex::default(),
             peers: Mutex::default(),
+            forwarders: Mutex::default(),
             catch_up: Worker::new(Job::CatchUp),
             reclaim: Worker::new(Job::Reclaim),
             scrub: Worker::new(Job::Scrub),
@@ -227,6 +235,7 @@ impl Core {
             puts: AtomicU64::new(0),
             rate_max: AtomicU64::new(Orders::default().rate_max),
             fetches_due: Mutex::new(at),
+            give_way: GiveWay::default(),
             reclaimed: AtomicU64::new(0),
             kept: Mutex::new(None),
             looked_for: Mutex::new(None),
@@ -298,6 +307,7 @@ impl Core {
         let is_here =
             |node: &NodeId, c: &Channel| map.data.get(node).is_some_and(|n| n.address == *c.address());
         self.peers.lock().retain(|node, channel| is_here(node, channel));
+        self.forwarders.lock().retain(|node, channel| is_here(node, channel));
         let has_moved = |g: &&Group| map.groups.get(&g.group).is_some_and(|new| new.members != g.members);
         let moved = old.groups.values().filter(|g| g.members.contains(&self.node)).filter(has_moved);
         let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
@@ -405,11 +415,20 @@ impl Core {
     /// the old hello is out of date: it named this server's former cluster, or no cluster.
     pub(super) fn forget_peers(&self) {
         self.peers.lock().clear();
+        self.forwarders.lock().clear();
     }
 
     /// The connection to another data server.
     pub(super) fn peer(&self, peer: &DataNode) -> Channel {
-        let mut peers = self.peers.lock();
+        self.channel_among(&mut self.peers.lock(), peer)
+    }
+
+    /// The connection on which another data server gives chunks.
+    pub(super) fn forwarder(&self, peer: &DataNode) -> Channel {
+        self.channel_among(&mut self.forwarders.lock(), peer)
+    }
+
+    fn channel_among(&self, peers: &mut HashMap<NodeId, Channel>, peer: &DataNode) -> Channel {
         if let Some(channel) = peers.get(&peer.node).filter(|c| *c.address() == peer.address) {
             return channel.clone();
         }

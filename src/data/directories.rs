@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::core::Core;
 use crate::runtime::{self, StopSignal};
+use crate::types::Level;
 
 /// Time between two checks of a directory.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -35,5 +36,20 @@ pub(super) async fn run(core: Arc<Core>, index: usize, stop: StopSignal) {
             core.reclaim.call();
             core.hand_over.call();
         }
+    }
+}
+
+/// The task that allows journals once the format level of the cluster has them.
+pub(super) async fn await_level(core: Arc<Core>, stop: StopSignal) {
+    let wait = async {
+        while core.meta.level().await < Some(Level::JOURNALS) {
+            runtime::sleep(PERIOD).await;
+        }
+        core.store.allow_journals();
+    };
+    // An interrupted question changes nothing.
+    tokio::select! {
+        () = stop.stopped() => {}
+        () = wait => {}
     }
 }

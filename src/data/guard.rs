@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 use super::meta_servers::{MetaChannels, unexpected};
 use crate::net::{Key, PeerInfo, Proof};
 use crate::runtime::{self, Instant, StopSignal};
-use crate::types::{KeyInfo, KeyRole, Scope, Token};
+use crate::types::{BlockRef, KeyInfo, KeyRole, Scope, Token};
 use crate::wire::RpcError;
 use crate::wire::message::{DataRequest, MetaReply, MetaRequest};
 use crate::wire::needs::Need;
@@ -126,8 +126,12 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
         _ if key.role != KeyRole::Client => None,
         // Generation 0 means that the cluster has no signing key yet, and so issues no tokens. That is always
         // the case below format level 3. A key that is not confined may then put without a token.
-        DataRequest::Put { .. } if trust.generation == 0 && !key.is_confined() => None,
-        DataRequest::Put { id, .. } => (scope() != Some(Scope::Session(id.session))).then_some(*id),
+        DataRequest::Put { id, .. }
+        | DataRequest::PutChunk { block: BlockRef { id, .. }, .. }
+        | DataRequest::Assemble { block: BlockRef { id, .. } } => {
+            let needs_token = trust.generation != 0 || key.is_confined();
+            (needs_token && scope() != Some(Scope::Session(id.session))).then_some(*id)
+        }
         // This key may read every file, so a token would protect nothing.
         DataRequest::Get { .. } if !key.is_confined() => None,
         DataRequest::Get { block, offset, len } => {
@@ -137,6 +141,7 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
         | DataRequest::Verify { .. }
         | DataRequest::List { .. }
         | DataRequest::Directory { .. }
+        | DataRequest::GetChunk { .. }
         | DataRequest::AcceptState
         | DataRequest::Status => None,
     };

@@ -3,9 +3,10 @@
 //! [`DataServer`] is started by `cli` and by tests. Its modules:
 //!
 //! - Blocks: `store` is the block store, synchronous code over a disk; `service` answers requests; `search`
-//!   reads from other data servers; `shards` reads coded blocks.
+//!   reads from other data servers; `shards` reads coded blocks; `chunks` holds blocks while they arrive.
 //! - Background work: the workers `reclaim`, `catch_up`, `hand_over`, `scrub` and `shift`; `directories`
-//!   watches each directory; `skipped` makes the replicas that writers left out.
+//!   watches each directory; `skipped` makes the replicas that writers left out; `give_way` lets
+//!   clients go first.
 //! - Messages to the metadata servers: `membership` keeps the server registered and sends its heartbeats;
 //!   `troubles` says what is wrong; `report` says how far the workers have come; `history` notices
 //!   metadata that went back.
@@ -22,8 +23,10 @@ use pohmelfs_config as config;
 use pohmelfs_transport::{net, runtime};
 
 mod catch_up;
+mod chunks;
 mod core;
 mod directories;
+mod give_way;
 mod guard;
 mod hand_over;
 mod history;

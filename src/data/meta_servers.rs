@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::runtime::{self, Patience};
-use crate::types::{ClusterId, ClusterMap, NodeAddress, NodeId, NodeSpec, RetryClass, codec};
+use crate::types::{ClusterId, ClusterMap, Level, NodeAddress, NodeId, NodeSpec, RetryClass, codec};
 use crate::wire::history::HistoryRequest;
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
@@ -137,6 +137,16 @@ impl MetaChannels {
         timeout: Duration,
     ) -> Result<(MetaReply, NodeAddress), RpcError> {
         self.round(request, timeout).await.map_err(|failed| failed.error)
+    }
+
+    /// The format level of the cluster, if the preferred server tells it. A failure changes no preference.
+    pub(super) async fn level(&self) -> Option<Level> {
+        let first = self.state.lock().channels.first().cloned()?;
+        first.peer_program().filter(|program| program.levels.has(Level::JOURNALS))?;
+        match call(&first, &MetaRequest::Level, ATTEMPT_MAX).await {
+            Ok(MetaReply::Level(level)) => Some(level),
+            _ => None,
+        }
     }
 
     /// Registers this server with `cluster`, its current cluster.

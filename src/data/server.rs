@@ -145,8 +145,8 @@ impl DataServer {
             rate_max: config.limits.requests_per_second,
             frame_limit,
             unix_socket: config.unix_socket,
-            // The network layer need not verify payloads: only a put carries one, and the store verifies its
-            // checksum.
+            // The network layer need not verify payloads: each is a block or a chunk of one, and the store
+            // verifies the block's checksum.
             payload_verified_by_handler: true,
             key: key.clone(),
             ..Limits::default()
@@ -197,7 +197,11 @@ impl DataServer {
     pub async fn stop(self) {
         self.tasks.stop().await;
         let store = self.core.store.clone();
-        for dir in runtime::blocking("close-store", move || store.close()).await {
+        let close = move || {
+            store.end_journals();
+            store.close()
+        };
+        for dir in runtime::blocking("close-store", close).await {
             logs::error!(dir = %dir.display(),
                 "this process cannot end before the data directory answers: calls to it have not returned. Its ports and its other directories are \
                  free already. To end the wait, repair the disk or the program that serves the mount, or `umount -f` the directory");
@@ -210,6 +214,8 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     tasks.spawn("membership", membership::run(core.clone(), stop()));
     let (guarded, stopping) = (core.clone(), stop());
     tasks.spawn("guard", async move { guarded.guard.follow(&guarded.meta, stopping).await });
+    let (holder, stopping) = (core.clone(), stop());
+    tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });
     tasks.spawn("history", history::run(core.clone(), stop()));
     tasks.spawn("skipped", skipped::run(core.clone(), stop()));
     tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));
@@ -220,6 +226,7 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     tasks.spawn("shift", shift::run(core.clone(), stop()));
     tasks.spawn("troubles", troubles::run(core.clone(), stop()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
+    tasks.spawn("level", directories::await_level(core.clone(), stop()));
     for index in 0..core.store.directory_count() {
         tasks.spawn("directory", directories::run(core.clone(), index, stop()));
     }

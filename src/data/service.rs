@@ -16,11 +16,13 @@ use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
-use super::{history, reclaim, search, shards, shift};
+use super::{chunks, history, reclaim, search, shards, shift};
 use crate::net::{Handler, PeerInfo, Reply, Request};
-use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, codec};
+use crate::runtime;
+use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
 use crate::wire::rights::detach;
+use crate::wire::traffic::RequestKind;
 use crate::wire::{Role, RpcError};
 
 /// Maximum length of the encoded message of a request (the `meta` part of its frame), in bytes. The longest
@@ -75,6 +77,21 @@ impl Handler for LateEntrance {
             None => Err(RpcError::NotReady { reason: "it is starting".into() }),
         }
     }
+
+    /// The rate limit counts the first chunks of a block and its assembly, so that a block stays cheap.
+    fn is_urgent(&self, request: &Request) -> bool {
+        let Ok((DataRequest::PutChunk { block, index, .. }, _)) = detach(&request.meta) else { return false };
+        self.0.get().is_some_and(|entrance| entrance.0.chunks.awaits(block, index))
+    }
+
+    fn brought_len(&self, request: &Request) -> usize {
+        if RequestKind::of(request.kind, &request.meta) == Some(RequestKind::Write)
+            && let Ok((DataRequest::Assemble { block }, _)) = detach(&request.meta)
+        {
+            return block.len as usize;
+        }
+        request.payload.len()
+    }
 }
 
 async fn answer(
@@ -83,12 +100,36 @@ async fn answer(
     asked: DataRequest,
     payload: Bytes,
 ) -> Result<(DataReply, Bytes), RpcError> {
-    if !payload.is_empty() && !matches!(asked, DataRequest::Put { .. }) {
+    if !payload.is_empty()
+        && !matches!(asked, DataRequest::Put { .. } | DataRequest::PutChunk { from: None, .. })
+    {
         return Err(RpcError::Refused { reason: "only a put carries bytes".into() });
     }
     let reply = match asked {
         DataRequest::Put { id, checksum } => {
             put(core, id, checksum, payload).await?;
+            DataReply::Stored
+        }
+        DataRequest::PutChunk { block, index, from } => {
+            let bytes = match from {
+                Some(from) => Box::pin(fetch_chunk(core, from, block, index)).await?,
+                None => payload,
+            };
+            core.chunks.put(block, index, bytes)?;
+            DataReply::Held
+        }
+        DataRequest::GetChunk { block, index } => {
+            let range = chunks::range(block, index)?;
+            let bytes = match core.chunks.get(block, index) {
+                Some(bytes) => bytes,
+                None => get(core, Role::Data, block, range.start, range.end - range.start).await?,
+            };
+            return Ok((DataReply::Bytes, bytes));
+        }
+        DataRequest::Assemble { block } => {
+            // The copy must not hold up the task of the connection.
+            runtime::yield_now().await;
+            put(core, block.id, block.checksum, core.chunks.assemble(block)?).await?;
             DataReply::Stored
         }
         DataRequest::Get { block, offset, len } if block.code().is_some() && caller != Role::Data => {
@@ -133,6 +174,7 @@ async fn put(core: &Arc<Core>, id: BlockId, checksum: Checksum, payload: Bytes) 
         called.puts.fetch_add(1, SeqCst);
         let stored = (!called.is_closed(&called.map())).then(|| store.put(id, checksum, &payload));
         called.puts.fetch_sub(1, SeqCst);
+        called.chunks.release(id);
         match stored {
             Some(Ok(_)) => called.received(id),
             Some(Err(StoreError::Conflict { .. })) => called.disputed.lock().extend([id]),
@@ -149,6 +191,19 @@ async fn put(core: &Arc<Core>, id: BlockId, checksum: Checksum, payload: Bytes) 
     // A server that is draining or removed refuses the put with `NoSpace`. That error makes the client fetch
     // the new cluster map.
     stored.ok_or(RpcError::NoSpace)?.map(drop).map_err(|error| rpc_error(error, &core.address))
+}
+
+/// Only servers of the map are asked, and only for a block that the caller may write.
+async fn fetch_chunk(core: &Core, from: NodeId, block: BlockRef, index: u32) -> Result<Bytes, RpcError> {
+    let source = core.map().data.get(&from).map(|source| core.forwarder(source));
+    let source =
+        source.ok_or_else(|| RpcError::NotReady { reason: format!("its map has no node {from}") })?;
+    let request = codec::encode(&DataRequest::GetChunk { block, index });
+    let request = request.map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+    let reply = source.call_patiently(kind::DATA, request, Bytes::new(), None, core.timeout()).await;
+    // The caller must not take the other server's error for one about its own key or connection.
+    let failed = |error| RpcError::NotReady { reason: format!("node {from} gives no chunk: {error}") };
+    reply.map(|reply| reply.payload).map_err(failed)
 }
 
 async fn get(

@@ -1,5 +1,6 @@
 //! A data server with real sockets and directories, and a fake metadata server.
 
+mod chunks;
 mod last_second;
 
 use std::path::Path;

@@ -86,6 +86,14 @@ pub(super) fn block_file_seeds() -> Vec<Vec<u8>> {
     store::block_seeds()
 }
 
+pub(super) fn journal(input: &[u8]) {
+    store::journal(input);
+}
+
+pub(super) fn journal_seeds() -> Vec<Vec<u8>> {
+    store::journal_seeds()
+}
+
 pub(super) fn identity(input: &[u8]) {
     store::identity(input);
     identity::fuzz(input);

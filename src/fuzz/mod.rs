@@ -55,6 +55,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "backup_stream", run: samples::decode, seeds: samples::seeds },
     Target { name: "view_record", run: files::view_record, seeds: files::view_record_seeds },
     Target { name: "block_file", run: files::block_file, seeds: files::block_file_seeds },
+    Target { name: "journal", run: files::journal, seeds: files::journal_seeds },
     Target { name: "identity", run: files::identity, seeds: files::identity_seeds },
     Target { name: "config", run: files::config, seeds: files::config_seeds },
 ];

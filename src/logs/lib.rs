@@ -9,6 +9,7 @@ pub use tracing;
 /// The start of a module's path, and the start of its target. The first row that fits counts. A released
 /// target stays as it is when its module moves.
 const TARGETS: &[(&str, &str)] = &[
+    ("pohmelfs_client::blocks::attempt", "pohmelfs::client::blocks::upload"),
     ("pohmelfs_client::calls", "pohmelfs::client"),
     ("pohmelfs_client::coherence::delegations", "pohmelfs::client::owner"),
     ("pohmelfs_client::coherence::leases", "pohmelfs::client::records"),

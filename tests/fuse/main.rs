@@ -141,7 +141,7 @@ fn common_calls_work_on_each_transport() {
 
         let minor = rustix::fs::minor(meta.dev());
         let read_ahead = fs::read_to_string(format!("/sys/class/bdi/0:{minor}/read_ahead_kb")).unwrap();
-        assert_eq!(read_ahead.trim(), "4096");
+        assert_eq!(read_ahead.trim(), "128");
 
         symlink("some/where", fixture.path("link")).unwrap();
         assert_eq!(fs::read_link(fixture.path("link")).unwrap(), Path::new("some/where"));

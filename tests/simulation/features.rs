@@ -53,6 +53,10 @@ pub enum Feature {
     SmallPackets,
     /// A machine is suspended while it writes (`sleepers`).
     Sleepers,
+    /// Several clients write one file, and fill one directory (`sharers`).
+    Sharers,
+    /// Blocks are forwarded, and coded while they are written (`large_files`).
+    LargeFiles,
     /// Faults last until an update has completed beside them (`progress`).
     Progress,
 }
@@ -81,13 +85,15 @@ const CHANCES: &[(Feature, f64)] = &[
     (SmallPackets, 0.1),
     (Sleepers, 0.3),
     (Progress, 1.0),
+    (Sharers, 0.3),
+    (LargeFiles, 0.4),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
 /// beside them. They need [`Owners`].
 const UNRECORDED: [Feature; 4] = [Quotas, Snapshots, Objects, Copies];
 /// These need a format level that the older server does not know.
-const NEWER: [Feature; 5] = [Newcomers, Keys, Owners, Rewrites, Moves];
+const NEWER: [Feature; 6] = [Newcomers, Keys, Owners, Rewrites, Moves, Sharers];
 
 #[derive(Clone, Debug, Default)]
 pub struct Features(BTreeSet<Feature>);

@@ -40,7 +40,7 @@ impl Stage {
         self.client(0)
     }
 
-    fn start_data_servers(&mut self) {
+    pub fn start_data_servers(&mut self) {
         for number in 1..=DATA {
             let config = DataConfig {
                 node: 100 + number as u64,

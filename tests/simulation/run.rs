@@ -32,7 +32,8 @@ use super::progress::{self, Prober};
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{
-    borrowers, disasters, lease_stories, members, moves, owner_outage, rewrites, rights, sleepers, slowness,
+    borrowers, disasters, large_files, lease_stories, members, moves, owner_outage, rewrites, rights,
+    sharers, sleepers, slowness,
 };
 
 /// Time between two checks of the metadata servers' status.
@@ -94,7 +95,7 @@ impl Plan {
         disturbances.extend(features.has(Owners).then(|| owners::stop_one(seed, from, to)));
         disturbances.extend(features.has(SilentBorrower).then(|| faults::silent_borrower(seed, from, to)));
         let mut hosts = Vec::from_iter((META + DATA..).take(clients as usize));
-        // `run` adds the hosts in this order: clients, newcomers, the prober, the sleepers.
+        // `run` adds the hosts in this order: clients, newcomers, the prober, the sleepers, the sharers.
         let mut next = META + DATA + hosts.len() + usize::from(features.has(Newcomers)) * members::NEWCOMERS;
         if features.has(Progress) {
             disturbances.extend(progress::plan(seed, &disturbances, from, to));
@@ -104,6 +105,14 @@ impl Plan {
         if features.has(Sleepers) {
             disturbances.extend(sleepers::plan(seed, next, from, to));
             hosts.push(next);
+            next += 1;
+        }
+        if features.has(Sharers) {
+            disturbances.extend(sharers::plan(seed, next, from, to));
+            hosts.push(next);
+        }
+        if features.has(LargeFiles) {
+            disturbances.extend(large_files::plan(seed, to));
         }
         disturbances.extend(slowness::plan(seed, &features, &hosts, from, to));
         Self { seed, clients, calls, disturbances, features }
@@ -175,11 +184,14 @@ pub fn run(plan: &Plan) -> Verdict {
     let sleepers = move || sleepers::run(seed, shared.clone(), FAULTS_UNTIL);
     let mut stories =
         Vec::from_iter(plan.has(Sleepers).then(|| ("sleepers", running.begin("sleepers", sleepers))));
+    let shared = work.clone();
+    let sharers = move || sharers::run(seed, shared.clone(), FAULTS_UNTIL);
+    stories.extend(plan.has(Sharers).then(|| ("sharers", running.begin("sharers", sharers))));
     if has_rewrites {
         let program = move || rewrites::change_policies(FAULTS_UNTIL);
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
     }
-    stories.extend(running.start_stories(plan));
+    stories.extend(running.start_stories(plan, &work));
     let is_over = Arc::new(AtomicBool::new(false));
     let of_health = (plan.seed >= FULL_FROM).then(|| running.watch_health(is_over.clone()));
     running.strike_and_mend(plan, &work);
@@ -380,7 +392,7 @@ impl Running {
     /// Most of them make changes that the history does not record, so the judges could not explain the
     /// results of the usual workload. Therefore they take part only in runs with owners, where that workload
     /// is off.
-    fn start_stories(&mut self, plan: &Plan) -> Vec<(&'static str, Found)> {
+    fn start_stories(&mut self, plan: &Plan, work: &Work) -> Vec<(&'static str, Found)> {
         let mut stories = Vec::new();
         macro_rules! begin_if {
             ($is_wanted:expr, $name:literal, $program:expr) => {
@@ -402,6 +414,8 @@ impl Running {
             let (network, host) = (self.cluster.network.clone(), self.cluster.hosts.len());
             begin_if!(true, "cut-off owner", move || owner_outage::run(network.clone(), host));
         }
+        let work = work.clone();
+        begin_if!(plan.has(LargeFiles), "large files", move || large_files::run(work.clone(), FAULTS_UNTIL));
         let (servers, span) = (meta_addresses, FAULTS_UNTIL);
         begin_if!(plan.has(Quotas), "tenants", move || tenants::run(servers(), "/tenants".into(), span));
         begin_if!(plan.has(Snapshots), "snapshots", move || snapshots::run(

@@ -152,6 +152,40 @@ fn a_walk_of_any_kind_needs_few_requests() {
     assert!(counts.iter().all(|(_, asked, entries)| (1..ENTRY_COUNT / 12).contains(&(asked + entries))));
 }
 
+/// The unlinks pass over the subdirectories, which must not cost a take each afterwards.
+#[test]
+fn directories_are_removed_by_name_as_cheaply_as_the_files_before_them() {
+    const COUNT: u32 = 1000;
+    let mut stage = Stage::new(4, [SHORT; 3]);
+    stage.set_round_trip(2);
+    let maker = mount(&mut stage);
+    let dir = stage.run(async move {
+        let dir = fill(&maker, ROOT_INODE, "mixed", COUNT).await;
+        for n in 0..COUNT {
+            mkdir(&maker, dir, &format!("d{n}")).await.unwrap();
+        }
+        maker.close().await;
+        dir
+    });
+    let client = mount(&mut stage);
+    let applied = |stage: &Stage| stage.status(0).unwrap().meta.unwrap().applied;
+    let [unlinks, rmdirs] = ["", "d"].map(|prefix| {
+        let (client, before) = (client.clone(), applied(&stage));
+        stage.run(async move {
+            for entry in (0..COUNT).map(|n| name(&format!("{prefix}{n}"))) {
+                match find(&client, dir, entry.clone()).await.kind {
+                    FileKind::Dir => client.rmdir_at(dir, entry).await.unwrap(),
+                    _ => drop(client.unlink_at(dir, entry).await.unwrap()),
+                }
+            }
+            client.store_changes().await;
+        });
+        applied(&stage) - before
+    });
+    println!("log entries: {unlinks} for unlink, {rmdirs} for rmdir");
+    assert!(rmdirs <= unlinks && unlinks < u64::from(COUNT / 10));
+}
+
 #[test]
 fn one_file_of_many_pays_for_one_and_working_ahead_hides_no_change() {
     let (mut stage, _, flat) = planted(2);

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a measurement that fails is no measurement")]
 
 mod calls;
+mod chart;
 mod isolation;
 mod link;
 mod machine;
@@ -43,6 +44,9 @@ fn run(plan: &Plan) -> Result<(), String> {
     for Suite { name, parts, needs_root, .. } in &chosen {
         if let Some(part) = plan.only.iter().find(|part| !parts.contains(&part.as_str())) {
             return Err(format!("the suite {name} has no part {part}; its parts are {parts:?}"));
+        }
+        if *name == "scale" && plan.unix {
+            return Err("the suite scale measures links, which Unix sockets would bypass".into());
         }
         if *needs_root && !rustix::process::geteuid().is_root() {
             return Err(format!("the suite {name} needs root, to mount or to drop the caches"));

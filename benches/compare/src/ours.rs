@@ -14,6 +14,7 @@ use pohmelfs_kit::{Cluster, Shape, http, keyed};
 use pohmelfs_transport::net::Authority;
 use serde_json::Value;
 
+use crate::link::Link;
 use crate::machine::{self, HOST, number_after, output, shell, wait};
 use crate::plan::{Build, Plan};
 use crate::table::highest;
@@ -40,6 +41,15 @@ impl Ours {
 
     /// The servers get the product's default limits, not the small ones of tests.
     pub fn of(plan: &Plan, build: &Build, shape: Shape) -> Self {
+        Self::placed(plan, build, shape, &[])
+    }
+
+    /// A cluster with a data server behind each of the links.
+    pub fn behind(plan: &Plan, build: &Build, links: &[Link]) -> Self {
+        Self::placed(plan, build, Shape { data: links.len(), ..Shape::default() }, links)
+    }
+
+    fn placed(plan: &Plan, build: &Build, shape: Shape, links: &[Link]) -> Self {
         let authority = (!plan.no_keys).then(|| Authority::new().unwrap());
         let mut lines = format!("unix_socket = {}\n", plan.unix);
         if let Some(authority) = &authority {
@@ -50,7 +60,11 @@ impl Ours {
         // The plan decides on keys, and each mount on its mode.
         let shape = Shape { has_keys: false, writes_back: false, ..shape };
         let variables = vec![("POHMELFS_THREADS".into(), threads().into())];
-        let places = vec![Place { ip: HOST.into(), variables, ..Place::default() }; shape.meta + shape.data];
+        let mut places =
+            vec![Place { ip: HOST.into(), variables, ..Place::default() }; shape.meta + shape.data];
+        for (place, link) in places[shape.meta..].iter_mut().zip(links) {
+            (place.ip, place.launcher) = (link.ip.clone(), link.launcher().map(Into::into).into());
+        }
         let mut cluster = Cluster::prepare_at(shape, tempfile::tempdir().unwrap(), Turn::UNLIMITED, &places);
         cluster.nodes.iter_mut().for_each(|node| node.program = Some(build.program.clone()));
         cluster.start_all();

@@ -13,7 +13,8 @@ use crate::machine::sh;
 #[derive(Clone, Parser)]
 #[command(bin_name = "scripts/bench")]
 pub struct Plan {
-    /// meta, data, keys, s3, memory, servers, size, quotas, snapshots, compaction, backup, mount, turns, link
+    /// meta, data, scale, keys, s3, memory, servers, size, quotas, snapshots, compaction, backup, mount,
+    /// turns, link
     #[arg(required = true)]
     pub suites: Vec<String>,
     /// One run at small sizes: shows that a suite works, not how fast the product is
@@ -25,7 +26,7 @@ pub struct Plan {
     /// Measure only these parts of a suite
     #[arg(long, value_delimiter = ',', value_name = "PARTS")]
     pub only: Vec<String>,
-    /// Leave out the columns of the suite mount that begin with these words
+    /// Leave out the columns of the suite mount that begin with these words, or MooseFS in scale
     #[arg(long, value_delimiter = ',', value_name = "COLUMNS")]
     pub without: Vec<String>,
     /// The build to measure
@@ -55,6 +56,12 @@ pub struct Plan {
     /// Size of a large file
     #[arg(long)]
     mebibytes: Option<NonZeroUsize>,
+    /// Rate of a link in the suite scale, in Mbit/s
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(10..=100_000))]
+    pub mbit: u32,
+    /// Draw the chart of the suite scale into this SVG file
+    #[arg(long, value_name = "FILE", conflicts_with = "only")]
+    pub chart: Option<PathBuf>,
     /// Numbers of callers in the suite meta
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,256")]
     pub callers: Vec<NonZeroUsize>,

@@ -48,34 +48,7 @@ impl Side {
 
     /// Starts MooseFS if it is installed, and describes it in `method`. It runs until the suite ends.
     pub fn moosefs(link: Option<&Link>, method: &mut String) -> Option<Self> {
-        if !["mfsmaster", "mfschunkserver", "mfsmount"].into_iter().all(has) {
-            return None;
-        }
-        let master = new_dir();
-        fs::write(master.join("metadata.mfs"), "MFSM NEW").unwrap();
-        start_moosefs("mfsmaster", master, "EXPORTS_FILENAME", "* / rw,alldirs,admin,maproot=0:0", "");
-        for port in 9431..=9433 {
-            let lines = format!("MASTER_HOST = {HOST}\nCSSERV_LISTEN_PORT = {port}\n");
-            let disk = new_dir().display().to_string();
-            start_moosefs("mfschunkserver", new_dir(), "HDD_CONF_FILENAME", &disk, &lines);
-        }
-        let mount = shell(&format!(r#"mfsmount "$1" -H {HOST} && mfssetgoal 3 "$1""#));
-        let side = Self::new("MooseFS", mount, Command::new("umount"), link);
-        wait(until("three copies in MooseFS", async || {
-            let probe = shell(r#"cd "$1" && echo x >probe && sync probe && mfsfileinfo probe && rm probe"#);
-            // The tools of MooseFS reach their mount over loopback.
-            let ran = link.map(|link| link.behind(&probe)).unwrap_or(probe).arg(&side.root).output().unwrap();
-            if String::from_utf8_lossy(&ran.stdout).contains("copy 3") {
-                Ok(())
-            } else {
-                Err(format!("{ran:?}"))
-            }
-        }));
-        *method += &format!(
-            "\nMooseFS {} keeps three copies; it has one master, no cipher, and does not fsync.",
-            sh("mfsmaster -v | grep -oE '[0-9]+[.][0-9.]+' | head -n1")
-        );
-        Some(side)
+        Moose::describe(method).then(|| Moose::start(None, [None; 3]).mount(link))
     }
 
     /// Replaces the mount by a new one, which has neither made nor seen any file.
@@ -94,8 +67,56 @@ impl Drop for Side {
     }
 }
 
+/// A cluster of MooseFS. It runs until the suite ends.
+pub struct Moose {
+    master: String,
+}
+
+impl Moose {
+    /// Describes MooseFS in `method`. False if it is not installed.
+    pub fn describe(method: &mut String) -> bool {
+        if !["mfsmaster", "mfschunkserver", "mfsmount"].into_iter().all(has) {
+            return false;
+        }
+        *method += &format!(
+            "\nMooseFS {} keeps three copies; it has one master, no cipher, and does not fsync.",
+            sh("mfsmaster -v | grep -oE '[0-9]+[.][0-9.]+' | head -n1")
+        );
+        true
+    }
+
+    /// Starts the master and the chunk servers, each behind its link if it has one.
+    pub fn start<'l>(link: Option<&Link>, servers: impl IntoIterator<Item = Option<&'l Link>>) -> Self {
+        let (dir, master) = (new_dir(), link.map_or(HOST, |link| &link.ip).to_owned());
+        fs::write(dir.join("metadata.mfs"), "MFSM NEW").unwrap();
+        start_moosefs("mfsmaster", link, dir, "EXPORTS_FILENAME", "* / rw,alldirs,admin,maproot=0:0", "");
+        for (port, link) in (9431..).zip(servers) {
+            let lines = format!("MASTER_HOST = {master}\nCSSERV_LISTEN_PORT = {port}\n");
+            let disk = new_dir().display().to_string();
+            start_moosefs("mfschunkserver", link, new_dir(), "HDD_CONF_FILENAME", &disk, &lines);
+        }
+        Self { master }
+    }
+
+    pub fn mount(&self, link: Option<&Link>) -> Side {
+        let mount = shell(&format!(r#"mfsmount "$1" -H {} && mfssetgoal 3 "$1""#, self.master));
+        let side = Side::new("MooseFS", mount, Command::new("umount"), link);
+        wait(until("three copies in MooseFS", async || {
+            let probe = shell(r#"cd "$1" && echo x >probe && sync probe && mfsfileinfo probe && rm probe"#);
+            // The tools of MooseFS reach their mount over loopback.
+            let ran = link.map(|link| link.behind(&probe)).unwrap_or(probe).arg(&side.root).output().unwrap();
+            if String::from_utf8_lossy(&ran.stdout).contains("copy 3") {
+                Ok(())
+            } else {
+                Err(format!("{ran:?}"))
+            }
+        }));
+        side
+    }
+}
+
 /// Starts a server in `dir`. Each kind needs a second file with a list, which the key `list_key` names.
-fn start_moosefs(program: &str, dir: PathBuf, list_key: &str, list: &str, lines: &str) {
+fn start_moosefs(program: &str, link: Option<&Link>, dir: PathBuf, list_key: &str, list: &str, lines: &str) {
     let path = dir.display();
     let config = format!(
         "WORKING_USER = root\nWORKING_GROUP = root\nNICE_LEVEL = 0\n\
@@ -103,5 +124,7 @@ fn start_moosefs(program: &str, dir: PathBuf, list_key: &str, list: &str, lines:
     );
     fs::write(dir.join("list"), format!("{list}\n")).unwrap();
     fs::write(dir.join("config"), config).unwrap();
-    output(Command::new(program).arg("-c").arg(dir.join("config")).arg("start"));
+    let mut start = Command::new(program);
+    start.arg("-c").arg(dir.join("config")).arg("start");
+    output(&mut link.map(|link| link.behind(&start)).unwrap_or(start));
 }

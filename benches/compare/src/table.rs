@@ -50,7 +50,12 @@ impl Table {
         }
     }
 
-    fn cell(&self, row: &str, column: &str) -> &[f64] {
+    pub fn columns(&self) -> &[String] {
+        &self.columns
+    }
+
+    /// The figure of each run.
+    pub fn cell(&self, row: &str, column: &str) -> &[f64] {
         self.cells.get(&(row.into(), column.into())).map_or(&[], Vec::as_slice)
     }
 

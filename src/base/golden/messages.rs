@@ -311,7 +311,15 @@ fn golden_data_messages() {
         DataRequest::Status,
         DataRequest::Directory { path: "/a".into(), order: crate::wire::upkeep::DirectoryOrder::Drain },
         DataRequest::AcceptState,
+        DataRequest::PutChunk { block: block(), index: 3, from: Some(NodeId(300)) },
+        DataRequest::GetChunk { block: block(), index: 3 },
+        DataRequest::Assemble { block: block() },
     ];
+    for request in &requests {
+        let is_write =
+            RequestKind::of(kind::DATA, &codec::encode(request).unwrap()) == Some(RequestKind::Write);
+        assert_eq!(is_write, matches!(request, DataRequest::Put { .. } | DataRequest::Assemble { .. }));
+    }
     freeze("DataRequest", "data_request", "src/base/wire/data.rs", requests);
     let replies = vec![
         DataReply::Stored,
@@ -322,6 +330,7 @@ fn golden_data_messages() {
         DataReply::Status("{}".into()),
         DataReply::Directory(super::upkeep::directory_drain()),
         DataReply::StateAccepted(true),
+        DataReply::Held,
     ];
     freeze("DataReply", "data_reply", "src/base/wire/data.rs", replies);
 }

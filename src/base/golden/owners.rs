@@ -26,3 +26,14 @@ pub(super) fn peeks() -> Vec<MetaRequest> {
     let claim = Claim { session: SessionId(300), number: 7, inode: InodeId(3) };
     [Peek::Ask(claim), Peek::Tell(claim, Some(WRITTEN))].map(MetaRequest::Peek).into()
 }
+
+pub(super) fn sharing(make: MakeNode) -> impl Iterator<Item = Update> {
+    let steps = [
+        RangeClaim::Begin { number: 7, range: 5..300, or_whole: true },
+        RangeClaim::Change { number: 7, ranges: vec![1..2, 5..300], ahead_to: 600 },
+        RangeClaim::Check { session: SessionId(300), number: 7 },
+    ];
+    let batch = Box::new(OwnerUpdate::Batch { grant: 7, block: None, steps: vec![Logged::End] });
+    let claims = steps.map(|step| Update::ClaimRanges(InodeId(3), step));
+    claims.into_iter().chain([Update::MakeOwned { batch, make, number: 300 }])
+}

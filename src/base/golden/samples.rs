@@ -166,6 +166,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend(super::space::unlinks());
     all.extend(super::snapshots::updates());
     all.extend(super::objects::updates());
+    all.extend(super::owners::sharing(make(FileKind::File)));
     all
 }
 
@@ -216,6 +217,8 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::Lent(Some(super::space::AMOUNT)),
         UpdateReply::Snapshot(Box::new(super::snapshots::snapshot())),
         UpdateReply::RoomIsLent,
+        UpdateReply::Claimed(attr(), 5..300),
+        UpdateReply::MadeOwned { attr: attr(), record: "r".into(), dir_version: crate::types::Version(2) },
     ]
 }
 

@@ -71,6 +71,7 @@ pub(super) fn requests() -> Vec<MetaRequest> {
         HistoryRequest::Published { node: NODE, after: LogIndex(9) },
     ];
     all.extend(history.map(MetaRequest::History));
+    all.push(MetaRequest::Level);
     all.push(MetaRequest::Abandon(vec![Unreferenced { block: BLOCK, group: GroupId(2) }]));
     all
 }
@@ -99,6 +100,7 @@ pub(super) fn replies() -> Vec<MetaReply> {
             signature: 2,
         })),
         MetaReply::History(HistoryReply::Published { blocks: Some(vec![block]), until: LogIndex(9) }),
+        MetaReply::Level(crate::types::Level(5)),
     ];
     all.extend(
         [Ordered::Done, Ordered::Already, Ordered::Later, Ordered::Refused("no".into())]

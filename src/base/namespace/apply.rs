@@ -117,7 +117,7 @@ fn later(txn: &mut Txn<'_>, at: Timestamp) -> Result<Timestamp, ViewError> {
 }
 
 fn sent_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
-    if matches!(update, Update::Owner(_) | Update::Resend(_)) {
+    if matches!(update, Update::Owner(_) | Update::MakeOwned { .. } | Update::Resend(_)) {
         // Each of their steps is accounted by itself.
         return client_update(txn, caller, update);
     }
@@ -160,6 +160,11 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
         Update::Owner(update) => ops::grant::update(txn, caller, update, logged_update),
+        Update::ClaimRanges(inode, step) => ops::share::update(txn, caller, *inode, step),
+        Update::MakeOwned { batch, make, number } => {
+            let outcome = ops::grant::update(txn, caller, batch, logged_update)?;
+            Ok(ops::grant::make_owned(txn, caller, make, *number, sent_update)?.unwrap_or(outcome))
+        }
         Update::Resend(resend) => ops::resend::resend(txn, caller, resend, logged_update),
         Update::Space(update) => space::update(txn, caller, update),
         Update::Snapshot(update) => snapshots::update(txn, caller, update),
@@ -167,6 +172,9 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         // `decide` handles both before it looks at a session.
         Update::OpenSession(_) | Update::CloseSession => Err(FsError::Invalid.into()),
     };
+    if reply.is_ok() {
+        ops::share::forget_overwritten(txn, update)?;
+    }
     names::follow(txn)?;
     reply
 }

@@ -52,7 +52,7 @@ impl Audit<'_> {
                 || self.owns(old)
                 || inodes.contains(id)
                 || names.iter().any(|(dir, _)| dir == id)
-                || (self.ends_claim(*id) && now == Some(&Inode { claim: None, ..old.clone() }));
+                || (self.ends_claim(*id) && now.map(Inode::unclaimed) == Some(old.unclaimed()));
             if !is_allowed {
                 return Ok(Some(format!("inode {id}")));
             }
@@ -83,13 +83,13 @@ impl Audit<'_> {
     }
 
     fn owns(&self, inode: &Inode) -> bool {
-        let Update::Owner(OwnerUpdate::Batch { grant, .. }) = self.update else { return false };
+        let Some(OwnerUpdate::Batch { grant, .. }) = self.update.of_owner() else { return false };
         inode.grant == Some((self.session, *grant))
     }
 
     /// The end of a claim needs no recall: a client that still sees the claim asks the cluster.
     fn ends_claim(&self, id: InodeId) -> bool {
-        let Update::Owner(OwnerUpdate::Batch { steps, .. }) = self.update else { return false };
+        let Some(OwnerUpdate::Batch { steps, .. }) = self.update.of_owner() else { return false };
         steps.iter().any(|step| matches!(step, Logged::EndClaim(inode, _) if *inode == id))
     }
 }

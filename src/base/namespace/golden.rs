@@ -170,6 +170,7 @@ fn of_files_and_servers() -> Vec<Sample> {
         ),
         of_inode("of a device", &Inode { rdev: 0x0103, ..sample_inode(FileKind::CharDev) }),
         of_inode("with a claim", &Inode { claim: Some((SessionId(300), 7)), ..sample_inode(FileKind::File) }),
+        of_inode("with a share", &Inode { shares: vec![sample_share()], ..sample_inode(FileKind::File) }),
         of_inode("with a grant", &Inode { grant: Some((SessionId(300), 7)), ..sample_inode(FileKind::File) }),
         of("", &super::store::records::Grant { number: 7, ids: 300..364 }),
         of_inode("with an access list", &Inode { acl: Some(Box::new(acl)), ..sample_inode(FileKind::File) }),
@@ -407,4 +408,9 @@ fn golden_keys() {
         ("backups", keys::BACKUPS.to_vec()),
     ];
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
+}
+
+fn sample_share() -> super::store::records::Share {
+    let ranges = vec![1..2, 5..300];
+    super::store::records::Share { claim: (SessionId(300), 7), rank: 2, ranges, has_lapsed: true }
 }

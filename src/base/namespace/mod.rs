@@ -68,6 +68,8 @@ pub use locks::{lock_place, still_waits_at, waiting_at};
 #[doc(hidden)]
 pub use objects::access_keys::access_keys;
 pub use ops::claim::{claim_on, claims_in};
+#[doc(hidden)]
+pub use ops::claim::{claims_behind, claims_in_the_way};
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
 #[doc(hidden)]
 pub use owned::Basis;

@@ -20,7 +20,7 @@ use crate::types::objects::{
     Answer, DEPTH_MAX, EMPTIED, HEAD_LISTED, HOLLOW, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note,
     ObjectQuery, PAGE_MAX, Trail, UPLOADS, flags_in,
 };
-use crate::types::{Access, Claim, Cookie, Cred, FileKind, FsError, InodeId, Name, QueryReply, codec};
+use crate::types::{Access, Cookie, Cred, FileKind, FsError, InodeId, Name, QueryReply, codec};
 
 /// Most extents in a [`Trail`]: 64 MiB in full blocks.
 const EXTENTS_MAX: usize = 16;
@@ -38,10 +38,6 @@ pub(crate) fn answer(view: &dyn View, cred: &Cred, dir: InodeId, query: &ObjectQ
         ObjectQuery::List(listing) => codec::encode(&list(view, cred, dir, listing)?),
     };
     Ok(QueryReply::Xattr(encoded.map_err(|_| FsError::TooBig)?.into()))
-}
-
-fn claim_of(inode: InodeId, record: &Inode) -> Option<Claim> {
-    record.claim.map(|(session, number)| Claim { session, number, inode })
 }
 
 fn find(
@@ -78,7 +74,7 @@ fn find(
             trail.extents = (!more).then_some(found);
         }
     }
-    Ok((trail, Vec::from_iter(claim_of(id, &inode))))
+    Ok((trail, Vec::from_iter(inode.shown_claim(id))))
 }
 
 /// Keys with their inodes.
@@ -111,7 +107,7 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
             let may_read = access::may(&inode, cred, Access::READ);
             let mut head = if may_read { notes::get(view, id, &inode, Note::Head)? } else { Bytes::new() };
             head.truncate(HEAD_LISTED);
-            claims.extend(claim_of(id, &inode));
+            claims.extend(inode.shown_claim(id));
             page.keys.push(ListedKey { key: key.clone().into(), attr: inode.attr(id), head });
         }
         if id == top || (listing.deep && inode.is_dir() && inode.size > 0 && key.len() < KEY_LEN_MAX) {

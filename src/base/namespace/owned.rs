@@ -262,6 +262,12 @@ impl Owned {
         }
     }
 
+    /// Adds an empty file that the cluster has made for this grant.
+    #[doc(hidden)]
+    pub fn learn_made(&mut self, file: InodeId, record: Bytes) {
+        self.set(keys::inode(file).into(), Some(record));
+    }
+
     /// Forgets an inode.
     pub fn release(&mut self, inode: InodeId) {
         self.inodes.remove(&inode);

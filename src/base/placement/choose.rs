@@ -6,6 +6,9 @@ use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass};
 /// If a class has more groups than this, [`choose_in`] first tries a random sample of this many groups. It
 /// searches all groups only if the sample has no good one.
 const SAMPLE_LEN: u32 = 64;
+/// [`choose_by_load`] compares this many draws: nearly all groups of a small cluster, where a bad choice
+/// leaves a server idle.
+const DRAWS: u64 = 24;
 
 /// How a new block is to be stored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -60,6 +63,20 @@ pub fn choose_in<'m>(
     seed: u64,
     avoid: &[NodeId],
 ) -> Option<Choice<'m>> {
+    choose_by_load(map, demand, len, seed, avoid, |_| 0)
+}
+
+/// [`choose_in`] for a writer that has `load` bytes outstanding at each server. A whole group with less load
+/// replaces the drawn one if it has nearly as much room, so that small servers do not fill up first.
+#[must_use]
+pub fn choose_by_load<'m>(
+    map: &'m ClusterMap,
+    demand: Demand,
+    len: u64,
+    seed: u64,
+    avoid: &[NodeId],
+    load: impl Fn(NodeId) -> u64,
+) -> Option<Choice<'m>> {
     let (class, width) = (demand.class, map.width(demand.class));
     let usable = |id: &NodeId| {
         !avoid.contains(id)
@@ -76,7 +93,18 @@ pub fn choose_in<'m>(
         let free = |id: &NodeId| map.data.get(id).map(|n| n.capacity.free);
         g.members.iter().filter(|id| usable(id)).filter_map(free).min().unwrap_or(0)
     };
-    if let Some(group) = roomier(room, &whole, seed) {
+    if let Some(drawn) = roomier(room, &whole, seed) {
+        // Squares, because a block is durable only when its busiest member has it.
+        let cost = |g: &&Group| {
+            g.members.iter().map(|id| u128::from(load(*id)).pow(2)).fold(0, u128::saturating_add)
+        };
+        let draw =
+            |turn: u64| xxhash_rust::xxh3::xxh3_64_with_seed(&turn.to_le_bytes(), seed) % whole.len() as u64;
+        let others =
+            (0..if cost(&drawn) > 0 { DRAWS } else { 0 }).filter_map(|turn| usize::try_from(draw(turn)).ok());
+        let room_min = room(drawn) / 4 * 3;
+        let others = others.map(|index| whole[index]).filter(|g| room(g) >= room_min);
+        let group = std::iter::once(drawn).chain(others).min_by_key(cost)?;
         return Some(Choice { group, whole: true });
     }
     if class.code().is_some() {
@@ -212,6 +240,20 @@ mod tests {
             assert_eq!(entry.members, map.groups[id].members);
             assert!(map.groups_of(StorageClass::DEFAULT).any(|group| group.group == entry.group));
         }
+    }
+
+    #[test]
+    fn a_busy_server_is_passed_over_unless_the_others_have_far_less_room() {
+        let mut map = ready(&["a", "b", "c", "d"]);
+        let count = |map: &ClusterMap, node, busy_len| {
+            let load = |node| if node == NodeId(101) { busy_len } else { 0 };
+            let seeds = (0..100).map(|seed| u64::wrapping_mul(seed, 0x9e37_79b9_7f4a_7c15));
+            let chosen = seeds.filter_map(|seed| choose_by_load(map, Demand::default(), 1, seed, &[], load));
+            chosen.filter(|choice| choice.group.members.contains(&NodeId(node))).count()
+        };
+        assert!(count(&map, 101, 0) > 50 && count(&map, 101, 1 << 20) < 5);
+        map.data.get_mut(&NodeId(104)).unwrap().capacity.free /= 2;
+        assert_eq!(count(&map, 104, 1 << 20), count(&map, 104, 0));
     }
 
     #[test]

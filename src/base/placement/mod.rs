@@ -14,6 +14,8 @@ mod form;
 mod moves;
 mod older_clients;
 
+#[doc(hidden)]
+pub use choose::choose_by_load;
 pub use choose::{Choice, Demand, choose, choose_in};
 #[doc(hidden)]
 pub use exposure::{Exposure, exposure};

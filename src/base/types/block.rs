@@ -1,6 +1,7 @@
 //! Blocks: immutable bytes on data servers.
 
 use std::fmt;
+use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
@@ -13,6 +14,9 @@ pub const BLOCK_LEN_MAX: u32 = 4 << 20;
 pub const SECTOR_LEN: u32 = 64 << 10;
 /// Length of a page, in bytes: 4 KiB. Large blocks also have a checksum for each page, for small reads.
 pub const PAGE_LEN: u32 = 4 << 10;
+/// Length of a chunk, the part of a new block that data servers pass on to each other. It is a part of the
+/// protocol. It takes 2 ms at 1 Gbit/s, far longer than its request costs.
+const CHUNK_LEN: u32 = 256 << 10;
 
 /// Id of a block. The writer numbers the blocks of its session itself, so an upload need not ask a metadata
 /// server first. Never reused, because session ids are never reused.
@@ -83,4 +87,21 @@ pub struct BlockRef {
     pub len: u32,
     /// Checksum of the whole block.
     pub checksum: Checksum,
+}
+
+impl BlockRef {
+    /// The number of the block's chunks.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn chunk_count(&self) -> u32 {
+        self.len.div_ceil(CHUNK_LEN)
+    }
+
+    /// The bytes of a chunk; none if the block has no such chunk, or is too long.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn chunk(&self, index: u32) -> Option<Range<u32>> {
+        (self.len <= BLOCK_LEN_MAX && index < self.chunk_count())
+            .then(|| index * CHUNK_LEN..self.len.min((index + 1) * CHUNK_LEN))
+    }
 }

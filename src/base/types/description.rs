@@ -12,7 +12,7 @@ use super::snapshots::SnapshotUpdate;
 use super::space::SpaceUpdate;
 use super::{
     Accessed, Extent, ExtentSource, FallocateMode, InodeId, Level, LockKind, MakeNode, Name, Need,
-    NewContents, OwnerUpdate, Rename, Resend, Resent, SetAttr, Unlink, Update, Use,
+    NewContents, OwnerUpdate, RangeClaim, Rename, Resend, Resent, SetAttr, Unlink, Update, Use,
 };
 
 /// One row of the table.
@@ -149,6 +149,10 @@ impl Update {
             Self::MakeClaimed { make, .. } => {
                 (3, Grows, Write, Logged, makes(make), Plain(make.content.len()))
             }
+            Self::ClaimRanges(inode, step) => (5, Stays, Write, Sent, writes(*inode), of_claim(step)),
+            Self::MakeOwned { batch, make, .. } => {
+                (5, Stays, WholeWrite, Sent, makes(make), Payload::Owner(batch))
+            }
             Self::Owner(owner) => match owner {
                 OwnerUpdate::Take { .. } => (3, Grows, WholeWrite, Sent, NOTHING, Payload::Owner(owner)),
                 OwnerUpdate::Batch { .. } => (3, Stays, WholeWrite, Sent, NOTHING, Payload::Owner(owner)),
@@ -197,6 +201,25 @@ impl Update {
         self.describe().reach.subject.map(|(inode, _)| inode)
     }
 
+    /// True if the update may change the contents of its subject, or claims them.
+    pub(crate) const fn writes(&self) -> bool {
+        matches!(self.describe().reach.subject, Some((_, Use::Write)))
+    }
+
+    /// True if the update begins a claim on a file that exists.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn begins_claim(&self) -> bool {
+        matches!(self, Self::Claim { .. } | Self::ClaimRanges(_, RangeClaim::Begin { .. }))
+    }
+
+    /// The take or the batch in the update.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of_owner(&self) -> Option<&OwnerUpdate> {
+        if let Payload::Owner(update) = self.describe().payload { Some(update) } else { None }
+    }
+
     /// The inodes that the update names.
     #[must_use]
     pub fn uses(&self) -> Vec<(InodeId, Use<'_>)> {
@@ -217,6 +240,13 @@ impl Update {
         let single = [reach.read, reach.subject, reach.locked.map(|inode| (inode, Use::Lock))];
         single.into_iter().flatten().chain(checked.into_iter().map(|inode| (inode, Use::Checked))).collect()
     }
+}
+
+const fn of_claim(step: &RangeClaim) -> Payload<'static> {
+    Payload::Plain(match step {
+        RangeClaim::Change { ranges, .. } => size_of_val(ranges.as_slice()),
+        RangeClaim::Begin { .. } | RangeClaim::Check { .. } => 0,
+    })
 }
 
 const fn of_space(update: &SpaceUpdate) -> Description<'_> {

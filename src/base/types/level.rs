@@ -55,6 +55,15 @@ impl Level {
     /// blocks that a rewrite makes.
     #[doc(hidden)]
     pub const REBUILDS: Self = Self(5);
+    /// From this level on, data servers keep journals of short blocks.
+    #[doc(hidden)]
+    pub const JOURNALS: Self = Self(5);
+    /// A data server whose program knows this level takes blocks in chunks, whatever the cluster's level is.
+    #[doc(hidden)]
+    pub const CHUNKS: Self = Self(5);
+    /// From this level on, a policy may ask writers to code their blocks.
+    #[doc(hidden)]
+    pub const CODED_WRITES: Self = Self(5);
     /// From this level on, an object keeps the rights of the file that it replaces or copies, and a directory
     /// that loses its last key keeps its settings.
     #[doc(hidden)]
@@ -63,6 +72,9 @@ impl Level {
     /// extended attributes.
     #[doc(hidden)]
     pub const ACCOUNTS: Self = Self(5);
+    /// From this level on, several sessions may claim ranges of one file, and a create may carry a batch.
+    #[doc(hidden)]
+    pub const SHARING: Self = Self(5);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(5);
 }

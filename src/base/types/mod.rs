@@ -47,6 +47,8 @@ pub use address::AddressError;
 pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
 pub use block::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, PAGE_LEN, SECTOR_LEN};
 pub use claim::Claim;
+#[doc(hidden)]
+pub use claim::{RangeClaim, overlap};
 pub use class::{Code, StorageClass};
 pub use cluster::{
     Capacity, ClusterMap, DataNode, DomainLabel, Group, Layout, MetaNode, NodeAddress, NodeLoad, NodeState,

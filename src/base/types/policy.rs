@@ -27,9 +27,18 @@ pub enum Erasure {
     On {
         /// The storage class that names the erasure code.
         class: StorageClass,
-        /// A file is cold this long after its last modification.
+        /// A file is cold this long after its last modification; or [`Erasure::ON_WRITE`].
         cold_ms: u64,
     },
+}
+
+impl Erasure {
+    /// In place of a time: files are always cold, and writers code their blocks themselves. It needs format
+    /// level 5. Older programs read it as a time that never comes, and write replicas.
+    pub const ON_WRITE: u64 = 0xec << 56 | 1;
+    /// Fewer bytes than this are not coded: each shard takes at least a page of a disk.
+    #[doc(hidden)]
+    pub const LEN_MIN: u64 = 64 << 10;
 }
 
 impl Policy {
@@ -48,10 +57,19 @@ impl Policy {
         }
     }
 
-    /// The class of new blocks.
+    /// The class of new blocks that get replicas.
     #[must_use]
     pub fn class(self) -> StorageClass {
         self.replica_count.and_then(StorageClass::replicas).unwrap_or_default()
+    }
+
+    /// The erasure code that writers apply themselves, if any.
+    #[must_use]
+    pub fn code_on_write(self) -> Option<StorageClass> {
+        match self.erasure {
+            Some(Erasure::On { class, cold_ms: Erasure::ON_WRITE }) => Some(class),
+            _ => None,
+        }
     }
 
     /// The layout of new blocks in a cluster with the layout `cluster`.

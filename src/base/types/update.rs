@@ -94,6 +94,13 @@ pub enum Update {
     /// Like `Unlink`, and tells the trash which process removes the name.
     #[doc(hidden)]
     UnlinkBy(Unlink, super::space::Remover),
+    /// Claim ranges of a file, beside other sessions.
+    #[doc(hidden)]
+    ClaimRanges(InodeId, super::RangeClaim),
+    /// An owner's batch, and then a `MakeClaimed` in a directory without an owner. The new file joins the
+    /// grant. The batch takes effect even if no file is made.
+    #[doc(hidden)]
+    MakeOwned { batch: Box<super::OwnerUpdate>, make: MakeNode, number: u64 },
 }
 
 impl Update {
@@ -180,6 +187,19 @@ pub enum UpdateReply {
     /// client sends it again, as a new request.
     #[doc(hidden)]
     RoomIsLent,
+    /// Answer to `ClaimRanges`: the published attributes, and the last range of the claim.
+    #[doc(hidden)]
+    Claimed(Attr, std::ops::Range<u64>),
+    /// Answer to a `MakeOwned` that has made its file. Any other one gets the answer to its batch.
+    #[doc(hidden)]
+    MadeOwned {
+        /// Its `btime` is the time of the cluster.
+        attr: Attr,
+        /// The only record of the file.
+        record: bytes::Bytes,
+        /// The version of the directory, which tells whether other clients change it.
+        dir_version: super::Version,
+    },
 }
 
 /// The result of an update. The cluster remembers it for each session and request id.

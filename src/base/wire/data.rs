@@ -5,7 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::upkeep::{DirectoryDrain, DirectoryOrder};
-use crate::types::{BlockId, BlockRef, Capacity, Checksum};
+use crate::types::{BlockId, BlockRef, Capacity, Checksum, NodeId};
 
 /// Requests to a data server. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +58,16 @@ pub enum DataRequest {
     },
     /// Go on with metadata that went back. Answered by [`DataReply::StateAccepted`].
     AcceptState,
+    /// Hold a chunk of a block in memory: the payload, or else what the data server `from` gives. Answered by
+    /// [`DataReply::Held`].
+    #[doc(hidden)]
+    PutChunk { block: BlockRef, index: u32, from: Option<NodeId> },
+    /// Pass a chunk on to another data server. Answered by [`DataReply::Bytes`] with the payload.
+    #[doc(hidden)]
+    GetChunk { block: BlockRef, index: u32 },
+    /// Like `Put`, with the chunks that the server holds in place of a payload.
+    #[doc(hidden)]
+    Assemble { block: BlockRef },
 }
 
 /// State of one replica.
@@ -95,4 +105,7 @@ pub enum DataReply {
     Directory(DirectoryDrain),
     /// To `AcceptState`: false if the server had seen no newer state.
     StateAccepted(bool),
+    /// To `PutChunk`: the chunk is in memory, which promises nothing.
+    #[doc(hidden)]
+    Held,
 }

@@ -219,6 +219,9 @@ pub enum MetaRequest {
     /// Asks the mounts to store their changes, and waits a moment for them.
     #[doc(hidden)]
     Flush(crate::types::snapshots::Flush),
+    /// The format level, as far as the asked server has applied the log.
+    #[doc(hidden)]
+    Level,
 }
 
 /// Maximum number of troubles in one report of a data server.
@@ -538,6 +541,9 @@ pub enum MetaReply {
     /// How far the round has come.
     #[doc(hidden)]
     Flush(crate::types::snapshots::Flush),
+    /// To `Level`.
+    #[doc(hidden)]
+    Level(Level),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -106,6 +106,7 @@ impl Need {
             | MetaRequest::Report(_)
             | MetaRequest::Homes { .. }
             | MetaRequest::History(_)
+            | MetaRequest::Level
             | MetaRequest::Rights(RightsRequest::Signing) => Self::Server,
         }
     }
@@ -151,7 +152,10 @@ impl Need {
     pub const fn of_data(request: &DataRequest) -> Self {
         match request {
             DataRequest::Get { .. } | DataRequest::Status => Self::Read,
-            DataRequest::Put { .. } => Self::Write,
+            DataRequest::Put { .. } | DataRequest::PutChunk { .. } | DataRequest::Assemble { .. } => {
+                Self::Write
+            }
+            DataRequest::GetChunk { .. } => Self::Server,
             DataRequest::Stat { .. }
             | DataRequest::Verify { .. }
             | DataRequest::List { .. }
@@ -213,6 +217,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Troubles { .. }
         | MetaRequest::Report(_)
         | MetaRequest::History(_)
+        | MetaRequest::Level
         | MetaRequest::Homes { .. } => Vec::new(),
     }
 }

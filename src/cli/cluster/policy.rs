@@ -18,7 +18,7 @@ use crate::client::{Client, ClientOptions};
 use crate::config::units;
 use crate::placement::{Exposure, exposure};
 use crate::types::{
-    Erasure, FileKind, FilesOrder, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass,
+    Erasure, FileKind, FilesOrder, InodeId, Layout, Level, Policy, PolicyOf, ROOT_INODE, StorageClass,
 };
 use crate::wire::upkeep::{Order, Ordered};
 
@@ -57,7 +57,8 @@ Examples:
 Examples:
   pohmelfs policy set --replicas 3 --write-rule 2
   pohmelfs policy set /images --block-size 1MiB
-  pohmelfs policy set /archive --erasure 4+2 --cold-after 30d")]
+  pohmelfs policy set /archive --erasure 4+2 --cold-after 30d
+  pohmelfs policy set /backups --erasure 4+2 --code-on-write")]
     Set {
         /// A directory; / is the cluster
         #[arg(default_value = "/")]
@@ -97,6 +98,9 @@ struct Values {
     /// A file is cold this long after its last modification, such as 12h [default: as before, or 7d]
     #[arg(long, value_name = "TIME", value_parser = cold_after)]
     cold_after: Option<u64>,
+    /// Code files while they are written, so that they never have replicas; --cold-after ends this
+    #[arg(long, conflicts_with = "cold_after")]
+    code_on_write: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
@@ -110,7 +114,7 @@ struct Names {
     /// Inherit the block size
     #[arg(long)]
     block_size: bool,
-    /// Inherit the erasure code, and the time after which a file is cold
+    /// Inherit the erasure code, and when files are coded
     #[arg(long)]
     erasure: bool,
 }
@@ -188,6 +192,9 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
 /// What a new policy does to the files that exist, and when.
 fn effect(policy: Policy) -> String {
     let coding = match policy.erasure {
+        Some(Erasure::On { cold_ms: Erasure::ON_WRITE, .. }) => {
+            "new files are coded while they are written, and existing ones".to_owned()
+        }
         Some(Erasure::On { cold_ms: cold_ms @ 1.., .. }) => {
             format!(
                 "a file is coded once it has been unchanged for {}; other changes reach existing files",
@@ -205,14 +212,18 @@ fn no_directory(path: &Path) -> Failure {
 
 fn with(old: PolicyOf, values: Values) -> Result<Policy, Failure> {
     let before = old.effective().erasure;
-    let cold_ms = values.cold_after.unwrap_or(match before {
+    let when = values.cold_after.or(values.code_on_write.then_some(Erasure::ON_WRITE));
+    let cold_ms = when.unwrap_or(match before {
         Some(Erasure::On { cold_ms, .. }) => cold_ms,
         _ => COLD_MS,
     });
-    let erasure = match values.erasure.or(values.cold_after.and(before)) {
+    let erasure = match values.erasure.or(when.and(before)) {
         Some(Erasure::On { class, .. }) => Some(Erasure::On { class, cold_ms }),
-        _ if values.cold_after.is_some() => {
-            return Err(Failure::usage("--cold-after needs an erasure code: add one, such as --erasure 4+2"));
+        _ if when.is_some() => {
+            let flag = if values.code_on_write { "--code-on-write" } else { "--cold-after" };
+            return Err(Failure::usage(format!(
+                "{flag} needs an erasure code: add one, such as --erasure 4+2"
+            )));
         }
         other => other,
     };
@@ -231,6 +242,14 @@ fn without(own: Policy, names: Names) -> Policy {
 }
 
 async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy) -> Result<Ordered, Failure> {
+    // A server of an older program would take the setting for a time.
+    if new.code_on_write().is_some() && operator.look().await?.level < Level::CODED_WRITES.0 {
+        return Ok(Ordered::Refused(format!(
+            "--code-on-write needs format level {}: install this program on all servers, then run \
+             `pohmelfs cluster upgrade`",
+            Level::CODED_WRITES
+        )));
+    }
     let order = |old, new| Order::Files(FilesOrder::Policy { dir, old, new });
     let Policy { replica_count, durable_min, .. } = new;
     if dir != ROOT_INODE || replica_count.or(durable_min).is_none() {
@@ -256,8 +275,9 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
 
 fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
     let Layout { replica_count, durable_min, block_len } = policy.effective().layout(cluster);
+    let on_write = policy.effective().code_on_write().is_some();
     let coded = match policy.effective().erasure {
-        Some(Erasure::On { class, cold_ms }) => Some((class.to_string(), cold_ms)),
+        Some(Erasure::On { class, cold_ms }) => Some((class.to_string(), if on_write { 0 } else { cold_ms })),
         _ => None,
     };
     let given = |p: Policy| {
@@ -278,15 +298,17 @@ fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
             "block_size": block_len,
             "erasure": erasure,
             "cold_after_ms": cold_ms,
+            "code_on_write": on_write,
             "from": from,
         });
         return all.to_string() + "\n";
     }
+    let when = |ms| if on_write { "on write".into() } else { format!("after {}", time(ms)) };
     let lines = [
         ("replicas", replica_count.to_string()),
         ("write rule", durable_min.to_string()),
         ("block size", text::size(block_len.into(), false)),
-        ("erasure", coded.map_or_else(|| "off".into(), |(code, ms)| format!("{code} after {}", time(ms)))),
+        ("erasure", coded.map_or_else(|| "off".into(), |(code, ms)| format!("{code} {}", when(ms)))),
     ];
     lines.iter().zip(from).map(|((name, value), from)| format!("{name:<11} {value:<15} {from}\n")).collect()
 }

@@ -26,6 +26,7 @@ mod origins;
 mod plan;
 mod progress;
 mod ranges;
+mod reader;
 mod rebuild;
 mod receive;
 mod room;
@@ -48,6 +49,8 @@ pub use self::diff::{Change, Difference};
 pub use self::in_use::InUse;
 pub use self::offline::{Unpacker, gap, good_part, verify};
 pub use self::progress::{Progress, Totals};
+#[doc(hidden)]
+pub use self::reader::SnapshotReader;
 pub use self::receive::IfChanged;
 pub use self::send::{Output, Sending};
 pub use self::stream::{Header, Input, Origin, Position};

@@ -21,8 +21,8 @@ use crate::runtime::{self, Task};
 use crate::types::snapshots::Snapshot;
 use crate::{Client, ClientError};
 
-/// The bytes of later steps are read while a step is written: those of about 64 small files, or 8 blocks.
-const AHEAD_MAX: (usize, u64) = (192, 8 * DATA_LEN_MAX);
+/// The bytes of up to this many later steps are read while a step is written: about 64 small files.
+const AHEAD_MAX: usize = 192;
 
 /// Where a stream is written.
 pub type Output<'a> = &'a mut (dyn AsyncWrite + Send + Unpin);
@@ -101,10 +101,14 @@ impl Sending {
     pub async fn append(self, output: Output<'_>, progress: &Progress) -> Result<(), ClientError> {
         let (mut at, mut steps) = (self.header.start, self.steps.fuse());
         let mut output = BufWriter::with_capacity(256 << 10, output);
+        let core = &self.tree.client.core;
+        let ahead_len_max = DATA_LEN_MAX
+            .saturating_mul(core.transfers.depth_max() as u64)
+            .min(core.connection.options.memory_max.max(1) as u64);
         let (mut ahead, mut ahead_len) = (VecDeque::<(Step, Option<Reading>)>::new(), 0);
         loop {
-            while ahead.len() < AHEAD_MAX.0
-                && ahead_len < AHEAD_MAX.1
+            while ahead.len() < AHEAD_MAX
+                && ahead_len < ahead_len_max
                 && let Some((step, written)) = steps.try_next().await?
             {
                 let reading = written.filter(|_| step.data_len() > 0).map(|(file, extents)| {

@@ -7,6 +7,8 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::ranges::part;
+use crate::blocks::cached::Manner;
+use crate::blocks::data_servers::Urgency;
 use crate::connection::unexpected;
 use crate::types::{
     Attr, Cookie, Extent, ExtentSource, FsError, InodeId, Listed, Name, Query, QueryReply, Seen,
@@ -94,7 +96,11 @@ impl SnapshotView {
     }
 
     /// The file's attributes, the first extents within `range`, and where the next page begins.
-    async fn page(&self, inode: InodeId, range: Range<u64>) -> Result<(Attr, Vec<Extent>, u64), ClientError> {
+    pub(super) async fn page(
+        &self,
+        inode: InodeId,
+        range: Range<u64>,
+    ) -> Result<(Attr, Vec<Extent>, u64), ClientError> {
         match self
             .ask(Query::Extents { inode, offset: range.start, len: range.end - range.start, limit: 1000 })
             .await?
@@ -133,17 +139,7 @@ impl SnapshotView {
         while at < end {
             let (attr, extents, next) = self.page(inode, at..end).await?;
             end = end.min(attr.size);
-            let mut all = Vec::new();
-            let hole = |offset: u64, to: u64| {
-                (offset < to).then(|| Extent { offset, len: to - offset, source: ExtentSource::Zero })
-            };
-            for extent in extents {
-                all.extend(hole(at, extent.offset));
-                at = extent.end();
-                all.push(extent);
-            }
-            all.extend(hole(at, next.min(end)));
-            pieces.extend(self.read_extents(inode, &all).await?);
+            pieces.extend(self.read_extents(inode, &with_holes(&extents, at..next.min(end))).await?);
             at = next;
         }
         Ok(pieces)
@@ -154,10 +150,27 @@ impl SnapshotView {
         inode: InodeId,
         extents: &[Extent],
     ) -> Result<Vec<Bytes>, ClientError> {
-        let mut pieces = Vec::new();
+        let in_block = |extent: &Extent| match extent.source {
+            ExtentSource::Block { block, block_offset: from } => {
+                Some((block, from..from.checked_add(extent.len.try_into().ok()?)?))
+            }
+            _ => None,
+        };
+        let (mut pieces, parts) = (Vec::new(), Vec::from_iter(extents.iter().filter_map(in_block)));
+        let mut gathered = self.client.core.transfers.gather(&parts, Manner::once(Urgency::Now)).into_iter();
         for extents in extents.chunks(PIECES_IN_FLIGHT) {
-            let read =
-                try_join_all(extents.iter().map(|extent| self.read_extent(inode, extent.clone()))).await?;
+            let reads = extents.iter().map(|extent| {
+                let coming = in_block(extent).and_then(|_| gathered.next());
+                async move {
+                    if let Some(coming) = coming
+                        && let Ok(bytes) = coming.bytes().await
+                    {
+                        return Ok(bytes);
+                    }
+                    self.read_extent(inode, extent.clone()).await
+                }
+            });
+            let read = try_join_all(reads).await?;
             pieces.extend(read.into_iter().flatten());
         }
         Ok(pieces)
@@ -218,4 +231,19 @@ impl SnapshotView {
             at = next;
         }
     }
+}
+
+/// The parts of `extents` within `range`, and zeros for all the rest of it.
+pub(super) fn with_holes(extents: &[Extent], range: Range<u64>) -> Vec<Extent> {
+    let hole = |offset: u64, to: u64| {
+        (offset < to).then(|| Extent { offset, len: to - offset, source: ExtentSource::Zero })
+    };
+    let (mut all, mut at) = (Vec::new(), range.start);
+    for extent in extents.iter().filter_map(|extent| part(extent, &range)) {
+        all.extend(hole(at, extent.offset));
+        at = extent.end();
+        all.push(extent);
+    }
+    all.extend(hole(at, range.end));
+    all
 }

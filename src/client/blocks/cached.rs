@@ -1,89 +1,234 @@
-//! Reads parts of blocks through the caches: first the memory, then the local disk, then the data servers.
+//! Reads parts of blocks for all readers of a client: from running fetches, the memory, the local disk, and
+//! last the data servers.
 //!
-//! Holds: a failed read is only `None`. The caller then reads past the caches, and gets the reason.
+//! Holds: no byte is requested that is cached or on its way. Neighbours in a block come in one request. So a
+//! part may fail because of bytes beside it: the caller then reads it alone, with `read_block`.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, stream};
+use futures::FutureExt;
+use tokio::sync::Semaphore;
 
 use super::budget;
+use super::data_servers::Urgency;
+use super::fetches::{Driver, Fetch, Fetches, Unread};
 use super::sector_cache::Keep;
 use super::transfers::Transfers;
 use crate::runtime;
-use crate::types::{BlockRef, SECTOR_LEN};
+use crate::types::{BlockRef, PAGE_LEN, SECTOR_LEN};
 
-/// Parts of a block come in one request if at most this many bytes lie between them.
+/// Parts of a block come in one request only if at most this many bytes lie between them.
 const GAP_MAX: u32 = 2 * SECTOR_LEN;
 /// Requests for small files that run at a time: a quarter of what one connection takes.
 const AT_A_TIME: usize = 16;
 /// Longest wait of a reader for the contents of other files.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-impl Transfers {
-    /// Reads `len` bytes of a block. What the memory lacks is fetched in whole units, and kept.
-    pub(crate) async fn read_cached(
-        &self,
-        block: &BlockRef,
-        from: u32,
-        len: u32,
-        unit: u32,
-    ) -> Option<Vec<Bytes>> {
-        let (mut found, rest) = self.sectors.get(block, from, from + len, unit);
-        if rest < from + len {
-            found.push(Box::pin(self.fetch(block, rest, from + len - rest, unit, Keep::Always)).await?);
+/// A range of a block.
+pub(crate) type Part = (BlockRef, Range<u32>);
+
+/// How missing bytes are fetched.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Manner {
+    /// Bytes that a cache will keep are fetched in whole units of this length: pages or sectors.
+    pub(crate) unit: u32,
+    pub(crate) keep: Keep,
+    pub(crate) urgency: Urgency,
+}
+
+impl Manner {
+    /// For a caller that knows what it needs, and needs it once.
+    pub(crate) const fn once(urgency: Urgency) -> Self {
+        Self { unit: PAGE_LEN, keep: Keep::Never, urgency }
+    }
+}
+
+enum Slice {
+    Cached(Bytes),
+    Coming(Arc<Fetch>, Range<u32>),
+    Missing(Range<u32>),
+}
+
+/// The bytes of one part, which may still be on their way.
+pub(crate) struct Gathered(Vec<Slice>);
+
+impl Gathered {
+    /// Waits for the bytes, and returns them in order.
+    pub(crate) async fn bytes(self) -> Result<Vec<Bytes>, Unread> {
+        if let [Slice::Cached(bytes)] = self.0.as_slice() {
+            return Ok(vec![bytes.clone()]);
         }
-        Some(found)
+        let slices = self.0.into_iter().map(|slice| async move {
+            match slice {
+                Slice::Cached(bytes) => Ok(bytes),
+                Slice::Coming(fetch, range) => {
+                    let skip = (range.start - fetch.range.start) as usize;
+                    Ok(fetch.bytes.clone().await?.slice(skip..skip + range.len()))
+                }
+                // The bytes have entered the cache and left it again while the fetches were chosen.
+                Slice::Missing(_) => Err(Unread::default()),
+            }
+        });
+        futures::future::try_join_all(slices).await
     }
 
-    /// As [`Transfers::read_cached`], for bytes that the memory lacks.
-    pub(crate) async fn fetch(
+    fn missing(&self) -> impl Iterator<Item = Range<u32>> {
+        self.0
+            .iter()
+            .filter_map(|slice| if let Slice::Missing(gap) = slice { Some(gap.clone()) } else { None })
+    }
+}
+
+impl Transfers {
+    /// Finds the bytes of each part. What is missing is requested when the caller waits for it, in the
+    /// caller's thread (decision 0014).
+    pub(crate) fn gather(self: &Arc<Self>, parts: &[Part], manner: Manner) -> Vec<Gathered> {
+        self.cover(parts, manner, true, |(block, range)| {
+            let bytes = self.clone().fetch(block, range.clone(), manner).boxed().shared();
+            Some(Fetch { range, bytes, driver: Driver::Readers(runtime::current_runtime()) })
+        })
+    }
+
+    /// Starts to fetch as many of `parts` as the read-ahead budget allows, and returns the fetches of each.
+    /// A request runs while it has one of the `turns`.
+    pub(crate) fn fetch_ahead(
+        self: &Arc<Self>,
+        parts: &[Part],
+        manner: Manner,
+        turns: &Arc<Semaphore>,
+    ) -> Vec<Vec<Arc<Fetch>>> {
+        let found = self.cover(parts, manner, false, |(block, range)| {
+            let driver = Driver::Task { _room: budget::try_take(&self.ahead, range.len())? };
+            let (fetching, turns) = (self.clone().fetch(block, range.clone(), manner), turns.clone());
+            // Fetch in the client's runtime: blocks would slow down a thread that answers other calls.
+            let _home = self.connection.home.enter();
+            let task = runtime::spawn("client-read-ahead", async move {
+                let _turn = turns.acquire().await;
+                fetching.await
+            });
+            let bytes = task.map(|ended| ended.unwrap_or_else(|| Err(Unread::default()))).boxed().shared();
+            Some(Fetch { range, bytes, driver })
+        });
+        let with_task = |slice| match slice {
+            Slice::Coming(fetch, _) if matches!(fetch.driver, Driver::Task { .. }) => Some(fetch),
+            _ => None,
+        };
+        let covered = found.into_iter().take_while(|part| part.missing().next().is_none());
+        covered.map(|part| part.0.into_iter().filter_map(with_task).collect()).collect()
+    }
+
+    /// Finds the bytes of `parts`, and calls `start` for the missing ranges until it declines. `is_use` says
+    /// whether the cache counts its bytes as used.
+    fn cover(
         &self,
-        block: &BlockRef,
-        from: u32,
-        len: u32,
-        unit: u32,
-        keep: Keep,
-    ) -> Option<Bytes> {
-        let local = self.local.get();
-        let unit = if local.is_some() { SECTOR_LEN } else { unit };
-        let (start, end) = (from - from % unit, (from + len).next_multiple_of(unit).min(block.len));
+        parts: &[Part],
+        manner: Manner,
+        is_use: bool,
+        start: impl Fn(Part) -> Option<Fetch>,
+    ) -> Vec<Gathered> {
+        let mut fetches = self.fetches.lock();
+        let used_unit = is_use.then_some(manner.unit);
+        let mut found = Vec::from_iter(parts.iter().map(|part| self.find(&fetches, part.clone(), used_unit)));
+        let mut missing = Vec::new();
+        for ((block, _), part) in parts.iter().zip(&found) {
+            missing.extend(part.missing().map(|gap| (*block, self.widened(block, gap, manner))));
+        }
+        if missing.is_empty() {
+            return found;
+        }
+        let mut started = Vec::new();
+        // A request may have a quarter more bytes than are wanted.
+        'spans: for (block, span) in joined(missing, |wanted| wanted / 4) {
+            for gap in self.find(&fetches, (block, span), None).missing() {
+                let Some(fetch) = start((block, gap)) else { break 'spans };
+                started.push(fetches.add(&block, fetch));
+            }
+        }
+        for ((block, _), part) in parts.iter().zip(&mut found) {
+            for slice in std::mem::take(&mut part.0) {
+                match slice {
+                    Slice::Missing(gap) => part.0.extend(self.find(&fetches, (*block, gap), None).0),
+                    there => part.0.push(there),
+                }
+            }
+        }
+        found
+    }
+
+    /// Fetches go before the cache, so that the first use of read-ahead does not count as a second one.
+    fn find(&self, fetches: &Fetches, (block, range): Part, used_unit: Option<u32>) -> Gathered {
+        let (mut slices, mut at) = (Vec::new(), range.start);
+        while at < range.end {
+            let fetch = fetches.next(&block, at).filter(|fetch| fetch.range.start < range.end);
+            let until = fetch.as_ref().map_or(range.end, |fetch| fetch.range.start);
+            while at < until {
+                let (cached, end) = self.sectors.first(&block, at..until, used_unit);
+                slices.push(cached.map_or(Slice::Missing(at..end), Slice::Cached));
+                at = end;
+            }
+            if let Some(fetch) = fetch {
+                let end = fetch.range.end.min(range.end);
+                slices.push(Slice::Coming(fetch, at..end));
+                at = end;
+            }
+        }
+        Gathered(slices)
+    }
+
+    /// `range` in the units that the caches keep.
+    fn widened(&self, block: &BlockRef, range: Range<u32>, manner: Manner) -> Range<u32> {
+        let unit = match manner.keep {
+            Keep::Never => return range,
+            _ if self.local.get().is_some() => SECTOR_LEN,
+            _ if self.sectors.capacity() == 0 => return range,
+            _ => manner.unit,
+        };
+        range.start - range.start % unit..range.end.next_multiple_of(unit).min(block.len).max(range.end)
+    }
+
+    async fn fetch(
+        self: Arc<Self>,
+        block: BlockRef,
+        range: Range<u32>,
+        manner: Manner,
+    ) -> Result<Bytes, Unread> {
+        let Range { start, end } = range;
+        let is_in_sectors = start % SECTOR_LEN == 0 && (end % SECTOR_LEN == 0 || end == block.len);
+        let local = self.local.get().filter(|_| is_in_sectors && manner.keep != Keep::Never);
         let bytes = if let Some(local) = local
-            && let Some(bytes) = local.get(*block, start, end).await
+            && let Some(bytes) = local.get(block, start, end).await
         {
             bytes
         } else {
-            let bytes = self
-                .read_block(block, start, end.checked_sub(start)?, self.connection.deadline())
-                .await
-                .ok()?;
+            let deadline = self.connection.deadline();
+            let bytes = self.download(&block, start, end - start, manner.urgency, deadline).await?;
             if let Some(local) = local {
-                local.put(*block, start, bytes.clone()).await;
+                local.put(block, start, bytes.clone()).await;
             }
             bytes
         };
-        self.sectors.put(block, start, unit, &bytes, keep);
-        (from + len <= end).then(|| bytes.slice((from - start) as usize..(from + len - start) as usize))
+        self.sectors.put(&block, start, &bytes, manner.keep);
+        Ok(bytes)
     }
 
     /// Brings parts of blocks (offset and length) into the caches, as far as the read-ahead budget allows.
     pub(crate) async fn fetch_together(self: &Arc<Self>, parts: Vec<(BlockRef, u32, u32)>) {
-        let with_room =
-            |part: (BlockRef, u32, u32)| Some((part, budget::try_take(&self.ahead, part.2 as usize)?));
-        let (parts, transfers) =
-            (Vec::from_iter(joined(parts).into_iter().filter_map(with_room)), self.clone());
-        let fetching =
-            stream::iter(parts).for_each_concurrent(AT_A_TIME, move |((block, from, len), room)| {
-                let transfers = transfers.clone();
-                async move {
-                    transfers.fetch(&block, from, len, SECTOR_LEN, Keep::Always).await;
-                    drop(room);
-                }
-            });
+        let parts = parts.into_iter().map(|(block, from, len)| (block, from..from + len)).collect();
+        let manner = Manner { unit: SECTOR_LEN, keep: Keep::Always, urgency: Urgency::Now };
+        // The bytes between small files are other files of their directory.
+        let fetches =
+            self.fetch_ahead(&joined(parts, |_| u32::MAX), manner, &Semaphore::new(AT_A_TIME).into());
         let mut task = {
             let _home = self.connection.home.enter();
-            runtime::spawn("client-read-ahead", fetching)
+            runtime::spawn("client-read-ahead", async move {
+                for fetch in fetches.concat() {
+                    // The reader of a file that has failed asks again, and gets the reason.
+                    drop(fetch.bytes.clone().await);
+                }
+            })
         };
         if runtime::timeout(PATIENCE, &mut task).await.is_err() {
             // The task ends by itself, because each fetch has a deadline.
@@ -92,15 +237,20 @@ impl Transfers {
     }
 }
 
-/// Joins the parts that lie near each other in a block.
-fn joined(mut parts: Vec<(BlockRef, u32, u32)>) -> Vec<(BlockRef, u32, u32)> {
-    parts.sort_unstable_by_key(|(block, from, _)| (block.id, *from));
-    parts.dedup_by(|(block, from, len), (earlier, start, joined_len)| {
-        let is_near = block == earlier && *from <= *start + *joined_len + GAP_MAX;
+/// Joins the parts that lie near each other in a block, in the order of their first use. `waste_max` says
+/// how many other bytes may come with a number of wanted ones.
+fn joined(parts: Vec<Part>, waste_max: fn(u32) -> u32) -> Vec<Part> {
+    let mut spans = Vec::from_iter(parts.into_iter().enumerate().map(|(place, part)| (part, place, 0)));
+    spans.sort_unstable_by_key(|((block, range), ..)| (block.id, range.start));
+    spans.dedup_by(|((block, range), place, _), ((earlier, span), first, waste)| {
+        let (gap, end) = (range.start.saturating_sub(span.end), range.end.max(span.end));
+        let is_near =
+            block == earlier && gap <= GAP_MAX && *waste + gap <= waste_max(end - span.start - *waste - gap);
         if is_near {
-            *joined_len = (*joined_len).max(*from + *len - *start);
+            (span.end, *first, *waste) = (end, *place.min(first), *waste + gap);
         }
         is_near
     });
-    parts
+    spans.sort_unstable_by_key(|(_, place, _)| *place);
+    spans.into_iter().map(|(part, ..)| part).collect()
 }

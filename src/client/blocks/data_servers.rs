@@ -2,7 +2,7 @@
 //! avoid for now.
 //!
 //! `upload` and `download` choose servers here before each exchange, and report its result afterwards. Holds:
-//! the client has one bulk connection to each server, and a second one to pass a long upload. The connections
+//! the client has one bulk connection to each server, and a second one for short requests. The connections
 //! live in the client's own runtime, even if a call comes from another runtime. A server that failed is
 //! avoided for some seconds, then tried again.
 //! Not here: the state of a server as the cluster sees it (the cluster map), and the further connections for
@@ -14,16 +14,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
+use futures::FutureExt;
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::net::{Channel, ChannelOptions, Key, Reply};
 use crate::runtime::{self, Failures, Handle, Instant};
-use crate::types::{BlockId, Checksum, ClusterMap, DataNode, NodeAddress, NodeId, Unreferenced, codec};
+use crate::types::{
+    BLOCK_LEN_MAX, BlockId, Checksum, ClusterMap, DataNode, NodeAddress, NodeId, Unreferenced, codec,
+};
 use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
 use super::super::connection::tokens::Tokens;
 use super::super::connection::{Connection, Observer};
+use super::pace::{self, Pace};
 use super::short_reads::ShortReads;
 
 /// How long a server that failed or stayed silent is avoided: longer than a restart takes, and short enough
@@ -37,9 +41,43 @@ pub(super) const MOVING_GAP: Duration = Duration::from_millis(500);
 /// How long a server may work on a request that it has received.
 const HEARD_MAX: Duration = Duration::from_secs(10);
 
-/// While more bytes than this wait for the socket, requests without a long block take a second connection. On
-/// a slow link, a read or a batch of the write-back log would otherwise wait for minutes behind a large file.
+/// A request that moves up to this many bytes is short: a fault in a mapping, or a small file. It takes a
+/// second connection while blocks occupy the first. On a slow link it would otherwise wait for minutes.
+const SHORT_LEN: u64 = 128 << 10;
+/// Requests up to this length pass blocks too, if they leave the second connection far emptier than the
+/// first: the first read after a seek, or a batch of the write-back log.
 const PASSING_LEN: usize = 1 << 20;
+
+/// Whether somebody waits for a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Urgency {
+    Now,
+    /// The request passes no other one.
+    Ahead,
+}
+
+impl Urgency {
+    /// True if the time of a read of `len` bytes depends on the server's rate, and not on its latency.
+    pub(super) fn is_long(self, len: u32) -> bool {
+        self == Self::Ahead || u64::from(len) > SHORT_LEN
+    }
+}
+
+/// Bytes that count in the load of a connection until this value is dropped.
+struct Load<'a>(&'a AtomicU64, u64);
+
+impl<'a> Load<'a> {
+    fn add(to: &'a AtomicU64, len: u64) -> Self {
+        to.fetch_add(len, Ordering::Relaxed);
+        Self(to, len)
+    }
+}
+
+impl Drop for Load<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Ordering::Relaxed);
+    }
+}
 
 /// The two kinds of exchange; the usual time is measured for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,8 +121,12 @@ pub(crate) struct DataServer {
     pub(super) node: NodeId,
     pub(super) address: NodeAddress,
     channel: Channel,
-    /// See [`PASSING_LEN`]. It connects at its first use.
+    /// See [`SHORT_LEN`].
     passing: Channel,
+    /// The bytes that the unanswered requests on `channel` and on `passing` move, in either direction.
+    load: AtomicU64,
+    passing_load: AtomicU64,
+    pace: Mutex<Pace>,
     short_reads: ShortReads,
     tokens: Arc<Tokens>,
     record: Mutex<Record>,
@@ -93,6 +135,9 @@ pub(crate) struct DataServer {
     pub(super) refusals: Failures,
     /// Bytes that were requested from this server and have not arrived yet.
     awaited_len: AtomicU64,
+    /// Carries the bytes of chunks. Each answer frees a slot of a short window, so it must not queue behind
+    /// blocks that are read.
+    chunks: Channel,
 }
 
 impl DataServer {
@@ -106,8 +151,18 @@ impl DataServer {
         payload: Bytes,
         timeout: Duration,
     ) -> Result<Answer, RpcError> {
+        self.call_as(Urgency::Now, request, payload, timeout).await
+    }
+
+    pub(super) async fn call_as(
+        &self,
+        urgency: Urgency,
+        request: &DataRequest,
+        payload: Bytes,
+        timeout: Duration,
+    ) -> Result<Answer, RpcError> {
         let meta = self.tokens.encode(request)?;
-        let answer = self.exchange(request, meta, payload, timeout).await;
+        let answer = self.exchange(urgency, request, meta, payload, timeout).await;
         let Reply { meta, payload, payload_crc } = answer.inspect_err(|e| self.tokens.refused(request, e))?;
         let reply = codec::decode(&meta)
             .map_err(|e| RpcError::BadFrame { peer: self.address.clone(), reason: e.to_string() })?;
@@ -117,11 +172,15 @@ impl DataServer {
     /// Sends an encoded request over the connection that suits it.
     async fn exchange(
         &self,
+        urgency: Urgency,
         request: &DataRequest,
         meta: Vec<u8>,
         payload: Bytes,
         timeout: Duration,
     ) -> Result<Reply, RpcError> {
+        if matches!(request, DataRequest::PutChunk { from: None, .. }) {
+            return self.chunks.call(kind::DATA, meta, payload, timeout).await;
+        }
         if self.channel.is_local()
             && let Some(channel) = self.short_reads.channel_for(request, &self.address)
         {
@@ -133,19 +192,61 @@ impl DataServer {
         }
         // The checksum of a block is also the payload checksum of its frame, so it is not computed again.
         let known = if let DataRequest::Put { checksum, .. } = request { Some(checksum.0) } else { None };
-        if payload.len() < PASSING_LEN && self.is_backed_up() {
+        let len =
+            if let DataRequest::Get { len, .. } = request { u64::from(*len) } else { payload.len() as u64 };
+        if urgency == Urgency::Now && payload.len() < PASSING_LEN && self.should_pass(len) {
+            let _load = Load::add(&self.passing_load, len);
             let call = self.passing.call_knowing(kind::DATA, meta.clone(), payload.clone(), known, timeout);
             let answer = Box::pin(call).await;
             if answer.is_ok() || self.passing.is_connected() {
                 return answer;
             }
         }
+        let _load = Load::add(&self.load, len);
+        if self.load.load(Ordering::Relaxed) >= PASSING_LEN as u64 {
+            // Only begin to connect. Once blocks fill the link, each round trip of a connect takes long.
+            self.passing.settle().now_or_never();
+        }
         self.channel.call_knowing(kind::DATA, meta, payload, known, timeout).await
+    }
+
+    /// True if a request that moves `len` bytes should take the second connection.
+    fn should_pass(&self, len: u64) -> bool {
+        let load = match self.load.load(Ordering::Relaxed) {
+            // A block that was given up halfway still has to pass.
+            0 if self.channel.is_receiving(self.gap()) || self.is_backed_up() => BLOCK_LEN_MAX.into(),
+            load => load,
+        };
+        let is_light =
+            len <= PASSING_LEN as u64 && 4 * (self.passing_load.load(Ordering::Relaxed) + len) <= load;
+        load > SHORT_LEN && (len <= SHORT_LEN || is_light)
+    }
+
+    /// The long reads from this server, up to this moment.
+    pub(super) fn pace(&self) -> MutexGuard<'_, Pace> {
+        let mut pace = self.pace.lock();
+        pace.look(runtime::now(), self.received_len());
+        pace
+    }
+
+    /// See [`Pace::proven_rate`].
+    pub(super) fn proven_rate(&self) -> Option<u64> {
+        self.pace().proven_rate(runtime::now(), self.channel.round_trip())
+    }
+
+    /// When a long read of `len` bytes would end, if the server sends `rate` bytes a second.
+    pub(super) fn finish_in(&self, len: u32, rate: u64) -> Duration {
+        pace::time_for(self.pace().owed() + u64::from(len), rate)
     }
 
     /// What the link adds to the wait for an answer, with the round trips of a connect if one is due.
     pub(super) fn lag(&self, connection: &Connection) -> Duration {
         connection.servers.lag() * if self.channel.is_connected() { 1 } else { 3 }
+    }
+
+    /// The main connection, for what it knows about the server.
+    pub(super) const fn channel(&self) -> &Channel {
+        &self.channel
     }
 
     fn is_backed_up(&self) -> bool {
@@ -163,22 +264,27 @@ impl DataServer {
     }
 
     /// True if bytes that the socket has taken are still on their way, and advance.
-    fn is_delivering(&self) -> bool {
-        self.channel.is_delivering(3 * self.gap()) || self.passing.is_delivering(3 * self.gap())
+    pub(super) fn is_delivering(&self) -> bool {
+        [&self.channel, &self.passing, &self.chunks].iter().any(|c| c.is_delivering(3 * self.gap()))
     }
 
     fn received_len(&self) -> u64 {
         self.channel.received_len() + self.passing.received_len()
     }
 
-    /// Records that an exchange succeeded and took this long.
-    pub(super) fn took(&self, work: Work, time: Duration) {
-        let mut record = self.record.lock();
-        if record.avoid_until.take().is_some()
+    /// Records that an exchange succeeded.
+    pub(super) fn answered(&self) {
+        if self.record.lock().avoid_until.take().is_some()
             && let Some((failures, lasted)) = self.failures.ended()
         {
             logs::info!(server = %self.address, failures, ?lasted, "data server answers again");
         }
+    }
+
+    /// Records that an exchange succeeded and took this long.
+    pub(super) fn took(&self, work: Work, time: Duration) {
+        self.answered();
+        let mut record = self.record.lock();
         if work == Work::Put {
             record.full_until = None;
         }
@@ -200,7 +306,7 @@ impl DataServer {
         }
     }
 
-    /// Records that the server took `time` to return `len` bytes.
+    /// Records that the server took `time` for a short read of `len` bytes.
     pub(super) fn gave(&self, len: u32, time: Duration) {
         self.took(Work::Get, time);
         let mut record = self.record.lock();
@@ -248,33 +354,61 @@ pub(super) struct Awaited {
     due: u64,
     /// The request has arrived at the latest when the connection has delivered this many bytes in total.
     sent: u64,
+    /// For a long read: the bytes received in total at its end, if replies keep their order.
+    ends_at: Option<u64>,
+    /// The bytes received in total at the last call of `is_coming`.
+    seen: u64,
 }
 
 impl Awaited {
     /// Call this right before sending the request.
-    pub(super) fn new(server: Arc<DataServer>, len: u32) -> Self {
+    pub(super) fn new(server: Arc<DataServer>, len: u32, is_long: bool) -> Self {
         let len = u64::from(len);
         let before = server.awaited_len.fetch_add(len, Ordering::Relaxed);
         // The reply queues behind the bytes that were requested earlier. Replies to cancelled requests arrive
         // too, although they no longer count as awaited. So allow for twice the awaited bytes.
         let due = server.received_len() + 2 * (before + len);
         let sent = server.channel.delivered_len() + 2 * PASSING_LEN as u64;
-        Self { server, len, due, sent }
+        let seen = server.received_len();
+        let ends_at = is_long.then(|| {
+            let mut pace = server.pace();
+            pace.begin(runtime::now(), len);
+            seen + pace.owed()
+        });
+        Self { server, len, due, sent, ends_at, seen }
+    }
+
+    /// For a long read: the rate of its server, and the time that the read still needs.
+    pub(super) fn outlook(&self) -> Option<(u64, Duration)> {
+        let (ends_at, pace) = (self.ends_at?, *self.server.pace());
+        // A read that others have overtaken may be the last one.
+        let (left, rate) =
+            (ends_at.checked_sub(self.server.received_len()).unwrap_or(pace.owed()), pace.rate()?);
+        Some((rate, pace::time_for(left, rate)))
     }
 
     /// True if the awaited bytes are late because of a slow network, and not because of a slow server. On a
     /// slow link, bytes arrive all the time, and the awaited reply only queues behind earlier replies. But if
     /// replies to later requests have overtaken the awaited reply, the server is slow.
-    pub(super) fn is_coming(&self) -> bool {
+    pub(super) fn is_coming(&mut self) -> bool {
         let (server, waits_to_leave) = (&self.server, self.server.channel.is_delivering(self.server.gap()));
-        (server.is_receiving() || (waits_to_leave && server.channel.delivered_len() < self.sent))
-            && server.received_len() < self.due
+        let before = std::mem::replace(&mut self.seen, server.received_len());
+        // A queue of long reads also moves between two replies, and a disk finishes them in any order.
+        let (has_moved, disorder) = match self.ends_at {
+            Some(_) => (self.seen > before + SHORT_LEN, 4 * u64::from(BLOCK_LEN_MAX)),
+            None => (false, 0),
+        };
+        (has_moved || server.is_receiving() || (waits_to_leave && server.channel.delivered_len() < self.sent))
+            && self.seen < self.due + disorder
     }
 }
 
 impl Drop for Awaited {
     fn drop(&mut self) {
         self.server.awaited_len.fetch_sub(self.len, Ordering::Relaxed);
+        if self.ends_at.is_some() {
+            self.server.pace().end(self.len);
+        }
     }
 }
 
@@ -366,7 +500,7 @@ impl DataServers {
     }
 
     /// A random number below 1024 that is always the same for a given block and server. Replicas are ranked
-    /// with this number, so this client reads all parts of a block from the same server. That saves work:
+    /// with this number, so the short reads of one block all go to the same server. That saves work:
     /// after the first read, that server has the block's checksums in memory.
     pub(super) fn draw(&self, block: BlockId, node: NodeId) -> u64 {
         let words = [block.session.0, block.index, node.0].map(u64::to_le_bytes);
@@ -389,9 +523,13 @@ impl DataServers {
         let server = Arc::new(DataServer {
             node: node.node,
             address: node.address.clone(),
+            chunks: Channel::new(node.address.clone(), hello.clone(), Class::Bulk, options.clone()),
             short_reads: ShortReads::new(hello.clone(), options.clone()),
             passing: Channel::new(node.address.clone(), hello.clone(), Class::Bulk, options.clone()),
             channel: Channel::new(node.address.clone(), hello, Class::Bulk, options),
+            load: AtomicU64::new(0),
+            passing_load: AtomicU64::new(0),
+            pace: Mutex::default(),
             tokens: self.tokens.clone(),
             record: Mutex::new(Record::default()),
             failures: Failures::default(),

@@ -1,6 +1,6 @@
-//! Reads one block from the replica that first returns the right bytes.
+//! Reads one block from the nearest replica, or from the one that will finish first.
 //!
-//! `file` calls [`Transfers::read_block`]. Holds: the result has exactly the requested length. The server
+//! `cached` calls [`Transfers::download`]. Holds: the result has exactly the requested length. The server
 //! has verified the bytes; a whole block is also compared with its extent's checksum. A silent server delays
 //! the read only by the *hedge delay*, the wait before a second replica is asked too. A server on a bad link
 //! delays the read only a little longer than a silent server does. If the link is slow to all servers, the
@@ -14,17 +14,19 @@ use bytes::{Bytes, BytesMut};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, Checksum, ClusterMap, NodeAddress, NodeId, NodeState, SECTOR_LEN};
+use crate::runtime::{self, Buffer, Instant};
+use crate::types::{BlockRef, Checksum, ClusterMap, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
 use super::super::connection::Boxed;
-use super::data_servers::{Answer, Awaited, DataServer, MOVING_GAP, MOVING_MAX, Work};
+use super::data_servers::{Answer, Awaited, DataServer, MOVING_GAP, MOVING_MAX, Urgency, Work};
+use super::fetches::Unread;
+use super::nearby::Distance;
 use super::transfers::Transfers;
 
-/// The hedge delay (the wait before a second replica is asked too) if the usual time of the first replica is
-/// unknown.
+/// The hedge delay (the wait before a second replica is asked too) of a long read, and if the usual time of
+/// the first replica is unknown.
 const HEDGE_UNKNOWN: Duration = Duration::from_millis(500);
 /// Bounds of the hedge delay. Within these bounds, the delay is four times the first replica's usual time for
 /// a get. With a shorter delay, ordinary variation would cause second requests and double the load. With a
@@ -33,19 +35,11 @@ const HEDGE_MIN: Duration = Duration::from_millis(100);
 const HEDGE_MAX: Duration = Duration::from_secs(1);
 /// Longest wait for a server that sends nothing.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// No replica could be read.
-#[derive(Debug)]
-pub(crate) struct Unread {
-    /// Each server that was asked, and its answer.
-    pub(crate) tried: Vec<(NodeId, NodeAddress, String)>,
-    /// True if another attempt may succeed, because some server did not answer at all.
-    pub(crate) transient: bool,
-    /// True if the attempt took longer than usual because it kept waiting while bytes were arriving.
-    pub(crate) is_slow: bool,
-    /// At least one replica exists but is damaged.
-    is_damaged: bool,
-}
+/// Each step of [`Distance`] counts like a queue of this length. So only a near server that is far behind
+/// sends a reader to other machines or racks.
+const DISTANCE_COST: Duration = Duration::from_secs(2);
+/// The bytes a second that servers are assumed to send before any is measured.
+const RATE_UNKNOWN: u64 = 1 << 30;
 
 fn hedge_after(usual: Option<Duration>) -> Duration {
     usual.map_or(HEDGE_UNKNOWN, |usual| (usual * 4).clamp(HEDGE_MIN, HEDGE_MAX))
@@ -58,9 +52,27 @@ fn overtake_after(usual: Option<Duration>) -> Duration {
     usual.map_or(ATTEMPT_TIMEOUT, |usual| (usual * 4).max(HEDGE_MAX))
 }
 
-/// The rank of a replica; replicas with a lower rank are asked first. `draw` (0 to 1023) distributes readers
-/// over servers that are equally fast.
-fn rank(state: NodeState, avoided: bool, usual: Option<Duration>, draw: u64) -> (u8, u64) {
+/// True if `next` should be asked too, although bytes arrive for the `asked` requests. It has to be far
+/// faster: if the client's own link is the limit, a second copy only slows down the first.
+fn should_overtake(next: &DataServer, asked: &[Awaited], len: u32, waited: Duration) -> bool {
+    let best = asked.iter().filter_map(Awaited::outlook).min_by_key(|(_, left)| *left);
+    let next_rate = next.pace().rate();
+    match best.zip(next_rate) {
+        Some(((rate, left), next_rate)) => {
+            next_rate / 4 > rate && next.finish_in(len, next_rate) + MOVING_GAP < left
+        }
+        None => waited >= overtake_after(next.usual_for(len)),
+    }
+}
+
+/// The expected time of a short read. `draw` (0 to 1023) distributes readers over servers that are alike.
+fn short_time(usual: Option<Duration>, draw: u64) -> Duration {
+    // A server of unknown speed counts as fast, so that the client tries every server once.
+    usual.unwrap_or(HEDGE_MIN / 100) * u32::try_from(512 + draw).unwrap_or(512) / 512
+}
+
+/// The rank of a replica that is expected to need `time`; replicas with a lower rank are asked first.
+fn rank(state: NodeState, avoided: bool, distance: Distance, time: Duration) -> (u8, Duration) {
     let class = match state {
         NodeState::Up | NodeState::Draining if !avoided => 0,
         NodeState::Up | NodeState::Draining => 1,
@@ -68,28 +80,48 @@ fn rank(state: NodeState, avoided: bool, usual: Option<Duration>, draw: u64) -> 
         NodeState::Down => 3,
         NodeState::Removed => 4,
     };
-    // A server of unknown speed counts as fast, so that the client tries every server once.
-    let micros = u64::try_from(usual.unwrap_or(HEDGE_MIN / 100).as_micros()).unwrap_or(u64::MAX >> 12);
-    (class, micros.saturating_mul(512 + draw) >> 9)
+    (class, time + DISTANCE_COST * distance as u32)
 }
 
 impl Transfers {
-    fn replicas(&self, map: &ClusterMap, block: &BlockRef, offset: u32) -> Vec<Arc<DataServer>> {
+    /// The members of the block's group, in the order in which to ask them. `long_len` is the length of a
+    /// long read.
+    fn replicas(
+        &self,
+        map: &ClusterMap,
+        block: &BlockRef,
+        offset: u32,
+        long_len: Option<u32>,
+    ) -> Vec<Arc<DataServer>> {
         // Any member of the group can answer for a coded block. The keeper of the wanted shard is preferred,
         // because the keeper can answer without asking other servers.
         let shard = block.shards().nth((offset / block.piece_len()) as usize);
         let keeper = shard.and_then(|shard| map.keeper(&shard)).map(|keeper| keeper.node);
-        let mut ranked: Vec<_> = map
-            .members(block.group)
-            .filter(|n| n.state != NodeState::Removed)
-            .map(|n| {
-                let server = self.data.get(map, n);
-                let draw = self.data.draw(block.id, n.node);
-                (rank(n.state, server.is_avoided(), server.usual(Work::Get), draw), server)
-            })
-            .collect();
-        ranked.sort_by_key(|((class, time), server)| (*class, Some(server.node) != keeper, *time));
+        let members = map.members(block.group).filter(|n| n.state != NodeState::Removed);
+        let mut ranked = Vec::from_iter(members.map(|n| (n, self.data.get(map, n))));
+        // A server of unknown speed counts as one of the fastest, so that it gets measured.
+        let best = long_len.and_then(|_| ranked.iter().filter_map(|(_, server)| server.proven_rate()).max());
+        ranked.sort_by_cached_key(|(n, server)| {
+            let draw = self.data.draw(block.id, n.node);
+            let time = match long_len {
+                Some(len) => server.finish_in(len, server.proven_rate().or(best).unwrap_or(RATE_UNKNOWN)),
+                None => short_time(server.usual(Work::Get), draw),
+            };
+            let (class, time) = rank(n.state, server.is_avoided(), self.nearby.distance(map, n), time);
+            (class, Some(n.node) != keeper, time, long_len.and_then(|_| server.proven_rate()).is_some(), draw)
+        });
         ranked.into_iter().map(|(_, server)| server).collect()
+    }
+
+    /// As [`Transfers::download`], for a caller that waits.
+    pub(crate) async fn read_block(
+        &self,
+        block: &BlockRef,
+        offset: u32,
+        len: u32,
+        deadline: Instant,
+    ) -> Result<Bytes, Unread> {
+        self.download(block, offset, len, Urgency::Now, deadline).await
     }
 
     /// Reads `len` bytes of a block from `offset` on, asking each replica once. If a replica is damaged and
@@ -98,20 +130,21 @@ impl Transfers {
     /// # Errors
     /// [`Unread`] if no replica returns the right bytes in time. The read waits beyond `deadline` while a
     /// replica is still sending.
-    pub(crate) async fn read_block(
+    pub(super) async fn download(
         &self,
         block: &BlockRef,
         offset: u32,
         len: u32,
+        urgency: Urgency,
         deadline: Instant,
     ) -> Result<Bytes, Unread> {
         if block.code().is_some() && block.cut(offset, len).count() > 1 {
-            return Box::pin(self.read_pieces(block, offset, len, deadline)).await;
+            return Box::pin(self.read_pieces(block, offset, len, urgency, deadline)).await;
         }
-        let unread = match self.read_replica(block, offset, len, deadline).await {
+        let unread = match self.read_replica(block, offset, len, urgency, deadline).await {
             Err(unread) if unread.is_damaged => unread,
             Err(_) if Box::pin(self.connection.has_new_token(block.id, deadline)).await => {
-                return self.read_replica(block, offset, len, deadline).await;
+                return self.read_replica(block, offset, len, urgency, deadline).await;
             }
             done => return done,
         };
@@ -132,14 +165,22 @@ impl Transfers {
         block: &BlockRef,
         offset: u32,
         len: u32,
+        urgency: Urgency,
         deadline: Instant,
     ) -> Result<Bytes, Unread> {
-        let parts = block.cut(offset, len).map(|(offset, len)| self.read_block(block, offset, len, deadline));
-        let bytes = Bytes::from(futures::future::try_join_all(parts).await?.concat());
+        let parts =
+            block.cut(offset, len).map(|(offset, len)| self.download(block, offset, len, urgency, deadline));
+        let parts = futures::future::try_join_all(parts).await?;
+        let (mut whole, mut filled) = (Buffer::new(len as usize, 0, 0), 0);
+        for part in parts {
+            whole[filled..][..part.len()].copy_from_slice(&part);
+            filled += part.len();
+        }
+        let bytes = whole.freeze(filled);
         if len == block.len && Checksum::of(&bytes) != block.checksum {
             // One of the shards gave wrong bytes, but the checksum does not say which. Ask the members of the
             // group, one after the other, for the whole block. Then an error can name the faulty server.
-            return self.read_replica(block, offset, len, deadline).await;
+            return self.read_replica(block, offset, len, urgency, deadline).await;
         }
         Ok(bytes)
     }
@@ -150,9 +191,10 @@ impl Transfers {
         block: &'a BlockRef,
         offset: u32,
         len: u32,
+        urgency: Urgency,
         deadline: Instant,
     ) -> Boxed<'a, Result<Bytes, Unread>> {
-        Box::pin(self.ask_replicas(block, offset, len, deadline))
+        Box::pin(self.ask_replicas(block, offset, len, urgency, deadline))
     }
 
     async fn ask_replicas(
@@ -160,6 +202,7 @@ impl Transfers {
         block: &BlockRef,
         offset: u32,
         len: u32,
+        urgency: Urgency,
         deadline: Instant,
     ) -> Result<Bytes, Unread> {
         let mut map = self.connection.map();
@@ -168,14 +211,16 @@ impl Transfers {
         {
             map = newer;
         }
-        let mut waiting = self.replicas(&map, block, offset).into_iter().peekable();
-        let mut unread = Unread { tried: Vec::new(), transient: false, is_slow: false, is_damaged: false };
+        self.nearby.follow(&map, &self.connection.home).await;
+        let is_long = urgency.is_long(len);
+        let mut waiting = self.replicas(&map, block, offset, is_long.then_some(len)).into_iter().peekable();
+        let mut unread = Unread::default();
         let request = DataRequest::Get { block: *block, offset, len };
         let ask = |server: Arc<DataServer>| {
             let request = &request;
             async move {
                 let began = runtime::now();
-                let result = server.call(request, Bytes::new(), MOVING_MAX).await;
+                let result = server.call_as(urgency, request, Bytes::new(), MOVING_MAX).await;
                 (server, began.elapsed(), result.and_then(|answer| verify(block, offset, len, answer)))
             }
         };
@@ -193,7 +238,7 @@ impl Transfers {
             if running.is_empty() || now >= look_at {
                 patience = patience.saturating_sub(pause);
                 waited += pause;
-                let is_coming = silent.iter().any(Awaited::is_coming);
+                let is_coming = silent.iter_mut().any(Awaited::is_coming);
                 if is_coming {
                     unread.is_slow = true;
                     patience = ATTEMPT_TIMEOUT;
@@ -203,16 +248,17 @@ impl Transfers {
                 // While bytes arrive, do not ask another replica too early: it would probably send the same
                 // bytes over the same slow link, and neither copy would arrive in time.
                 let is_due =
-                    |next: &Arc<DataServer>| !is_coming || waited >= overtake_after(next.usual_for(len));
+                    |next: &Arc<DataServer>| !is_coming || should_overtake(next, &silent, len, waited);
                 if (running.is_empty() || !patience.is_zero())
                     && let Some(server) = waiting.next_if(is_due)
                 {
                     // Ask the next replica: no request is running, or the running ones have been silent or
                     // slow for too long.
                     waited = Duration::ZERO;
-                    pause = hedge_after(server.usual(Work::Get)) + server.lag(&self.connection);
+                    pause = hedge_after(server.usual(Work::Get).filter(|_| !is_long))
+                        + server.lag(&self.connection);
                     patience = patience.max(deadline.saturating_duration_since(now).min(ATTEMPT_TIMEOUT));
-                    silent.push(Awaited::new(server.clone(), len));
+                    silent.push(Awaited::new(server.clone(), len, is_long));
                     running.push(ask(server));
                 } else if running.is_empty() {
                     return Err(unread);
@@ -234,11 +280,17 @@ impl Transfers {
                 // When this timer fires, no request is cancelled: the unanswered requests stay in `running`.
                 () = runtime::sleep_until(look_at) => continue,
             };
+            let earlier_count =
+                silent.iter().take_while(|awaited| awaited.server.node != server.node).count();
             silent.retain(|awaited| awaited.server.node != server.node);
             match result {
                 Ok(bytes) => {
-                    server.gave(len, time);
-                    for Awaited { server: slow, .. } in &silent {
+                    if is_long {
+                        server.answered()
+                    } else {
+                        server.gave(len, time)
+                    }
+                    for Awaited { server: slow, .. } in &silent[..earlier_count] {
                         logs::debug!(block = %block.id, replica = slow.node.0, step = "get", "silent replica is avoided");
                         slow.avoid();
                     }
@@ -353,18 +405,25 @@ mod tests {
     }
 
     #[test]
-    fn failed_servers_come_last_and_fast_ones_first() {
-        let ms = |n| Some(Duration::from_millis(n));
-        let fast = rank(NodeState::Up, false, ms(1), 1023);
-        assert!(fast < rank(NodeState::Up, false, ms(10), 0));
-        assert!(rank(NodeState::Up, false, ms(10), 0) < rank(NodeState::Up, true, ms(1), 0));
-        assert!(rank(NodeState::Up, true, None, 0) < rank(NodeState::Suspect, false, None, 0));
-        assert!(rank(NodeState::Suspect, false, None, 0) < rank(NodeState::Down, false, None, 0));
+    fn near_and_fast_servers_come_first_and_failed_ones_last() {
+        let ranks = [
+            (NodeState::Up, false, Distance::Machine, 500),
+            (NodeState::Up, false, Distance::Domain, 100),
+            (NodeState::Up, false, Distance::Far, 1),
+            (NodeState::Up, false, Distance::Far, 10),
+            (NodeState::Up, false, Distance::Machine, 9000),
+            (NodeState::Up, true, Distance::Machine, 1),
+            (NodeState::Suspect, false, Distance::Machine, 1),
+            (NodeState::Down, false, Distance::Machine, 1),
+        ]
+        .map(|(state, avoided, distance, ms)| rank(state, avoided, distance, Duration::from_millis(ms)));
+        assert!(ranks.is_sorted_by(|a, b| a < b), "{ranks:?}");
     }
 
     #[test]
-    fn servers_that_are_alike_take_turns() {
-        let ms = Some(Duration::from_millis(2));
-        assert!(rank(NodeState::Up, false, ms, 0) < rank(NodeState::Up, false, ms, 1000));
+    fn only_servers_that_are_alike_take_turns() {
+        let ms = |n| Some(Duration::from_millis(n));
+        assert!(short_time(ms(3), 0) < short_time(ms(2), 1000));
+        assert!(short_time(ms(1), 1023) < short_time(ms(10), 0));
     }
 }

@@ -16,7 +16,7 @@ use super::super::connection::unexpected;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, INLINE_LEN_MAX, InodeId, Policy, PolicyOf, StorageClass};
+use crate::types::{BlockRef, Erasure, INLINE_LEN_MAX, InodeId, Policy, PolicyOf, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 
@@ -25,6 +25,8 @@ use crate::wire::message::{MetaReply, MetaRequest};
 const REFRESH_MAX: Duration = Duration::from_secs(1);
 /// The pause between two attempts while too few servers are up to meet the write rule.
 const AGAIN_PAUSE: Duration = Duration::from_millis(100);
+/// After this time a block that could not be coded gets replicas, unless its shards are still moving.
+const CODING_MAX: Duration = Duration::from_secs(5);
 
 impl Transfers {
     pub(crate) async fn ask_policy(
@@ -77,7 +79,7 @@ impl Transfers {
     }
 
     /// [`Transfers::upload`] under `policy`. If no group of the policy's class takes the block, the upload
-    /// tries the default class with the same write rule.
+    /// tries the default class with the same write rule. A block that cannot be coded gets replicas.
     pub(crate) fn upload_under<'a>(
         &'a self,
         policy: Policy,
@@ -86,6 +88,14 @@ impl Transfers {
         ids: &'a BlockIds,
     ) -> BoxFuture<'a, Result<BlockRef, ClientError>> {
         Box::pin(async move {
+            if let Some(class) = policy.code_on_write().filter(|_| bytes.len() as u64 >= Erasure::LEN_MIN) {
+                let deadline = runtime::now() + CODING_MAX.min(self.connection.options.call_timeout / 2);
+                match self.upload_in(session, bytes.clone(), ids, class, None, deadline).await {
+                    Ok(block) => return Ok(block),
+                    // If the cause is not in the coded groups, the next upload fails with it too.
+                    Err(error) => logs::debug!(%error, "a block cannot be coded now: it gets replicas"),
+                }
+            }
             let deadline = self.connection.deadline();
             if (policy.replica_count, policy.durable_min) == (None, None) {
                 return self.upload(session, bytes, ids, deadline).await;

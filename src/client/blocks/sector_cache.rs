@@ -4,18 +4,21 @@
 //! looks up anew which blocks the file has. Bytes that are read once do not displace those in steady use.
 //! Not here: fetching (`cached`).
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
-use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, SECTOR_LEN};
+use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, PAGE_LEN, SECTOR_LEN};
 
 /// The memory that an entry takes beside its bytes.
 const OVERHEAD: u64 = 128;
 /// An entry must fit into half a shard. A shard of this length has room for a whole block.
 const SHARD_LEN_MIN: usize = 4 * BLOCK_LEN_MAX as usize;
+/// A block whose length is a multiple of this fills the buffer in which it arrives, so it needs no copy.
+const UNCOPIED_STEP: u32 = 1 << 20;
 
 /// A block, a unit (the length of a page, a sector or a full block), and an index in that unit. The checksum
 /// is part of it, because a cluster that went back to an older state uses ids again.
@@ -30,6 +33,7 @@ pub(crate) enum Keep {
     Always,
     /// For scans. Most are not repeated, and in a virtual machine new memory can cost as much as the read.
     IfRepeated,
+    Never,
 }
 
 const fn key(block: &BlockRef, unit: u32, index: u32) -> Key {
@@ -78,28 +82,31 @@ impl SectorCache {
         self.kept.set_capacity(len_max);
     }
 
-    /// The bytes of a block from the offset `at` to the end of the entry that has them.
-    fn entry_from(&self, block: &BlockRef, at: u32, unit: u32) -> Option<Bytes> {
-        [BLOCK_LEN_MAX, SECTOR_LEN, unit].into_iter().find_map(|unit| {
-            let (bytes, skip) = (self.kept.get(&key(block, unit, at / unit))?, (at % unit) as usize);
-            (skip < bytes.len()).then(|| bytes.slice(skip..))
-        })
-    }
-
-    /// The start of `from..end` of a block as far as the cache has it, and the offset of the rest.
-    pub(crate) fn get(&self, block: &BlockRef, mut from: u32, end: u32, unit: u32) -> (Vec<Bytes>, u32) {
-        let mut found = Vec::new();
-        while from < end
-            && let Some(mut bytes) = self.entry_from(block, from, unit)
-        {
-            let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX).min(end - from);
-            bytes.truncate(len as usize);
-            found.push(bytes);
-            from += len;
+    /// The first bytes of `range` that one entry has, or `None` for the first bytes that the cache lacks; and
+    /// the offset at which they end. With `used_unit` they count as used, and as one hit for each unit.
+    pub(super) fn first(
+        &self,
+        block: &BlockRef,
+        range: Range<u32>,
+        used_unit: Option<u32>,
+    ) -> (Option<Bytes>, u32) {
+        let Range { start, end } = range;
+        for unit in [BLOCK_LEN_MAX, SECTOR_LEN, PAGE_LEN] {
+            let (key, skip) = (key(block, unit, start / unit), start % unit);
+            let entry = if used_unit.is_some() { self.kept.get(&key) } else { self.kept.peek(&key) };
+            let len = (unit - skip).min(end - start);
+            if let Some(bytes) = entry.filter(|bytes| bytes.len() >= (skip + len) as usize) {
+                self.hits.fetch_add(used_unit.map_or(0, |unit| len.div_ceil(unit).into()), Ordering::Relaxed);
+                return (Some(bytes.slice(skip as usize..(skip + len) as usize)), start + len);
+            }
         }
-        let unit_count: usize = found.iter().map(|bytes| bytes.len().div_ceil(unit as usize)).sum();
-        self.hits.fetch_add(unit_count as u64, Ordering::Relaxed);
-        (found, from)
+        if self.kept.is_empty() {
+            return (None, end);
+        }
+        let begins =
+            |at: u32, unit| at.is_multiple_of(unit) && self.kept.contains_key(&key(block, unit, at / unit));
+        let mut pages = ((start + 1).next_multiple_of(PAGE_LEN)..end).step_by(PAGE_LEN as usize);
+        (None, pages.find(|at| begins(*at, SECTOR_LEN) || begins(*at, PAGE_LEN)).unwrap_or(end))
     }
 
     /// True if the cache has all sectors that cover `len` bytes of a block, starting at the offset `from`.
@@ -109,31 +116,44 @@ impl SectorCache {
             || sectors.all(|index| self.kept.contains_key(&key(block, SECTOR_LEN, index)))
     }
 
-    /// Adds whole units that had to be fetched, starting at the offset `from`.
-    pub(crate) fn put(&self, block: &BlockRef, from: u32, unit: u32, bytes: &Bytes, keep: Keep) {
-        self.misses.fetch_add(bytes.len().div_ceil(unit as usize) as u64, Ordering::Relaxed);
-        let passed = key(block, PASSED, from / unit);
+    /// Adds bytes that had to be fetched, starting at the offset `from`.
+    pub(super) fn put(&self, block: &BlockRef, from: u32, bytes: &Bytes, keep: Keep) {
+        if keep == Keep::Never {
+            return;
+        }
+        self.misses.fetch_add(bytes.len().div_ceil(SECTOR_LEN as usize) as u64, Ordering::Relaxed);
+        let passed = key(block, PASSED, from / PAGE_LEN);
+        let fills_buffer = bytes.len() == block.len as usize && block.len.is_multiple_of(UNCOPIED_STEP);
         if keep == Keep::IfRepeated && self.kept.remove(&passed).is_none() {
             self.kept.insert(passed, Bytes::new());
-        } else if bytes.len() == BLOCK_LEN_MAX as usize && self.kept.shard_capacity() >= SHARD_LEN_MIN as u64
-        {
+        } else if fills_buffer && self.kept.shard_capacity() >= SHARD_LEN_MIN as u64 {
             self.kept.insert(key(block, BLOCK_LEN_MAX, 0), bytes.clone());
         } else {
-            self.copy(block, from, unit, bytes);
+            self.copy(block, from, bytes);
         }
     }
 
     /// Adds a block that was just written.
     pub(crate) fn put_block(&self, block: &BlockRef, bytes: &[u8]) {
-        self.copy(block, 0, SECTOR_LEN, bytes);
+        self.copy(block, 0, bytes);
     }
 
-    /// Adds copies, unless they would displace much of the cache. A slice would keep its whole buffer alive.
-    fn copy(&self, block: &BlockRef, from: u32, unit: u32, bytes: &[u8]) {
-        if bytes.len() as u64 <= self.kept.capacity() / 4 {
-            for (part, index) in bytes.chunks(unit as usize).zip(from / unit..) {
-                self.kept.insert(key(block, unit, index), Bytes::copy_from_slice(part));
-            }
+    /// Adds copies of the whole sectors, and of the whole pages beside them, unless they would displace much
+    /// of the cache. A slice would keep its whole buffer alive.
+    fn copy(&self, block: &BlockRef, from: u32, bytes: &[u8]) {
+        if bytes.len() as u64 > self.kept.capacity() / 4 {
+            return;
+        }
+        let whole = |at: u32, unit: u32| {
+            let part = bytes.get((at - from) as usize..((at + unit).min(block.len) - from) as usize)?;
+            at.is_multiple_of(unit).then_some((unit, part))
+        };
+        let mut at = from.next_multiple_of(PAGE_LEN);
+        while at < block.len
+            && let Some((unit, part)) = whole(at, SECTOR_LEN).or_else(|| whole(at, PAGE_LEN))
+        {
+            self.kept.insert(key(block, unit, at / unit), Bytes::copy_from_slice(part));
+            at += unit;
         }
     }
 
@@ -153,7 +173,7 @@ mod tests {
         BlockRef {
             id: BlockId { session: SessionId(1), index },
             group: GroupId(1),
-            len: 1,
+            len: BLOCK_LEN_MAX,
             checksum: Checksum(0),
         }
     }
@@ -162,7 +182,8 @@ mod tests {
     fn small_files_find_room_in_a_full_cache() {
         let cache = SectorCache::new(32 << 20);
         (0..2_000).for_each(|index| cache.put_block(&block(index), &vec![0; 64 << 10]));
-        (2_000..3_000).for_each(|index| cache.put_block(&block(index), &[0; 6 << 10]));
+        (2_000..3_000)
+            .for_each(|index| cache.put_block(&BlockRef { len: 6 << 10, ..block(index) }, &[0; 6 << 10]));
         assert!((2_000..3_000).all(|index| cache.has(&block(index), 0, 1)));
     }
 
@@ -170,10 +191,11 @@ mod tests {
     fn a_scan_of_ten_times_the_cache_stays_within_it_and_spares_what_is_in_use() {
         let (cache, full) = (SectorCache::new(64 << 20), Bytes::from(vec![0; BLOCK_LEN_MAX as usize]));
         cache.set_capacity(256 << 20);
-        let are_kept = || (0..6).all(|index| cache.get(&block(index), 5, 70_000, SECTOR_LEN).1 == 70_000);
-        (0..6).for_each(|index| cache.put(&block(index), 0, SECTOR_LEN, &full, Keep::Always));
+        let are_kept =
+            || (0..6).all(|index| cache.first(&block(index), 5..70_000, Some(SECTOR_LEN)).0.is_some());
+        (0..6).for_each(|index| cache.put(&block(index), 0, &full, Keep::Always));
         assert!(are_kept());
-        (6..646).for_each(|index| cache.put(&block(index), 0, SECTOR_LEN, &full, Keep::Always));
+        (6..646).for_each(|index| cache.put(&block(index), 0, &full, Keep::Always));
         assert!(are_kept() && (200 << 20..=256 << 20).contains(&cache.usage().0));
         cache.set_capacity(16 << 20);
         assert!(cache.usage().0 <= 16 << 20);

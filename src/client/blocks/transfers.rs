@@ -6,23 +6,32 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use super::super::connection::Connection;
 use super::budget::{self, Tally};
 use super::data_servers::DataServers;
+use super::fetches::Fetches;
+use super::inflow::Inflows;
 use super::known_policies::KnownPolicies;
 use super::local_cache::LocalCache;
+use super::nearby::Nearby;
 use super::sector_cache::SectorCache;
 
 /// The data servers of a client, and the memory that it spends on blocks.
 pub(crate) struct Transfers {
     pub(crate) data: Arc<DataServers>,
     pub(super) policies: KnownPolicies,
+    pub(super) inflows: Inflows,
     /// The unused part of the memory budget for blocks in flight (see [`budget`]).
     pub(crate) budget: Arc<Semaphore>,
     /// The unused part of a second memory budget, for blocks that are read ahead.
     pub(crate) ahead: Arc<Semaphore>,
+    /// Its clones count the readers that want much of `ahead`.
+    pub(crate) sharers: Arc<()>,
+    pub(super) fetches: Mutex<Fetches>,
+    pub(super) nearby: Nearby,
     /// Cached sectors of blocks.
     pub(crate) sectors: SectorCache,
     pub(crate) local: OnceLock<Arc<dyn LocalCache>>,
@@ -43,8 +52,12 @@ impl Transfers {
         Self {
             data,
             policies: KnownPolicies::default(),
+            inflows: Inflows::default(),
             budget: Arc::new(Semaphore::new(budget::units(options.memory_max))),
             ahead: Arc::new(Semaphore::new(budget::units(options.read_ahead_max))),
+            sharers: Arc::default(),
+            fetches: Mutex::default(),
+            nearby: Nearby::default(),
             sectors: SectorCache::new(options.cache_max),
             local: OnceLock::new(),
             dirty: AtomicUsize::new(0),
@@ -53,6 +66,12 @@ impl Transfers {
             memory_wanted: Notify::new(),
             connection,
         }
+    }
+
+    /// How many blocks one reader needs in flight to keep all data servers busy.
+    pub(crate) fn depth_max(&self) -> usize {
+        let triples = self.connection.map().data.len().div_ceil(3);
+        self.connection.options.blocks_in_flight.max(1).saturating_mul(triples.max(1))
     }
 
     /// Updates the total when the dirty bytes of one file change from `before` to `now`.

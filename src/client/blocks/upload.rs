@@ -1,5 +1,4 @@
-//! Makes one block durable: chooses a group and sends the block to all its members, without waiting long for
-//! slow ones.
+//! Makes one block durable: chooses a group, and another one if the `attempt` there fails.
 //!
 //! `file` and `owner` call [`Transfers::upload`]. Holds: an upload returns a [`BlockRef`] only after as
 //! many members of the group as the write rule asks (`durable_min`) have confirmed that the block is durable.
@@ -7,38 +6,25 @@
 //! nobody reads; an attempt with the same group sends the same block again.
 //! Not here: publishing the block.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use crate::placement::{Demand, choose_in, coding};
+use crate::placement::{Demand, choose_by_load, choose_in};
 use crate::runtime::{self, Instant};
 use crate::types::{
     BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass, Unreferenced,
 };
-use crate::wire::RpcError;
-use crate::wire::message::{DataReply, DataRequest};
 
-use super::super::connection::link::Uplink;
 use super::super::connection::metadata::session::Session;
 use super::super::error::ClientError;
-use super::data_servers::{Abandoned, Answer, DataServer, Leaving, MOVING_MAX, Work};
+use super::attempt::{GROUP_TIMEOUT, Shipment, Target, group_timeout, store};
+use super::data_servers::Abandoned;
 use super::transfers::Transfers;
 
-/// The minimum time to wait for the remaining members once the write rule is met.
-const STRAGGLER_MIN: Duration = Duration::from_millis(250);
-/// How long an upload waits for the write rule to be met before it tries another group. The wait is longer if
-/// writes usually take long, and doubles whenever it has run out: the disks of all groups may be slow.
-const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
-/// On a slow link: the longest wait for the servers' answers after the bytes have stopped moving. This limit
-/// is not derived from the usual time of an upload, because that time shows how slow the link is, not how
-/// long the servers need.
-const STOPPED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed attempt; each further failure doubles it, up to [`NO_GROUP_PAUSE`]. If a server
 /// refuses connections, an attempt fails at once and never yields to other tasks. Without the pause, such
 /// attempts would keep the writer's thread busy.
@@ -90,47 +76,6 @@ impl BlockIds {
             attempted.abandoned = None;
         }
     }
-}
-
-/// The group of an attempt, and its members.
-struct Target {
-    group: GroupId,
-    servers: Vec<Arc<DataServer>>,
-    /// Members that failed lately. They get the block only if the other members fail or take long.
-    spare: Vec<Arc<DataServer>>,
-    /// What the link adds to each wait.
-    lag: Duration,
-    /// How often earlier attempts have waited in vain for the write rule.
-    ran_out: u32,
-}
-
-impl Target {
-    fn patience(&self, rule_met: bool, usual: Option<Duration>) -> Duration {
-        let grown = if rule_met { Duration::ZERO } else { group_timeout(self.ran_out) };
-        patience(rule_met, usual).max(grown) + self.lag
-    }
-}
-
-/// The least wait for the write rule after `ran_out` waits in vain.
-fn group_timeout(ran_out: u32) -> Duration {
-    GROUP_TIMEOUT * (1 << ran_out.min(3))
-}
-
-/// How an attempt ended.
-struct Attempt {
-    durable_count: usize,
-    last_error: Option<String>,
-    /// Members that had no room for the block.
-    full: Vec<NodeId>,
-    /// The attempt got more time, because the network had not accepted the whole block yet.
-    is_slow: bool,
-}
-
-/// How long to wait for members that have not answered. `rule_met` says whether the write rule is met
-/// already. `usual` is the time that the slowest member usually needs.
-fn patience(rule_met: bool, usual: Option<Duration>) -> Duration {
-    let adaptive = usual.unwrap_or_default() * 4;
-    if rule_met { adaptive.max(STRAGGLER_MIN) } else { adaptive.max(GROUP_TIMEOUT) }
 }
 
 /// The pause before the next attempt. There is no pause after the first failure, because the next attempt
@@ -198,21 +143,17 @@ impl Transfers {
         loop {
             session.require_live()?;
             self.connection.may_store(session, deadline).await?;
-            if let Some(target) = self.target(demand, u64::from(len), &full, insists) {
+            if let Some(target) = self.target(demand, u64::from(len), &full, insists, failed_count == 0) {
                 let id = ids.id(target.group, session, &self.data.abandoned);
                 let block = BlockRef { id, group: target.group, len, checksum };
                 let durable_min = demand.durable_min(&self.connection.map());
-                let shards = shards(&target, block, &bytes).await?;
+                let shipment = Shipment::new(&target, block, bytes.clone(), &self.inflows).await?;
                 let (target, sent) = (Target { ran_out, ..target }, runtime::now());
-                let attempt = store(&target, block, &bytes, &shards, durable_min, deadline).await;
+                let attempt = store(&target, &shipment, durable_min, deadline).await;
                 (has_waited, insists) = (sent.elapsed() >= GROUP_TIMEOUT, class == StorageClass::DEFAULT);
                 ran_out += u32::from(has_waited);
                 if attempt.durable_count >= durable_min {
-                    self.connection.uplink.carried(
-                        bytes.len() * Uplink::COPIES,
-                        sent.elapsed(),
-                        runtime::now(),
-                    );
+                    self.connection.uplink.carried(shipment.sent_len(), sent.elapsed(), runtime::now());
                     ids.keep(block.group);
                     return Ok(block);
                 }
@@ -252,7 +193,7 @@ impl Transfers {
                     Ok(map) if is_full(&map, demand, u64::from(len), &full) => {
                         return Err(FsError::NoSpace.into());
                     }
-                    Ok(_) if self.target(demand, u64::from(len), &full, insists).is_some() => continue,
+                    Ok(_) if self.target(demand, u64::from(len), &full, insists, false).is_some() => continue,
                     Ok(_) if class != StorageClass::DEFAULT => {
                         let last = format!("too few data servers are up for the class {class}: {last}");
                         return Err(ClientError::NotDurable { after: began.elapsed(), last });
@@ -270,13 +211,21 @@ impl Transfers {
 
     /// Chooses a group and the members to send the block to. Servers that failed lately are chosen only if
     /// there are no others and the caller `insists`; servers in `full`, which have just refused this block,
-    /// are never chosen.
-    fn target(&self, demand: Demand, len: u64, full: &[NodeId], insists: bool) -> Option<Target> {
+    /// are never chosen. Only the first attempt follows the load: a server that refuses all looks idle.
+    fn target(
+        &self,
+        demand: Demand,
+        len: u64,
+        full: &[NodeId],
+        insists: bool,
+        is_first: bool,
+    ) -> Option<Target> {
         let map = self.connection.map();
         let mut avoided = self.data.avoided();
         avoided.extend(full);
         let seed = runtime::random_u64();
-        let (choice, avoid): (_, &[NodeId]) = match choose_in(&map, demand, len, seed, &avoided) {
+        let load = |node| if is_first { self.inflows.load(node) } else { 0 };
+        let (choice, avoid): (_, &[NodeId]) = match choose_by_load(&map, demand, len, seed, &avoided, load) {
             Some(choice) => (choice, &avoided),
             None if !insists => return None,
             None => (choose_in(&map, demand, len, seed, full)?, &[]),
@@ -290,126 +239,7 @@ impl Transfers {
         let (spare, servers): (Vec<_>, Vec<_>) =
             usable.map(|n| self.data.get(&map, n)).partition(|server| avoid.contains(&server.node));
         let lag = servers.iter().map(|server| server.lag(&self.connection)).max().unwrap_or_default();
-        Some(Target { group: choice.group.group, servers, spare, lag, ran_out: 0 })
-    }
-}
-
-/// For a coded block, the shard that each server of the [`Target`] gets; empty for other blocks.
-type Shards = HashMap<NodeId, (BlockRef, Bytes)>;
-
-async fn shards(target: &Target, block: BlockRef, bytes: &Bytes) -> Result<Shards, ClientError> {
-    if block.code().is_none() {
-        return Ok(Shards::new());
-    }
-    let bytes = bytes.clone();
-    let shards = runtime::blocking("encode", move || coding::encode(&block, &bytes)).await;
-    let shards = shards.map_err(|error| ClientError::Protocol(format!("erasure coding failed: {error}")))?;
-    assert_eq!(target.servers.len(), shards.len(), "a coded group is chosen only if all stayers are usable");
-    Ok(target.servers.iter().map(|server| server.node).zip(block.shards().zip(shards)).collect())
-}
-
-/// Sends the block to the servers of the target, and also to its spare servers if the first ones fail or take
-/// long. Returns when all servers have answered, or when the wait for the silent ones has timed out. Waits
-/// beyond `deadline` only while bytes move.
-async fn store(
-    target: &Target,
-    block: BlockRef,
-    bytes: &Bytes,
-    shards: &Shards,
-    durable_min: usize,
-    deadline: Instant,
-) -> Attempt {
-    let (began, id) = (runtime::now(), block.id);
-    let usual = target.servers.iter().filter_map(|s| s.usual(Work::Put)).max();
-    let put = |server: Arc<DataServer>| {
-        let (share, bytes) = shards.get(&server.node).cloned().unwrap_or_else(|| (block, bytes.clone()));
-        let request = DataRequest::Put { id: share.id, checksum: share.checksum };
-        async move {
-            let result = server.call(&request, bytes, MOVING_MAX).await;
-            (server, result)
-        }
-    };
-    let mut running: FuturesUnordered<_> = target.servers.iter().cloned().map(put).collect();
-    let mut silent: Vec<Leaving> = target.servers.iter().cloned().map(Leaving::new).collect();
-    let mut spare = target.spare.clone();
-    let mut attempt = Attempt { durable_count: 0, last_error: None, full: Vec::new(), is_slow: false };
-    let mut pause = target.patience(false, usual).min(STOPPED_TIMEOUT);
-    let mut limit = deadline.min(began + target.patience(false, usual));
-    let late = limit.min(began + target.patience(true, usual));
-    loop {
-        let cannot_be_met = attempt.durable_count + silent.len() < durable_min;
-        if cannot_be_met && spare.is_empty() {
-            // The write rule cannot be met any more, so the other answers do not matter.
-            return attempt;
-        }
-        if cannot_be_met || (!spare.is_empty() && runtime::now() >= late) {
-            silent.extend(spare.iter().cloned().map(Leaving::new));
-            running.extend(spare.drain(..).map(put));
-        }
-        let next = tokio::select! {
-            next = running.next() => next,
-            () = runtime::sleep_until(late), if !spare.is_empty() => continue,
-            () = runtime::sleep_until(limit) => {
-                // On a slow link, a missing answer does not mean that the server has failed. Trying another
-                // group would not help: the new upload would queue behind this one on the same link. So wait
-                // as long as bytes move. The wait has no fixed limit, because other blocks may be ahead of
-                // this block in the queue.
-                let coming = silent.iter_mut().map(|block| block.is_coming(pause)).filter(|comes| *comes).count();
-                let is_met = attempt.durable_count >= durable_min;
-                if !is_met && attempt.durable_count + coming >= durable_min {
-                    attempt.is_slow |= silent.iter().any(Leaving::is_here);
-                    // Bytes that have left this machine may still wait in network buffers on the way. That
-                    // wait is longer on a slower link, so the pause grows with the time spent so far.
-                    pause = pause.max(began.elapsed()).min(STOPPED_TIMEOUT);
-                    limit = runtime::now() + pause;
-                    continue;
-                }
-                // The time is up for the silent servers. The `return` below drops their requests, which are
-                // in `running`.
-                for Leaving { server, .. } in &silent {
-                    if let Some(failures) = server.refusals.failed("silent") {
-                        logs::warn!(block = %id, replica = server.node.0, step = "put", reason = "silent", failures, "replica did not answer in time");
-                    }
-                    attempt.last_error = Some(format!("node {} at {} is silent", server.node, server.address));
-                    server.avoid();
-                }
-                return attempt;
-            }
-        };
-        let Some((server, result)) = next else { return attempt };
-        silent.retain(|block| block.server.node != server.node);
-        match result {
-            Ok(Answer { reply: DataReply::Stored, .. }) => {
-                server.took(Work::Put, began.elapsed());
-                // End the series of failures without a log line: `took` has already logged that the server
-                // answers again.
-                server.refusals.ended();
-                attempt.durable_count += 1;
-                if attempt.durable_count == durable_min {
-                    spare.clear();
-                    let at = runtime::now();
-                    let latest = if attempt.is_slow { at + STOPPED_TIMEOUT } else { deadline };
-                    limit = latest.min(at + target.patience(true, usual));
-                }
-            }
-            Ok(Answer { reply: other, .. }) => {
-                attempt.last_error = Some(format!("node {} answered {other:?} to a put", server.node));
-                server.avoid();
-            }
-            Err(error) if error.denial().is_some() => attempt.last_error = Some(error.to_string()),
-            Err(error) => {
-                if let Some(failures) = server.refusals.failed(&error) {
-                    logs::warn!(block = %id, replica = server.node.0, step = "put", reason = %error, failures, "a data server did not store a replica");
-                }
-                attempt.last_error = Some(error.to_string());
-                if matches!(error, RpcError::NoSpace) {
-                    server.has_no_room();
-                    attempt.full.push(server.node);
-                } else if !error.is_busy() {
-                    server.avoid();
-                }
-            }
-        }
+        Some(Target { group: choice.group.group, servers, spare, lag, ran_out: 0, may_spread: is_first })
     }
 }
 
@@ -478,15 +308,5 @@ mod tests {
         let pauses: Vec<_> = (1..100).map(pause_after).collect();
         assert!(pauses.is_sorted() && pauses[0] > Duration::ZERO, "{pauses:?}");
         assert_eq!(pauses.last(), Some(&NO_GROUP_PAUSE));
-    }
-
-    #[test]
-    fn a_slow_replica_gets_a_quarter_second_or_four_times_the_usual_time() {
-        let ms = Duration::from_millis;
-        assert_eq!(patience(true, None), ms(250));
-        assert_eq!(patience(true, Some(ms(10))), ms(250));
-        assert_eq!(patience(true, Some(ms(100))), ms(400));
-        assert_eq!(patience(false, Some(ms(100))), GROUP_TIMEOUT);
-        assert_eq!(patience(false, Some(ms(900))), ms(3600));
     }
 }

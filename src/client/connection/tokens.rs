@@ -133,9 +133,12 @@ impl Tokens {
     /// Encodes a request for a data server with its token.
     pub(crate) fn encode(&self, request: &DataRequest) -> Result<Vec<u8>, RpcError> {
         let token = match (&self.key, request) {
-            (Some(_), DataRequest::Put { id, .. }) => {
-                self.kept.lock().sessions.get(&id.session).copied().flatten()
-            }
+            (
+                Some(_),
+                DataRequest::Put { id, .. }
+                | DataRequest::PutChunk { block: BlockRef { id, .. }, .. }
+                | DataRequest::Assemble { block: BlockRef { id, .. } },
+            ) => self.kept.lock().sessions.get(&id.session).copied().flatten(),
             (Some(key), DataRequest::Get { block, offset, len }) if key.is_confined() => {
                 let kept = self.kept.lock();
                 let own = kept.sessions.get(&block.id.session).copied().flatten();
@@ -154,7 +157,9 @@ impl Tokens {
     pub(crate) fn refused(&self, request: &DataRequest, error: &RpcError) {
         let session = match request {
             DataRequest::Put { id, .. } => id.session,
-            DataRequest::Get { block, .. } => block.id.session,
+            DataRequest::Get { block, .. }
+            | DataRequest::PutChunk { block, .. }
+            | DataRequest::Assemble { block } => block.id.session,
             _ => return,
         };
         if error.is_about_key() {

@@ -139,14 +139,14 @@ impl Core {
         let mut path = self.path_of(dir);
         path.retain(|above| *above != ROOT_INODE);
         let Some(window) = self.miss(trail, path) else { return Vec::new() };
-        let with_dirs = is_dir || window.is_walk();
+        let _turn = trail.turn.lock().await;
+        let with_dirs = trail.includes_dirs(&window, is_dir);
         let cost = |attr: &Attr, _| {
             let is_dir = attr.kind == FileKind::Dir;
             let record_count = if is_dir { attr.size } else { attr.used >> 20 };
             let is_wanted = (with_dirs || !is_dir) && record_count <= RECORDS_MAX;
             (is_wanted && self.owner.is_untried(attr.inode)).then_some(1 + record_count / RECORDS_PER_CREDIT)
         };
-        let _turn = trail.turn.lock().await;
         self.explore(trail, window, cost).await
     }
 

@@ -66,7 +66,7 @@ impl Core {
         self.loans.is_free(self.connection.newest_epoch())
     }
 
-    fn follow_payer(&self, update: &Update, reply: &UpdateReply) {
+    pub(super) fn follow_payer(&self, update: &Update, reply: &UpdateReply) {
         match (update, reply) {
             _ if self.has_no_quotas() => {}
             (

@@ -44,6 +44,18 @@ impl Core {
         update: Update,
         deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
+        self.log_or_send(session, cred, update, None, deadline).await
+    }
+
+    /// As [`Core::update_in`]. If the update is not logged, the cluster gets `instead` in its place.
+    pub(crate) async fn log_or_send(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
+        update: Update,
+        instead: Option<Update>,
+        deadline: Instant,
+    ) -> Result<UpdateReply, ClientError> {
         self.connection.check_open()?;
         session.require_live()?;
         if self.owner.has_no_loss()
@@ -51,7 +63,7 @@ impl Core {
         {
             return Ok(result?);
         }
-        self.send_in(session, cred, update, deadline).await
+        self.send_in(session, cred, update, instead, deadline).await
     }
 
     /// The part of [`Core::update_in`] that may have to wait.
@@ -60,6 +72,7 @@ impl Core {
         session: &'a Arc<Session>,
         cred: &'a Cred,
         update: Update,
+        instead: Option<Update>,
         deadline: Instant,
     ) -> Boxed<'a, Result<UpdateReply, ClientError>> {
         Box::pin(async move {
@@ -69,9 +82,14 @@ impl Core {
             {
                 return Ok(reply);
             }
-            self.send_within_quotas(session, cred, update, Some(self.owner.prolong(deadline)))
-                .await
-                .inspect(|reply| self.owner.note_sent(reply))
+            self.send_within_quotas(
+                session,
+                cred,
+                instead.unwrap_or(update),
+                Some(self.owner.prolong(deadline)),
+            )
+            .await
+            .inspect(|reply| self.owner.note_sent(reply))
         })
     }
 
@@ -117,6 +135,12 @@ impl Core {
             if !may_take || !self.take_for(update).await {
                 break;
             }
+        }
+        if let Some(deadline) = deadline
+            && let Some(reply) = self.owner.make_stray(session, cred, update, deadline).await?
+        {
+            self.follow_payer(update, &reply);
+            return Ok(Some(reply));
         }
         self.owner.release_for(update);
         self.owner.flush_log(deadline).await?;

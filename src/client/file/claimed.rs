@@ -5,8 +5,11 @@
 //! Holds: when such a write returns, either it is published, or the file has a claim in a session that is
 //! certainly alive. A claim begins and ends only while the mutex of the file's state is held.
 //! (Decision 0028.)
-//! Not here: the table of claims, and messages about them (`claims`).
+//! Not here: the table of claims, and messages about them (`claims`); several writers at a time
+//! (`sharing`).
 
+use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,11 +18,13 @@ use futures::future::BoxFuture;
 
 use super::super::coherence::claims::{Claimant, HeldClaim};
 use super::super::{Client, ClientError};
+use super::cover::{Cover, Next};
 use super::unpublished::State;
 use super::{File, Inner, SIZE_MAX, attr_of};
 use crate::runtime;
 use crate::types::{
-    Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, MakeNode, Publish, Update,
+    Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, MakeNode, Publish,
+    RangeClaim, Update, UpdateReply,
 };
 use crate::wire::Applied;
 use crate::wire::claims::Written;
@@ -58,6 +63,7 @@ impl Client {
                 claim.grant(handle.session().clone(), attr.inode);
                 let file = self.shared_file(handle, Some(&attr));
                 let mut state = file.0.state.lock().await;
+                *file.0.cover.lock() = Cover::new(claim.number, RangeClaim::WHOLE);
                 state.claim.insert(claim).belongs_to(Arc::<Inner>::downgrade(&file.0));
                 drop(state);
                 Ok((attr, Some(file)))
@@ -90,7 +96,10 @@ impl File {
         if is_small && is_idle && state.unclaimed_writes > 0 {
             return Box::pin(self.write_unclaimed(&mut state, cred, offset, data)).await;
         }
-        self.claim(&mut state).await?;
+        let range = offset..offset.saturating_add(data.len() as u64);
+        if !state.has_live_claim() || !self.reserve(&state, &range) {
+            Box::pin(self.claim(&mut state, &range)).await?;
+        }
         self.write_locked(&mut state, cred, offset, data).await?;
         if let Some(claim) = &mut state.claim {
             (claim.written, claim.write_count) = (runtime::now(), claim.write_count + 1);
@@ -155,39 +164,96 @@ impl File {
         }
     }
 
-    /// Makes sure that the file has a claim, if the cluster's format level allows claims.
-    async fn claim(&self, state: &mut State) -> Result<(), ClientError> {
-        let core = self.core();
-        while state.claim.as_ref().and_then(HeldClaim::live_session).is_none() {
+    /// Makes sure that a claim covers `range`, if the cluster's format level allows claims.
+    async fn claim(&self, state: &mut State, range: &Range<u64>) -> Result<(), ClientError> {
+        let mut takes_turns = false;
+        while !state.has_live_claim() || !self.reserve(state, range) {
+            if state.has_live_claim() {
+                let next = self.0.cover.lock().next(range);
+                takes_turns = next == Next::TakeTurns;
+                if let Next::Widen(ranges, ahead_to) = next
+                    && self.widen(ranges, ahead_to).await?
+                {
+                    break;
+                }
+            }
+            // Only the old claim protects the earlier writes of a shared file, even after its session.
+            if state.claim.is_some() && self.has_other_writers() {
+                self.flush_locked(state).await?;
+            }
             state.claim = None;
             self.writable(state).await?;
-            let Some(claim) = core.claims.begin() else { break };
-            claim.belongs_to(Arc::<Inner>::downgrade(&self.0));
-            let (session, inode) = (self.session(), self.inode());
-            let update = Update::Claim { inode, number: claim.number };
-            let deadline = core.deadline();
-            let claimed = loop {
-                match core.update_in(&session, self.cred(), update.clone(), deadline).await {
-                    // The leader gave up waiting for another client's claim to end. Ask again.
-                    Err(ClientError::Fs(FsError::TooManyInFlight)) => {}
-                    other => break other,
-                }
-            };
-            match claimed {
-                Ok(_) => {
-                    state.claim.insert(claim).grant(session, inode);
-                    Box::pin(self.catch_up(state)).await?;
-                }
+            let Some(claim) = self.core().claims.begin() else { break };
+            let may_share = !takes_turns
+                && !range.is_empty()
+                && state.is_published()
+                && self.core().claims.may_claim_ranges();
+            match self.begin_claim(state, claim, may_share.then_some(range)).await {
                 // The next round of the loop moves the file to a new session, or fails.
-                Err(ClientError::SessionExpired { .. }) => {}
-                Err(e) if e.is_unknown_to_servers() => core.claims.pause(&e),
+                Ok(()) | Err(ClientError::SessionExpired { .. }) => {}
+                Err(e) if e.is_unknown_to_servers() && may_share => self.core().claims.pause_ranges(),
+                Err(e) if e.is_unknown_to_servers() => self.core().claims.pause(&e),
                 Err(e) => return Err(e),
             }
         }
         Ok(())
     }
 
+    /// Claims at least `range`, or else the whole file.
+    async fn begin_claim(
+        &self,
+        state: &mut State,
+        claim: HeldClaim,
+        range: Option<&Range<u64>>,
+    ) -> Result<(), ClientError> {
+        claim.belongs_to(Arc::<Inner>::downgrade(&self.0));
+        let (core, session, inode, number) = (self.core(), self.session(), self.inode(), claim.number);
+        let (whole, deadline) = (Update::Claim { inode, number }, core.deadline());
+        let begin = |range: &Range<u64>| RangeClaim::Begin { number, range: range.clone(), or_whole: true };
+        let reply = loop {
+            let instead = range.map(|range| Update::ClaimRanges(inode, begin(range)));
+            match core.log_or_send(&session, self.cred(), whole.clone(), instead, deadline).await {
+                // The leader gave up waiting for another client's claim to end. Ask again.
+                Err(ClientError::Fs(FsError::TooManyInFlight)) => {}
+                other => break other?,
+            }
+        };
+        state.claim.insert(claim).grant(session, inode);
+        if let UpdateReply::Claimed(attr, claimed) = reply {
+            if claimed != RangeClaim::WHOLE {
+                core.claims.count_range();
+            }
+            *self.0.cover.lock() = Cover::new(number, claimed);
+            state.builds_on(&attr);
+            return Ok(());
+        }
+        *self.0.cover.lock() = Cover::new(number, RangeClaim::WHOLE);
+        // Earlier writes without a claim may be anywhere.
+        self.reserve(state, &RangeClaim::WHOLE);
+        self.catch_up(state).await
+    }
+
+    /// Takes the claim from the file, even if that has writes which it could not store.
+    pub(super) fn drop_claim(&self, state: &mut State) -> Option<HeldClaim> {
+        if !state.is_published() {
+            self.core().claims.note_unstored(self.inode(), Arc::<Inner>::downgrade(&self.0));
+        }
+        state.claim.take()
+    }
+
+    /// Carries out a recall. Other writers get the rest of the file before a long upload has ended.
     async fn give_back_claim(self, number: u64) {
+        let mut ending = pin!(self.end_claim(number));
+        // The second branch changes nothing before it returns.
+        let kept = tokio::select! {
+            biased;
+            () = &mut ending => return,
+            kept = self.ranges_to_keep(number, TURN) => kept,
+        };
+        futures::join!(ending, Box::pin(self.narrow(number, kept)));
+    }
+
+    async fn end_claim(&self, number: u64) {
         let mut state = loop {
             let state = self.0.state.lock().await;
             let Some(claim) = state.claim.as_ref().filter(|claim| claim.number == number) else { return };
@@ -209,10 +275,12 @@ impl File {
             // away.
             Err(error) => {
                 logs::warn!(inode = self.inode().0, %error, "cannot store written bytes: other clients do not see them");
-                self.core().claims.note_unstored(self.inode(), Arc::<Inner>::downgrade(&self.0));
             }
         }
-        if state.claim.take().is_some_and(|claim| (1..=WASTED_WRITES_MAX).contains(&claim.write_count)) {
+        if self
+            .drop_claim(&mut state)
+            .is_some_and(|claim| (1..=WASTED_WRITES_MAX).contains(&claim.write_count))
+        {
             state.unclaimed_writes = UNCLAIMED_WRITES;
         }
     }

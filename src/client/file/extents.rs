@@ -6,8 +6,8 @@
 //! made, and the block may have been reclaimed.
 
 use bytes::{Bytes, BytesMut};
-use futures::StreamExt;
-use futures::stream;
+use futures::{Stream, StreamExt, stream};
+use std::pin::pin;
 use std::time::Duration;
 
 use crate::runtime::{self, Instant};
@@ -17,6 +17,9 @@ use crate::types::{
 };
 
 use super::super::blocks::budget;
+use super::super::blocks::cached::{Gathered, Manner, Part};
+use super::super::blocks::data_servers::Urgency;
+use super::super::blocks::fetches::Unread;
 use super::super::core::Core;
 use super::super::{Client, ClientError};
 
@@ -24,6 +27,8 @@ use super::super::{Client, ClientError};
 const PAGE: u32 = 1000;
 /// Pause before another attempt to read a block whose servers did not answer.
 const AGAIN_PAUSE: Duration = Duration::from_millis(200);
+/// Pieces of one batch that are awaited at a time: a quarter of the requests that one connection takes.
+const PIECES_AT_A_TIME: usize = 16;
 
 /// Where the bytes of a piece are.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +50,16 @@ pub(crate) struct Piece {
 }
 
 impl Piece {
+    pub(super) const fn end(&self) -> u64 {
+        self.offset + self.len
+    }
+
+    /// The range of a block that has the bytes, if any.
+    pub(super) fn part(&self) -> Option<Part> {
+        let Source::Block(block, from) = self.source else { return None };
+        Some((block, from..from.saturating_add(u32::try_from(self.len).unwrap_or(u32::MAX))))
+    }
+
     /// The part of the piece that lies in `range`.
     pub(super) fn within(self, range: &std::ops::Range<u64>) -> Option<Self> {
         let (from, to) = (self.offset.max(range.start), self.offset.saturating_add(self.len).min(range.end));
@@ -65,7 +80,7 @@ impl Piece {
 }
 
 /// Cuts `offset..end` into pieces. `extents` are those that touch this range, in order.
-pub(super) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
+pub(crate) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut at = offset;
     for extent in extents {
@@ -86,6 +101,21 @@ pub(super) fn plan(extents: &[Extent], offset: u64, end: u64) -> Vec<Piece> {
         pieces.push(Piece { offset: at, len: end - at, source: Source::Zeros });
     }
     pieces
+}
+
+/// Consecutive pieces that are read together.
+pub(super) struct Batch {
+    pub(super) pieces: Vec<Piece>,
+    /// Their bytes in blocks: at most those of one block.
+    pub(super) len: usize,
+}
+
+/// What a piece has turned out to be.
+pub(super) enum Content {
+    Bytes(Vec<Bytes>),
+    Zeros(u64),
+    /// The block of this piece is gone, and the file no longer has it there.
+    Changed(Piece, BlockId),
 }
 
 /// One page of the plan for a read.
@@ -139,6 +169,98 @@ impl Core {
         }
     }
 
+    pub(super) fn batches(&self, pieces: Vec<Piece>) -> Vec<Batch> {
+        let (mut batches, len_max) = (Vec::<Batch>::new(), self.connection.map().layout.block_len as usize);
+        for piece in pieces {
+            let len = piece.part().map_or(0, |(_, range)| range.len());
+            match batches.last_mut().filter(|batch| batch.len + len <= len_max) {
+                Some(batch) => {
+                    batch.pieces.push(piece);
+                    batch.len += len;
+                }
+                None => batches.push(Batch { pieces: vec![piece], len }),
+            }
+        }
+        batches
+    }
+
+    /// Reads pieces of a plan, and gives their contents in order. Every reader of files comes through here.
+    /// The errors are those of [`Core::read_piece`].
+    pub(super) fn read_pieces<'a>(
+        &'a self,
+        cred: &'a Cred,
+        inode: InodeId,
+        pieces: Vec<Piece>,
+        manner: Manner,
+    ) -> impl Stream<Item = Result<Content, ClientError>> + Send + use<'a> {
+        let parts = Vec::from_iter(pieces.iter().filter_map(Piece::part));
+        let mut gathered = self.transfers.gather(&parts, manner).into_iter();
+        let read = move |piece: Piece| {
+            let coming = piece.part().and_then(|_| gathered.next());
+            self.content(cred, inode, piece, coming)
+        };
+        let mut reads = pieces.into_iter().map(read);
+        // Most reads have one piece, and need no queue.
+        if reads.len() == 1
+            && let Some(only) = reads.next()
+        {
+            return stream::once(only).left_stream();
+        }
+        stream::iter(reads).buffered(PIECES_AT_A_TIME).right_stream()
+    }
+
+    async fn content(
+        &self,
+        cred: &Cred,
+        inode: InodeId,
+        piece: Piece,
+        coming: Option<Gathered>,
+    ) -> Result<Content, ClientError> {
+        let mut deadline = self.deadline();
+        let failed = match coming {
+            None if piece.source == Source::Zeros => return Ok(Content::Zeros(piece.len)),
+            None => None,
+            Some(coming) => match coming.bytes().await {
+                Ok(bytes) => return Ok(Content::Bytes(bytes)),
+                Err(unread) if unread.transient => Some(unread),
+                // The damage may lie beside the piece, so this attempt does not count.
+                Err(_) => {
+                    deadline = self.deadline();
+                    None
+                }
+            },
+        };
+        Ok(match Box::pin(self.read_planned(cred, inode, piece.clone(), failed, deadline)).await? {
+            Planned::Bytes(bytes) => Content::Bytes(vec![bytes]),
+            Planned::Changed(_, block) => Content::Changed(piece, block),
+        })
+    }
+
+    /// The bytes of all `pieces`, or a block that is no longer part of the file.
+    pub(super) async fn read_bytes(
+        &self,
+        cred: &Cred,
+        inode: InodeId,
+        pieces: Vec<Piece>,
+        manner: Manner,
+    ) -> Result<Result<Vec<Bytes>, BlockId>, ClientError> {
+        const ZEROS: &[u8] = &[0; 64 << 10];
+        let mut all = Vec::new();
+        let mut contents = pin!(self.read_pieces(cred, inode, pieces, manner));
+        while let Some(content) = contents.next().await {
+            match content? {
+                Content::Bytes(bytes) => all.extend(bytes),
+                Content::Zeros(len) => {
+                    let len = usize::try_from(len).unwrap_or(usize::MAX);
+                    let zeros = |at| Bytes::from_static(&ZEROS[..ZEROS.len().min(len - at)]);
+                    all.extend((0..len).step_by(ZEROS.len()).map(zeros));
+                }
+                Content::Changed(_, block) => return Ok(Err(block)),
+            }
+        }
+        Ok(Ok(all))
+    }
+
     /// Reads a piece of a plan. If the piece's block is gone, asks again what the file holds in that range;
     /// the returned bytes are then newer than the rest of the plan. If fewer bytes than planned are returned,
     /// the file now ends after them.
@@ -154,7 +276,7 @@ impl Core {
         deadline: Instant,
     ) -> Result<Bytes, ClientError> {
         let end = piece.offset + piece.len;
-        match self.read_planned(cred, inode, piece, deadline).await? {
+        match self.read_planned(cred, inode, piece, None, deadline).await? {
             Planned::Bytes(bytes) => Ok(bytes),
             // Boxed, because the functions call each other.
             Planned::Changed(page, _) => Box::pin(self.read_changed(cred, inode, page, end, deadline)).await,
@@ -162,15 +284,16 @@ impl Core {
     }
 
     /// Reads a piece of a plan. Returns [`Planned::Changed`] if the piece's block is gone and that range of
-    /// the file has changed since the plan was made.
+    /// the file has changed since the plan was made. `failed` is the result of a first attempt.
     ///
     /// # Errors
     /// Those of [`Core::read_piece`].
-    pub(crate) async fn read_planned(
+    async fn read_planned(
         &self,
         cred: &Cred,
         inode: InodeId,
         piece: Piece,
+        mut failed: Option<Unread>,
         mut deadline: Instant,
     ) -> Result<Planned, ClientError> {
         let len = usize::try_from(piece.len).map_err(|_| ClientError::Protocol("piece too long".into()))?;
@@ -183,9 +306,12 @@ impl Core {
         let mut is_renewed = false;
         loop {
             let want = u32::try_from(piece.len).unwrap_or(u32::MAX);
-            let unread = match self.transfers.read_block(block, block_offset, want, deadline).await {
-                Ok(bytes) => return Ok(Planned::Bytes(bytes)),
-                Err(unread) => unread,
+            let unread = match failed.take() {
+                Some(unread) => unread,
+                None => match self.transfers.read_block(block, block_offset, want, deadline).await {
+                    Ok(bytes) => return Ok(Planned::Bytes(bytes)),
+                    Err(unread) => unread,
+                },
             };
             // A slow transfer has broken off and used up the time, so renew the deadline for another attempt.
             // Renew the deadline only once, so that the call fails if the link breaks during every attempt.
@@ -254,24 +380,19 @@ impl Core {
         let mut done = Parts::default();
         loop {
             let page = self.plan_page(cred, inode, at, end).await?;
-            let mut reads = stream::iter(page.pieces)
-                .map(|piece| async move {
-                    let _permit = match piece.source {
-                        Source::Block(..) => {
-                            budget::take(&self.transfers.budget, usize::try_from(piece.len).unwrap_or(0))
-                                .await
-                        }
-                        _ => None,
-                    };
-                    self.read_planned(cred, inode, piece, deadline).await
+            let mut reads = stream::iter(self.batches(page.pieces))
+                .map(|Batch { pieces, len }| async move {
+                    let _permit =
+                        if len > 0 { budget::take(&self.transfers.budget, len).await } else { None };
+                    self.read_bytes(cred, inode, pieces, Manner::once(Urgency::Now)).await
                 })
-                .buffered(self.connection.options.blocks_in_flight.max(1));
-            let mut of_page = Parts::default();
+                .buffered(self.transfers.depth_max());
+            let mut of_page = Vec::new();
             let mut changed = None;
             while let Some(read) = reads.next().await {
                 match read? {
-                    Planned::Bytes(bytes) => of_page.push(bytes),
-                    Planned::Changed(_, block) => {
+                    Ok(bytes) => of_page.extend(bytes),
+                    Err(block) => {
                         changed = Some(block);
                         break;
                     }
@@ -285,7 +406,7 @@ impl Core {
                 }
                 continue;
             }
-            done.push(of_page.join());
+            done.0.extend(of_page);
             match page.next {
                 Some(next) => at = next,
                 None => return Ok((page.attr, done.join())),
@@ -296,7 +417,7 @@ impl Core {
 
 /// The result of reading a piece of a plan.
 #[derive(Debug)]
-pub(crate) enum Planned {
+enum Planned {
     /// The bytes of the piece.
     Bytes(Bytes),
     /// The block of the piece is gone. The fields are the first page of a new plan for the piece's range, and

@@ -11,15 +11,18 @@ use std::ops::Range;
 use std::path::Path;
 
 use bytes::Bytes;
+use futures::StreamExt;
 
 use crate::runtime::{self, Task};
 use crate::types::{Access, Attr, FileKind, FsError, InodeId, Version};
 
-use super::super::blocks::budget;
+use super::super::blocks::budget::{self, Permit};
+use super::super::blocks::cached::Manner;
+use super::super::blocks::data_servers::Urgency;
 use super::super::blocks::stream::BlockWriter;
 use super::super::error::At;
 use super::super::{Client, ClientError};
-use super::extents::{Piece, PlanPage, Planned, Source};
+use super::extents::{Content, Piece, PlanPage, Source};
 
 /// Most attempts to plan a file of several pages from one version. Each costs a query for each page.
 const SURVEYS_MAX: usize = 4;
@@ -136,66 +139,74 @@ impl Client {
         Ok(Begun { attr, pages })
     }
 
+    /// Has `blocks_in_flight` batches on their way. While it has to wait, it adds more from the read-ahead
+    /// budget: `writer` may need the rest of the other budget, to store what it gets.
     async fn copy_out(
         &self,
         begun: &Attr,
-        mut pieces: VecDeque<Piece>,
+        pieces: Vec<Piece>,
         writer: &mut impl BlockWriter,
     ) -> Result<(), ClientError> {
-        let mut coming: VecDeque<Task<Result<Read, ClientError>>> = VecDeque::new();
+        let (transfers, usual) = (&self.core.transfers, self.core.connection.options.blocks_in_flight.max(1));
+        let (mut batches, mut depth) = (VecDeque::from(self.core.batches(pieces)), usual);
+        let mut coming = VecDeque::<Coming>::new();
         loop {
-            while coming.len() < self.core.connection.options.blocks_in_flight.max(1)
-                && let Some(piece) = pieces.pop_front()
+            if coming.front().is_some_and(|first| !first.task.is_finished()) {
+                depth = depth.saturating_mul(2).min(transfers.depth_max());
+            }
+            while coming.len() < depth
+                && let Some(batch) = batches.pop_front()
             {
-                let len = match piece.source {
-                    Source::Block(..) => usize::try_from(piece.len).unwrap_or(usize::MAX),
-                    Source::Zeros | Source::Here(_) => 0,
-                };
+                let is_extra = coming.iter().filter(|batch| !batch.is_extra).count() >= usual;
+                let budget = if is_extra { &transfers.ahead } else { &transfers.budget };
                 // Do not wait for memory while downloads are in flight: the memory may become free only when
                 // this loop has written their blocks.
-                let permit = match budget::try_take(&self.core.transfers.budget, len) {
-                    None if coming.is_empty() => budget::take(&self.core.transfers.budget, len).await,
+                let _room = match budget::try_take(budget, batch.len) {
+                    None if coming.is_empty() => budget::take(budget, batch.len).await,
                     None => {
-                        pieces.push_front(piece);
+                        batches.push_front(batch);
                         break;
                     }
                     permit => permit,
                 };
-                let (client, inode, version) = (self.clone(), begun.inode, begun.version);
-                let read = async move { client.read_ahead(inode, version, piece, permit).await };
-                coming.push_back(runtime::spawn("client-download", read));
+                let urgency = if coming.is_empty() { Urgency::Now } else { Urgency::Ahead };
+                let read = self.clone().read_batch(begun.inode, begun.version, batch.pieces, urgency);
+                coming.push_back(Coming { task: runtime::spawn("client-download", read), is_extra, _room });
             }
-            let Some(read) = coming.pop_front() else { return Ok(()) };
-            match read.await.unwrap_or(Err(ClientError::Closed))? {
-                Read::Bytes(bytes, _permit) => writer.take(bytes).await?,
-                Read::Zeros(len) => writer.take_hole(len).await?,
+            let Some(Coming { task, _room, .. }) = coming.pop_front() else { return Ok(()) };
+            for read in task.await.unwrap_or(Err(ClientError::Closed))? {
+                match read {
+                    Read::Bytes(bytes) => writer.take(bytes).await?,
+                    Read::Zeros(len) => writer.take_hole(len).await?,
+                }
             }
         }
     }
 
-    async fn read_ahead(
-        &self,
+    async fn read_batch(
+        self,
         inode: InodeId,
         version: Version,
-        piece: Piece,
-        permit: budget::Permit,
-    ) -> Result<Read, ClientError> {
-        if piece.source == Source::Zeros {
-            return Ok(Read::Zeros(piece.len));
+        pieces: Vec<Piece>,
+        urgency: Urgency,
+    ) -> Result<Vec<Read>, ClientError> {
+        let (core, mut reads) = (&self.core, Vec::new());
+        let mut contents = std::pin::pin!(core.read_pieces(&self.cred, inode, pieces, Manner::once(urgency)));
+        while let Some(content) = contents.next().await {
+            match content? {
+                Content::Bytes(bytes) => reads.extend(bytes.into_iter().map(Read::Bytes)),
+                Content::Zeros(len) => reads.push(Read::Zeros(len)),
+                Content::Changed(piece, _) => {
+                    reads
+                        .push(Read::Bytes(core.read_piece(&self.cred, inode, piece, core.deadline()).await?));
+                    // Only a rewrite keeps the bytes, and it keeps the version too.
+                    if self.getattr(inode).await?.version != version {
+                        return Err(replaced());
+                    }
+                }
+            }
         }
-        let core = &self.core;
-        if let Planned::Bytes(bytes) =
-            core.read_planned(&self.cred, inode, piece.clone(), core.deadline()).await?
-        {
-            return Ok(Read::Bytes(bytes, permit));
-        }
-        let bytes = core.read_piece(&self.cred, inode, piece, core.deadline()).await?;
-        // The planned block is gone. Only a rewrite keeps the bytes, and it keeps the version too.
-        if self.getattr(inode).await?.version == version {
-            Ok(Read::Bytes(bytes, permit))
-        } else {
-            Err(replaced())
-        }
+        Ok(reads)
     }
 }
 
@@ -212,9 +223,17 @@ fn digest(pieces: &[Piece]) -> u64 {
     hasher.finish()
 }
 
-/// A piece that was read: its bytes with their permit, or the number of zeros.
+/// A batch on its way.
+struct Coming {
+    task: Task<Result<Vec<Read>, ClientError>>,
+    /// True if its room is part of the read-ahead budget.
+    is_extra: bool,
+    _room: Permit,
+}
+
+/// Bytes that were read, or the length of a hole.
 enum Read {
-    Bytes(Bytes, budget::Permit),
+    Bytes(Bytes),
     Zeros(u64),
 }
 

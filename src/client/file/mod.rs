@@ -10,11 +10,12 @@
 //! Holds: a flush publishes bytes only after all their blocks are durable. After a failed flush the file is
 //! unchanged, and the bytes are kept for the next flush as long as the file exists. Publishes keep the order
 //! of the writes, and none takes effect twice.
-//! Not here: writes that other clients see before a flush (`claimed`).
+//! Not here: writes that other clients see before a flush (`claimed`, `cover`, `sharing`).
 //!
 //! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `kept`,
 //! `next_session`, `changes`;
-//! `by_inode` (open files by inode), `reader`; `contents`, `replace`, `put`, `get` (whole files).
+//! `by_inode` (open files by inode), `runs`, `read_ahead`, `reader`;
+//! `contents`, `replace`, `put`, `get` (whole files).
 
 mod append;
 mod blocks;
@@ -24,6 +25,7 @@ mod claimed;
 mod clone_range;
 mod conflict_copy;
 mod contents;
+mod cover;
 pub(super) mod cursor;
 mod discard_blocks;
 pub(super) mod extents;
@@ -38,8 +40,11 @@ mod own_changes;
 mod paid;
 mod peek;
 pub(super) mod put;
+pub(super) mod read_ahead;
 pub(super) mod reader;
 pub(super) mod replace;
+mod runs;
+mod sharing;
 mod stamp;
 pub(super) mod truncate_in_steps;
 mod unknown_outcome;
@@ -56,7 +61,7 @@ use tokio::sync::Mutex;
 
 use crate::runtime::{self, Failures};
 use crate::types::{
-    Attr, Cred, Extent, FsError, INLINE_LEN_MAX, InodeId, Policy, Update, UpdateReply, Version,
+    Attr, Cred, Extent, FsError, INLINE_LEN_MAX, InodeId, Policy, RangeClaim, Update, UpdateReply, Version,
 };
 use crate::wire::Applied;
 
@@ -68,6 +73,7 @@ use super::error::At;
 use super::options::OpenOptions;
 use super::{Client, ClientError};
 
+use self::cover::Cover;
 use self::lost_writes::Losses;
 pub use self::lost_writes::{Told, Untold};
 use self::overlay::Overlay;
@@ -108,6 +114,8 @@ struct Inner {
     block_len: AtomicUsize,
     state: Mutex<State>,
     overlay: Lock<Overlay>,
+    /// The ranges of the latest claim.
+    cover: Lock<Cover>,
     losses: Lock<Losses>,
     sync_mark: super::SyncMark,
     /// Records how many losses of written-back changes had happened before the file was opened.
@@ -206,6 +214,7 @@ impl Client {
             block_len,
             state: Mutex::new(state),
             overlay: Lock::new(Overlay::default()),
+            cover: Lock::new(Cover::new(0, RangeClaim::WHOLE)),
             losses: Lock::default(),
             sync_mark: self.sync_mark(),
             opened_mark: self.sync_mark(),
@@ -240,6 +249,7 @@ impl File {
     }
 
     /// The length of a full block in bytes.
+    #[cfg(test)]
     pub(super) fn block_len(&self) -> u64 {
         self.full_len() as u64
     }
@@ -376,7 +386,9 @@ impl File {
     /// # Errors
     /// Those of [`File::write_at`].
     pub async fn write_at_as(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
-        self.write_locked(&mut *self.0.state.lock().await, cred, offset, data).await
+        let mut state = self.0.state.lock().await;
+        self.stop_sharing_outside(&mut state, &(offset..offset.saturating_add(data.len() as u64))).await;
+        self.write_locked(&mut state, cred, offset, data).await
     }
 
     async fn write_locked(
@@ -560,6 +572,9 @@ impl File {
         update: Update,
         pending_count: usize,
     ) -> Result<UpdateReply, ClientError> {
+        if pending_count == 0 {
+            self.stop_sharing(state);
+        }
         if let Some(result) = self.log(state, &update, pending_count > 0) {
             return Ok(result.inspect(|_| drop(state.pending.drain(..pending_count)))?);
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! it had locks ── yes ──────────────────────────────────────────────────────> the writes are lost
-//! its contents are as before ── yes ────────────────────────────────────────> they are stored again
+//! its contents or its claimed ranges are as before ── yes ──────────────────> they are stored again
 //! a publish has no answer ── yes ──> the file has its bytes ── yes ─────────> the rest is stored again
 //!                                                           └─ no ──────────> the writes are lost
 //! they would land on bytes of the other client, or behind its truncate ─────> the writes are lost
@@ -98,7 +98,8 @@ impl File {
             other => other?,
         };
         let is_as_before = state.version == Some(attr.version)
-            || state.seen.is_some_and(|seen| (seen.size, seen.mtime) == (attr.size, attr.mtime));
+            || state.seen.is_some_and(|seen| (seen.size, seen.mtime) == (attr.size, attr.mtime))
+            || self.are_ranges_untouched(state).await?;
         if !is_as_before && state.in_doubt > 0 {
             // The publish may have happened, and repeating it could undo what others have written since.
             if !self.has_bytes_in_doubt(state).await? {

@@ -12,13 +12,18 @@ use super::super::{Client, ClientError};
 use super::File;
 use super::overlay::Overlay;
 use crate::runtime;
-use crate::types::{Attr, Claim, Query, QueryReply};
+use crate::types::{Access, Attr, Claim, InodeId, Query, QueryReply};
 use crate::wire::claims::Peek;
 
-/// The wait before the first peek. A writer that keeps up has published by then, so the answer is durable.
+/// After this time any peek counts. A writer that keeps up has published by then, so the answer is durable.
 const PATIENCE: Duration = Duration::from_millis(250);
-/// The same wait for a writer that has just proved slow: `ls -l` may meet many of its files.
-const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The same time for a writer that has just proved slow: `ls -l` may meet many of its files.
+const SLOW_PATIENCE: Duration = Duration::from_millis(20);
+/// A peek counts at once if the writer is this many bytes behind. Other writers of a checkpoint pass here on
+/// their way to the file, while their links rest.
+const BEHIND_LEN_MIN: u64 = 4 << 20;
+/// The wait before the first peek.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// The wait doubles up to this time, because older writers and servers never answer.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 
@@ -29,18 +34,39 @@ impl File {
     /// Those of [`File::attr`].
     #[doc(hidden)]
     pub async fn attr_or_peek(&self) -> Result<Attr, ClientError> {
-        if !self.overlay().is_empty() {
-            return self.attr().await;
-        }
-        let query = Query::GetAttr { inode: self.inode() };
-        match self.core().answer_from_here(self.cred(), &query) {
-            Some(Ok(QueryReply::Found(found))) => Ok(found.attr),
-            _ => Box::pin(self.0.client.stat_or_peek(&query)).await,
-        }
+        let overlay = self.overlay();
+        let mut attr = self.0.client.getattr_or_peek(self.inode()).await?;
+        overlay.apply(&mut attr);
+        Ok(attr)
     }
 }
 
 impl Client {
+    /// As [`Client::getattr`], but does not wait for the slow upload of another client.
+    ///
+    /// # Errors
+    /// Those of [`Client::getattr`].
+    #[doc(hidden)]
+    pub async fn getattr_or_peek(&self, inode: InodeId) -> Result<Attr, ClientError> {
+        let query = Query::GetAttr { inode };
+        match self.core.answer_from_here(&self.cred, &query) {
+            Some(Ok(QueryReply::Found(found))) => Ok(found.attr),
+            _ => Box::pin(self.stat_or_peek(&query)).await,
+        }
+    }
+
+    /// As [`Client::access`]. A writer does not wait for the slow upload of another client.
+    ///
+    /// # Errors
+    /// Those of [`Client::access`].
+    #[doc(hidden)]
+    pub async fn access_to_open(&self, inode: InodeId, access: Access) -> Result<Attr, ClientError> {
+        if access.0 & Access::WRITE.0 == 0 {
+            return self.access(inode, access).await;
+        }
+        Box::pin(self.stat_or_peek(&Query::Access { inode, access })).await
+    }
+
     /// The attributes of the one inode that `query` finds.
     pub(crate) async fn stat_or_peek(&self, query: &Query) -> Result<Attr, ClientError> {
         let only = |reply: QueryReply| reply.attrs().pop().cloned().ok_or_else(|| unexpected(&reply));
@@ -51,11 +77,15 @@ impl Client {
             async { only(self.core.query_past_claims(&self.cred, query.clone(), answer, deadline).await?.0) };
         let peeking = async {
             let is_slow = writer.is_some_and(|writer| self.core.claims.is_slow(writer));
-            let mut pause = if is_slow { PAUSE_MIN } else { PATIENCE };
+            let patience = if is_slow { SLOW_PATIENCE } else { PATIENCE };
+            let (began, mut pause) = (runtime::now(), PAUSE_MIN);
             loop {
-                runtime::sleep(pause).await;
-                if let Some(attr) = Box::pin(self.peek(query)).await {
-                    if let Some(writer) = writer.filter(|_| pause >= PATIENCE) {
+                let left = patience.saturating_sub(began.elapsed());
+                runtime::sleep(if left.is_zero() { pause } else { pause.min(left) }).await;
+                let waited = began.elapsed();
+                let len_min = if waited < patience { BEHIND_LEN_MIN } else { 0 };
+                if let Some(attr) = Box::pin(self.peek(query, len_min)).await {
+                    if let Some(writer) = writer.filter(|_| waited >= PATIENCE) {
                         self.core.claims.note_slow(writer);
                     }
                     return attr;
@@ -71,14 +101,17 @@ impl Client {
         }
     }
 
-    /// `None` also after an error, which the recall reports if it lasts.
-    async fn peek(&self, query: &Query) -> Option<Attr> {
+    /// `None` if fewer than `len_min` bytes are unpublished, and after an error, which the recall reports if
+    /// it lasts.
+    async fn peek(&self, query: &Query, len_min: u64) -> Option<Attr> {
         let (claim, before) = self.claimed(query).await?;
-        let written = exchange::peek(&self.core.connection, Peek::Ask(claim)).await.ok()??;
-        // The writes belong to these attributes only if the file has not changed meanwhile.
+        let written = exchange::peek(&self.core.connection, Peek::Ask(claim)).await.ok()?;
+        let written = written.filter(|written| written.len >= len_min)?;
+        // The writes belong to these attributes only if the file has not changed meanwhile. Writers that
+        // have joined since began after this call.
         let (still, mut attr) = self.claimed(query).await?;
         Overlay::of(written).apply(&mut attr);
-        (still == claim && attr.version == before.version).then_some(attr)
+        ((still == claim || still.session == Claim::JOINT) && attr.version == before.version).then_some(attr)
     }
 
     /// The published attributes of a file that another client has claimed.

@@ -4,7 +4,7 @@
 //! Programs that unpack archives write a file and then set its time. Holds: the writes and the time are
 //! durable and visible on return, as after two separate updates.
 
-use crate::types::{Attr, Extent, Publish, Timestamp};
+use crate::types::{Attr, Extent, Publish, RangeClaim, Timestamp};
 
 use super::super::ClientError;
 use super::File;
@@ -22,8 +22,8 @@ impl File {
     }
 
     /// Flushes with `mtime` as the modification time and returns the attributes. Returns `None` if there were
-    /// no writes to publish or the writes were lost; the caller must then set the time itself. This function
-    /// does not check who owns the file, so call it only on behalf of root.
+    /// no writes to publish, the writes were lost, or other clients write too; the caller must then set the
+    /// time itself. This function does not check who owns the file, so call it only on behalf of root.
     ///
     /// # Errors
     /// Those of [`File::flush`]. The bytes are kept for the next flush. That flush also sets `mtime`, unless
@@ -34,7 +34,7 @@ impl File {
         // An update in flight cannot carry the new time, so wait for its answer first. That update may
         // publish all remaining writes.
         self.settle_earlier(&mut state).await?;
-        if state.is_published() {
+        if state.is_published() || !self.reserve(&state, &RangeClaim::WHOLE) {
             return Ok(None);
         }
         // Keep the time in the state: if the caller is dropped at an await, the next flush of these bytes

@@ -107,6 +107,11 @@ impl State {
         self.seen = Some(Seen { size: attr.size, mtime: attr.mtime, at: runtime::now() });
     }
 
+    /// True if the file has a claim whose session is not known to be gone.
+    pub(super) fn has_live_claim(&self) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claim.live_session().is_some())
+    }
+
     /// True if no write is waiting to be published.
     pub(super) fn is_published(&self) -> bool {
         self.dirty.len() == 0 && self.pending.is_empty()

@@ -10,12 +10,16 @@ use bytes::{Bytes, BytesMut};
 /// Maximum number of parts in one block, and of runs in the buffer: each part becomes an extent, and one
 /// publish carries at most 1,000 extents.
 pub(super) const PARTS_MAX: usize = 1000;
+/// A shorter block is not worth its flushes only to align the next one.
+const ALIGNING_MIN: usize = 256 << 10;
 
 /// The dirty bytes as runs of consecutive bytes, ordered by the file offset at which each run begins.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
     runs: BTreeMap<u64, BytesMut>,
     len: usize,
+    /// The file offset at which the last block ended.
+    taken_end: u64,
 }
 
 /// The bytes for one block, and where they belong in the file.
@@ -35,7 +39,15 @@ impl Dirty {
 
     /// True if a block should be taken out: there are enough bytes for one, or too many runs.
     pub(super) fn is_full(&self, block_len: usize) -> bool {
-        self.len >= block_len || self.runs.len() >= PARTS_MAX
+        self.len >= self.next_len(block_len) || self.runs.len() >= PARTS_MAX
+    }
+
+    /// The length at which the next block is full. After a flush has cut a block short, a sequential writer
+    /// returns to multiples of `block_len`, so that aligned reads and overwrites meet whole blocks.
+    fn next_len(&self, block_len: usize) -> usize {
+        let rest = block_len - usize::try_from(self.taken_end % block_len as u64).unwrap_or(0);
+        let continues = self.runs.len() == 1 && self.runs.contains_key(&self.taken_end);
+        if continues && rest >= ALIGNING_MIN { rest } else { block_len }
     }
 
     /// The end of the last run; 0 if there is none.
@@ -114,7 +126,7 @@ impl Dirty {
         if self.len == 0 {
             return None;
         }
-        let want = block_len.min(self.len);
+        let want = self.next_len(block_len).min(self.len);
         let mut parts = Vec::new();
         let mut bytes = BytesMut::new();
         while bytes.len() < want && parts.len() < PARTS_MAX {
@@ -125,6 +137,7 @@ impl Dirty {
                 self.runs.insert(offset + room as u64, rest);
             }
             self.len -= run.len();
+            self.taken_end = offset + run.len() as u64;
             let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
             parts.push((offset, number(bytes.len()), number(run.len())));
             if bytes.is_empty() {
@@ -155,6 +168,19 @@ mod tests {
         assert_eq!(dirty.len(), 60);
         assert_eq!(dirty.take_block(100).unwrap().parts, [(40, 0, 60)]);
         assert!(dirty.take_block(100).is_none());
+    }
+
+    #[test]
+    fn blocks_return_to_their_boundaries_after_a_flush() {
+        let (mut dirty, mut ends) = (Dirty::default(), Vec::new());
+        for mib in 0..12 {
+            dirty.write(mib << 20, &vec![7; 1 << 20]);
+            if mib == 0 || dirty.is_full(4 << 20) {
+                dirty.take_block(4 << 20).unwrap();
+                ends.push(dirty.taken_end >> 20);
+            }
+        }
+        assert_eq!(ends, [1, 4, 8, 12]);
     }
 
     #[test]

@@ -20,8 +20,9 @@ use super::aside::Aside;
 use super::crew::{Crew, Silent, Ticket, start_watchdog};
 use super::error::{CopyFault, StoreError};
 use super::files::{Files, SYNC_FOLDER};
-use super::format::{FANOUT_COUNT, HEAD_LEN, Head, file_len};
+use super::format::{BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, file_len};
 use super::identity::{self, LOCK, Record};
+use super::journal::SYNC_JOURNAL;
 use super::space::Taken;
 use super::status::DirectoryState;
 use super::{StoredBlock, format, pages};
@@ -54,7 +55,9 @@ pub(super) struct Directory {
     pub path: PathBuf,
     pub(super) files: Arc<Files>,
     pub(super) aside: Mutex<Aside>,
-    crew: Crew,
+    pub(super) crew: Crew,
+    /// Held while the journal begins or ends.
+    pub(super) tending: Mutex<()>,
     reserve_bytes: u64,
     condition: Mutex<Condition>,
     /// True once the store's index marks the copies in this directory as bad.
@@ -133,6 +136,7 @@ impl Directory {
             files: Arc::new(files),
             aside: Mutex::default(),
             crew,
+            tending: Mutex::new(()),
             reserve_bytes,
             condition: Mutex::new(condition),
             distrusted: AtomicBool::new(true),
@@ -180,11 +184,16 @@ impl Directory {
         Ok(())
     }
 
-    /// Closes the lock file of a directory that is out of use, so that its disk can be unmounted and
+    /// Closes the open files of a directory that is out of use, so that its disk can be unmounted and
     /// repaired. Does nothing while a call runs or hangs. A watchdog is replaced by a new one of `program`.
     pub(super) fn let_go(&self, program: Option<&Path>) {
         if self.crew.is_silent() || self.running_count() > 0 || !self.is_locked.swap(false, Relaxed) {
             return;
+        }
+        if self.files.journal().is_some()
+            && let Err(error) = self.with_files(BLOCK_PATIENCE, Files::hold_journal)
+        {
+            logs::warn!(dir = %self.path.display(), %error, "cannot read the journal of a failed directory");
         }
         if let Some(program) = program.filter(|_| self.crew.watchdog().is_some()) {
             self.is_locked.store(!self.renew_watchdog(program), Relaxed);
@@ -440,13 +449,14 @@ impl Directory {
     /// block may have been stored, and the store finds it when it uses the directory again.
     pub(super) fn end_write(&self, writing: Writing) -> io::Result<()> {
         let written = self.crew.wait(writing).map_err(|Silent| self.fall_silent())?;
+        self.checkpoint_if_due(now());
         written.map_err(|(what, error)| {
             // A disk that shows free space may still be full: of inodes, or by a quota.
             if is_full(&error) {
                 self.free_aside(BLOCK_LEN_MAX.into());
             }
-            // After a failed fsync of a folder, nobody knows which of its names would survive a crash.
-            if what == SYNC_FOLDER {
+            // After a failed fsync that others share, nobody knows which changes would survive a crash.
+            if matches!(what, SYNC_FOLDER | SYNC_JOURNAL) {
                 self.condemn(what, &error)
             } else {
                 self.note_error(what, &error)
@@ -550,7 +560,7 @@ impl Directory {
             Err(silence) => ("rename", silence),
         };
         logs::warn!(block = %block.id, step = what, reason = %error, "cannot bring back a block that was set aside");
-        if what == SYNC_FOLDER {
+        if matches!(what, SYNC_FOLDER | SYNC_JOURNAL) {
             self.condemn(what, &error);
         } else if error.kind() == io::ErrorKind::NotFound {
             self.aside.lock().remove(block);
@@ -594,13 +604,18 @@ impl Directory {
             let file = files.disk.open(&files.block_path(&block))?;
             Ok::<_, io::Error>(Head::decode(&file.read_at(0, HEAD_LEN)?, &block).is_ok())
         };
-        matches!(self.crew.run(BLOCK_PATIENCE, read), Ok(Ok(true)))
+        self.files.held(&block).is_some() || matches!(self.crew.run(BLOCK_PATIENCE, read), Ok(Ok(true)))
     }
 
     /// Lists all blocks in order of ids, removes leftovers, and makes the listed names durable: an earlier
     /// process may have renamed a file without syncing its folder, and a power cut could undo that rename.
     pub(super) fn scan(&self) -> io::Result<Vec<StoredBlock>> {
         self.files.leftovers.lock().clear();
+        self.with_files(OPEN_PATIENCE, |files| {
+            let suits = files.disk.syncs_together(&files.path, &files.path.join(BLOCKS));
+            files.suits_journal.store(suits, Relaxed);
+            files.reopen_journal()
+        })?;
         let mut blocks = Vec::new();
         // All threads of the directory read at once: with a cold cache, each mostly waits for the disk.
         let begin = |index| {
@@ -613,6 +628,7 @@ impl Directory {
         for folder in folders {
             blocks.extend(folder.map_err(|Silent| self.fall_silent())??);
         }
+        let mut blocks = self.with_files(OPEN_PATIENCE, |files| files.with_held(blocks))?;
         // The index takes ascending ids much faster than scattered ones.
         blocks.sort_by_key(|block| block.id);
         let aside = self.with_files(OPEN_PATIENCE, Files::list_aside)?;
@@ -620,9 +636,11 @@ impl Directory {
         Ok(blocks)
     }
 
-    /// Lists the blocks of a directory that takes no writes, folder by folder.
+    /// Lists the blocks of a directory that takes no writes: those of the journal, then folder by folder.
     pub(super) fn list(&self) -> impl Iterator<Item = io::Result<Vec<StoredBlock>>> {
-        (0..FANOUT_COUNT).map(|index| self.with_files(OPEN_PATIENCE, move |files| files.list_folder(index)))
+        let folder = |index| self.with_files(OPEN_PATIENCE, move |files| files.list_folder(index));
+        std::iter::once(self.with_files(OPEN_PATIENCE, Files::hold_journal))
+            .chain((0..FANOUT_COUNT).map(folder))
     }
 
     /// Runs `work` on a thread of the directory. If that takes too long, the directory is silent.

@@ -11,31 +11,35 @@
 //! fsync the folder       the whole block; only now is the put answered
 //! ```
 //!
-//! Holds: a file gets the name of a block only when it is whole and durable. Writers in a folder share
-//! fsyncs: a writer that arrives during an fsync waits for the next fsync. Unlinking is not synced: a block
-//! that a crash brings back is still unreferenced, and is deleted again.
+//! A block that the `journal` has made durable needs neither fsync.
+//!
+//! Holds: a file gets the name of a block only when it is whole, and the block is durable. Writers in a
+//! folder share fsyncs. Unlinking is not synced: a block that a crash brings back is still unreferenced, and
+//! is deleted again.
 //! Not here: timeouts, and what an error means for the directory.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Condvar, FairMutex, Mutex};
-use rustix::io::Errno;
+use parking_lot::{FairMutex, Mutex};
 
 use super::error::CopyFault;
 use super::format::{
     BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, TEMP_SUFFIX, block_name, fanout, fanout_name, parse_name,
 };
+use super::journal::{Journal, SYNC_JOURNAL};
+use super::journal_format::Record;
+use super::shared_sync::SharedSync;
 use super::status::count;
 use super::{StoredBlock, checksums, pages};
-use crate::runtime::disk::{Disk, DiskFile, Way};
+use crate::runtime::disk::{Disk, DiskFile, Way, is_full};
 use crate::runtime::{BUFFER_KEPT_MIN, Buffer};
-use crate::types::{PAGE_LEN, SECTOR_LEN};
+use crate::types::{BlockId, PAGE_LEN, SECTOR_LEN};
 
 /// The subdirectory for blocks that are set aside. It is made when it is first needed.
 const ASIDE: &str = "aside";
@@ -60,59 +64,18 @@ pub(super) struct Files {
     pub leftovers: Mutex<BTreeMap<PathBuf, StoredBlock>>,
     /// Held during a direct read of a whole block, so that only one such read runs at a time.
     pub(super) turn: FairMutex<()>,
+    /// True if a checkpoint can make the files of this directory durable.
+    pub suits_journal: AtomicBool,
+    pub journal: Mutex<Option<Arc<Journal>>>,
+    /// The blocks of a journal whose files cannot be trusted (`replay`).
+    pub held: Mutex<BTreeMap<BlockId, Record>>,
 }
 
 /// A subdirectory with block files, such as `blocks/3f`. The writers in a folder share its fsyncs.
 #[derive(Debug)]
 struct Folder {
     path: PathBuf,
-    state: Mutex<FolderState>,
-    changed: Condvar,
-}
-
-#[derive(Debug, Default)]
-struct FolderState {
-    /// Renames done in this folder.
-    renamed: u64,
-    /// How many of the renames in `renamed` are durable.
-    synced: u64,
-    running: bool,
-    /// The errno of an fsync that failed. The renames before that fsync may be lost, even if a later fsync
-    /// succeeds.
-    failed: Option<i32>,
-}
-
-impl Folder {
-    /// Makes the caller's rename durable, together with those of other writers.
-    fn sync(&self, disk: &dyn Disk, sync_count: &AtomicU64) -> io::Result<()> {
-        let mut state = self.state.lock();
-        state.renamed += 1;
-        let mine = state.renamed;
-        loop {
-            if let Some(errno) = state.failed {
-                return Err(io::Error::from_raw_os_error(errno));
-            }
-            if state.synced >= mine {
-                return Ok(());
-            }
-            if state.running {
-                self.changed.wait(&mut state);
-                continue;
-            }
-            state.running = true;
-            let covered = state.renamed;
-            drop(state);
-            count(sync_count, 1);
-            let result = disk.sync_dir(&self.path);
-            state = self.state.lock();
-            state.running = false;
-            match result {
-                Ok(()) => state.synced = covered,
-                Err(e) => state.failed = Some(e.raw_os_error().unwrap_or(Errno::IO.raw_os_error())),
-            }
-            self.changed.notify_all();
-        }
-    }
+    syncs: SharedSync,
 }
 
 /// Reads up to `len` bytes of a file. Long reads go into recycled memory.
@@ -128,11 +91,8 @@ fn read_bytes(file: &dyn DiskFile, offset: u64, len: usize, way: Way) -> io::Res
 
 impl Files {
     pub(super) fn new(path: PathBuf, disk: Arc<dyn Disk>) -> Self {
-        let folder = |index| Folder {
-            path: path.join(BLOCKS).join(fanout_name(index)),
-            state: Mutex::default(),
-            changed: Condvar::new(),
-        };
+        let folder =
+            |index| Folder { path: path.join(BLOCKS).join(fanout_name(index)), syncs: SharedSync::default() };
         Self {
             folders: (0..FANOUT_COUNT).map(folder).collect(),
             path,
@@ -141,7 +101,27 @@ impl Files {
             pending_bytes: AtomicU64::new(0),
             turn: FairMutex::new(()),
             leftovers: Mutex::default(),
+            suits_journal: AtomicBool::new(false),
+            journal: Mutex::default(),
+            held: Mutex::default(),
         }
+    }
+
+    pub(super) fn journal(&self) -> Option<Arc<Journal>> {
+        self.journal.lock().clone()
+    }
+
+    pub(super) fn held(&self, block: &StoredBlock) -> Option<Record> {
+        self.held.lock().get(&block.id).filter(|held| held.head.block == *block).cloned()
+    }
+
+    /// Makes the names durable in the folder of the block `id`.
+    pub(super) fn sync_folder(&self, id: BlockId) -> io::Result<()> {
+        let folder = &self.folders[fanout(id)];
+        folder.syncs.sync(|| {
+            count(&self.sync_count, 1);
+            self.disk.sync_dir(&folder.path)
+        })
     }
 
     /// Stores a block, durably. `replaces` says that this directory has a copy of the block already.
@@ -151,32 +131,60 @@ impl Files {
         data: &[u8],
         replaces: bool,
     ) -> Result<(), (&'static str, io::Error)> {
-        let folder = &self.folders[fanout(head.block.id)];
-        let name = block_name(&head.block);
-        let (path, temp) = (folder.path.join(&name), folder.path.join(name + TEMP_SUFFIX));
-        let written = self.write_temp(&temp, head, data);
-        if let Err(error) = written {
-            self.drop_debris(&temp, head.block);
-            return Err(error);
+        if let Some(journal) = self.journal().filter(|_| !replaces)
+            && let Some(_appended) = journal.append(head, data)?
+        {
+            return self.write_file(head, data, |_| Ok(())).or_else(|failed| {
+                self.forget(&head.block).map_err(|e| ("write to the journal", e)).and(Err(failed))
+            });
         }
-        if let Err(error) = self.disk.rename(&temp, &path) {
-            self.drop_debris(&temp, head.block);
-            return Err(("rename", error));
-        }
-        folder.sync(&*self.disk, &self.sync_count).map_err(|error| {
+        self.write_file(head, data, |file| file.sync())?;
+        if let Err(error) = self.sync_folder(head.block.id) {
             // If the rename has replaced an earlier copy, the file may be the only copy of an acknowledged
             // block. Its name was durable before.
             if !replaces {
-                self.drop_debris(&path, head.block);
+                self.drop_debris(&self.block_path(&head.block), head.block);
             }
-            (SYNC_FOLDER, error)
-        })
+            return Err((SYNC_FOLDER, error));
+        }
+        self.release(&head.block);
+        Ok(())
     }
 
-    fn write_temp(&self, temp: &Path, head: &Head, data: &[u8]) -> Result<(), (&'static str, io::Error)> {
-        let mut file = self.disk.create(temp).map_err(|e| ("create", e))?;
-        file.write(&[&head.encode(), data, &head.tail(data)]).map_err(|e| ("write", e))?;
-        file.sync().map_err(|e| ("fsync", e))
+    /// Writes the file of a block, passes it to `sync`, and gives it its name.
+    fn write_file(
+        &self,
+        head: &Head,
+        data: &[u8],
+        sync: fn(&dyn DiskFile) -> io::Result<()>,
+    ) -> Result<(), (&'static str, io::Error)> {
+        let path = self.block_path(&head.block);
+        let temp = path.with_file_name(block_name(&head.block) + TEMP_SUFFIX);
+        let write = || {
+            let mut file = self.disk.create(&temp).map_err(|e| ("create", e))?;
+            file.write(&[&head.encode(), data, &head.tail(data)]).map_err(|e| ("write", e))?;
+            sync(&*file).map_err(|e| ("fsync", e))?;
+            drop(file);
+            self.disk.rename(&temp, &path).map_err(|e| ("rename", e))
+        };
+        write().inspect_err(|_| self.drop_debris(&temp, head.block))
+    }
+
+    /// Stops holding `block` in memory.
+    fn release(&self, block: &StoredBlock) {
+        if self.held(block).is_some() {
+            self.held.lock().remove(&block.id);
+        }
+    }
+
+    /// Takes `block` out of the journal, if it is there.
+    fn forget(&self, block: &StoredBlock) -> io::Result<()> {
+        self.release(block);
+        match self.journal().map_or(Ok(()), |journal| journal.note_removed(block)) {
+            // A full disk must still delete. After a crash, the block is deleted again.
+            Err(error) if is_full(&error) => Ok(()),
+            noted => noted,
+        }
     }
 
     /// Removes the file that a failed write left.
@@ -188,7 +196,8 @@ impl Files {
 
     /// Removes a file of `block`, if it is there. After an error the file is one of the `leftovers`.
     pub(super) fn unlink(&self, path: &Path, block: StoredBlock) -> io::Result<()> {
-        match self.disk.unlink(path) {
+        let forgotten = if path == self.block_path(&block) { self.forget(&block) } else { Ok(()) };
+        match forgotten.and_then(|()| self.disk.unlink(path)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 self.leftovers.lock().insert(path.to_owned(), block);
                 Err(error)
@@ -209,13 +218,23 @@ impl Files {
                 _ => self.disk.sync_dir(&self.path)?,
             }
         }
+        // A replay does not look among the blocks that are set aside, so the file must be durable.
+        if self.journal().is_some_and(|journal| journal.has(block))
+            && let Ok((head, data)) = self.read(block, 0, block.len, Way::Cached)
+        {
+            self.write(&head, &data, true).map_err(|(_, error)| error)?;
+        }
+        self.forget(block)?;
         self.disk.rename(&self.block_path(block), &self.aside_path(block))
     }
 
     /// Undoes [`Files::set_aside`], durably.
     pub(super) fn bring_back(&self, block: &StoredBlock) -> Result<(), (&'static str, io::Error)> {
+        self.journal()
+            .map_or(Ok(false), |journal| journal.settle(block.id))
+            .map_err(|e| (SYNC_JOURNAL, e))?;
         self.disk.rename(&self.aside_path(block), &self.block_path(block)).map_err(|e| ("rename", e))?;
-        self.folders[fanout(block.id)].sync(&*self.disk, &self.sync_count).map_err(|e| (SYNC_FOLDER, e))
+        self.sync_folder(block.id).map_err(|e| (SYNC_FOLDER, e))
     }
 
     pub(super) fn list_aside(&self) -> io::Result<Vec<StoredBlock>> {
@@ -240,6 +259,9 @@ impl Files {
         end: u32,
         way: Way,
     ) -> Result<(Head, Bytes), CopyFault> {
+        if let Some(Record { head, data, .. }) = self.held(block) {
+            return Ok((head, data.slice(start as usize..end as usize)));
+        }
         let path = self.block_path(block);
         let fault = |error: io::Error| {
             if error.kind() == io::ErrorKind::NotFound {
@@ -311,7 +333,7 @@ impl Files {
         if !entries.is_empty() {
             self.disk.sync_dir(&folder.path)?;
         }
-        folder.state.lock().failed = None;
+        folder.syncs.forget_failure();
         Ok(blocks)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::format::{Head, block_name, parse_name, reseal};
 use super::identity::{self, Member, Record};
+use super::journal_format::{PAGE, decode, first_page, record};
 use crate::types::{BlockId, ClusterId, NodeId, SessionId, codec};
 
 /// Decodes `input` as the name of a block's file, and as the header of such a file. Then gives `input` a
@@ -24,7 +25,7 @@ pub fn block(input: &[u8]) {
 /// checksum around `input`, and decodes the result too.
 pub fn identity(input: &[u8]) {
     drop(identity::decode(input));
-    for version in 1..=2 {
+    for version in 1..=3 {
         let Some(sealed) = identity::seal(version, input) else { return };
         if let Ok(record) = identity::decode(&sealed) {
             let sealed = record.encode().expect("what was decoded can be encoded");
@@ -49,9 +50,36 @@ pub fn identity_seeds() -> Vec<Vec<u8>> {
         directory: 5,
         members: vec![member],
         formerly: Vec::new(),
+        has_journal: false,
     };
     let moved = record.moved(ClusterId(10));
     let bodies = [codec::encode(&record), codec::encode(&(&moved, &moved.formerly))];
     let files = [record.encode(), moved.encode()];
     bodies.into_iter().flatten().chain(files.into_iter().flatten()).collect()
+}
+
+/// The salt of the fuzzed journals.
+const SALT: u64 = 77;
+
+/// Decodes `input` as a journal. Then as the pages before a whole record, which they must not hide.
+pub fn journal(input: &[u8]) {
+    drop(decode(&input.to_vec().into()));
+    let mut bytes = [&first_page(SALT), input].concat();
+    drop(decode(&bytes.clone().into()));
+    let at = bytes.len().next_multiple_of(PAGE);
+    bytes.resize(at, 0);
+    bytes.extend(journal_record(5));
+    let (_, records) = decode(&bytes.into()).expect("the first page is whole");
+    assert_eq!(records.last().map(|last| (last.at, &*last.data)), Some((at, &[7; 5][..])));
+}
+
+fn journal_record(len: usize) -> Vec<u8> {
+    let data = vec![7; len];
+    let head = Head::of(BlockId { session: SessionId(42), index: 7 }, &data).expect("a length of a block");
+    record(SALT, &head, &data)
+}
+
+/// Valid inputs of [`journal`].
+pub fn journal_seeds() -> Vec<Vec<u8>> {
+    vec![journal_record(5)[..48].into(), journal_record(5000), [first_page(SALT), journal_record(1)].concat()]
 }

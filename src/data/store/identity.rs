@@ -8,7 +8,7 @@
 //! ```text
 //! DIR/pohmelfs-data
 //!      0   8  magic "PMFSDATA"
-//!      8   4  version, 1 or 2          (little-endian)
+//!      8   4  version, 1 to 3          (little-endian)
 //!     12   4  len of the identity record
 //!     16 len  identity record, bincode
 //!      .   4  crc32c of all before
@@ -16,7 +16,7 @@
 //!
 //! A restore from a dump makes a new cluster, and the server then *switches* to the restored cluster. After
 //! such a switch, the file has version 2, which also stores the ids of the directory's earlier clusters.
-//! These ids come right after the [`Record`].
+//! These ids come right after the [`Record`]. Version 3 is version 2 for a directory with a journal.
 
 use std::io;
 use std::path::Path;
@@ -37,6 +37,7 @@ pub(super) const TEMP: &str = "pohmelfs-data.tmp";
 const MAGIC: [u8; 8] = *b"PMFSDATA";
 const VERSION: u32 = 1;
 const VERSION_MOVED: u32 = 2;
+const VERSION_JOURNAL: u32 = 3;
 const RECORD_AT: usize = 16;
 /// The maximum length of an identity file, in bytes. It has room for 16 directories with paths of 4 KiB.
 const LEN_MAX: usize = 128 << 10;
@@ -70,6 +71,10 @@ pub(super) struct Record {
     /// accepts that directory if the cluster is in this list.
     #[serde(skip)]
     pub formerly: Vec<ClusterId>,
+    /// The directory may have a journal. A release that ignored it would miss blocks, and count torn files as
+    /// replicas.
+    #[serde(skip)]
+    pub has_journal: bool,
 }
 
 impl Record {
@@ -85,10 +90,11 @@ impl Record {
 
     /// Returns the bytes of the whole identity file, or `None` if the file would be too long.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
-        if self.formerly.is_empty() {
+        if self.formerly.is_empty() && !self.has_journal {
             return seal(VERSION, &codec::encode(self).ok()?);
         }
-        seal(VERSION_MOVED, &codec::encode(&(self, &self.formerly)).ok()?)
+        let version = if self.has_journal { VERSION_JOURNAL } else { VERSION_MOVED };
+        seal(version, &codec::encode(&(self, &self.formerly)).ok()?)
     }
 }
 
@@ -149,10 +155,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
     }
     let version = u32_at(8).ok_or(DAMAGED)?;
     match version {
-        VERSION | VERSION_MOVED => {}
-        later if later > VERSION_MOVED => {
+        VERSION..=VERSION_JOURNAL => {}
+        later if later > VERSION_JOURNAL => {
             return Err(format!(
-                "has version {later}; this program knows up to {VERSION_MOVED}: start a newer release"
+                "has version {later}; this program knows up to {VERSION_JOURNAL}: start a newer release"
             ));
         }
         _ => return Err(DAMAGED.into()),
@@ -168,7 +174,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Record, String> {
         return codec::decode(record).map_err(bad);
     }
     let (record, formerly): (Record, Vec<ClusterId>) = codec::decode(record).map_err(bad)?;
-    Ok(Record { formerly, ..record })
+    Ok(Record { formerly, has_journal: version == VERSION_JOURNAL, ..record })
 }
 
 /// Builds an identity file around `body`, an encoded [`Record`]. Returns `None` if the file would be too
@@ -224,6 +230,7 @@ mod tests {
             directory: 77,
             members: vec![Member { directory: 77, path: "/d".into() }],
             formerly: Vec::new(),
+            has_journal: false,
         };
         write(&*disk, dir, &record).unwrap();
         assert_eq!(read(&*disk, dir).unwrap(), Some(record.clone()));
@@ -255,6 +262,7 @@ mod tests {
             directory: 77,
             members: Vec::new(),
             formerly: Vec::new(),
+            has_journal: false,
         };
         let mut behind = Record { cluster: Some(ClusterId(0)), ..new.clone() };
         for to in (1..).map(ClusterId).take(FORMERLY_MAX + 3) {
@@ -275,16 +283,22 @@ mod tests {
             directory: 1 << 100,
             members: vec![member(1 << 100, "/a"), member(7, "/b")],
             formerly: Vec::new(),
+            has_journal: false,
         };
         let moved = record.moved(ClusterId(0x0103));
         let none = Record { cluster: None, members: Vec::new(), ..record.clone() };
-        let samples = [("of a cluster", record), ("of no cluster yet", none), ("that moved", moved)].map(
-            |(name, record)| {
-                let bytes = record.encode().unwrap();
-                assert_eq!(decode(&bytes).unwrap(), record);
-                (name.to_owned(), bytes)
-            },
-        );
+        let journal = Record { has_journal: true, ..record.clone() };
+        let samples = [
+            ("of a cluster", record),
+            ("of no cluster yet", none),
+            ("that moved", moved),
+            ("with a journal", journal),
+        ]
+        .map(|(name, record)| {
+            let bytes = record.encode().unwrap();
+            assert_eq!(decode(&bytes).unwrap(), record);
+            (name.to_owned(), bytes)
+        });
         crate::golden::check("identity_data", samples.to_vec());
     }
 }

@@ -5,7 +5,7 @@
 //!
 //! Holds:
 //! - After a successful put, the block is durable: its file was fsynced and renamed, and its folder was
-//!   fsynced (`files` lists the steps).
+//!   fsynced (`files` lists the steps); or it is in the fsynced `journal`.
 //! - Returned bytes were verified against the checksum of each sector they come from.
 //! - A block never changes: other bytes under the same id are refused.
 //! - With `Mirror(n)` each block is kept in n directories; a bad copy is rewritten from a good one.
@@ -18,10 +18,11 @@
 //! `recent_reads` (which blocks were read recently), this file (open, adopt, list), `space` (how much room
 //! there is), `put`, `delete`, `read` (get, verify, repair), `take_back` (a directory that was away), `shift`
 //! (moves copies between directories), `witness` (the newest metadata seen). `crate::runtime::disk` defines
-//! the interface to a disk.
+//! the interface to a disk. `journal_format`, `journal`, `replay` and `checkpoints` make short blocks cheap.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
 mod aside;
+mod checkpoints;
 mod checksums;
 mod crew;
 mod delete;
@@ -34,11 +35,15 @@ pub mod fuzz;
 mod hot;
 mod identity;
 mod index;
+mod journal;
+mod journal_format;
 mod open;
 mod pages;
 mod put;
 mod read;
 mod recent_reads;
+mod replay;
+mod shared_sync;
 mod shift;
 mod space;
 mod status;
@@ -50,7 +55,7 @@ mod witness;
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
@@ -232,6 +237,8 @@ pub struct BlockStore {
     listed: AtomicU16,
     /// Held while a drain begins or ends.
     ordering: Mutex<()>,
+    /// True while directories may have journals in use.
+    may_journal: AtomicBool,
     node: NodeId,
     missing: Mutex<Vec<Lacking>>,
     index: Mutex<Index>,
@@ -304,6 +311,7 @@ impl BlockStore {
             successors: Mutex::default(),
             listed: AtomicU16::new(0),
             ordering: Mutex::new(()),
+            may_journal: AtomicBool::new(false),
             node: opened.node,
             missing: Mutex::new(opened.missing),
             index: Mutex::default(),

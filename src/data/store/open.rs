@@ -165,7 +165,7 @@ impl Survey {
             let id = xxh3_128(&seed);
             members.push(Member { directory: id, path: path.display().to_string() });
             let (members, formerly) = (members.clone(), formerly.clone());
-            let record = Record { cluster, node, directory: id, members, formerly };
+            let record = Record { cluster, node, directory: id, members, formerly, has_journal: false };
             directory.write_identity(&record)?;
             records.insert(index, record);
         }

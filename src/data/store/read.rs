@@ -114,7 +114,11 @@ impl BlockStore {
         let (block, mut is_gone) = (entry.block(id), false);
         for (index, copy) in self.holders(entry.copies & !entry.bad).filter(|(_, copy)| copy.takes_writes()) {
             let open = copy.with_files(BLOCK_PATIENCE, move |files| {
-                files.disk.open(&files.block_path(&block)).map(drop)
+                if files.held(&block).is_some() {
+                    Ok(())
+                } else {
+                    files.disk.open(&files.block_path(&block)).map(drop)
+                }
             });
             if open.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
                 self.note_bad(id, index, CopyFault::Missing);

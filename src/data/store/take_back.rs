@@ -34,9 +34,10 @@ impl BlockStore {
     pub fn look_after(&self, directory_index: usize) -> bool {
         let directory = &self.directories[directory_index];
         if directory.takes_writes() {
-            // This call only tests the directory: if the directory does not answer, `space` takes it out of
-            // use.
-            let _ = directory.space();
+            // If the directory does not answer, `space` takes it out of use.
+            if let Ok((_, room)) = directory.space() {
+                self.tend_journal(directory_index, room);
+            }
             self.delete_leftovers(directory_index);
             return false;
         }

@@ -18,6 +18,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard, oneshot};
 
@@ -26,13 +27,15 @@ use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::snapshots::Flush;
-use crate::types::{Claim, InodeId, SessionId};
+use crate::types::{Claim, InodeId, RangeClaim, SessionId, Update};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::claims::{ClaimsRequest, Peek, Written};
 
 /// A recall is repeated after this time: it may have been lost, or the writer's session may have ended.
 const RECALL_PERIOD: Duration = Duration::from_millis(100);
+/// An update that has waited in vain is expected back within this time.
+const STARVED_FOR: Duration = Duration::from_secs(2);
 /// The number of wake-up signals. Sessions are spread over them, so that a recall wakes only a few of the
 /// watching writers.
 const SIGNALS: usize = 256;
@@ -52,17 +55,20 @@ pub(crate) struct Claims {
     /// For each file, a queue of the updates that wait for the file. The updates run in order of arrival. So
     /// a writer that claims the file again and again cannot keep the other updates waiting for ever.
     queues: Mutex<BTreeMap<InodeId, Weak<Queue<()>>>>,
+    /// The files for which an update has lately waited in vain, and when. New claims on ranges then wait for
+    /// all other claims. Otherwise slow writers would never all be without a claim at the same time.
+    starved: Mutex<BTreeMap<InodeId, Instant>>,
     /// The questions to writers that readers wait for.
     peeks: Mutex<BTreeMap<Claim, oneshot::Sender<Option<Written>>>>,
 }
 
 /// Removes claims from `wanted` when their request no longer waits.
-struct Wanting<'a>(&'a Claims, &'a [Claim]);
+struct Wanting<'a>(&'a Claims, BTreeSet<Claim>);
 
 impl Drop for Wanting<'_> {
     fn drop(&mut self) {
         let mut wanted = self.0.wanted.lock();
-        for claim in self.1 {
+        for claim in &self.1 {
             wanted.remove(claim);
         }
     }
@@ -71,8 +77,8 @@ impl Drop for Wanting<'_> {
 impl Claims {
     pub(crate) fn new(reader: Arc<StateReader>, linearizer: Arc<Linearizer>, proposer: Proposer) -> Self {
         let signals = std::iter::repeat_with(Notify::new).take(SIGNALS).collect();
-        let (wanted, ended, flushed, queues, peeks) = Default::default();
-        Self { reader, linearizer, proposer, wanted, signals, ended, flushed, queues, peeks }
+        let (wanted, ended, flushed, queues, starved, peeks) = Default::default();
+        Self { reader, linearizer, proposer, wanted, signals, ended, flushed, queues, starved, peeks }
     }
 
     pub(crate) async fn answer(&self, request: ClaimsRequest) -> Result<Vec<Claim>, RpcError> {
@@ -95,27 +101,48 @@ impl Claims {
                 self.ended.notify_waiters();
                 Ok(Vec::new())
             }
-            ClaimsRequest::End(claims) => self.end(self.standing(claims)?.0).await.map(|()| Vec::new()),
+            ClaimsRequest::End(mut claims) => {
+                // A key may end only the claims of its own sessions, and a joint claim stands for others.
+                claims.retain(|claim| claim.session != Claim::JOINT);
+                self.end(self.standing(claims)?.0).await.map(|()| Vec::new())
+            }
         }
     }
 
     /// Passes a question to a writer, or its answer to the reader. Each question has a number of its own, so
     /// an answer is never older than its question.
     pub(crate) async fn peek(&self, peek: Peek) -> Option<Written> {
-        let question = match peek {
-            Peek::Ask(claim) => [Claim { number: Peek::BIT | runtime::random_below(Peek::BIT), ..claim }],
+        match peek {
+            Peek::Ask(joint) if joint.session == Claim::JOINT => {
+                // After an error the reader waits for its recall, which reports it.
+                let claims = self.reader.read(|view, _| namespace::claims_behind(view, joint)).ok()?;
+                let answers = join_all(claims.into_iter().map(|claim| self.ask_writer(claim))).await;
+                let answers: Vec<_> = answers.into_iter().collect::<Option<_>>()?;
+                answers.into_iter().flatten().reduce(|one, other| Written {
+                    end: one.end.max(other.end),
+                    len: one.len.saturating_add(other.len),
+                    at: one.at.max(other.at),
+                    unprivileged: one.unprivileged || other.unprivileged,
+                })
+            }
+            Peek::Ask(claim) => self.ask_writer(claim).await?,
             Peek::Tell(question, written) => {
                 // The reader may have stopped waiting.
                 let _ = self.peeks.lock().remove(&question)?.send(written);
-                return None;
+                None
             }
-        };
+        }
+    }
+
+    /// The answer of one writer to a peek, if it comes in time.
+    async fn ask_writer(&self, claim: Claim) -> Option<Option<Written>> {
+        let question = [Claim { number: Peek::BIT | runtime::random_below(Peek::BIT), ..claim }];
         let (tell, told) = oneshot::channel();
         self.peeks.lock().retain(|_, tell| !tell.is_closed());
         self.peeks.lock().insert(question[0], tell);
-        let _wanting = Wanting(self, &question);
+        let _wanting = Wanting(self, question.into());
         self.tell(question[0]);
-        runtime::timeout(ClaimsRequest::WAIT_MAX, told).await.ok()?.ok()?
+        runtime::timeout(ClaimsRequest::WAIT_MAX, told).await.ok()?.ok()
     }
 
     /// Asks the writers to store their changes, and waits a moment for their answers.
@@ -132,8 +159,8 @@ impl Claims {
             flush.waiting = writers.clone();
             flush.waiting.retain(|session, _| !flush.failed.contains_key(session));
         }
-        let all = Vec::from_iter(flush.waiting.keys().map(|session| Claim::of_flush(*session, round)));
-        let (_wanting, mut next_recall) = (Wanting(self, &all), runtime::now());
+        let all = BTreeSet::from_iter(flush.waiting.keys().map(|session| Claim::of_flush(*session, round)));
+        let (_wanting, mut next_recall) = (Wanting(self, all), runtime::now());
         loop {
             let mut ended = pin!(self.ended.notified());
             ended.as_mut().enable();
@@ -161,18 +188,26 @@ impl Claims {
         }
     }
 
-    /// The claim on a file, unless it belongs to the session `own`.
-    pub(crate) fn foreign(&self, inode: InodeId, own: SessionId) -> Result<Option<Claim>, RpcError> {
-        let claim = self.reader.read(|view, _| namespace::claim_on(view, inode))?;
-        Ok(claim.filter(|claim| claim.session != own))
+    /// The claims for which an update of the session `own` must wait.
+    pub(crate) fn in_the_way(&self, own: SessionId, update: &Update) -> Result<Vec<Claim>, RpcError> {
+        let update = match *update {
+            Update::ClaimRanges(inode, RangeClaim::Begin { number, .. })
+                if self.starved.lock().get(&inode).is_some_and(|at| at.elapsed() < STARVED_FOR) =>
+            {
+                &Update::Claim { inode, number }
+            }
+            _ => update,
+        };
+        self.reader.read(|view, _| namespace::claims_in_the_way(view, own, update))
     }
 
-    /// Waits until no session except `own` has a claim on the file. No other session can claim the file while
+    /// Waits until no claim is in the way of an update of the file. No other session can begin a claim while
     /// the returned guard exists. `None`: the wait took too long, and the client must send the update again.
     pub(crate) async fn take_turn(
         &self,
         inode: InodeId,
         own: SessionId,
+        update: &mut Update,
     ) -> Result<Option<OwnedMutexGuard<()>>, RpcError> {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         let queue = {
@@ -182,9 +217,22 @@ impl Claims {
             queues.insert(inode, Arc::downgrade(&queue));
             queue
         };
-        let Ok(turn) = runtime::timeout_at(until, queue.lock_owned()).await else { return Ok(None) };
-        let standing = self.recall(self.foreign(inode, own)?.into_iter().collect(), until).await?;
-        Ok(standing.is_empty().then_some(turn))
+        let mut turn = runtime::timeout_at(until, queue.lock_owned()).await.ok();
+        let has_rival = !self.in_the_way(own, update)?.is_empty();
+        if turn.is_some()
+            && !self.recall_found(Vec::new(), |_| self.in_the_way(own, update), until).await?.is_empty()
+        {
+            turn = None;
+        }
+        let mut starved = self.starved.lock();
+        if let Update::ClaimRanges(_, RangeClaim::Begin { range, or_whole, .. }) = update {
+            // The rival will be back, so leave it the rest of the file.
+            *or_whole &= !has_rival || range.end.saturating_sub(range.start) < RangeClaim::WORTH_LEN_MIN;
+        } else {
+            starved.retain(|file, at| *file != inode && at.elapsed() < STARVED_FOR);
+            starved.extend(turn.is_none().then(|| (inode, runtime::now())));
+        }
+        Ok(turn)
     }
 
     /// Recalls a claim without waiting for its end.
@@ -193,8 +241,8 @@ impl Claims {
         self.signal(claim.session).notify_waiters();
     }
 
-    /// Makes waiting recalls check their claims again. Call this after an owner's batch, because the batch
-    /// may have released inodes.
+    /// Makes waiting recalls check their claims again. Call this after an update that may have released
+    /// inodes or ranges.
     pub(crate) fn look_again(&self) {
         self.ended.notify_waiters();
     }
@@ -219,26 +267,36 @@ impl Claims {
     }
 
     /// Asks the writers to end their claims. Returns the claims that still stand at `until`.
-    pub(crate) async fn recall(
+    pub(crate) async fn recall(&self, claims: Vec<Claim>, until: Instant) -> Result<Vec<Claim>, RpcError> {
+        let left = self.recall_found(claims.clone(), Ok, until).await?;
+        // The claims behind many joint ones may not fit into the next request.
+        Ok(if left.len() > Claim::BATCH_MAX { claims } else { left })
+    }
+
+    /// As [`Claims::recall`]. Before each look, `find` may replace the claims that are left.
+    async fn recall_found(
         &self,
         mut claims: Vec<Claim>,
+        find: impl Fn(Vec<Claim>) -> Result<Vec<Claim>, RpcError>,
         until: Instant,
     ) -> Result<Vec<Claim>, RpcError> {
-        let all = claims.clone();
-        let _wanting = Wanting(self, &all);
+        let mut wanting = Wanting(self, BTreeSet::new());
         let mut next_recall = runtime::now();
         loop {
             let mut ended = pin!(self.ended.notified());
             ended.as_mut().enable();
-            let (living, abandoned) = self.standing(claims)?;
+            let (living, abandoned) = self.standing(find(claims)?)?;
             claims = living;
-            self.end(abandoned).await?;
+            for some in abandoned.chunks(Claim::BATCH_MAX) {
+                self.end(some.to_vec()).await?;
+            }
             let now = runtime::now();
             if claims.is_empty() || now >= until {
                 return Ok(claims);
             }
             if now >= next_recall {
                 next_recall = now + RECALL_PERIOD;
+                wanting.1.extend(&claims);
                 self.wanted.lock().extend(&claims);
                 claims.iter().for_each(|claim| self.signal(claim.session).notify_waiters());
             }
@@ -252,8 +310,12 @@ impl Claims {
         self.reader.read(|view, _| {
             let (mut living, mut abandoned) = (Vec::new(), Vec::new());
             for claim in claims {
-                let on = if claim.is_grant() { namespace::grant_on } else { namespace::claim_on };
-                if on(view, claim.inode)? == Some(claim) {
+                let behind = if claim.is_grant() {
+                    Vec::from_iter(namespace::grant_on(view, claim.inode)?.filter(|grant| *grant == claim))
+                } else {
+                    namespace::claims_behind(view, claim)?
+                };
+                for claim in behind {
                     let is_alive = namespace::session_alive(view, claim.session)?;
                     if is_alive { &mut living } else { &mut abandoned }.push(claim);
                 }

@@ -89,8 +89,14 @@ impl Owners {
     }
 
     /// Call this first for each update. Returns true if the update comes from an owner.
-    pub(crate) fn admit(&self, request: &UpdateRequest) -> bool {
-        let Update::Owner(update) = &request.update else { return false };
+    pub(crate) fn admit(&self, request: &mut UpdateRequest) -> bool {
+        // A batch must pass even if its create must not. The client then sends the create by itself.
+        if let Update::MakeOwned { batch, make, .. } = &request.update
+            && (self.pulses.is_full() || !make.content.is_empty())
+        {
+            request.update = Update::Owner((**batch).clone());
+        }
+        let Some(update) = request.update.of_owner() else { return false };
         self.expect_grants();
         // If the disks are full, do not refuse the batch: the owner has already told programs that these
         // changes are done. Accept the batch, and recall the whole grant so that the owner stops making

@@ -24,6 +24,10 @@ impl Service {
         })
     }
 
+    pub(super) fn tell_level(&self) -> Result<MetaReply, RpcError> {
+        self.reader.read_at(|_, view, _| Ok(MetaReply::Level(namespace::level(view)?.0)))
+    }
+
     pub(super) async fn published(
         &self,
         node: NodeId,

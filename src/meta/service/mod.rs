@@ -319,6 +319,7 @@ impl Service {
             }
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
+            MetaRequest::Level => self.tell_level(),
             MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
             MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
             MetaRequest::Past { cred, query } => Box::pin(self.past(caller, &cred, &query, deadline)).await,
@@ -611,7 +612,7 @@ fn level_of(request: &MetaRequest) -> Level {
             update.update.level()
         }
         MetaRequest::Rights(request) if request.changes() => Level::RIGHTS,
-        MetaRequest::Order(_) => Level::UPKEEP,
+        MetaRequest::Order(order) => Upkeep::level_of(*order),
         MetaRequest::Flush(_) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
         _ => Level::FIRST,
     }

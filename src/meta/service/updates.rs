@@ -13,7 +13,7 @@ use crate::leader::Leader;
 use crate::namespace;
 use crate::reads::reader::RESTORING;
 use crate::runtime;
-use crate::types::{Cred, Epoch, FsError, InodeId, Level, Query, Update, UpdateResult};
+use crate::types::{Cred, Epoch, FsError, InodeId, Level, Query, RangeClaim, Update, UpdateResult};
 use crate::updates::prepare::client_op;
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
@@ -25,7 +25,7 @@ impl Service {
     pub(super) async fn update(
         &self,
         leader: &Leader,
-        request: UpdateRequest,
+        mut request: UpdateRequest,
         own: Own<'_>,
     ) -> Result<(UpdateResult, Epoch), RpcError> {
         let opens = matches!(request.update, Update::OpenSession(_));
@@ -43,14 +43,15 @@ impl Service {
             return Err(RpcError::Refused { reason });
         }
         self.allowed(request.update.level())?;
-        let is_owner = self.owners.admit(&request);
+        let is_owner = self.owners.admit(&mut request);
+        let may_narrow = matches!(request.update, Update::ClaimRanges(_, RangeClaim::Change { .. }));
         self.counts.updates.fetch_add(1, Ordering::Relaxed);
         if self.pulses.is_full() && self.takes_room(&request.update)? && self.is_new(&request)? {
             return Ok((Err(FsError::NoSpace), self.map()?.epoch));
         }
         let session = request.session;
         let _turn_at_file = match self.contested_file(&request)? {
-            Some(inode) => match self.claims.take_turn(inode, session).await? {
+            Some(inode) => match self.claims.take_turn(inode, session, &mut request.update).await? {
                 None => return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch)),
                 turn => turn,
             },
@@ -70,7 +71,7 @@ impl Service {
             }
         };
         let result = self.proposer.submit_in_turn(client_op(request, self.bounds.ttl_ms_max), turn).await?;
-        if is_owner {
+        if is_owner || may_narrow {
             self.claims.look_again();
         } else if result == Err(FsError::TooManyInFlight) {
             // The update may have been refused because of a grant that an earlier leader gave.
@@ -135,11 +136,11 @@ impl Service {
     }
 
     /// The file for which this update must wait its turn, if any. An update must wait if it claims the file,
-    /// or if another session has claimed the file.
+    /// or if the claim of another session is in its way.
     fn contested_file(&self, request: &UpdateRequest) -> Result<Option<InodeId>, RpcError> {
         let Some(inode) = request.update.subject() else { return Ok(None) };
-        let is_contested = matches!(request.update, Update::Claim { .. })
-            || self.claims.foreign(inode, request.session)?.is_some();
+        let is_contested = request.update.begins_claim()
+            || !self.claims.in_the_way(request.session, &request.update)?.is_empty();
         Ok((is_contested && self.is_new(request)?).then_some(inode))
     }
 

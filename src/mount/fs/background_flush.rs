@@ -36,6 +36,7 @@ impl MountFs {
                 () = runtime::sleep_until(next_look) => {
                     next_look = runtime::now() + period;
                     self.shared.files.all().iter().for_each(|open| open.reader.rest());
+                    self.shared.past.rest_readers();
                     // Look for new due files only after all files from the previous check have begun their
                     // flush. Otherwise some files would never be flushed.
                     if due.is_empty() {

@@ -70,7 +70,7 @@ impl MountFs {
     pub(super) async fn with_own_writes(&self, attr: Attr) -> Result<Attr, Errno> {
         let Some(file) = self.shared.inodes.written(attr.inode) else { return Ok(attr) };
         // Ask again: the writes may have been published after `attr` was read.
-        file.attr().await.map_err(|e| errno(&e))
+        file.attr_or_peek().await.map_err(|e| errno(&e))
     }
 
     pub(super) async fn make(&self, caller: &Caller, make: MakeNode) -> Result<(Attr, bool), Errno> {

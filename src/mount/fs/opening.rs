@@ -139,12 +139,12 @@ impl MountFs {
     pub(super) async fn open(&self, caller: Caller, inode: InodeId, flags: u32) -> Result<Answer, Errno> {
         if let Some(client) = &self.acting {
             let access = if flags & flag::TO_RUN == 0 { wanted(flags) } else { Access::EXEC };
-            client.access(inode, access).await.map_err(|e| errno(&e))?;
+            client.access_to_open(inode, access).await.map_err(|e| errno(&e))?;
         }
         // Take the handle before the query. If another mount then unlinks the file, the handle keeps the
         // inode alive.
         let opening = self.begin(inode).await?;
-        let attr = self.shared.client.getattr(inode).await.map_err(|e| errno(&e))?;
+        let attr = self.attr_to_open(inode, flags).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
         let cred = caller::writer(&caller, attr.mode);
         if flags & flag::TRUNCATE != 0 {
@@ -166,6 +166,12 @@ impl MountFs {
         opened.flags.keep_cache = (reads_pages && self.keeps_pages(&attr, flags, opened.handle)) || is_fresh;
         self.shared.losers.opened(caller.pid);
         Ok(Answer::Open(opened))
+    }
+
+    /// A writer does not wait for the slow uploads of other writers: it may write beside them.
+    async fn attr_to_open(&self, inode: InodeId, flags: u32) -> Result<Attr, ClientError> {
+        let client = &self.shared.client;
+        if is_writable(flags) { client.getattr_or_peek(inode).await } else { client.getattr(inode).await }
     }
 
     /// Checks that the file can be opened. Returns how many bytes its extents cover.
@@ -225,7 +231,7 @@ impl MountFs {
     async fn open_made(&self, rights: Cred, inode: InodeId, flags: u32) -> Result<(Opening<'_>, u64), Errno> {
         let opening = self.begin(inode).await?;
         let client = self.shared.client.with_cred(rights);
-        let attr = client.access(inode, wanted(flags)).await.map_err(|e| errno(&e))?;
+        let attr = client.access_to_open(inode, wanted(flags)).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
         Ok((opening, used))
     }
@@ -383,7 +389,8 @@ impl MountFs {
         let has_written = !open.file.overlay().is_empty();
         open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
         // The answer to the publish saves a query.
-        if has_written && !open.pages.any() && open.pages.is_current(&open.file, open.file.version()) {
+        let knows_all = has_written && !open.file.has_other_writers();
+        if knows_all && !open.pages.any() && open.pages.is_current(&open.file, open.file.version()) {
             return Ok(Answer::Done);
         }
         if let Err(error) = self.refresh(&open).await {

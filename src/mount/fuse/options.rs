@@ -72,11 +72,10 @@ pub struct Options {
     pub sync: bool,
     /// Longest read and write in bytes. Default: 1 MiB, the kernel's limit unless it is configured otherwise.
     pub io_len_max: u32,
-    /// Maximum number of background requests (read-ahead, write-back) in flight. Default: 64, enough for 64
-    /// MiB of read-ahead.
+    /// Maximum number of background requests (read-ahead, write-back) in flight. Default: 64.
     pub background_max: u16,
-    /// How far the kernel reads ahead in a file that is read sequentially, in KiB. Default: 4096; with the
-    /// kernel's own default of 128, only one data server would work at a time. Only root can set it.
+    /// How far the kernel reads ahead, in KiB. Default: 128, because each fault in a mapping fetches this
+    /// much, and the client reads further ahead by itself. Only root can set it.
     pub read_ahead_kb: u32,
     /// Let the kernel collect writes, and manage size and times itself meanwhile. Default: no, because other
     /// mounts must see an append when the call returns.
@@ -157,7 +156,7 @@ impl Default for Options {
             sync: false,
             io_len_max: 1 << 20,
             background_max: 64,
-            read_ahead_kb: 4096,
+            read_ahead_kb: 128,
             writeback_cache: false,
             direct_io: None,
             reader_count: crate::runtime::processor_count().clamp(2, 8),

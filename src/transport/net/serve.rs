@@ -539,7 +539,7 @@ impl<H: Handler> Callee<H> {
                 if !held_back.is_zero() {
                     sleep(held_back).await;
                 }
-                let received = request.payload.len();
+                let received = handler.brought_len(&request);
                 let answer = handler.handle(&peer, request).await;
                 stop(stopwatch, answer.as_ref().ok().map(|reply| received + reply.payload.len()));
                 answer

@@ -68,9 +68,16 @@ pub trait Handler: Send + Sync + 'static {
         request: Request,
     ) -> impl Future<Output = Result<Reply, RpcError>> + Send;
 
-    /// True if the rate limit must not delay this request, because the request keeps something alive.
+    /// True if the rate limit must not delay this request, because it keeps something alive, or continues
+    /// work that was counted already.
     fn is_urgent(&self, _request: &Request) -> bool {
         false
+    }
+
+    /// The bytes that a request brings, for the figures of traffic.
+    #[doc(hidden)]
+    fn brought_len(&self, request: &Request) -> usize {
+        request.payload.len()
     }
 }
 

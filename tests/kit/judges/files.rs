@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use pohmelfs_base::types::{INLINE_LEN_MAX, InodeId};
-use pohmelfs_client::{Client, ClientError, OpenOptions};
+use pohmelfs_client::{Client, ClientError, OpenOptions, Reader};
 use rand::RngExt;
 use rand::rngs::StdRng;
 
@@ -125,6 +125,13 @@ impl Written {
         let Some(inode) = *self.inode.lock() else { return Ok(()) };
         let reading = self.log.lock().get(reader, 0, READ_LEN, clock.now());
         let file = client.open_inode(inode, OpenOptions::reading()).await?;
+        // Two reads in order start the read-ahead, whose fetches the judged read then shares.
+        let ahead = Reader::new(file.clone());
+        if reader % 2 == 1 {
+            for offset in [0, 100] {
+                Box::pin(ahead.read(offset, 100)).await?;
+            }
+        }
         let bytes = file.read_at(0, READ_LEN).await?;
         self.log.lock().get_done(reading, clock.now(), bytes.to_vec());
         file.close().await

@@ -124,6 +124,8 @@ async fn new_files_follow_a_policy_at_once_and_moved_ones_later() {
         ("set /a --erasure 3", "such as 4+2"),
         ("set /a --cold-after 1d", "needs an erasure code"),
         ("set /a --erasure 2+1 --cold-after 30", "with its unit"),
+        ("set /a --code-on-write", "needs an erasure code"),
+        ("set /a --erasure 2+1 --code-on-write --cold-after 1d", "cannot be used with"),
         ("set /file --replicas 2", "not a directory"),
         ("set / --replicas 4 --block-size 1M", "4 replicas need 4 data servers"),
         ("unset / --replicas", "cannot inherit"),
@@ -194,6 +196,40 @@ async fn cold_files_are_coded_and_decoded_and_their_clones_stay_clones() {
         ids.insert(blocks(&client, path).await[0].id);
     }
     assert_eq!((ids.len(), cluster.check().await), (2, Vec::new()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_are_coded_on_write_or_else_later_and_a_dump_keeps_the_setting() {
+    let (mut cluster, client) = start(1, 3).await;
+    for line in ["fs mkdir -p /a/b", "workers pause rewrite", "policy set /a --erasure 2+1 --cold-after 0"] {
+        run(&cluster, line).unwrap();
+    }
+    write(&client, "/a/b/before").await;
+    run(&cluster, "policy set /a --code-on-write").unwrap();
+    write(&client, "/a/b/coded").await;
+    client.write("/a/b/short", vec![7; 10_000]).await.unwrap();
+    cluster.nodes[1].kill();
+    write(&client, "/a/b/meanwhile").await;
+    for name in ["before", "coded", "short", "meanwhile"] {
+        let block = blocks(&client, &format!("/a/b/{name}")).await[0];
+        assert_eq!(block.code().is_some(), name == "coded", "{name}");
+    }
+    cluster.nodes[1].start();
+    run(&cluster, "workers resume rewrite").unwrap();
+    becomes(&client, "/a/b/meanwhile", "2+1", 1).await;
+
+    let dump = cluster.root().join("dump").display().to_string();
+    run(&cluster, &format!("dump {dump}")).unwrap();
+    client.close().await;
+    super::destroy(&mut cluster, 0);
+    cluster.nodes[0].start();
+    until("the restore", async || run(&cluster, &format!("restore {dump}"))).await;
+    cluster.ready().await;
+    assert!(run(&cluster, "policy get /a/b").unwrap().contains("2+1 on write"));
+    run(&cluster, "policy set /a/b --cold-after 1d").unwrap();
+    let settings =
+        ["/a", "/a/b"].map(|dir| told(&cluster, &format!("policy get {dir}"))["code_on_write"].clone());
+    assert_eq!(settings, [true, false]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

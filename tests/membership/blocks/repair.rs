@@ -52,7 +52,8 @@ async fn blocks_survive_when_servers_are_lost_one_after_another_under_load() {
 async fn the_scrub_finds_and_mends_every_kind_of_damage() {
     let mut cluster =
         Cluster::of(Shape { data_keys: "[timers]\nscrub_ms = 1000".into(), ..shape(1, 3) }).await;
-    Files(4, 50_000).write(&cluster).await;
+    // Shorter blocks would be mended from the journal.
+    Files(4, 150_000).write(&cluster).await;
     whole(&cluster, 3).await;
     let paths = block_files(&cluster.nodes[1].dir);
     let read = || Vec::from_iter(paths.iter().map(|path| std::fs::read(path).unwrap_or_default()));

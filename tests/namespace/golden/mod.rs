@@ -121,7 +121,9 @@ impl Script {
             UpdateReply::Done => "ok".into(),
             UpdateReply::Made { attr, created: true } => stat(&attr),
             UpdateReply::Made { attr, created: false } => format!("exists: {}", stat(&attr)),
-            UpdateReply::Attr(attr) => stat(&attr),
+            UpdateReply::Attr(attr) | UpdateReply::Claimed(attr, _) | UpdateReply::MadeOwned { attr, .. } => {
+                stat(&attr)
+            }
             UpdateReply::Removed(None) => "ok".into(),
             UpdateReply::Removed(Some(attr)) => format!("removed: {}", stat(&attr)),
             UpdateReply::Locked => "locked".into(),

@@ -141,6 +141,7 @@ fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec
         replace(own, inode),
         Update::Lock(lock),
         Update::Claim { inode, number: 1 },
+        Update::ClaimRanges(inode, RangeClaim::Begin { number: 1, range: 0..9, or_whole: false }),
     ];
     let recall = MetaRequest::Claims(ClaimsRequest::Recall(vec![Claim { session, number: 1, inode }]));
     queries.map(query).into_iter().chain(updates.map(|u| update(session, u))).chain([recall]).collect()

@@ -53,10 +53,15 @@ impl Caller {
         Ok((codec::decode(&reply.meta).unwrap(), tokens))
     }
 
-    /// Sends a request to a data server. A `Put` carries [`STORED`] as its payload.
+    /// Sends a request to a data server. A put carries [`STORED`] as its payload.
     pub async fn data(&self, request: &DataRequest, tokens: &[Token]) -> Result<Bytes, RpcError> {
         let meta = attach(codec::encode(request).unwrap(), tokens).unwrap();
-        let payload = if matches!(request, DataRequest::Put { .. }) { STORED } else { &[] };
+        let payload = if matches!(request, DataRequest::Put { .. } | DataRequest::PutChunk { from: None, .. })
+        {
+            STORED
+        } else {
+            &[]
+        };
         Ok(self.send(kind::DATA, meta, payload.into()).await?.payload)
     }
 }

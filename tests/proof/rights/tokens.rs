@@ -93,11 +93,20 @@ async fn puts_need_the_own_session(keyed: &Keyed, foreign: SessionId) {
     let (client, [meta, data]) = (keyed.client(&key).await, callers(keyed, &key));
     let own = client.session_id().unwrap();
     let tokens = meta.meta(&MetaRequest::Rights(RightsRequest::Tokens(own)), &[]).await.unwrap().1;
-    let put =
-        |session| DataRequest::Put { id: BlockId { session, index: 99 }, checksum: Checksum::of(STORED) };
-    assert_denied(data.data(&put(foreign), &tokens).await, Denial::NoToken);
-    assert_denied(data.data(&put(own), &[]).await, Denial::NoToken);
-    data.data(&put(own), &tokens).await.unwrap();
+    let puts = |session| {
+        let (id, checksum) = (BlockId { session, index: 99 }, Checksum::of(STORED));
+        let block = BlockRef { id, group: GroupId(1), len: STORED.len().try_into().unwrap(), checksum };
+        [
+            DataRequest::PutChunk { block, index: 0, from: None },
+            DataRequest::Assemble { block },
+            DataRequest::Put { id, checksum },
+        ]
+    };
+    for (own, foreign) in puts(own).iter().zip(&puts(foreign)) {
+        assert_denied(data.data(foreign, &tokens).await, Denial::NoToken);
+        assert_denied(data.data(own, &[]).await, Denial::NoToken);
+        data.data(own, &tokens).await.unwrap();
+    }
 }
 
 async fn only_servers_learn_the_signing_key(keyed: &Keyed) {

@@ -8,6 +8,7 @@ mod meta;
 mod mounts;
 mod quotas;
 mod s3;
+mod scale;
 mod servers;
 mod size;
 mod snapshots;
@@ -30,6 +31,7 @@ pub struct Suite {
 pub const ALL: &[Suite] = &[
     Suite::new("meta", "performance", meta::measure, &[]),
     Suite::new("data", "performance", data::measure, &[]).with_root(),
+    Suite::new("scale", "performance", scale::measure, &["writers", "reader"]).with_root(),
     Suite::new("keys", "performance", mounts::keys, &["calls", "mount", "bulk"]).with_root(),
     Suite::new("s3", "performance", s3::measure, &["objects", "pages"]).with_root(),
     Suite::new("memory", "performance", size::memory, &[]),

@@ -19,7 +19,9 @@ pub(super) fn expected(
     };
     let holds = match (expect, &found) {
         (Expect::Any, _) | (Expect::Absent, None) => true,
-        (_, Some((id, inode))) => expect == Expect::Unchanged(*id, inode.version) && inode.claim.is_none(),
+        (_, Some((id, inode))) => {
+            expect == Expect::Unchanged(*id, inode.version) && inode.claims().next().is_none()
+        }
         (Expect::Unchanged(..), None) => false,
     };
     if holds { Ok(found) } else { Err(FsError::Busy.into()) }

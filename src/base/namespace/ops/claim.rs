@@ -1,30 +1,64 @@
 //! Begins and ends claims on files, and refuses updates of a claimed file from other sessions.
 //!
-//! Holds: a file has at most one claim; a claim changes no attribute. A claim stays in the record after its
+//! Holds: a byte has at most one claim; a claim changes no attribute. A claim stays in the record after its
 //! session has ended: the leader ends such a claim when another session needs the file.
-//! Not here: asking a client to end its claim (`meta::claims`).
+//! Not here: claims on ranges (`share`); asking a client to end its claim (`meta::claims`).
 
 use super::super::command::Caller;
 use super::super::store::keys;
-use super::super::store::records::{Inode, Record, StoredInodeClaimed, StoredInodeOwned};
+use super::super::store::records::{Inode, Record, StoredInodeClaimed, StoredInodeOwned, StoredInodeShared};
 use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, writers};
+use super::super::{Txn, View, ViewError};
+use super::share;
 use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply};
 
-/// The claim on a file, if it has one.
+/// The claim on a file, if it has one. Several claims count as one: see [`Claim::JOINT`].
 ///
 /// # Errors
 /// When the view cannot be read.
 pub fn claim_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewError> {
+    Ok(claimed(view, inode)?.and_then(|file| file.shown_claim(inode)))
+}
+
+/// The claims of single sessions that `claim` stands for, as far as they have not ended.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn claims_behind(view: &dyn View, claim: Claim) -> Result<Vec<Claim>, ViewError> {
+    let Some(file) = claimed(view, claim.inode)? else { return Ok(Vec::new()) };
+    let of_file = |(session, number)| Claim { session, number, ..claim };
+    Ok(if claim.session == Claim::JOINT {
+        let older = file.standing_shares().filter(|share| share.rank <= claim.number);
+        older.map(|share| of_file(share.claim)).collect()
+    } else {
+        file.claims().map(of_file).filter(|standing| *standing == claim).collect()
+    })
+}
+
+/// The claims for which an update of `session` must wait.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn claims_in_the_way(
+    view: &dyn View,
+    session: SessionId,
+    update: &Update,
+) -> Result<Vec<Claim>, ViewError> {
+    let Some(inode) = update.subject() else { return Ok(Vec::new()) };
+    let all = claimed(view, inode)?.into_iter().flat_map(|file| share::in_the_way(&file, session, update));
+    Ok(all.map(|(session, number)| Claim { session, number, inode }).collect())
+}
+
+/// The record of a file that may have claims.
+fn claimed(view: &dyn View, inode: InodeId) -> Result<Option<Inode>, ViewError> {
     // The version byte shows whether a record can hold a claim, so most records need not be decoded.
     let record = view.get(&keys::inode(inode))?.filter(|r| {
         matches!(
             r.first().map(|v| v & !Inode::HINTED),
-            Some(StoredInodeClaimed::VERSION | StoredInodeOwned::VERSION)
+            Some(StoredInodeClaimed::VERSION | StoredInodeShared::VERSION | StoredInodeOwned::VERSION)
         )
     });
-    let Some(record) = record else { return Ok(None) };
-    Ok(Inode::decode(&record)?.claim.map(|(session, number)| Claim { session, number, inode }))
+    record.map(|record| Inode::decode(&record)).transpose()
 }
 
 /// The claims on the files whose attributes or contents are in `reply`.
@@ -40,8 +74,10 @@ pub fn claims_in(view: &dyn View, reply: &QueryReply) -> Result<Vec<Claim>, View
 /// to the request, because the same request will be tried again.
 pub(crate) fn admit(txn: &mut Txn<'_>, session: SessionId, update: &Update) -> Step<()> {
     let Some(inode) = update.subject() else { return Ok(()) };
-    match txn.any_inode(inode)?.and_then(|inode| inode.claim) {
-        Some((writer, _)) if writer != session => Err(FsError::TooManyInFlight.into()),
+    match txn.any_inode(inode)? {
+        Some(file) if !share::in_the_way(file, session, update).is_empty() => {
+            Err(FsError::TooManyInFlight.into())
+        }
         _ => Ok(()),
     }
 }
@@ -51,8 +87,7 @@ pub(crate) fn begin(txn: &mut Txn<'_>, caller: &Caller<'_>, id: InodeId, number:
     if txn.inode(id)?.kind != FileKind::File {
         return Err(FsError::Invalid.into());
     }
-    txn.with_inode(id, |inode| inode.claim = Some((caller.session, number)))?;
-    writers::enter(&txn.records, caller.session)?;
+    share::claim_whole(txn, id, (caller.session, number))?;
     Ok(UpdateReply::Done)
 }
 
@@ -75,6 +110,8 @@ pub(crate) fn end(txn: &mut Txn<'_>, claims: &[Claim]) -> Step<UpdateReply> {
     for Claim { session, number, inode } in claims {
         if txn.any_inode(*inode)?.is_some_and(|inode| inode.claim == Some((*session, *number))) {
             txn.with_inode(*inode, |inode| inode.claim = None)?;
+        } else {
+            share::end(txn, *inode, (*session, *number))?;
         }
     }
     Ok(UpdateReply::Done)

@@ -11,8 +11,8 @@ use super::super::store::records::{Grant, Inode, read};
 use super::super::txn::{Step, Stop};
 use super::super::{Txn, ViewError, access, extents, grants, writers};
 use crate::types::{
-    BLOCK_LEN_MAX, BlockRef, Claim, FsError, InodeId, Logged, OwnerOutcome, OwnerUpdate, ROOT_INODE,
-    SessionId, Update, UpdateReply, codec,
+    BLOCK_LEN_MAX, BlockRef, Claim, FileKind, FsError, InodeId, Logged, MakeNode, OwnerOutcome, OwnerUpdate,
+    ROOT_INODE, SessionId, Update, UpdateReply, codec,
 };
 
 /// A directory with more names than this is not taken into a grant, because the owner has to fetch all names.
@@ -78,6 +78,32 @@ pub(crate) fn update(
     }
 }
 
+/// Makes a file after a batch, and adds the file to the batch's grant. `None` if no file was made: the client
+/// then sends the create by itself, and learns the reason.
+pub(crate) fn make_owned(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    make: &MakeNode,
+    number: u64,
+    run: Run,
+) -> Step<Option<UpdateReply>> {
+    let grant = read::<Grant>(&txn.records, &keys::grant(caller.session))?;
+    let Some(grant) = grant.filter(|_| make.kind == FileKind::File && make.content.is_empty()) else {
+        return Ok(None);
+    };
+    let update = Update::MakeClaimed { make: make.clone(), number };
+    let attr = match admit(txn, &update).and_then(|()| run(txn, caller, &update)) {
+        Ok(UpdateReply::Made { attr, created: true }) => attr,
+        Ok(_) | Err(Stop::Fs(_)) => return Ok(None),
+        Err(unreadable) => return Err(unreadable),
+    };
+    let record = txn.with_inode(attr.inode, |inode| {
+        inode.grant = Some((caller.session, grant.number));
+        inode.encode()
+    })?;
+    Ok(Some(UpdateReply::MadeOwned { attr, record, dir_version: txn.dir(make.parent)?.version }))
+}
+
 fn take(
     txn: &mut Txn<'_>,
     session: SessionId,
@@ -87,7 +113,11 @@ fn take(
 ) -> Step<()> {
     let can_be_owned = |inode: &Inode| {
         let is_too_large = inode.is_dir() && inode.size > NAMES_MAX;
-        inode.nlink > 0 && !is_too_large && inode.claim.is_none_or(|(writer, _)| writer == session)
+        let is_shared = inode.standing_shares().next().is_some();
+        inode.nlink > 0
+            && !is_too_large
+            && !is_shared
+            && inode.claim.is_none_or(|(writer, _)| writer == session)
     };
     for id in ids {
         // No grant covers the root directory: every client needs the root, so a dead owner of it would block

@@ -25,6 +25,7 @@ pub(super) mod rewrite;
 pub(super) mod rights;
 pub(super) mod session;
 pub(super) mod set_attrs;
+pub(super) mod share;
 pub(super) mod unlink;
 pub(super) mod unnamed;
 pub(super) mod upkeep;

@@ -86,10 +86,10 @@ fn change(txn: &mut Txn<'_>, sender: &Caller<'_>, grant: &mut Grant, resent: &Re
 
 /// True if a living session has a claim or a lock on the file. Its version does not show that.
 fn is_in_use(txn: &mut Txn<'_>, id: InodeId) -> Result<bool, ViewError> {
-    if let Some((writer, _)) = txn.any_inode(id)?.and_then(|inode| inode.claim)
-        && txn.records.get(&keys::session(writer))?.is_some()
-    {
-        return Ok(true);
+    for (writer, _) in Vec::from_iter(txn.any_inode(id)?.into_iter().flat_map(|inode| inode.claims())) {
+        if txn.records.get(&keys::session(writer))?.is_some() {
+            return Ok(true);
+        }
     }
     Ok(locks::Table::load(&txn.records, id)?.len() > 0)
 }

@@ -14,9 +14,6 @@ const SAVED_MIN: u64 = 8;
 const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
 /// If a window has at least this many inline bytes, they move into a block, even if holes lie between them.
 const INLINE_MIN: u64 = 64 << 10;
-/// Files with fewer bytes than this are not coded. Coding them would waste space: a data server stores each
-/// shard as a file of its own, and even a tiny file takes a whole page of the disk.
-const CODED_LEN_MIN: u64 = 64 << 10;
 
 /// Why bytes are rewritten; the most urgent reason first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +48,12 @@ pub(super) struct Target {
 impl Target {
     pub(super) fn of(file: &Inode, policy: Policy, cluster: Layout, now: Timestamp) -> Self {
         let (class, also, cold_at) = match policy.erasure {
-            Some(Erasure::On { class: coded, cold_ms }) if file.used >= CODED_LEN_MIN => {
+            Some(Erasure::On { class: coded, cold_ms: Erasure::ON_WRITE })
+                if file.used >= Erasure::LEN_MIN =>
+            {
+                (coded, coded, None)
+            }
+            Some(Erasure::On { class: coded, cold_ms }) if file.used >= Erasure::LEN_MIN => {
                 // Count from the earlier of the two times, because a program may have set the mtime to the
                 // far future.
                 let cold_at = file.mtime.min(file.ctime).plus_millis(cold_ms);

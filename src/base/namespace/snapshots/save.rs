@@ -159,7 +159,7 @@ fn changes(
             && now.is_none_or(|now| differs(old, now))
             && txn.records.get(&old_key(&key, state.era))?.is_none()
         {
-            let old = Inode { claim: None, grant: None, ..old.clone() };
+            let old = Inode { grant: None, ..old.unclaimed() };
             all.entry(id).or_default().unsaved.push((key.into(), Some(old.encode())));
         }
         if is_older
@@ -188,6 +188,6 @@ fn changes(
 
 /// Reads, claims, grants and swaps are not worth an old record of the inode.
 fn differs(old: &Inode, now: &Inode) -> bool {
-    let Inode { atime, claim, grant, home, .. } = *now;
-    old.version != now.version || Inode { atime, claim, grant, home, ..old.clone() } != *now
+    let Inode { atime, grant, home, .. } = *now;
+    old.version != now.version || Inode { atime, grant, home, ..old.unclaimed() } != now.unclaimed()
 }

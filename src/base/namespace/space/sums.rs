@@ -80,7 +80,7 @@ impl Moves {
                     };
                     moves.follow_links(txn, before, (id, now), [lost, gained], named)?;
                 }
-                if old.nlink > 0 || now.claim.is_some() {
+                if old.nlink > 0 || now.claims().next().is_some() {
                     moves.note_entered(txn, before, lost, gained)?;
                 }
                 moves.excuse_attributes(txn, id, gained, counted.older)?;

@@ -4,8 +4,8 @@
 //! a record change, it gets a new version, and its `decode` goes on reading the older one: stored records
 //! keep their version until they are written again.
 //!
-//! Holds: a record is shorter than 4.5 KiB, which the database needs. The longest are an inline extent and a
-//! symlink.
+//! Holds: a record is shorter than 4.5 KiB, except that of a file with very many writers. The next longest
+//! are an inline extent and a symlink.
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -15,9 +15,9 @@ use super::view::corrupt;
 use crate::namespace::acl::Extended;
 use crate::namespace::{View, ViewError};
 use crate::types::{
-    Attr, BlockId, BlockRef, Checksum, ClusterId, DataNode, DumpStamp, Epoch, ExtentSource, FileKind, Group,
-    GroupId, InodeId, Layout, MetaNode, Name, Orders, RequestId, SessionId, Tally, Timestamp, UpdateResult,
-    Version, codec,
+    Attr, BlockId, BlockRef, Checksum, Claim, ClusterId, DataNode, DumpStamp, Epoch, ExtentSource, FileKind,
+    Group, GroupId, InodeId, Layout, MetaNode, Name, Orders, RequestId, SessionId, Tally, Timestamp,
+    UpdateResult, Version, codec,
 };
 
 /// Maximum number of attributes of one inode, not counting its access list. Even with names of 255 bytes, the
@@ -207,6 +207,8 @@ pub(in crate::namespace) struct Inode {
     pub(in crate::namespace) freeing: bool,
     /// For a file with a claim: the session and the number of the claim.
     pub(in crate::namespace) claim: Option<(SessionId, u64)>,
+    /// For a file: the claims on ranges, the oldest first. Beside `claim`, all of them have lapsed.
+    pub(in crate::namespace) shares: Vec<Share>,
     /// The grant that took this inode: the owner's session and the grant's number. If that grant has ended,
     /// the inode is no longer owned, even if this field is still set.
     pub(in crate::namespace) grant: Option<(SessionId, u64)>,
@@ -275,6 +277,29 @@ impl Record for StoredInodeOwned {
     const NAME: &'static str = "inode";
 }
 
+/// The claim of one session on ranges of a file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::namespace) struct Share {
+    pub(in crate::namespace) claim: (SessionId, u64),
+    /// Higher than that of all older shares of the file. A joint claim has the highest rank as its number.
+    pub(in crate::namespace) rank: u64,
+    pub(in crate::namespace) ranges: Vec<std::ops::Range<u64>>,
+    /// True if the session has ended. The share then only proves that nobody has changed its ranges since.
+    pub(in crate::namespace) has_lapsed: bool,
+}
+
+/// The version of the inode record for a file with shares. It wraps a record of the versions 1 to 3.
+#[derive(Serialize, Deserialize)]
+pub(in crate::namespace) struct StoredInodeShared {
+    shares: Vec<Share>,
+    record: Bytes,
+}
+
+impl Record for StoredInodeShared {
+    const VERSION: u8 = 4;
+    const NAME: &'static str = "inode";
+}
+
 impl Inode {
     /// This bit in the versions 1 to 3 says that the record ends with the two bytes of a hint.
     pub(in crate::namespace) const HINTED: u8 = 0x40;
@@ -303,20 +328,24 @@ impl Inode {
             acl: None,
             freeing: false,
             claim: None,
+            shares: Vec::new(),
             grant: None,
         }
     }
 
     /// The stored bytes of the inode.
     pub(in crate::namespace) fn encode(&self) -> Bytes {
-        let record = self.encode_without_grant();
+        let mut record = self.encode_plain();
+        if !self.shares.is_empty() {
+            record = StoredInodeShared { shares: self.shares.clone(), record }.encode();
+        }
         match self.grant {
             Some(grant) => StoredInodeOwned { grant, record }.encode(),
             None => record,
         }
     }
 
-    fn encode_without_grant(&self) -> Bytes {
+    fn encode_plain(&self) -> Bytes {
         let since = |t: Timestamp| t.0.wrapping_sub(self.btime.0);
         let inode = StoredInode {
             kind: self.kind,
@@ -362,6 +391,14 @@ impl Inode {
     }
 
     fn decode_without_grant(bytes: &[u8]) -> Result<Self, ViewError> {
+        if bytes.first() != Some(&StoredInodeShared::VERSION) {
+            return Self::decode_plain(bytes);
+        }
+        let StoredInodeShared { shares, record } = StoredInodeShared::decode(bytes)?;
+        Ok(Self { shares, ..Self::decode_plain(&record)? })
+    }
+
+    fn decode_plain(bytes: &[u8]) -> Result<Self, ViewError> {
         let (flag, hint, bytes) = match *bytes {
             [version, .., high, low] if version & Self::HINTED != 0 => {
                 (Self::HINTED, Some(u16::from_be_bytes([high, low])), &bytes[..bytes.len() - 2])
@@ -404,8 +441,33 @@ impl Inode {
             acl,
             freeing: s.freeing,
             claim,
+            shares: Vec::new(),
             grant: None,
         })
+    }
+
+    /// The shares that keep other sessions out.
+    pub(in crate::namespace) fn standing_shares(&self) -> impl Iterator<Item = &Share> {
+        self.shares.iter().filter(|share| !share.has_lapsed)
+    }
+
+    /// The session and the number of each claim, on the whole file or on ranges.
+    pub(in crate::namespace) fn claims(&self) -> impl Iterator<Item = (SessionId, u64)> {
+        self.claim.into_iter().chain(self.standing_shares().map(|share| share.claim))
+    }
+
+    /// The one claim that readers recall.
+    pub(in crate::namespace) fn shown_claim(&self, inode: InodeId) -> Option<Claim> {
+        let (session, number) = match self.standing_shares().skip(1).last() {
+            Some(newest) => (Claim::JOINT, newest.rank),
+            None => self.claims().next()?,
+        };
+        Some(Claim { session, number, inode })
+    }
+
+    /// A copy without any claim.
+    pub(in crate::namespace) fn unclaimed(&self) -> Self {
+        Self { claim: None, shares: Vec::new(), ..self.clone() }
     }
 
     /// The attributes that `stat` shows.

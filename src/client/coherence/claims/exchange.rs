@@ -33,7 +33,10 @@ pub(crate) async fn recall(
     let began = runtime::now();
     while let Some(Claim { session, inode, .. }) = claims.first() {
         if runtime::now() >= deadline {
-            let reason = format!("session {session} is still storing its writes to inode {inode}");
+            let reason = match *session {
+                Claim::JOINT => format!("several sessions are still storing their writes to inode {inode}"),
+                _ => format!("session {session} is still storing its writes to inode {inode}"),
+            };
             return Err(put_off(reason, began, Applied::No));
         }
         let last = deadline + ClaimsRequest::WAIT_MAX + connection.servers.lag();

@@ -56,6 +56,10 @@ pub struct ClaimUse {
     pub held: u64,
     /// Claims that were given back because another client needed the file.
     pub recalled: u64,
+    /// Ranges that were claimed in files which other clients write too.
+    pub ranges: u64,
+    /// Open files that have had to end a claim without storing their writes.
+    pub unstored: u64,
 }
 
 /// The claims of one client.
@@ -80,6 +84,8 @@ struct Table {
     /// Dropped claims that are not reported to the cluster yet.
     dropped: Vec<Claim>,
     paused_until: Option<Instant>,
+    ranges_paused_until: Option<Instant>,
+    range_count: u64,
     is_cluster_new: bool,
     recalled: u64,
 }
@@ -199,6 +205,19 @@ impl Claims {
             if matches!(**last, RpcError::LevelTooLow { active: Level::FIRST, .. }));
     }
 
+    /// Notes that the cluster's format level is too low for claims on ranges.
+    pub(crate) fn pause_ranges(&self) {
+        self.table.lock().ranges_paused_until = Some(runtime::now() + REFUSED_PAUSE);
+    }
+
+    pub(crate) fn may_claim_ranges(&self) -> bool {
+        self.table.lock().ranges_paused_until.is_none_or(|until| until <= runtime::now())
+    }
+
+    pub(crate) fn count_range(&self) {
+        self.table.lock().range_count += 1;
+    }
+
     /// True if the last refusal came from a cluster at the first level. Such a cluster raises its level once
     /// all founders answer. Readers and snapshots would then miss unpublished bytes that have no claim.
     pub(crate) fn is_cluster_new(&self) -> bool {
@@ -207,7 +226,12 @@ impl Claims {
 
     pub(crate) fn usage(&self) -> ClaimUse {
         let table = self.table.lock();
-        ClaimUse { held: table.held.len() as u64, recalled: table.recalled }
+        ClaimUse {
+            held: table.held.len() as u64,
+            recalled: table.recalled,
+            ranges: table.range_count,
+            unstored: table.unstored.len() as u64,
+        }
     }
 }
 
@@ -235,6 +259,11 @@ impl HeldClaim {
     pub(crate) fn grant(&mut self, session: Arc<Session>, inode: InodeId) {
         (self.granted, self.began) = (Some((session, inode)), runtime::now());
         self.claims.used.notify_one();
+    }
+
+    /// The session in which the claim was granted.
+    pub(crate) fn session_id(&self) -> Option<SessionId> {
+        self.granted.as_ref().map(|(session, _)| session.id())
     }
 
     /// The session in which the claim was granted, unless that session is gone.

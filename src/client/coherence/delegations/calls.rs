@@ -72,7 +72,10 @@ impl Ownership {
 
     /// True if the inode is owned, and the log has room for `len` bytes of its contents.
     pub(crate) fn may_pack(&self, connection: &Connection, inode: InodeId, len: usize) -> bool {
-        self.has(inode) && len <= self.state.read().packed_max(connection)
+        // The next create would wait for the block of a stray, whereas closes upload side by side.
+        let is_at_home =
+            self.usable().is_some_and(|grant| grant.records.has(inode) && !grant.strays.contains(&inode));
+        is_at_home && len <= self.state.read().packed_max(connection)
     }
 
     /// Gives up the inodes that an update of this client needs.

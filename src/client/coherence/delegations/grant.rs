@@ -41,6 +41,10 @@ pub(crate) struct Grant {
     pub(super) is_ending: bool,
     /// Inodes whose release is in the log.
     pub(super) leaving: BTreeSet<InodeId>,
+    /// Open files that were made in directories outside the grant (`strays`).
+    pub(super) strays: BTreeSet<InodeId>,
+    /// When such a file last cost more than an ordinary one.
+    pub(super) stray_wasted: Option<Instant>,
     /// The directory and the name that changes of this grant have last given to an inode, for reports.
     pub(super) names: BTreeMap<InodeId, (InodeId, Name)>,
     /// The cluster's time, and the local instant at which it was estimated.
@@ -71,6 +75,8 @@ impl Grant {
             recalls: 0,
             is_ending: false,
             leaving: BTreeSet::new(),
+            strays: BTreeSet::new(),
+            stray_wasted: None,
             names: BTreeMap::new(),
             clock: start,
             changed: start.0,
@@ -190,6 +196,10 @@ impl Grant {
 
     /// Notes that a kernel is about to get an answer. Returns how long the kernel may keep it.
     pub(crate) fn show(&self, query: &Query, reply: &QueryReply) -> Duration {
+        // The release of a stray would wait for the kernel, and the next create with it.
+        if !self.strays.is_empty() && reply.attrs().iter().any(|attr| self.strays.contains(&attr.inode)) {
+            return Duration::ZERO;
+        }
         let now = runtime::now();
         let ttl = self.session.surely_lives_until().and_then(|valid| self.calm.lock().ttl(valid, now));
         let Some(ttl) = ttl else { return Duration::ZERO };
@@ -212,6 +222,9 @@ impl Grant {
             self.calm.get_mut().recalled(runtime::now());
             let at = self.shown.get_mut().remove(&inode).into_iter().fold(runtime::now(), Instant::max);
             log.push(Entry { at, ..Logged::Release(inode).into() });
+        }
+        if self.strays.remove(&inode) {
+            self.stray_wasted = Some(runtime::now());
         }
     }
 

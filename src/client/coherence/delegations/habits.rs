@@ -11,7 +11,7 @@ use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use crate::runtime::Instant;
-use crate::types::{InodeId, ROOT_INODE};
+use crate::types::{InodeId, ROOT_INODE, Version};
 
 /// When the client changes an inode several times in a row, it sends this many of the changes to the cluster
 /// one by one. At the next change, it takes the inode.
@@ -58,6 +58,10 @@ pub(super) struct Habits {
     logged: BTreeMap<InodeId, (u32, Instant)>,
     /// When an inode was given up, and for how long.
     avoided: BTreeMap<InodeId, (Instant, Duration)>,
+    /// For directories with strays: the last known version, and the count of own changes at that time.
+    versions: BTreeMap<InodeId, (Version, u32)>,
+    /// When this client last noticed that others change a directory between its own creates.
+    shared: BTreeMap<InodeId, Instant>,
     paused_until: Option<Instant>,
     unpacked_until: Option<Instant>,
 }
@@ -78,6 +82,22 @@ impl Habits {
     /// Counts a change of an inode. True if the inode is changed again and again.
     pub(super) fn changes(&mut self, inode: InodeId, now: Instant) -> bool {
         self.row(inode).add(1, now) > CHANGES_MIN
+    }
+
+    /// True if the inode is changed again and again, and the client may have a grant.
+    pub(super) fn is_busy(&self, inode: InodeId, now: Instant) -> bool {
+        self.changes.get(&inode).is_some_and(|row| row.count > CHANGES_MIN)
+            && self.paused_until.is_none_or(|until| until <= now)
+    }
+
+    /// Notes the version of a directory after a create. While others change it too, a take would only be
+    /// recalled.
+    pub(super) fn saw_version(&mut self, dir: InodeId, version: Version, now: Instant) {
+        let new = (version, self.row(dir).count);
+        let (before, count) = std::mem::replace(slot(&mut self.versions, dir).or_insert(new), new);
+        if new.1.wrapping_sub(count) == 1 && version.0.saturating_sub(before.0) > 1 {
+            *slot(&mut self.shared, dir).or_insert(now) = now;
+        }
     }
 
     /// Notes a new directory, so that the client takes the directory at the first change in it.
@@ -145,7 +165,8 @@ impl Habits {
     }
 
     pub(super) fn may_take(&self, inode: InodeId, now: Instant) -> bool {
-        let until = self.paused_until.max(self.avoided_until(inode));
+        let shared_until = self.shared.get(&inode).map(|at| *at + PAID.1);
+        let until = self.paused_until.max(self.avoided_until(inode)).max(shared_until);
         inode != ROOT_INODE && until.is_none_or(|until| until <= now)
     }
 

@@ -4,14 +4,18 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
+use crate::ClientError;
 use crate::connection::link::Uplink;
 use crate::namespace::Basis;
 use crate::runtime::{self, Instant};
-use crate::types::{InodeId, Logged, OwnerUpdate};
+use crate::types::{Cred, InodeId, Logged, MakeNode, OwnerUpdate, UpdateReply};
 
 /// Steps are collected for at most this long before they are sent.
 pub(super) const GATHER: Duration = Duration::from_millis(100);
@@ -31,9 +35,36 @@ const STAND_IN_GROWTH: usize = 32;
 /// If the log holds more bytes of file contents than this, each further file uploads its own block.
 const PACKED_LEN_MAX: usize = 16 << 20;
 
+/// `Ok(None)`: no file was made, and the caller sends the create by itself.
+pub(super) type Outcome = Result<Option<UpdateReply>, ClientError>;
+
+/// A create that waits in the log (`strays`). If it is dropped without an answer, it has not been sent.
+#[derive(Debug)]
+pub(super) struct Create {
+    pub(super) cred: Cred,
+    pub(super) make: MakeNode,
+    pub(super) number: u64,
+    pub(super) caller: Mutex<Option<oneshot::Sender<Outcome>>>,
+}
+
+impl Create {
+    pub(super) fn is_awaited(&self) -> bool {
+        self.caller.lock().as_ref().is_some_and(|caller| !caller.is_closed())
+    }
+
+    pub(super) fn answer(&self, outcome: Outcome) {
+        if let Some(caller) = self.caller.lock().take() {
+            // The caller may have given up.
+            let _ = caller.send(outcome);
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) step: Logged,
+    /// A create that ends the batch of this step.
+    pub(super) create: Option<Arc<Create>>,
     /// Empty unless the step is a change.
     pub(super) basis: Basis,
     /// The indexes in `Packs` of the stand-ins (placeholders for a block) that the step publishes.
@@ -60,6 +91,7 @@ impl From<Logged> for Entry {
     fn from(step: Logged) -> Self {
         Self {
             step,
+            create: None,
             basis: Basis::default(),
             contents: Vec::new(),
             packed: 0..0,
@@ -76,6 +108,8 @@ pub(super) struct Log {
     left: u64,
     /// Some call is waiting for the steps before this position, so these steps are sent without delay.
     wanted: u64,
+    /// When a create last left the log. The next one will probably take the newer steps along.
+    created: Option<Instant>,
     len: usize,
     packed_len: usize,
 }
@@ -91,6 +125,7 @@ impl Log {
     pub(super) fn remove(&mut self, count: usize) {
         for entry in self.entries.drain(..count.min(self.entries.len())) {
             self.left += 1;
+            self.created = entry.create.as_ref().map(|_| runtime::now()).or(self.created);
             self.len -= entry.weight();
             self.packed_len -= entry.packed_len;
         }
@@ -112,7 +147,8 @@ impl Log {
     pub(super) fn due(&self) -> Option<Instant> {
         let is_urgent = !self.has_passed(self.wanted) || self.fills_batch();
         let (oldest, newest) = (self.entries.front()?.at, self.entries.back()?.at);
-        Some(if is_urgent { oldest } else { (oldest + GATHER).min(newest + IDLE) })
+        let idle = self.created.iter().map(|at| *at + GATHER).fold(newest + IDLE, Instant::max);
+        Some(if is_urgent { oldest } else { (oldest + GATHER).min(idle) })
     }
 
     /// True if the newest step is a change. The sender then knows that a batch is due soon.
@@ -145,12 +181,17 @@ impl Log {
     pub(super) fn batch(&self, block_len: Option<usize>, allowance: usize) -> Vec<Entry> {
         let len_max = BATCH_LEN_MAX.min(allowance / 2);
         let (mut len, mut packed_len) = (0, 0);
-        let fitting = self.entries.iter().take(OwnerUpdate::STEPS_MAX).take_while(|entry| {
-            let is_first = len == 0;
-            len += entry.weight();
-            packed_len += entry.packed_len;
-            is_first || (len <= len_max && packed_len <= block_len.unwrap_or(len_max - len))
-        });
+        let create =
+            self.entries.iter().take(OwnerUpdate::STEPS_MAX).position(|entry| entry.create.is_some());
+        let fitting =
+            self.entries.iter().take(create.map_or(OwnerUpdate::STEPS_MAX, |at| at + 1)).take_while(
+                |entry| {
+                    let is_first = len == 0;
+                    len += entry.weight();
+                    packed_len += entry.packed_len;
+                    is_first || (len <= len_max && packed_len <= block_len.unwrap_or(len_max - len))
+                },
+            );
         fitting.cloned().collect()
     }
 

@@ -10,7 +10,8 @@
 //! the session is certainly alive. The client removes an inode from its owned records before it logs the
 //! release of that inode. The log outlives its session. (Decisions 0031 and 0036.)
 //!
-//! Reading order: `packs`, `log`, `grant`, `habits`, `lost_log`, this file, `calls`, `sender`, `resend`.
+//! Reading order: `packs`, `log`, `grant`, `habits`, `lost_log`, this file, `calls`, `strays`, `sender`,
+//! `resend`.
 
 mod calls;
 mod grant;
@@ -20,6 +21,7 @@ mod lost_log;
 mod packs;
 pub(crate) mod resend;
 pub(crate) mod sender;
+mod strays;
 pub(crate) mod unstored;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -51,6 +53,8 @@ pub struct WriteBackUse {
     pub owned: u64,
     /// Changes that were done without asking.
     pub changes: u64,
+    /// Creates in directories without an owner that shared their command with a batch.
+    pub strays: u64,
     /// Batches that the cluster has committed.
     pub batches: u64,
     /// Inodes that the cluster has recalled.
@@ -228,7 +232,7 @@ impl Ownership {
             return state.lost_number < Some(recalled.number & !Claim::GRANT);
         };
         let is_new = grant.records.has(recalled.inode);
-        if is_new {
+        if is_new && !grant.strays.contains(&recalled.inode) {
             grant.recalls += u32::from(!state.habits.recalled(recalled.inode, runtime::now()));
             self.trail.disturbed(recalled.inode, runtime::now());
         } else if !state.habits.has_given_up(recalled.inode, runtime::now()) {
@@ -254,8 +258,12 @@ impl Ownership {
         if let State { grant: Some(grant), log, .. } = &mut *self.state.write() {
             let is_owned =
                 |claim: &mut Claim| claim.session == grant.session.id() && grant.records.has(claim.inode);
-            for claim in claims.extract_if(.., is_owned) {
+            for claim in Vec::from_iter(claims.extract_if(.., is_owned)) {
                 log.push(Logged::EndClaim(claim.inode, claim.number).into());
+                // Other clients use the directory of a stray, so they may soon need the file.
+                if grant.strays.remove(&claim.inode) {
+                    grant.release(claim.inode, log);
+                }
             }
         }
         claims

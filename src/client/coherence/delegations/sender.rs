@@ -14,7 +14,7 @@ use super::super::claims::Claims;
 use super::super::leases::KeptRecords;
 use super::super::leases::shown::KEPT_MAX;
 use super::grant::Grant;
-use super::log::{Entry, GATHER};
+use super::log::{Create, Entry, GATHER};
 use super::packs::{Packs, UPLOAD_PATIENCE};
 use super::resend::resend_log;
 use super::{Ownership, State};
@@ -27,7 +27,7 @@ use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, unexpected};
 use crate::runtime::{self, StopSignal};
 use crate::types::{
-    BlockRef, Claim, Cred, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
+    Attr, BlockRef, Claim, Cred, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
     UpdateReply, codec,
 };
 use crate::wire::Applied;
@@ -161,15 +161,20 @@ impl Sender {
             runtime::sleep_until(at).await;
         }
         let (len, began) = (steps.iter().map(Logged::weight).sum(), runtime::now());
-        let sent = self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }).await;
+        let create = entries.last().and_then(|entry| entry.create.as_deref());
+        let sent =
+            self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }, create).await;
         if let Err(ClientError::SessionExpired { applied, .. }) = sent {
+            if let Some(create) = create {
+                create.answer(Err(ClientError::SessionExpired { session: session.id(), applied }));
+            }
             let unanswered = if applied == Applied::No { 0 } else { entries.len() };
             Box::pin(resend_log(&self.owner, &self.updates, &self.transfers, unanswered)).await?;
             self.owner.state.write().drop_grant();
             self.owner.progress.notify_waiters();
             return Ok(());
         }
-        sent?;
+        let reply = sent?;
         self.connection.uplink.carried(len, began.elapsed(), runtime::now());
         let state = &mut *self.owner.state.write();
         state.log.remove(entries.len());
@@ -184,6 +189,9 @@ impl Sender {
                 (Logged::End, grant) => *grant = None,
                 _ => {}
             }
+        }
+        if let Some(create) = create {
+            state.adopt(create, reply);
         }
         self.owner.progress.notify_waiters();
         Ok(())
@@ -226,19 +234,29 @@ impl Sender {
         (state.log.batch(None, allowance), None)
     }
 
-    /// Sends an `OwnerUpdate`, and repeats it until the cluster answers. Returns the ids that the owner may
-    /// still give to new inodes.
+    /// Sends an `OwnerUpdate`, perhaps with a create, and repeats it until the cluster answers.
     async fn send_as_owner(
         &self,
         session: &Arc<Session>,
         update: OwnerUpdate,
-    ) -> Result<std::ops::Range<u64>, ClientError> {
+        create: Option<&Create>,
+    ) -> Result<UpdateReply, ClientError> {
         let sent = runtime::now();
         loop {
-            match self.updates.send_for_sure(session, &Cred::root(), Update::Owner(update.clone())).await {
-                Ok(UpdateReply::Owner(OwnerOutcome::Done { at, ids })) => {
+            let (cred, update) = match create.filter(|create| create.is_awaited()) {
+                Some(Create { cred, make, number, .. }) => (
+                    cred,
+                    Update::MakeOwned { batch: update.clone().into(), make: make.clone(), number: *number },
+                ),
+                None => (&Cred::root(), Update::Owner(update.clone())),
+            };
+            match self.updates.send_for_sure(session, cred, update).await {
+                Ok(
+                    reply @ (UpdateReply::Owner(OwnerOutcome::Done { at, .. })
+                    | UpdateReply::MadeOwned { attr: Attr { btime: at, .. }, .. }),
+                ) => {
                     self.with_grant(|grant| grant.set_clock(at, sent));
-                    return Ok(ids);
+                    return Ok(reply);
                 }
                 Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))) => return Err(error.into()),
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to an owner"))),
@@ -320,7 +338,10 @@ impl Sender {
             let take = OwnerUpdate::Take { grant: grant.number, inodes: inodes.clone(), id_count };
             (grant.session.clone(), take, grant.epoch.is_none())
         };
-        let ids = self.send_as_owner(&session, take).await?;
+        let ids = match self.send_as_owner(&session, take, None).await? {
+            UpdateReply::Owner(OwnerOutcome::Done { ids, .. }) => ids,
+            other => return Err(unexpected(&other)),
+        };
         self.records.forget(&inodes);
         let request = OwnerRequest::Records { session: session.id(), inodes: inodes.clone(), with_cluster };
         let (records, epoch) = match self

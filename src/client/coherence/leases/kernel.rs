@@ -66,7 +66,7 @@ impl State {
 
     /// Tells the kernel about the owned inodes that `update` gives back.
     pub(super) fn give_up_released(&self, update: &Update) {
-        let Update::Owner(OwnerUpdate::Batch { steps, .. }) = update else { return };
+        let Some(OwnerUpdate::Batch { steps, .. }) = update.of_owner() else { return };
         let Some(kernel) = &self.kernel else { return };
         for step in steps {
             match step {

@@ -36,8 +36,8 @@ impl Touching {
             // The reply to this update contains the new attributes anyway, so `then` needs no query.
             Payload::Reads(_) => return Some(Self { only_attrs: true, ..touching }),
             // When an owner takes inodes, it fetches their records with a separate request.
-            Payload::Owner(_) => return Some(touching),
-            Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
+            Payload::Owner(_) if touched.names.is_empty() => return Some(touching),
+            Payload::Owner(_) | Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
         }
         for (dir, name) in touched.names {
             touching.slots.push(part.slot(dir, &name)?);

@@ -159,7 +159,7 @@ impl Ticket {
 
     /// True if the update is a claim. A claim does no harm if it is sent again under another request id.
     pub(crate) fn is_claim(&self) -> bool {
-        matches!(&self.request, Some(MetaRequest::Update(UpdateRequest { update: Update::Claim { .. }, .. })))
+        matches!(&self.request, Some(MetaRequest::Update(request)) if request.update.begins_claim())
     }
 
     /// Notes that the answer arrived.

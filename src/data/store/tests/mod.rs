@@ -5,6 +5,7 @@ mod damage;
 mod deleting;
 mod faults;
 mod group_commit;
+mod journal;
 mod model;
 mod opening;
 mod shift;

@@ -11,8 +11,8 @@ use super::Upkeep;
 use crate::namespace::{self, Op};
 use crate::runtime;
 use crate::types::{
-    Cookie, Cred, Erasure, FileKind, FilesOrder, FsError, INLINE_LEN_MAX, InodeId, Policy, Query, QueryReply,
-    ROOT_INODE, RewriteStep,
+    Cookie, Cred, Erasure, FileKind, FilesOrder, FsError, INLINE_LEN_MAX, InodeId, Level, Policy, Query,
+    QueryReply, ROOT_INODE, RewriteStep,
 };
 use crate::wire::RpcError;
 use crate::wire::upkeep::{Order, Ordered};
@@ -24,6 +24,16 @@ const WALK_MAX: Duration = Duration::from_millis(500);
 const PAGE: u32 = 128;
 
 impl Upkeep {
+    /// The format level that an order needs.
+    pub(crate) fn level_of(order: Order) -> Level {
+        match order {
+            Order::Files(FilesOrder::Policy { new, .. }) if new.code_on_write().is_some() => {
+                Level::CODED_WRITES
+            }
+            _ => Level::UPKEEP,
+        }
+    }
+
     /// Commits an operator's order about files or about groups, or returns the reason for refusing it.
     pub(crate) async fn take_order(&self, order: Order) -> Result<Ordered, RpcError> {
         let Order::Files(order) = order else { return self.order(order).await };

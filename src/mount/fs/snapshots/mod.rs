@@ -7,7 +7,8 @@ mod numbers;
 mod opens;
 mod uses;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -27,6 +28,7 @@ use super::opening::flag;
 use super::places::Next;
 use super::read_targets::Piece;
 use super::{MountFs, caller, name};
+use crate::client::backup::SnapshotReader;
 use crate::client::{ClientError, SeekFor};
 use crate::types::snapshots::Which;
 use crate::types::{Attr, Cookie, FileKind, FsError, InodeId};
@@ -42,6 +44,8 @@ const DOTS: u64 = 2;
 pub(super) struct Past {
     numbers: Mutex<Numbers>,
     pub(super) opens: Mutex<Opens>,
+    /// By handle, from the first read on.
+    readers: Mutex<BTreeMap<u64, Arc<SnapshotReader>>>,
     /// Notified when a lock may have become free.
     unlocked: Notify,
     /// True for `mount --snapshot`. Requests for live files read it without a lock.
@@ -60,6 +64,10 @@ impl Past {
     pub(super) fn inherit(&self, HandedPast(numbers): HandedPast) {
         self.is_everything.store(numbers.mounted.is_some(), Ordering::Relaxed);
         *self.numbers.lock() = numbers;
+    }
+
+    pub(super) fn rest_readers(&self) {
+        self.readers.lock().values().for_each(|reader| reader.rest());
     }
 
     fn has(&self, number: u64) -> bool {
@@ -209,6 +217,7 @@ impl MountFs {
             }
             Op::Release { handle, .. } | Op::Releasedir { handle } => {
                 past.change_locks(|opens| opens.release(request.inode, *handle));
+                past.readers.lock().remove(handle);
                 Answer::Done
             }
             Op::Flush { lock_owner, .. } => {
@@ -278,9 +287,11 @@ impl MountFs {
             }
             Op::Getattr { .. } => self.stat_in_past((Some(tree), inode)).await,
             Op::Readlink => told(view.read_link(inode).await).map(Answer::data),
-            &Op::Read { offset, len, lock_owner, .. } => {
+            &Op::Read { handle, offset, len, lock_owner, .. } => {
                 let (thread, arrived) = (request.caller.pid, crate::runtime::now());
-                let parts = told(view.read(inode, offset, len).await)?;
+                let new = || Arc::new(SnapshotReader::new(view, inode));
+                let reader = self.shared.past.readers.lock().entry(handle).or_insert_with(new).clone();
+                let parts = told(reader.read(offset, len).await)?;
                 if lock_owner.is_some() {
                     self.secure(Piece { thread, source: request.inode, offset, arrived }, &parts).await?;
                 }

@@ -135,6 +135,12 @@ impl Network {
     pub fn counts(&self) -> NetworkCounts {
         self.world.lock().counts
     }
+
+    /// The bytes from a host that were delivered.
+    #[must_use]
+    pub fn sent_len(&self, host: HostId) -> u64 {
+        self.world.lock().hosts[host].sent_len
+    }
 }
 
 fn current() -> Option<Network> {

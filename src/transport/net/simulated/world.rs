@@ -78,6 +78,7 @@ pub(super) struct Host {
     pub(super) line: Option<Line>,
     /// When the line has carried all that it was given: from the host, and to it.
     pub(super) free_at: [u64; 2],
+    pub(super) sent_len: u64,
 }
 
 /// A port with a listener.
@@ -136,6 +137,7 @@ impl World {
             next_port: FIRST_PORT,
             line: None,
             free_at: [0; 2],
+            sent_len: 0,
         });
         self.hosts.len() - 1
     }
@@ -342,6 +344,7 @@ impl World {
             }
             let Some(segment) = sender.take_sent() else { return };
             self.counts.delivered += 1;
+            self.hosts[here].sent_len += segment.len() as u64;
             woken.extend(sender.writer.take());
             if self.is_open(there, here) {
                 (sender.heard, sender.acknowledged) = (self.now, self.now);

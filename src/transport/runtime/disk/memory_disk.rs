@@ -59,6 +59,7 @@ pub(super) struct State {
     pub(super) crashed: bool,
     pub(super) renames: u64,
     pub(super) dir_syncs: u64,
+    pub(super) file_syncs: u64,
     pub(super) direct_reads: u64,
     pub(super) hold_dir_syncs: bool,
     /// Calls on paths below these directories hang.
@@ -264,6 +265,14 @@ impl MemoryDisk {
     #[must_use]
     pub fn dir_syncs(&self) -> u64 {
         self.state.lock().dir_syncs
+    }
+
+    /// Number of syncs of any kind so far. Each costs a real disk at least one flush.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn syncs(&self) -> u64 {
+        let state = self.state.lock();
+        state.file_syncs + state.dir_syncs
     }
 
     /// Number of reads so far that asked to bypass the page cache.

@@ -89,6 +89,20 @@ impl DiskFile for MemoryFile {
     fn sync(&self) -> io::Result<()> {
         let mut state = self.call()?;
         state.files.get_mut(&self.id).ok_or_else(|| errno(Errno::IO))?.sync();
+        state.file_syncs += 1;
+        Ok(())
+    }
+
+    fn sync_filesystem(&self) -> io::Result<()> {
+        let mut state = self.call()?;
+        state.file_syncs += 1;
+        state.files.values_mut().for_each(File::sync);
+        for dir in state.dirs.values_mut() {
+            dir.synced += std::mem::take(&mut dir.pending).len();
+            dir.durable.clone_from(&dir.live);
+        }
+        state.removed.clear();
+        state.drop_unnamed();
         Ok(())
     }
 
@@ -240,6 +254,10 @@ impl Disk for MemoryDisk {
         state.removed.retain(|removed, _| !is_gone(removed));
         state.drop_unnamed();
         Ok(())
+    }
+
+    fn syncs_together(&self, _: &Path, _: &Path) -> bool {
+        true
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DiskEntry>> {

@@ -104,6 +104,16 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     /// Any I/O error.
     fn read_into(&self, room: &mut [u8], offset: u64, way: Way) -> io::Result<usize>;
 
+    /// Makes all contents and names durable on the filesystem of this file (`syncfs`). Rely on it only where
+    /// [`Disk::syncs_together`] says so.
+    ///
+    /// # Errors
+    /// If any write to the filesystem has failed since this file was opened. A failure is reported once.
+    #[doc(hidden)]
+    fn sync_filesystem(&self) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Asks the disk to fetch `len` bytes that will be read soon. Does not wait for them.
     #[doc(hidden)]
     fn prefetch(&self, _offset: u64, _len: usize) {}
@@ -221,6 +231,12 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// Any I/O error.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
+
+    /// True if both directories lie on one filesystem, on which [`DiskFile::sync_filesystem`] is reliable.
+    #[doc(hidden)]
+    fn syncs_together(&self, _one: &Path, _other: &Path) -> bool {
+        false
+    }
 
     /// The entries of a directory, in no particular order.
     ///

@@ -19,6 +19,10 @@ use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way, direct};
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// The type of btrfs in `statfs(2)`.
 const BTRFS: u64 = 0x9123_683e;
+/// The types of ext4, XFS and btrfs. Other filesystems may answer `syncfs` without syncing, as FUSE does.
+const SYNCED_WHOLE: [u64; 3] = [0xef53, 0x5846_5342, BTRFS];
+/// From this version of Linux on, `syncfs` reports failed writes.
+const SYNCFS_REPORTS: [u32; 2] = [5, 8];
 
 /// The disks of this machine.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,6 +53,10 @@ impl DiskFile for RealFile {
 
     fn sync(&self) -> io::Result<()> {
         self.file.sync_data()
+    }
+
+    fn sync_filesystem(&self) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(&self.file)?)
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
@@ -141,6 +149,15 @@ impl Disk for RealDisk {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         fs::File::open(path)?.sync_all()
+    }
+
+    fn syncs_together(&self, one: &Path, other: &Path) -> bool {
+        let release = rustix::system::uname().release().to_string_lossy().into_owned();
+        let version = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
+        version.ge(SYNCFS_REPORTS)
+            && rustix::fs::statfs(one)
+                .is_ok_and(|of| SYNCED_WHOLE.contains(&(of.f_type as u64 & 0xffff_ffff)))
+            && matches!([one, other].map(fs::metadata), [Ok(one), Ok(other)] if one.dev() == other.dev())
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DiskEntry>> {

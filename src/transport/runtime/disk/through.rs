@@ -24,6 +24,9 @@ use super::direct::{ALIGN, aligned};
 
 /// The maximum length of a write that uses this method. For longer writes the extra fsync hardly matters.
 const LEN_MAX: usize = 256 << 10;
+/// `O_DSYNC`. `OFlags::DSYNC` is really `O_SYNC`, which flushes the disk a second time for the mtime.
+const DSYNC: OFlags = OFlags::from_bits_retain(0o10_000);
+const _: () = assert!(OFlags::SYNC.contains(DSYNC), "this architecture has another `O_DSYNC`");
 
 /// Makes durable writes to one file, bypassing the page cache.
 #[derive(Debug, Default)]
@@ -85,7 +88,7 @@ impl Through {
 /// Opens the same file again, with `O_DIRECT | O_DSYNC`. `file` keeps its flags, because it is also used for
 /// ordinary reads.
 fn open(file: &File) -> io::Result<File> {
-    let flags = (OFlags::DIRECT | OFlags::DSYNC).bits();
+    let flags = (OFlags::DIRECT | DSYNC).bits();
     let flags = i32::try_from(flags).map_err(|_| io::Error::from(io::ErrorKind::Unsupported))?;
     OpenOptions::new().write(true).custom_flags(flags).open(format!("/proc/self/fd/{}", file.as_raw_fd()))
 }
@@ -124,6 +127,15 @@ impl Blocks {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_write_does_not_sync_the_times_of_its_file() {
+        let Ok(file) = open(&tempfile::tempfile().unwrap()) else {
+            return eprintln!("not tested: this filesystem does not write past its cache");
+        };
+        let flags = rustix::fs::fcntl_getfl(file).unwrap().bits();
+        assert_eq!(flags.cast_signed() & libc::O_SYNC, libc::O_DSYNC);
+    }
 
     /// After consecutive writes of various lengths, the file has the bytes of all of them. This holds even if
     /// one of the writes is an ordinary write that does not use `Through`.

@@ -1,0 +1,297 @@
+//! One attempt to store a block in one group: sends it to all members, without waiting long for slow ones.
+//!
+//! `upload` calls [`store`]. Holds: only a member's own answer counts as a durable replica.
+//! Not here: the way of a large block's bytes (`spread`).
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+
+use super::super::connection::link::Uplink;
+use super::super::error::ClientError;
+use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
+use super::inflow::Inflows;
+use super::spread::{SLOW_FACTOR, SPREAD_LEN_MIN, Spread};
+use crate::placement::coding;
+use crate::runtime::{self, Instant};
+use crate::types::{BlockId, BlockRef, GroupId, NodeId};
+use crate::wire::RpcError;
+use crate::wire::message::{DataReply, DataRequest};
+
+/// The minimum time to wait for the remaining members once the write rule is met.
+const STRAGGLER_MIN: Duration = Duration::from_millis(250);
+/// How long an upload waits for the write rule to be met before it tries another group. The wait is longer if
+/// writes usually take long, and doubles whenever it has run out: the disks of all groups may be slow.
+pub(super) const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// On a slow link: the longest wait for the servers' answers after the bytes have stopped moving. This limit
+/// is not derived from the usual time of an upload, because that time shows how slow the link is, not how
+/// long the servers need.
+const STOPPED_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The group of an attempt, and its members.
+pub(super) struct Target {
+    pub(super) group: GroupId,
+    pub(super) servers: Vec<Arc<DataServer>>,
+    /// Members that failed lately. They get the block only if the other members fail or take long.
+    pub(super) spare: Vec<Arc<DataServer>>,
+    /// What the link adds to each wait.
+    pub(super) lag: Duration,
+    /// How often earlier attempts have waited in vain for the write rule.
+    pub(super) ran_out: u32,
+    /// The members may pass the block on to each other.
+    pub(super) may_spread: bool,
+}
+
+impl Target {
+    fn patience(&self, rule_met: bool, usual: Option<Duration>) -> Duration {
+        let grown = if rule_met { Duration::ZERO } else { group_timeout(self.ran_out) };
+        patience(rule_met, usual).max(grown) + self.lag
+    }
+}
+
+/// The least wait for the write rule after `ran_out` waits in vain.
+pub(super) fn group_timeout(ran_out: u32) -> Duration {
+    GROUP_TIMEOUT * (1 << ran_out.min(3))
+}
+
+/// How an attempt ended.
+#[derive(Default)]
+pub(super) struct Attempt {
+    pub(super) durable_count: usize,
+    pub(super) last_error: Option<String>,
+    /// Members that had no room for the block.
+    pub(super) full: Vec<NodeId>,
+    /// The attempt got more time, because the network had not accepted the whole block yet.
+    pub(super) is_slow: bool,
+}
+
+/// How long to wait for members that have not answered. `rule_met` says whether the write rule is met
+/// already. `usual` is the time that the slowest member usually needs.
+fn patience(rule_met: bool, usual: Option<Duration>) -> Duration {
+    let adaptive = usual.unwrap_or_default() * 4;
+    if rule_met { adaptive.max(STRAGGLER_MIN) } else { adaptive.max(GROUP_TIMEOUT) }
+}
+
+/// For a coded block, the shard that each server of the [`Target`] gets; empty for other blocks.
+type Shards = HashMap<NodeId, (BlockRef, Bytes)>;
+
+async fn shards(target: &Target, block: BlockRef, bytes: &Bytes) -> Result<Shards, ClientError> {
+    if block.code().is_none() {
+        return Ok(Shards::new());
+    }
+    let bytes = bytes.clone();
+    let shards = runtime::blocking("encode", move || coding::encode(&block, &bytes)).await;
+    let shards = shards.map_err(|error| ClientError::Protocol(format!("erasure coding failed: {error}")))?;
+    assert_eq!(target.servers.len(), shards.len(), "a coded group is chosen only if all stayers are usable");
+    Ok(target.servers.iter().map(|server| server.node).zip(block.shards().zip(shards)).collect())
+}
+
+/// A block, in the form in which the members get it.
+pub(super) struct Shipment<'a> {
+    block: BlockRef,
+    bytes: Bytes,
+    shards: Shards,
+    spread: Option<Spread>,
+    inflows: &'a Inflows,
+}
+
+impl<'a> Shipment<'a> {
+    pub(super) async fn new(
+        target: &Target,
+        block: BlockRef,
+        bytes: Bytes,
+        inflows: &'a Inflows,
+    ) -> Result<Self, ClientError> {
+        let shards = shards(target, block, &bytes).await?;
+        let spreads =
+            target.may_spread && shards.is_empty() && block.len >= SPREAD_LEN_MIN && target.servers.len() > 1;
+        let spread = spreads.then(|| Spread::new(block, bytes.clone(), &target.servers, inflows, target.lag));
+        Ok(Self { block, bytes, shards, spread, inflows })
+    }
+
+    async fn put(&self, server: Arc<DataServer>) -> (Arc<DataServer>, Result<Answer, RpcError>) {
+        let (share, bytes) =
+            self.shards.get(&server.node).cloned().unwrap_or_else(|| (self.block, self.bytes.clone()));
+        let _owed = self.inflows.of(server.node).owe(share.len);
+        if let Some(spread) = &self.spread
+            && let Some(result) = Box::pin(spread.put(server.node)).await
+        {
+            return (server, result);
+        }
+        let result = server
+            .call(&DataRequest::Put { id: share.id, checksum: share.checksum }, bytes, MOVING_MAX)
+            .await;
+        (server, result)
+    }
+
+    /// See [`Leaving::is_coming`].
+    fn is_coming(&self, to: &mut Leaving, pause: Duration) -> bool {
+        let of_chunks = self.spread.as_ref().and_then(|spread| spread.is_coming(to.server.node, pause));
+        of_chunks.unwrap_or_else(|| to.is_coming(pause))
+    }
+
+    fn is_collecting(&self, to: &Leaving) -> bool {
+        self.spread.as_ref().is_some_and(|spread| spread.is_collecting(to.server.node))
+    }
+
+    fn is_slow(&self, to: &Leaving) -> bool {
+        self.spread.as_ref().is_some_and(|spread| spread.is_slow(to.server.node))
+    }
+
+    /// About how many bytes the client has sent.
+    pub(super) fn sent_len(&self) -> usize {
+        if self.shards.is_empty() {
+            let saved_count = self.spread.as_ref().map_or(0, Spread::saved_count);
+            self.bytes.len() * Uplink::COPIES.saturating_sub(saved_count).max(1)
+        } else {
+            self.shards.values().map(|(_, bytes)| bytes.len()).sum()
+        }
+    }
+}
+
+/// Sends the block to the servers of the target, and also to its spare servers if the first ones fail or take
+/// long. Returns when all servers have answered, or when the wait for the silent ones has timed out. Waits
+/// beyond `deadline` only while bytes move.
+pub(super) async fn store(
+    target: &Target,
+    shipment: &Shipment<'_>,
+    durable_min: usize,
+    deadline: Instant,
+) -> Attempt {
+    let began = runtime::now();
+    let usual = target.servers.iter().filter_map(|s| s.usual(Work::Put)).max();
+    let put = |server| shipment.put(server);
+    let mut running: FuturesUnordered<_> = target.servers.iter().cloned().map(put).collect();
+    let mut silent: Vec<Leaving> = target.servers.iter().cloned().map(Leaving::new).collect();
+    let (mut spare, mut attempt) = (target.spare.clone(), Attempt::default());
+    let mut pause = target.patience(false, usual).min(STOPPED_TIMEOUT);
+    let mut limit = deadline.min(began + target.patience(false, usual));
+    let late = limit.min(began + target.patience(true, usual));
+    let mut met_after = None;
+    loop {
+        let cannot_be_met = attempt.durable_count + silent.len() < durable_min;
+        if cannot_be_met && spare.is_empty() {
+            // The write rule cannot be met any more, so the other answers do not matter.
+            return attempt;
+        }
+        if cannot_be_met || (!spare.is_empty() && runtime::now() >= late) {
+            silent.extend(spare.iter().cloned().map(Leaving::new));
+            running.extend(spare.drain(..).map(put));
+        }
+        // Dropping `next` loses nothing: the requests stay in `running`.
+        let until = if spare.is_empty() { limit } else { late };
+        let Ok(next) = runtime::timeout_at(until, running.next()).await else {
+            if runtime::now() < limit {
+                continue;
+            }
+            if let Some(met_after) = met_after {
+                let is_early = began.elapsed() < met_after * SLOW_FACTOR;
+                if !silent.iter_mut().any(|to| keeps_up(shipment, to, pause, is_early)) {
+                    return attempt.without(&silent, shipment);
+                }
+            } else {
+                // On a slow link, a missing answer does not mean that the server has failed. Trying another
+                // group would not help: the new upload would queue behind this one on the same link. So wait
+                // as long as bytes move. The wait has no fixed limit, because other blocks may be ahead of
+                // this block in the queue.
+                let coming: usize =
+                    silent.iter_mut().map(|to| usize::from(shipment.is_coming(to, pause))).sum();
+                if attempt.durable_count + coming < durable_min {
+                    return attempt.without(&silent, shipment);
+                }
+                attempt.is_slow |= silent.iter().any(|to| to.is_here() || shipment.is_collecting(to));
+                // Bytes that have left this machine may still wait in network buffers on the way. That wait
+                // is longer on a slower link, so the pause grows with the time spent so far.
+                pause = pause.max(began.elapsed()).min(STOPPED_TIMEOUT);
+            }
+            limit = runtime::now() + pause;
+            continue;
+        };
+        let Some((server, result)) = next else { return attempt };
+        silent.retain(|block| block.server.node != server.node);
+        attempt.note(&server, result, shipment.block.id, began.elapsed());
+        if attempt.durable_count == durable_min && met_after.is_none() {
+            spare.clear();
+            let at = runtime::now();
+            met_after = Some(at - began);
+            let latest = if attempt.is_slow { at + STOPPED_TIMEOUT } else { deadline };
+            // The usual time includes the wait behind other blocks, which does not excuse a slow member.
+            let wait = target.patience(true, usual.filter(|_| !silent.iter().all(|to| shipment.is_slow(to))));
+            (limit, pause) = (latest.min(at + wait), wait.min(STOPPED_TIMEOUT));
+        }
+    }
+}
+
+/// True if a member is worth another wait although the write rule is met. The members of a spread block end
+/// at different times: one has more blocks before it, and another needs the whole block from the client.
+fn keeps_up(shipment: &Shipment<'_>, to: &mut Leaving, pause: Duration, is_early: bool) -> bool {
+    let Some(spread) = &shipment.spread else { return false };
+    let of_chunks = spread.is_coming(to.server.node, pause);
+    !shipment.is_slow(to) && of_chunks.unwrap_or_else(|| is_early && to.is_coming(pause))
+}
+
+impl Attempt {
+    /// Takes in the answer of a member.
+    fn note(&mut self, server: &DataServer, result: Result<Answer, RpcError>, id: BlockId, took: Duration) {
+        match result {
+            Ok(Answer { reply: DataReply::Stored, .. }) => {
+                server.took(Work::Put, took);
+                // End the series of failures without a log line: `took` has already logged that the server
+                // answers again.
+                server.refusals.ended();
+                self.durable_count += 1;
+            }
+            Ok(Answer { reply: other, .. }) => {
+                self.last_error = Some(format!("node {} answered {other:?} to a put", server.node));
+                server.avoid();
+            }
+            Err(error) if error.denial().is_some() => self.last_error = Some(error.to_string()),
+            Err(error) => {
+                if let Some(failures) = server.refusals.failed(&error) {
+                    logs::warn!(block = %id, replica = server.node.0, step = "put", reason = %error, failures, "a data server did not store a replica");
+                }
+                self.last_error = Some(error.to_string());
+                if matches!(error, RpcError::NoSpace) {
+                    server.has_no_room();
+                    self.full.push(server.node);
+                } else if !error.is_busy() {
+                    server.avoid();
+                }
+            }
+        }
+    }
+
+    /// Ends the attempt without the members whose time is up.
+    fn without(mut self, silent: &[Leaving], shipment: &Shipment<'_>) -> Self {
+        for to @ Leaving { server, .. } in silent {
+            if let Some(failures) = server.refusals.failed("silent") {
+                logs::warn!(block = %shipment.block.id, replica = server.node.0, step = "put", reason = "silent", failures, "replica did not answer in time");
+            }
+            self.last_error = Some(format!("node {} at {} is silent", server.node, server.address));
+            server.avoid();
+            if shipment.is_slow(to) {
+                shipment.inflows.of(server.node).fell_behind();
+            }
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_replica_gets_a_quarter_second_or_four_times_the_usual_time() {
+        let ms = Duration::from_millis;
+        assert_eq!(patience(true, None), ms(250));
+        assert_eq!(patience(true, Some(ms(10))), ms(250));
+        assert_eq!(patience(true, Some(ms(100))), ms(400));
+        assert_eq!(patience(false, Some(ms(100))), GROUP_TIMEOUT);
+        assert_eq!(patience(false, Some(ms(900))), ms(3600));
+    }
+}

@@ -1,0 +1,100 @@
+//! Creates files in a directory that this client cannot own, with one command for each file.
+//!
+//! Such a create must wait for the cluster, and for all earlier steps of the log. So it travels with these
+//! steps. The new file joins the grant as a *stray*, and its bytes travel with the next create.
+//! Holds: a create has a place in the log like a step, so no later change overtakes it. (Decision 0057.)
+//! Not here: sending (`sender`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::log::{Create, Entry, Outcome};
+use super::{Ownership, State};
+use crate::ClientError;
+use crate::connection::metadata::session::Session;
+use crate::namespace;
+use crate::runtime::{self, Instant};
+use crate::types::{Claim, Cred, FileKind, Level, Logged, Update, UpdateReply};
+
+/// If a stray has cost a command instead of saving one, creates are sent by themselves for this long.
+const PAUSE: Duration = Duration::from_millis(500);
+
+impl Ownership {
+    /// Does an update that could not be logged, if it is one of many creates in its directory.
+    pub(crate) async fn make_stray(
+        &self,
+        session: &Session,
+        cred: &Cred,
+        update: &Update,
+        deadline: Instant,
+    ) -> Outcome {
+        let (Update::MakeClaimed { make, number }, began) = (update, runtime::now()) else { return Ok(None) };
+        // The leader would refuse the whole batch for too many groups.
+        let fits =
+            make.kind == FileKind::File && make.content.is_empty() && cred.groups.len() <= Cred::GROUPS_MAX;
+        if !fits || !self.state.read().habits.is_busy(make.parent, began) {
+            return Ok(None);
+        }
+        let lacks_grant = self.state.read().grant.is_none();
+        if lacks_grant && runtime::timeout_at(deadline, self.wish(Vec::new())).await.is_err() {
+            return Ok(None);
+        }
+        let (caller, outcome) = oneshot::channel();
+        let create = Create {
+            cred: cred.clone(),
+            make: make.clone(),
+            number: *number,
+            caller: Mutex::new(Some(caller)),
+        };
+        self.state.write().log_create(session, create);
+        self.work.notify_one();
+        match self.in_time(deadline, outcome).await {
+            Some(outcome) => outcome.unwrap_or(Ok(None)),
+            None => Err(ClientError::GivenUp { after: began.elapsed() }),
+        }
+    }
+}
+
+impl State {
+    /// Puts a create into the log, or drops it if it is better sent by itself.
+    fn log_create(&mut self, session: &Session, create: Create) {
+        let grant =
+            self.grant.as_mut().filter(|grant| grant.is_usable() && grant.session.id() == session.id());
+        let Some(grant) = grant else { return };
+        // The log sends one create at a time. Several callers are faster side by side.
+        if self.log.entries().any(|entry| entry.create.is_some()) {
+            grant.stray_wasted = Some(runtime::now());
+        }
+        if grant.stray_wasted.is_none_or(|at| at.elapsed() >= PAUSE)
+            && !grant.records.has(create.make.parent)
+            && namespace::level(&grant.records).is_ok_and(|(level, _)| level >= Level::SHARING)
+        {
+            // No inode has this id, so the step only holds the place.
+            let step = Logged::EndClaim(Claim::ALL_INODES, 0);
+            self.log.push(Entry { create: Some(Arc::new(create)), ..step.into() });
+            self.log.hurry();
+        }
+    }
+
+    /// Takes the reply to a create whose batch has left the log, and answers the caller.
+    pub(super) fn adopt(&mut self, create: &Create, reply: UpdateReply) {
+        let UpdateReply::MadeOwned { attr, record, dir_version } = reply else {
+            return create.answer(Ok(None));
+        };
+        self.habits.saw_version(create.make.parent, dir_version, runtime::now());
+        // A recall of the file may have overtaken the reply.
+        if let Some(grant) =
+            self.grant.as_mut().filter(|grant| !grant.is_ending && !grant.leaving.contains(&attr.inode))
+        {
+            grant.records.learn_made(attr.inode, record);
+            grant.names.insert(attr.inode, (create.make.parent, create.make.name.clone()));
+            grant.strays.insert(attr.inode);
+            grant.busy = runtime::now();
+            self.counts.strays += 1;
+        }
+        create.answer(Ok(Some(UpdateReply::Made { attr, created: true })));
+    }
+}

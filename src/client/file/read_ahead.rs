@@ -1,0 +1,154 @@
+//! Fetches ahead of one reader, of a live file or of a file in a snapshot.
+//!
+//! Holds: all readers together stay within the read-ahead budget. What is fetched never decides what a read
+//! returns: each read makes its own plan, and finds the fetches by their blocks.
+//! Not here: how far to read ahead (`runs`).
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::FutureExt;
+use futures::future::OptionFuture;
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use super::super::ClientError;
+use super::super::blocks::budget;
+use super::super::blocks::cached::Manner;
+use super::super::blocks::data_servers::Urgency;
+use super::super::blocks::sector_cache::Keep;
+use super::super::core::Core;
+use super::extents::{Piece, PlanPage};
+use super::runs::{Bounds, Runs, Wish};
+use crate::runtime::{self, Instant};
+use crate::types::{BLOCK_LEN_MAX, PAGE_LEN};
+
+/// After this many bytes, a run is a scan: see [`Keep::IfRepeated`].
+pub(super) const SCAN_AFTER: u64 = 256 << 20;
+/// Requests that one reader has ahead at a time, unless it needs more to reach all servers: half of what one
+/// connection takes.
+const REQUESTS_AHEAD: usize = 32;
+/// After this time without a read, a reader's read-ahead data is dropped. All readers share a limited amount
+/// of memory for such data.
+pub(super) const IDLE_MIN: Duration = Duration::from_secs(5);
+
+/// The read-ahead of one reader.
+pub(crate) struct ReadAhead {
+    progress: Mutex<Progress>,
+    /// See [`REQUESTS_AHEAD`].
+    turns: OnceLock<Arc<Semaphore>>,
+    keep: Keep,
+}
+
+#[derive(Default)]
+struct Progress {
+    runs: Runs,
+    /// Reads in progress, and when the last one ended.
+    reading: usize,
+    read_at: Option<Instant>,
+}
+
+/// Counts a read as in progress until it is dropped, also if its caller gives up.
+pub(crate) struct Reading<'a>(&'a Mutex<Progress>);
+
+impl Drop for Reading<'_> {
+    fn drop(&mut self) {
+        let mut progress = self.0.lock();
+        progress.reading -= 1;
+        progress.read_at = Some(runtime::now());
+    }
+}
+
+impl ReadAhead {
+    pub(crate) fn new(keep: Keep) -> Self {
+        Self { progress: Mutex::default(), turns: OnceLock::new(), keep }
+    }
+
+    pub(crate) fn begin(&self) -> Reading<'_> {
+        self.progress.lock().reading += 1;
+        Reading(&self.progress)
+    }
+
+    /// Drops what was fetched, if the reader is idle.
+    pub(crate) fn rest(&self, now: Instant) {
+        let mut progress = self.progress.lock();
+        if progress.reading == 0 && progress.read_at.is_none_or(|at| now >= at + IDLE_MIN) {
+            progress.runs.rest();
+        }
+    }
+
+    /// Awaits the `reading` of `range`, in a file of `size` bytes, and meanwhile starts to fetch what is
+    /// likely to follow. `plan` gives the first pieces of a range.
+    pub(crate) async fn beside<T, P: Future<Output = Result<PlanPage, ClientError>>>(
+        &self,
+        core: &Core,
+        mut reading: impl Future<Output = T> + Unpin,
+        range: Range<u64>,
+        size: u64,
+        plan: impl FnOnce(Range<u64>) -> P,
+    ) -> T {
+        // The wanted bytes are requested before those ahead, and found before the run lets go of them.
+        let at_once = (&mut reading).now_or_never();
+        let wish = self.note(core, range.start..range.end.min(size), size, at_once.is_none());
+        let ahead = OptionFuture::from(wish.map(|wish| {
+            Box::pin(async move {
+                let further = if wish.is_in_blocks { BLOCK_LEN_MAX.into() } else { 0 };
+                // If an error lasts, the read of that range reports it.
+                if let Ok(page) = plan(wish.range.start..size.min(wish.range.end + further)).await {
+                    self.fetch(core, &wish, page);
+                }
+            })
+        }));
+        match at_once {
+            Some(read) => (read, ahead.await).0,
+            None => futures::future::join(reading, ahead).await.0,
+        }
+    }
+
+    /// Notes a read. Returns what to fetch ahead, if the budget has room.
+    fn note(&self, core: &Core, read: Range<u64>, size: u64, waits: bool) -> Option<Wish> {
+        if read.is_empty() || read == (0..size) {
+            return None;
+        }
+        let block_len = u64::from(BLOCK_LEN_MAX);
+        let bounds = Bounds {
+            window_max: block_len.saturating_mul(core.transfers.depth_max() as u64),
+            budget: block_len.max(core.connection.options.read_ahead_max as u64),
+            sharers: &core.transfers.sharers,
+        };
+        let wish = self.progress.lock().runs.note(read, size, waits, &bounds)?;
+        budget::try_take(&core.transfers.ahead, (wish.range.end - wish.range.start).try_into().ok()?)
+            .map(|_| wish)
+    }
+
+    /// Starts the fetches for `wish`.
+    fn fetch(&self, core: &Core, wish: &Wish, page: PlanPage) {
+        let Range { start, end } = wish.range;
+        let range = start..end_of_blocks(&page.pieces, end).min(page.next.unwrap_or(u64::MAX));
+        let pieces = page.pieces.into_iter().filter_map(|piece| piece.within(&range));
+        let (parts, pieces): (Vec<_>, Vec<_>) =
+            pieces.filter_map(|piece| Some((piece.part()?, piece))).unzip();
+
+        let is_scan = pieces.first().is_some_and(|piece| piece.offset - wish.began >= SCAN_AFTER);
+        let keep = if is_scan && self.keep == Keep::Always { Keep::IfRepeated } else { self.keep };
+        let manner = Manner { unit: PAGE_LEN, keep, urgency: Urgency::Ahead };
+        let turn_count = || core.transfers.depth_max().clamp(REQUESTS_AHEAD, Semaphore::MAX_PERMITS);
+        let turns = self.turns.get_or_init(|| Semaphore::new(turn_count()).into());
+        let fetches = core.transfers.fetch_ahead(&parts, manner, turns);
+        let planned = pieces.get(fetches.len()).map_or(range.end, |left_out| left_out.offset);
+        let held =
+            pieces.iter().zip(fetches).flat_map(|(piece, all)| all.into_iter().map(|f| (piece.end(), f)));
+        self.progress.lock().runs.hold(wish, planned, held.collect());
+    }
+}
+
+/// `end`, or the later offset at which the blocks end that begin before it. A whole block costs its server
+/// one request to the disk, and the client no copy.
+fn end_of_blocks(pieces: &[Piece], end: u64) -> u64 {
+    let block = |piece: &Piece| piece.part().map(|(block, _)| block.id);
+    let begun = BTreeSet::from_iter(pieces.iter().filter(|piece| piece.offset < end).filter_map(block));
+    let last = pieces.iter().rfind(|piece| block(piece).is_some_and(|id| begun.contains(&id)));
+    last.map_or(end, |piece| piece.end().max(end))
+}

@@ -1,0 +1,128 @@
+//! Several clients write one file at the same time, each under a claim on its own ranges.
+//!
+//! ```text
+//! writer A                            leader                    writer B
+//! has the whole file   <── recall ──  (waits)  <─────────────── Begin(range)
+//! Change(what it has written) ──────> commits both ───────────> writes, and widens its claim
+//! publishes, ends its claim, and begins one on its next range
+//! ```
+//!
+//! Holds: while a file has a claim on ranges, nothing that holds its state waits for another client. A recall
+//! needs that state, so two writers could otherwise wait for each other. (Decision 0057.)
+//! Not here: which ranges to ask for (`cover`); beginning and ending claims (`claimed`).
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::super::ClientError;
+use super::super::connection::unexpected;
+use super::File;
+use super::unpublished::State;
+use crate::runtime;
+use crate::types::{FsError, RangeClaim, Update, UpdateReply};
+
+/// Pause between two looks whether a recalled claim should be narrowed. A writer that pauses for so long has
+/// had its turn.
+const LOOK_PERIOD: Duration = Duration::from_millis(10);
+
+impl File {
+    /// True if other clients may have had unpublished writes beside the latest claim of this file.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_other_writers(&self) -> bool {
+        !self.0.cover.lock().is_whole()
+    }
+
+    /// True if the file has no claim, or one that covers `range` until the file is next published.
+    pub(super) fn reserve(&self, state: &State, range: &Range<u64>) -> bool {
+        let mut cover = self.0.cover.lock();
+        if state.is_published() && state.outstanding.is_none() {
+            cover.forget_used();
+        }
+        state.claim.is_none() || cover.reserve(range)
+    }
+
+    /// Call this after a flush, before a request that may have to wait for the other writers.
+    pub(super) fn stop_sharing(&self, state: &mut State) {
+        if !self.reserve(state, &RangeClaim::WHOLE) {
+            self.drop_claim(state);
+        }
+    }
+
+    /// Call this before a write that needs no claim, because its publish may have to wait for other writers.
+    pub(super) async fn stop_sharing_outside(&self, state: &mut State, range: &Range<u64>) {
+        if !self.reserve(state, range) {
+            // The write must be kept all the same: the kernel does not send a mapped page again.
+            if let Err(error) = Box::pin(self.flush_locked(state)).await {
+                logs::warn!(inode = self.inode().0, %error, "cannot store written bytes: other clients do not see them");
+            }
+            self.drop_claim(state);
+        }
+    }
+
+    /// Adds a range to the claim. False if the writer must begin another claim instead.
+    pub(super) async fn widen(&self, ranges: Vec<Range<u64>>, ahead_to: u64) -> Result<bool, ClientError> {
+        let number = self.0.cover.lock().number;
+        match self.send_step(RangeClaim::Change { number, ranges, ahead_to }).await {
+            Ok(UpdateReply::Claimed(_, last)) => {
+                self.0.cover.lock().widened(&last);
+                self.core().claims.count_range();
+                Ok(true)
+            }
+            Ok(other) => Err(unexpected(&other)),
+            Err(
+                ClientError::Fs(FsError::Exists | FsError::NotFound) | ClientError::SessionExpired { .. },
+            ) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until a recalled claim has had its `turn`, and has much to upload. Returns the ranges that it
+    /// must keep meanwhile. May never return.
+    pub(super) async fn ranges_to_keep(&self, number: u64, turn: Duration) -> Vec<Range<u64>> {
+        loop {
+            runtime::sleep(LOOK_PERIOD).await;
+            let is_worth = self.overlay().written().is_some_and(|all| all.len >= RangeClaim::WORTH_LEN_MIN)
+                && self.core().claims.may_claim_ranges();
+            let mut cover = self.0.cover.lock();
+            let is_over = cover.began.elapsed() >= turn || cover.last_used.elapsed() >= LOOK_PERIOD;
+            if is_worth
+                && is_over
+                && cover.number == number
+                && let Some(ranges) = cover.narrow()
+            {
+                return ranges;
+            }
+        }
+    }
+
+    /// Gives all other ranges up. After a failure, other writers wait for the end of the claim.
+    pub(super) async fn narrow(&self, number: u64, ranges: Vec<Range<u64>>) {
+        match self.send_step(RangeClaim::Change { number, ranges, ahead_to: 0 }).await {
+            Ok(_) => {}
+            Err(error) if error.is_unknown_to_servers() => self.core().claims.pause_ranges(),
+            Err(error) => logs::debug!(inode = self.inode().0, %error, "cannot narrow a claim"),
+        }
+    }
+
+    async fn send_step(&self, step: RangeClaim) -> Result<UpdateReply, ClientError> {
+        let update = Update::ClaimRanges(self.inode(), step);
+        self.core().update_in(&self.session(), self.cred(), update, self.core().deadline()).await
+    }
+
+    /// True if all unpublished writes lie in ranges that an ended session had claimed, and nobody has changed
+    /// these ranges since.
+    pub(super) async fn are_ranges_untouched(&self, state: &State) -> Result<bool, ClientError> {
+        let claim = state.claim.as_ref().filter(|_| self.has_other_writers());
+        let Some((session, number)) = claim.and_then(|claim| Some((claim.session_id()?, claim.number)))
+        else {
+            return Ok(false);
+        };
+        let check = Update::ClaimRanges(self.inode(), RangeClaim::Check { session, number });
+        match self.core().update(self.cred(), check).await {
+            Ok(_) => Ok(true),
+            Err(error) if error.fs().is_some() || error.is_unknown_to_servers() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}

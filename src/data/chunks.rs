@@ -1,0 +1,120 @@
+//! Blocks that arrive in chunks: some from their writer, the others from other members (decision 0056).
+//!
+//! `service` passes the requests on, and stores an assembled block like any other.
+//! Holds: a chunk is only in memory, unverified, and no reader gets it. So it may be dropped at any time: its
+//! writer then sends the whole block. The number of blocks in memory is bounded.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::runtime::{self, Buffer, HEAD_ROOM, Instant, StopSignal};
+use crate::types::{BlockId, BlockRef, NodeAddress};
+use crate::wire::RpcError;
+
+/// A block is dropped if no chunk of it has come for this long. On the slowest supported link, a writer's
+/// chunks reach each of a dozen servers twice in that time.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// The chunks of so many stored blocks stay for so long, for members that lag. Later they come from the disk.
+const STORED_MAX: usize = 8;
+const STORED_FOR: Duration = Duration::from_secs(3);
+
+/// The chunks that a server holds.
+#[derive(Debug)]
+pub(super) struct Chunks {
+    blocks: Mutex<BTreeMap<BlockId, Arriving>>,
+    blocks_max: usize,
+    address: NodeAddress,
+}
+
+#[derive(Debug)]
+struct Arriving {
+    block: BlockRef,
+    chunks: BTreeMap<u32, Bytes>,
+    is_stored: bool,
+    until: Instant,
+}
+
+/// The bytes of `block` that chunk `index` has.
+pub(super) fn range(block: BlockRef, index: u32) -> Result<Range<u32>, RpcError> {
+    block.chunk(index).ok_or_else(|| refused(format!("a block of {} bytes has no chunk {index}", block.len)))
+}
+
+impl Chunks {
+    pub(super) fn new(blocks_max: usize, address: NodeAddress) -> Self {
+        Self { blocks: Mutex::default(), blocks_max, address }
+    }
+
+    pub(super) fn put(&self, block: BlockRef, index: u32, bytes: Bytes) -> Result<(), RpcError> {
+        let len = range(block, index)?.len();
+        if bytes.len() != len {
+            return Err(refused(format!("chunk {index} has {} bytes instead of {len}", bytes.len())));
+        }
+        let mut blocks = self.blocks.lock();
+        if blocks.len() >= self.blocks_max && !blocks.contains_key(&block.id) && !drop_oldest(&mut blocks) {
+            return Err(RpcError::Busy { peer: self.address.clone() });
+        }
+        let until = runtime::now() + IDLE_MAX;
+        let new = Arriving { block, chunks: BTreeMap::new(), is_stored: false, until };
+        let arriving = blocks.entry(block.id).or_insert(new);
+        if arriving.block != block {
+            return Err(refused(format!("other bytes arrive as block {}", block.id)));
+        }
+        (arriving.is_stored, arriving.until) = (false, until);
+        arriving.chunks.insert(index, bytes);
+        Ok(())
+    }
+
+    pub(super) fn get(&self, block: BlockRef, index: u32) -> Option<Bytes> {
+        self.blocks.lock().get(&block.id).filter(|held| held.block == block)?.chunks.get(&index).cloned()
+    }
+
+    /// True if the block has begun to arrive, and lacks this chunk.
+    pub(super) fn awaits(&self, block: BlockRef, index: u32) -> bool {
+        let lacks = |held: &Arriving| held.block == block && !held.chunks.contains_key(&index);
+        block.chunk(index).is_some() && self.blocks.lock().get(&block.id).is_some_and(lacks)
+    }
+
+    /// The whole block, in memory that direct I/O can write.
+    pub(super) fn assemble(&self, block: BlockRef) -> Result<Bytes, RpcError> {
+        let chunks: Option<Vec<Bytes>> = (0..block.chunk_count()).map(|at| self.get(block, at)).collect();
+        let chunks = chunks.ok_or(RpcError::BlockNotFound { block: block.id })?;
+        let (mut whole, mut len) = (Buffer::new(block.len as usize, 0, HEAD_ROOM), 0);
+        for chunk in chunks {
+            whole[len..len + chunk.len()].copy_from_slice(&chunk);
+            len += chunk.len();
+        }
+        Ok(whole.freeze(len))
+    }
+
+    /// Notes that this server needs the chunks of a block no longer, whether its put has succeeded or not.
+    pub(super) fn release(&self, id: BlockId) {
+        let mut blocks = self.blocks.lock();
+        let Some(held) = blocks.get_mut(&id) else { return };
+        (held.is_stored, held.until) = (true, runtime::now() + STORED_FOR);
+        if blocks.values().filter(|held| held.is_stored).count() > STORED_MAX {
+            drop_oldest(&mut blocks);
+        }
+    }
+
+    /// Drops the blocks whose time is over, until the server stops.
+    pub(super) async fn expire(&self, stop: StopSignal) {
+        while runtime::timeout(STORED_FOR, stop.stopped()).await.is_err() {
+            let now = runtime::now();
+            self.blocks.lock().retain(|_, held| now < held.until);
+        }
+    }
+}
+
+/// Drops the chunks of the block that was stored first. False if none is stored.
+fn drop_oldest(blocks: &mut BTreeMap<BlockId, Arriving>) -> bool {
+    let oldest = blocks.values().filter(|held| held.is_stored).min_by_key(|held| held.until);
+    oldest.map(|held| held.block.id).is_some_and(|id| blocks.remove(&id).is_some())
+}
+
+fn refused(reason: String) -> RpcError {
+    RpcError::Refused { reason }
+}

@@ -1,0 +1,221 @@
+//! Stories about readers: how many bytes they fetch, from which servers, and what has to wait for them.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use pohmelfs::client::backup::SnapshotReader;
+use pohmelfs::client::{Client, OpenOptions, Reader};
+use pohmelfs::net::simulated::Line;
+use pohmelfs::net::{Channel, ChannelOptions};
+use pohmelfs::runtime;
+use pohmelfs::types::{NodeAddress, codec};
+use pohmelfs::wire::message::{DataReply, DataRequest, kind};
+use pohmelfs::wire::status::{DataStatus, ServerStatus};
+use pohmelfs::wire::{Class, Hello, Role};
+
+use super::cluster::{DATA, META};
+use super::stage::{SHORT, Stage};
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+/// More than the size up to which random reads fetch whole sectors.
+const SIZE: u64 = 66 * MIB;
+
+/// The bytes that every file has in `range`.
+fn contents(range: Range<u64>) -> Bytes {
+    let [skip, len] = [range.start % 251, range.end - range.start].map(|n| usize::try_from(n).unwrap());
+    Bytes::from(Vec::from_iter(0..251).repeat(len / 251 + 2)).slice(skip..skip + len)
+}
+
+/// Ranges of `len` bytes, one at every `step` of `within`.
+fn every(step: u64, len: u64, within: Range<u64>) -> Vec<Range<u64>> {
+    within.step_by(usize::try_from(step).unwrap()).map(|at| at..at + len).collect()
+}
+
+fn in_calls(len: u64, ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>> {
+    ranges.into_iter().flat_map(|range| every(len, len, range)).collect()
+}
+
+fn scattered(len: u64, count: u64) -> Vec<Range<u64>> {
+    (1..=count).map(|n| n * 6151 % 15_000 * 4 * KIB).map(|at| at..at + len).collect()
+}
+
+async fn read(client: &Client, ranges: Vec<Range<u64>>) -> Reader {
+    let reader = Reader::new(client.open("/f", OpenOptions::reading()).await.unwrap());
+    for range in ranges {
+        let bytes = reader.read(range.start, range.end - range.start).await.unwrap().concat();
+        assert!(bytes == contents(range.clone()), "{range:?}");
+    }
+    reader
+}
+
+async fn status(number: usize) -> DataStatus {
+    let (address, hello) = (NodeAddress(format!("data-{number}:7000")), Hello::new(Role::Client, "counter"));
+    let channel = Channel::new(address, hello, Class::Bulk, ChannelOptions::default());
+    let request = codec::encode(&DataRequest::Status).unwrap();
+    let reply = channel.call(kind::DATA, request, Bytes::new(), Duration::from_secs(9)).await.unwrap();
+    let DataReply::Status(json) = codec::decode(&reply.meta).unwrap() else { panic!("no status") };
+    serde_json::from_str::<ServerStatus>(&json).unwrap().data.unwrap()
+}
+
+impl Stage {
+    /// A cluster with the file `/f`, whose blocks do not begin at multiples of their length.
+    fn with_file() -> Self {
+        let mut stage = Self::new(1, [SHORT; META]);
+        stage.start_data_servers();
+        stage.write("/f", vec![2 * MIB + 100..SIZE, 0..2 * MIB + 100]);
+        stage
+    }
+
+    /// Each range gets blocks of its own.
+    fn write(&mut self, path: &'static str, ranges: Vec<Range<u64>>) {
+        let client = self.client(0);
+        self.run(async move {
+            for range in ranges {
+                let file = client.open(path, OpenOptions::writing()).await.unwrap();
+                for at in range.clone().step_by(4 << 20).collect::<Vec<_>>().into_iter().rev() {
+                    file.write_at(at, contents(at..range.end.min(at + 4 * MIB))).await.unwrap();
+                    file.flush().await.unwrap();
+                }
+            }
+        });
+    }
+
+    /// The bytes and the requests that each data server serves for the `work` of a new client.
+    fn served<F>(&mut self, work: impl FnOnce(Client) -> F) -> (Vec<u64>, u64)
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let client = self.client(0);
+        client.set_cache_max(128 * MIB);
+        let before = self.run(join_all((1..=DATA).map(status)));
+        let _readers = self.run(work(client));
+        self.pass(200);
+        let after = self.run(join_all((1..=DATA).map(status)));
+        let both = || before.iter().zip(&after).map(|(old, new)| (&old.counters, &new.counters));
+        (
+            both().map(|(old, new)| new.read_bytes - old.read_bytes).collect(),
+            both().map(|(old, new)| new.reads - old.reads).sum(),
+        )
+    }
+
+    /// Puts a host behind a line: 0 is that of the clients, and the data servers follow.
+    fn limit(&self, number: usize, mbit: u64) {
+        let line = Line {
+            bits_per_second: mbit * 1_000_000,
+            latency: Duration::ZERO,
+            queue: Duration::from_millis(20),
+        };
+        self.network.set_line(self.hosts[META + number].id, Some(line));
+    }
+}
+
+#[test]
+fn each_pattern_of_reading_fetches_little_more_than_it_wants() {
+    let mut stage = Stage::with_file();
+    let mibs = |at: fn(u64) -> u64| Vec::from_iter((0..64).map(|n| at(n) * MIB..(at(n) + 1) * MIB));
+    let header = every(4 * KIB, 4 * KIB, 0..8 * KIB);
+    // The most bytes for each hundred that are wanted, and the most requests.
+    for (name, ranges, percent_max, requests_max) in [
+        ("in order", every(128 * KIB, 128 * KIB, 0..SIZE), 100, 30),
+        ("out of order", mibs(|n| n / 16 * 16 + n % 8 * 2 + n % 16 / 8), 105, 50),
+        ("two runs in turn", mibs(|n| n % 2 * 32 + n / 2), 115, 50),
+        ("the first 64 KiB", every(4 * KIB, 4 * KIB, 0..64 * KIB), 800, 10),
+        ("random pages", scattered(4 * KIB, 50), 200, 52),
+        ("records of three pages", in_calls(4 * KIB, scattered(12 * KIB, 20)), 140, 62),
+        ("faults in a mapping", scattered(128 * KIB, 50), 110, 55),
+        ("a header and a stride", [header, every(2 * MIB, 4 * KIB, 2 * MIB..SIZE)].concat(), 300, 60),
+        ("columns", in_calls(128 * KIB, every(16 * MIB, MIB, MIB..64 * MIB)), 180, 48),
+        ("seeks in a video", in_calls(64 * KIB, every(20 * MIB, 6 * MIB, MIB..60 * MIB)), 180, 90),
+    ] {
+        let wanted: u64 = ranges.iter().map(|range| range.end - range.start).sum();
+        let (lens, requests) = stage.served(async |client| read(&client, ranges).await);
+        let percent = (lens.iter().sum::<u64>() * 100).div_ceil(wanted);
+        println!("{name}: {percent} % in {requests} requests");
+        assert!(percent <= percent_max && requests <= requests_max, "{name}");
+    }
+}
+
+#[test]
+fn readers_share_their_fetches_and_overwrites_do_not_split_them() {
+    let mut stage = Stage::with_file();
+    let scan = async |client: Client| read(&client, every(MIB, MIB, 0..SIZE)).await;
+    let (lens, _) = stage.served(|client| join_all([client.clone(), client].map(scan)));
+    assert_eq!(lens.iter().sum::<u64>(), SIZE);
+
+    stage.write("/f", scattered(4 * KIB, 200));
+    let get = async |client: Client| assert!(client.read("/f").await.unwrap() == contents(0..SIZE));
+    for (lens, requests) in [stage.served(scan), stage.served(get)] {
+        assert!(lens.iter().sum::<u64>() <= SIZE && requests <= 50, "{lens:?} in {requests} requests");
+    }
+}
+
+#[test]
+fn a_file_in_a_snapshot_is_read_ahead_too() {
+    let (lens, requests) = Stage::with_file().served(async |client| {
+        client.create_snapshot("/", "now").await.unwrap();
+        let view = client.view_of(client.all_snapshots().await.unwrap()[0].number);
+        let reader = SnapshotReader::new(view, client.stat("/f").await.unwrap().inode);
+        for Range { start, end } in every(100_000, 100_000, 0..SIZE) {
+            assert!(reader.read(start, 100_000).await.unwrap().concat() == contents(start..end.min(SIZE)));
+        }
+    });
+    assert!(lens.iter().sum::<u64>() == SIZE && requests <= 30, "{lens:?} in {requests} requests");
+}
+
+#[test]
+fn a_reader_uses_all_servers_and_a_slow_one_least() {
+    let mut stage = Stage::with_file();
+    let scan = async |client: Client| read(&client, every(MIB, MIB, 0..SIZE)).await;
+    (1..=DATA).for_each(|number| stage.limit(number, 100));
+    let (lens, _) = stage.served(scan);
+    assert!(lens.iter().all(|len| len.abs_diff(SIZE / DATA as u64) <= 5 * MIB), "{lens:?}");
+    stage.limit(1, 5);
+    let (lens, _) = stage.served(scan);
+    assert!(lens[0] <= 9 * MIB && lens[1..].iter().sum::<u64>() >= SIZE - 2 * MIB, "{lens:?}");
+}
+
+#[test]
+fn short_reads_pass_a_download_and_a_narrow_line_carries_no_block_twice() {
+    let mut stage = Stage::with_file();
+    stage.write("/short", every(MIB, 8 * KIB, 0..1));
+    stage.limit(0, 100);
+    let (lens, _) = stage.served(async |client| {
+        let (short, mut count) = (client.open("/short", OpenOptions::reading()).await.unwrap(), 0);
+        let scan = runtime::spawn("scan", async move { read(&client, every(MIB, MIB, 0..SIZE)).await });
+        while !scan.is_finished() {
+            assert!(short.read_at(0, 100).await.unwrap() == contents(0..100));
+            count += 1;
+        }
+        assert!(scan.await.is_some() && count >= 100, "{count} reads beside 17 blocks");
+    });
+    assert!(lens.iter().sum::<u64>() < SIZE + MIB, "{lens:?}");
+}
+
+#[test]
+fn a_repair_gives_way_to_a_reader_and_goes_on() {
+    let mut stage = Stage::with_file();
+    stage.hosts[META + 1].is_paused = true;
+    stage.write("/missed", every(MIB, 2 * SIZE, 0..1));
+    (1..=DATA).for_each(|number| stage.limit(number, 100));
+    let client = stage.client(0);
+    let reading = async move {
+        loop {
+            client.get("/f", tokio::io::sink()).await.unwrap();
+        }
+    };
+    let reader = stage.run(async { Some(runtime::spawn("reader", reading)) });
+    stage.pass(3000);
+    stage.hosts[META + 1].is_paused = false;
+    let mut fetched_after = |millis| {
+        stage.pass(millis);
+        stage.run(status(1)).counters.writes
+    };
+    let beside = [5000; 4].map(&mut fetched_after);
+    drop(reader);
+    println!("blocks after every 5 s: {beside:?}");
+    assert!((2..=12).contains(&(beside[3] - beside[0])), "the line carries 44 blocks in that time");
+    assert_eq!(fetched_after(25_000), 17 + 33, "without clients, the repair takes the whole line");
+}
