@@ -109,12 +109,14 @@ impl Blocks {
         self.last.clear();
         let mut done = 0;
         while done < stage.len() {
-            match rustix::io::pwrite(&self.file, &stage[done..], start + done as u64) {
+            match self.file.write_at(&stage[done..], start + done as u64) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(len) => done += len,
-                Err(Errno::INTR) => {}
-                Err(Errno::INVAL | Errno::OPNOTSUPP) if done == 0 => return Ok(false),
-                Err(error) => return Err(error.into()),
+                Err(error) => match Errno::from_io_error(&error) {
+                    Some(Errno::INTR) => {}
+                    Some(Errno::INVAL | Errno::OPNOTSUPP) if done == 0 => return Ok(false),
+                    _ => return Err(error),
+                },
             }
         }
         let last = end - end % ALIGN;
