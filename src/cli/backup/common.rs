@@ -10,7 +10,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use serde_json::Value;
 
 use super::super::{Failure, progress, text};
-use crate::client::backup::Progress;
+use crate::client::backup::{Progress, SnapshotPart};
 use crate::client::{Client, ClientError};
 use crate::runtime;
 use crate::types::snapshots::Snapshot;
@@ -40,6 +40,22 @@ impl SnapshotPath {
 
     pub(super) async fn find(&self, client: &Client) -> Result<Snapshot, ClientError> {
         client.snapshot(&self.dir, &self.name).await
+    }
+
+    /// The path may lie below the directory of the snapshot.
+    pub(super) async fn find_part(&self, client: &Client) -> Result<SnapshotPart, ClientError> {
+        client.snapshot_part(&self.dir, &self.name).await
+    }
+
+    /// The same path in a second snapshot, given as `NAME`, `@NAME` or `PATH@NAME`.
+    pub(super) async fn find_other_part(
+        &self,
+        client: &Client,
+        text: Option<&str>,
+    ) -> Result<Option<SnapshotPart>, ClientError> {
+        let Some(text) = text else { return Ok(None) };
+        let beside = |_| Self { dir: self.dir.clone(), name: text.strip_prefix('@').unwrap_or(text).into() };
+        Self::parse(text.as_ref()).unwrap_or_else(beside).find_part(client).await.map(Some)
     }
 
     /// A second snapshot, given as `NAME`, `@NAME` or `DIR@NAME`.

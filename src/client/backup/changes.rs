@@ -11,7 +11,7 @@ use futures::future::{try_join, try_join_all};
 use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
 use super::step::{Names, child};
 use crate::ClientError;
-use crate::types::{InodeId, Name, Seen};
+use crate::types::{FileKind, InodeId, Name, Seen};
 
 /// The differences between an old and a new tree.
 #[derive(Debug, Default)]
@@ -38,6 +38,11 @@ type Places = BTreeMap<InodeId, (Names, Names)>;
 
 impl Changes {
     pub(super) async fn between(old: &Frozen, new: &Frozen) -> Result<Self, ClientError> {
+        if let Some(((name, was), (other, is))) = old.only().zip(new.only())
+            && name == other
+        {
+            return Self::of_entry(old, new, vec![name.clone()], [was.clone(), is.clone()]).await;
+        }
         // Every change of a name also changes its directory and its inode.
         let (mut inodes, names) = old.touched_until(new).await?;
         inodes.insert(new.top());
@@ -69,6 +74,29 @@ impl Changes {
             let found = try_join_all(inodes.iter().map(|(id, _)| compare(old, new, *id))).await?;
             for ((_, (old_path, path)), (old, new, has_changed)) in inodes.iter().zip(found) {
                 changes.keep(old_path, Kept { path: path.clone(), old, new }, has_changed);
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Compares two trees of one entry. Their tops may be different directories.
+    async fn of_entry(
+        old: &Frozen,
+        new: &Frozen,
+        path: Names,
+        [was, is]: [Option<Seen>; 2],
+    ) -> Result<Self, ClientError> {
+        let (mut changes, tops) =
+            (Self::default(), try_join(old.seen(old.top()), new.seen(new.top())).await?);
+        changes.keep(&[], Kept { path: Names::new(), old: tops.0, new: tops.1 }, true);
+        match (was.filter(|_| !old.hides(&path)), is.filter(|_| !new.hides(&path))) {
+            (Some(was), Some(is)) if was.attr.inode == is.attr.inode && is.attr.kind != FileKind::Dir => {
+                let (old, new, has_changed) = compare(old, new, is.attr.inode).await?;
+                changes.keep(&path, Kept { path: path.clone(), old, new }, has_changed);
+            }
+            (was, is) => {
+                changes.lost.extend(was.map(|was| (path.clone(), was)));
+                changes.gained.extend(is.map(|is| (path, is)));
             }
         }
         Ok(changes)

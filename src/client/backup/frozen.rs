@@ -1,4 +1,4 @@
-//! The whole tree of a snapshot, as a source of copies.
+//! The tree of a snapshot, or a part of it, as a source of copies.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -6,6 +6,7 @@ use std::ops::Deref;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::part::SnapshotPart;
 use super::step::{Attributes, Names};
 use super::stream::Origin;
 use super::view::SnapshotView;
@@ -32,6 +33,10 @@ pub(super) fn staging_inside(target: InodeId) -> Result<Name, ClientError> {
 pub(super) struct Frozen {
     view: SnapshotView,
     top: InodeId,
+    /// The top, unless it is the directory of the snapshot.
+    below: Option<InodeId>,
+    /// If set, the top has at most this entry.
+    only: Option<(Name, Option<Seen>)>,
     origin: Origin,
     /// The names at the top that are no part of the tree, because streams wait there.
     hidden: Vec<Name>,
@@ -47,8 +52,19 @@ impl Deref for Frozen {
 
 impl Frozen {
     pub(super) async fn open(client: &Client, snapshot: &Snapshot) -> Result<Self, ClientError> {
-        let origin = Origin { id: snapshot.id, name: snapshot.name.clone(), at: snapshot.taken };
-        let (view, top) = (client.as_key_user().view_of(snapshot.number), snapshot.dir);
+        Self::of(client, &snapshot.into()).await
+    }
+
+    /// The tree of a file is its directory without the other entries.
+    pub(super) async fn of(client: &Client, part: &SnapshotPart) -> Result<Self, ClientError> {
+        let snapshot = &part.snapshot;
+        let origin = Origin { id: part.id(), name: snapshot.name.clone(), at: snapshot.taken };
+        let (view, top) = (client.as_key_user().view_of(snapshot.number), part.top);
+        let below = (top != snapshot.dir).then_some(top);
+        let only = match &part.only {
+            Some(name) => Some((name.clone(), view.child(top, name).await?)),
+            None => None,
+        };
         let (mut hidden, older) = (vec![staging_inside(top)?], Name::new(STAGING)?);
         // A user may have chosen that name too.
         let proof = async {
@@ -61,7 +77,7 @@ impl Frozen {
             Err(error) if error.fs().is_some() => {}
             Err(error) => return Err(error),
         }
-        Ok(Self { view, top, origin, hidden })
+        Ok(Self { view, top, below, only, origin, hidden })
     }
 
     pub(super) fn hides(&self, path: &[Name]) -> bool {
@@ -76,12 +92,17 @@ impl Frozen {
         &self.origin
     }
 
+    /// The only name that the top can have, and what it leads to.
+    pub(super) const fn only(&self) -> Option<&(Name, Option<Seen>)> {
+        self.only.as_ref()
+    }
+
     /// The inodes and the names that may differ in `other`.
     pub(super) async fn touched_until(
         &self,
         other: &Self,
     ) -> Result<(BTreeSet<InodeId>, BTreeSet<(InodeId, Name)>), ClientError> {
-        if self.top != other.top {
+        if self.top != other.top || self.only.is_some() || other.only.is_some() {
             let text = format!(
                 "{} and {} are snapshots of different directories",
                 self.origin.name, other.origin.name
@@ -89,7 +110,10 @@ impl Frozen {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
         }
         let (mut inodes, mut names) = (BTreeSet::new(), BTreeSet::new());
-        for touch in Box::pin(self.client.touched_between(self.number, other.number)).await? {
+        for touch in
+            Box::pin(self.client.touched_between(self.number, other.number, self.below.or(other.below)))
+                .await?
+        {
             match touch {
                 Touch::Inode(inode) => inodes.insert(inode),
                 Touch::Name(dir, name) => names.insert((dir, name)),
@@ -100,7 +124,14 @@ impl Frozen {
 
     /// The paths of each inode; none if the tree lacks it.
     pub(super) async fn paths(&self, inodes: &[InodeId]) -> Result<Vec<Vec<Names>>, ClientError> {
-        let mut all = Box::pin(self.client.paths_at(self.number, inodes)).await?;
+        let mut all = match &self.only {
+            None => Box::pin(self.client.paths_below(self.below, self.number, inodes)).await?,
+            // Nothing below the entry is asked for: a directory there is removed or made whole.
+            Some((name, entry)) => Vec::from_iter(inodes.iter().map(|inode| match entry {
+                Some(entry) if entry.attr.inode == *inode => vec![vec![name.clone()]],
+                _ => Vec::from_iter((*inode == self.top).then(Names::new)),
+            })),
+        };
         all.iter_mut().for_each(|paths| paths.retain(|path| !self.hides(path)));
         Ok(all)
     }

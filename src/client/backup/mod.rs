@@ -23,6 +23,7 @@ mod local;
 mod model;
 mod offline;
 mod origins;
+mod part;
 mod plan;
 mod progress;
 mod ranges;
@@ -48,6 +49,7 @@ pub use self::diff::{Change, Difference};
 #[doc(hidden)]
 pub use self::in_use::InUse;
 pub use self::offline::{Unpacker, gap, good_part, verify};
+pub use self::part::SnapshotPart;
 pub use self::progress::{Progress, Totals};
 #[doc(hidden)]
 pub use self::reader::SnapshotReader;

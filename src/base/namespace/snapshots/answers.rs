@@ -48,9 +48,13 @@ pub fn answer(
         PastQuery::List { which, name, upto } => list(asker, *which, name.as_deref(), *upto),
         PastQuery::At { number, query, skipped } => at(asker, *number, query, *skipped),
         PastQuery::Touched { older, newer, after } => {
-            touched(asker, *older, *newer, after.as_ref()).map(PastAnswer::Touched)
+            touched(asker, None, *older, *newer, after.as_ref()).map(PastAnswer::Touched)
         }
-        PastQuery::Paths { number, inodes } => paths(asker, *number, inodes),
+        PastQuery::Paths { number, inodes } => paths(asker, None, *number, inodes),
+        PastQuery::TouchedBelow { top, older, newer, after } => {
+            touched(asker, Some(*top), *older, *newer, after.as_ref()).map(PastAnswer::Touched)
+        }
+        PastQuery::PathsBelow { top, number, inodes } => paths(asker, Some(*top), *number, inodes),
         PastQuery::Schedules { after } => schedules_of(asker, *after),
         PastQuery::Notes { number, inode } => notes_of(asker, *number, *inode),
         PastQuery::Removed { number, after } => removed(asker, *number, *after),
@@ -168,15 +172,27 @@ fn notes_of(asker: Asker<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
     Ok(PastAnswer::Notes(found))
 }
 
-fn whole(asker: Asker<'_>, number: u32) -> Step<Sight<'_>> {
-    Ok(Some(asker.open(number)?).filter(|sight| sight.top == sight.snapshot.dir).ok_or(FsError::Denied)?)
+/// All of a snapshot, or all of it below `top`. EACCES if the key sees less.
+fn whole(asker: Asker<'_>, top: Option<InodeId>, number: u32) -> Step<Sight<'_>> {
+    let sight = asker.open(number)?;
+    match top {
+        Some(top) => sight.below(top, asker.cred),
+        None if sight.top == sight.root => Ok(sight),
+        None => Err(FsError::Denied.into()),
+    }
 }
 
-/// Reads the common lists and then the directory's own, each from the newest to the oldest. A sweep moves
-/// entries in the same direction, so none escapes between two pages.
-fn touched(asker: Asker<'_>, older: u32, newer: u32, after: Option<&Bytes>) -> Step<Touches> {
-    let sights = [whole(asker, older)?, whole(asker, newer)?];
-    if older > newer || sights[0].snapshot.dir != sights[1].snapshot.dir {
+/// Reads the common lists and then those of the older snapshot's directory, each from the newest to the
+/// oldest. A sweep moves entries in the same direction, so none escapes between two pages.
+fn touched(
+    asker: Asker<'_>,
+    top: Option<InodeId>,
+    older: u32,
+    newer: u32,
+    after: Option<&Bytes>,
+) -> Step<Touches> {
+    let sights = [whole(asker, top, older)?, whole(asker, top, newer)?];
+    if older > newer || sights[0].root != sights[1].root {
         return Err(FsError::Invalid.into());
     }
     let mut entries = Vec::new();
@@ -217,8 +233,8 @@ fn touched(asker: Asker<'_>, older: u32, newer: u32, after: Option<&Bytes>) -> S
     Ok((found, entries.get(PAGE - 1).map(|(last, _)| Bytes::copy_from_slice(last))))
 }
 
-fn paths(asker: Asker<'_>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {
-    let (sight, mut all, mut count) = (whole(asker, number)?, Vec::new(), 0);
+fn paths(asker: Asker<'_>, top: Option<InodeId>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {
+    let (sight, mut all, mut count) = (whole(asker, top, number)?, Vec::new(), 0);
     for id in inodes.iter().take(PAGE) {
         let paths = sight.reach(*id, asker.cred, PATHS_MAX)?.map(|(_, paths)| paths).unwrap_or_default();
         count += paths.len();
@@ -231,7 +247,7 @@ fn paths(asker: Asker<'_>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> 
 }
 
 fn removed(asker: Asker<'_>, number: u32, after: InodeId) -> Step<PastAnswer> {
-    let (sight, mut found, mut last) = (whole(asker, number)?, Vec::new(), after);
+    let (sight, mut found, mut last) = (whole(asker, None, number)?, Vec::new(), after);
     let range = Range::prefix(&[OLD, STATE]).behind(&old_key(&settings_key(after), u32::MAX));
     let olds = page(asker.live, &range, PAGE)?;
     for (old, _) in &olds {
