@@ -132,6 +132,23 @@ impl Client {
         Ok(all)
     }
 
+    /// True if any snapshot contains this directory.
+    #[doc(hidden)]
+    pub async fn is_in_a_snapshot(&self, dir: InodeId) -> Result<bool, ClientError> {
+        let mut next = Some(u32::MAX);
+        while let Some(upto) = next {
+            next = match self
+                .ask_past(PastQuery::List { which: Which::Showing(dir), name: None, upto })
+                .await?
+            {
+                PastAnswer::List(page, rest) if page.is_empty() => rest,
+                PastAnswer::List(..) => return Ok(true),
+                other => return Err(unexpected(&other)),
+            };
+        }
+        Ok(false)
+    }
+
     /// Removes a snapshot. The cluster frees its space in the background.
     ///
     /// # Errors

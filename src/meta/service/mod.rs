@@ -102,6 +102,7 @@ pub struct Service {
     pub(super) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
     post: Arc<Mutex<Post>>,
     counts: Arc<Counts>,
+    catalog: Mutex<namespace::snapshots::Catalog>,
     status: RwLock<Option<Arc<MetaStatusSource>>>,
     pub(super) exposed: Arc<super::jobs::rewrite::Exposed>,
 }
@@ -184,6 +185,7 @@ impl Service {
             board: Arc::default(),
             post: Arc::default(),
             counts: Arc::default(),
+            catalog: Mutex::default(),
             exposed: Arc::default(),
             status: RwLock::new(None),
         }
