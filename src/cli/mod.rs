@@ -22,6 +22,7 @@ mod cluster;
 mod connect;
 mod csi;
 pub(crate) mod dump;
+mod errand;
 mod fold;
 mod fs;
 mod health;
@@ -113,6 +114,9 @@ pub(crate) struct Global {
     #[arg(long, global = true, env = "POHMELFS_THREADS", value_name = "COUNT", hide_short_help = true,
         value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
+    /// The command's paths are local ones, and their mount does the work.
+    #[arg(skip)]
+    pub(crate) is_errand: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -298,12 +302,12 @@ pub fn main() -> ExitCode {
     interrupt::obey_as_first_process();
     // mount(8) may start this program as its helper, under a name such as `mount.pohmelfs`. The arguments
     // then come in the order of mount(8), and must be translated.
-    let cli = match mount::args_of_helper() {
+    let mut cli = match mount::args_of_helper() {
         Some(args) => Cli::parse_from(std::iter::once("pohmelfs".into()).chain(args)),
         None => help::parse(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit()),
     };
     let matches = || Cli::command().try_get_matches().ok();
-    let ended = places::check(&cli.global, matches).and_then(|()| run(cli));
+    let ended = places::check(&mut cli.global, matches).and_then(|()| run(cli));
     // A server or a mount must end even if nobody reads its log.
     let is_read = logging::flush(std::time::Duration::from_secs(2));
     match ended {
