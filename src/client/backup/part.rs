@@ -27,6 +27,8 @@ pub struct SnapshotPart {
     pub(super) inode: InodeId,
     /// The path under which it was found.
     pub(super) path: PathBuf,
+    /// The start of that path. The rest was walked in the snapshot.
+    start: PathBuf,
 }
 
 impl From<&Snapshot> for SnapshotPart {
@@ -37,6 +39,7 @@ impl From<&Snapshot> for SnapshotPart {
             only: None,
             inode: whole.dir,
             path: whole.path.clone().into(),
+            start: whole.path.clone().into(),
         }
     }
 }
@@ -144,38 +147,31 @@ impl Client {
     /// The live directory that stands for the top of a part. A directory that has lost its path becomes an
     /// entry of the one above.
     pub(super) async fn place_of(&self, part: &SnapshotPart) -> Result<(InodeId, SnapshotPart), ClientError> {
-        let is_in_place = part.is_whole()
-            || match self.stat(&part.path).await {
-                Err(error) if error.is_not_found() => false,
-                found => found?.inode == part.top && part.is_dir(),
-            };
-        if is_in_place {
+        if part.path == part.start {
             return Ok((part.top, part.clone()));
         }
-        match self.spot(&part.path).await {
-            Err(error) if error.is_not_found() => {
-                Err(missing("the directory above is gone too: name that one, or make it".into())
-                    .at(&part.path))
+        // With a symlink in place of one of her directories, a user could lead root's rollback anywhere.
+        let spot =
+            async { self.beneath(&part.start, self.stat(&part.start).await?.inode).spot(&part.path).await };
+        let spot = spot.await.map_err(|error| match error.fs() {
+            Some(FsError::NotFound | FsError::NotDir) => {
+                missing("a directory above it is gone too: name that one, or make it".into()).at(&part.path)
             }
-            spot => Ok((spot?.parent, self.as_entry(part).await?)),
+            _ => error,
+        })?;
+        match self.child(spot.parent, &spot.name).await.at(&part.path)? {
+            Some(live) if part.is_dir() && live.inode == part.top => Ok((part.top, part.clone())),
+            _ => Ok((spot.parent, self.as_entry(part).await?)),
         }
     }
 
-    /// A part as the only entry of the directory above it. A whole snapshot has no such directory.
+    /// A part as the only entry of the directory above it, if its path has led through that directory.
     pub(super) async fn as_entry(&self, part: &SnapshotPart) -> Result<SnapshotPart, ClientError> {
-        if part.only.is_some() || part.is_whole() {
+        let Some(name) = part.path.file_name().filter(|_| part.is_dir() && part.path != part.start) else {
             return Ok(part.clone());
-        }
-        let view = self.view_of(part.snapshot.number);
-        let (top, name) =
-            (view.parent(part.top).await?, Name::new(part.path.file_name().unwrap_or_default().as_bytes())?);
-        match view.child(top, &name).await? {
-            Some(seen) if seen.attr.inode == part.top => {
-                Ok(SnapshotPart { top, only: Some(name), ..part.clone() })
-            }
-            _ => Err(missing("the directory had another name: `pohmelfs fs clone` copies it".into())
-                .at(&part.path)),
-        }
+        };
+        let top = self.view_of(part.snapshot.number).parent(part.top).await?;
+        Ok(SnapshotPart { top, only: Some(Name::new(name.as_bytes())?), ..part.clone() })
     }
 
     /// Walks in a snapshot from the directory `top`, which has the path `from`, down to `path`.
@@ -189,7 +185,14 @@ impl Client {
         let rest = path.iter().skip(from.iter().count());
         let way = rest.map(|name| Name::new(name.as_bytes())).collect::<Result<Names, _>>()?;
         let view = self.view_of(snapshot.number);
-        let mut part = SnapshotPart { snapshot, top, only: None, inode: top, path: path.to_owned() };
+        let mut part = SnapshotPart {
+            snapshot,
+            top,
+            only: None,
+            inode: top,
+            path: path.to_owned(),
+            start: from.to_owned(),
+        };
         for name in &way {
             if !part.is_dir() {
                 return Err(FsError::NotDir.into());

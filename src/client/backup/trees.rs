@@ -151,8 +151,8 @@ impl Client {
     }
 
     /// As [`Client::roll_back`], for one directory or file; nothing beside it changes. The snapshot of the
-    /// present is of that directory. For a file, and for a directory that was removed or replaced, it is of the
-    /// directory above.
+    /// present is of that directory. For a file, and for a directory that was removed or replaced, it is of
+    /// the directory above.
     ///
     /// # Errors
     /// Those of [`Client::roll_back`].
