@@ -24,6 +24,7 @@ mod model;
 mod offline;
 mod origins;
 mod part;
+mod path_map;
 mod plan;
 mod progress;
 mod ranges;
