@@ -192,7 +192,7 @@ impl Client {
     }
 
     /// Notes that a stream of this snapshot was sent: see [`Snapshot::is_backup`]. A schedule spares the
-    /// newest such snapshot and its base `since`, and the metrics report its time.
+    /// last snapshot of each chain of streams and its base `since`, and the metrics report the newest time.
     ///
     /// # Errors
     /// [`FsError::NotOwner`] unless the caller is root, took the snapshot, or owns its directory.

@@ -168,10 +168,10 @@ fn a_bound_key_sees_only_what_lay_below_its_directory() {
 }
 
 #[test]
-fn a_schedule_keeps_its_count_and_what_is_held_or_was_sent_last() {
+fn a_schedule_keeps_its_count_and_what_is_held_or_ends_a_chain() {
     let (mut bench, [(dir, _), _]) = two_trees();
     run(&mut bench, SnapshotUpdate::Schedule(dir, vec![Period { secs: 60, keep: 2 }])).unwrap();
-    for round in 1..=7 {
+    for round in 1..=9 {
         let (new, due) =
             (Box::new(new(dir, &round.to_string())), schedules(&bench.view).unwrap()[0].periods[0].1);
         let step =
@@ -180,18 +180,18 @@ fn a_schedule_keeps_its_count_and_what_is_held_or_was_sent_last() {
         assert!(bench.commands(&[step.clone(), step]).iter().all(Result::is_ok));
         match round {
             1 => run(&mut bench, SnapshotUpdate::Hold(1, true)).unwrap(),
-            // The streams of 3 and 4 do not arrive.
-            2..=4 => {
-                let since = (round > 2).then_some(2);
+            // A chain from 2 to 4, and then a full stream for another receiver.
+            2..=5 => {
+                let since = matches!(round, 3 | 4).then_some(round - 1);
                 run(&mut bench, SnapshotUpdate::MarkSent { dir, number: round, since }).unwrap()
             }
             _ => continue,
         };
     }
-    assert_eq!(Vec::from_iter(all(&bench.view).unwrap().iter().map(|kept| kept.number)), [7, 6, 4, 2, 1]);
-    assert_eq!(run(&mut bench, SnapshotUpdate::Remove { dir, number: 7 }), Err(FsError::NotOwner));
+    assert_eq!(Vec::from_iter(all(&bench.view).unwrap().iter().map(|kept| kept.number)), [9, 8, 5, 4, 3, 1]);
+    assert_eq!(run(&mut bench, SnapshotUpdate::Remove { dir, number: 9 }), Err(FsError::NotOwner));
     assert_eq!(run(&mut bench, SnapshotUpdate::ForceRemove(1)), Err(FsError::Busy));
-    assert_eq!(take(&mut bench, dir, "7"), Err(FsError::Exists));
+    assert_eq!(take(&mut bench, dir, "9"), Err(FsError::Exists));
     for bad in ["", "..", "a/b", "a\nb", "a@b", &"x".repeat(201)] {
         assert_eq!(take(&mut bench, dir, bad), Err(FsError::Invalid));
     }
