@@ -21,6 +21,7 @@ use crate::types::{FileKind, FsError};
 
 /// The commands that take paths in the cluster, with the ids of those arguments. `DIR@NAME` is a path too.
 const IN_CLUSTER: &[(&str, &[&str])] = &[
+    ("backup", &["dir"]),
     ("fs cat", &["paths"]),
     ("fs clone", &["source", "target"]),
     ("fs df", &["path"]),

@@ -11,7 +11,7 @@ use chrono::DateTime;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::backup::{SnapshotPath, trees};
+use super::backup::{SnapshotPath, doubt, trees};
 use super::connect::connect;
 use super::text::{self, Out};
 use super::{Failure, Global, errand, progress};
@@ -237,13 +237,6 @@ async fn create(
         text::complain(&format!("the snapshot {doubt}"));
     }
     Ok(snapshot)
-}
-
-fn doubt(snapshot: &Snapshot) -> Option<String> {
-    let mounts = text::shown(snapshot.silent.join(", ").as_bytes());
-    (!mounts.is_empty()).then(|| {
-        format!("may lack the last writes of mounts that are silent or of an older release: {mounts}")
-    })
 }
 
 fn title(snapshot: &Snapshot) -> String {

@@ -119,6 +119,8 @@ impl Changes {
 /// An inode in both trees, and whether it has changed. New tags of S3 do not raise the version.
 async fn compare(old: &Frozen, new: &Frozen, id: InodeId) -> Result<(Seen, Seen, bool), ClientError> {
     let (was, is) = try_join(old.seen(id), new.seen(id)).await?;
-    let has_changed = was.attr.version != is.attr.version || old.notes(&was).await? != new.notes(&is).await?;
+    let has_changed = was.attr.version != is.attr.version
+        || old.has_gaps_in(id)
+        || old.notes(&was).await? != new.notes(&is).await?;
     Ok((was, is, has_changed))
 }

@@ -117,6 +117,7 @@ impl<'a> Forecast<'a> {
         }
         match &step.action {
             Action::Make { kind: FileKind::File, content, .. } => self.written += content.len() as i128,
+            Action::Write(_) if step.is_gap() => (self.written, self.added) = (0, 0),
             Action::Punch(range) => self.added -= i128::from(range.end - range.start),
             Action::Resize(size) => {
                 // Reserved ranges may lie behind the end.

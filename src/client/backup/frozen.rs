@@ -1,8 +1,9 @@
 //! The tree of a snapshot, or a part of it, as a source of copies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -40,6 +41,14 @@ pub(super) struct Frozen {
     origin: Origin,
     /// The names at the top that are no part of the tree, because streams wait there.
     hidden: Vec<Name>,
+    gaps: Arc<Gaps>,
+}
+
+/// The names that an incomplete copy of the tree lacks.
+#[derive(Debug, Default)]
+struct Gaps {
+    paths: BTreeSet<Names>,
+    by_dir: BTreeMap<InodeId, Vec<Name>>,
 }
 
 impl Deref for Frozen {
@@ -77,11 +86,48 @@ impl Frozen {
             Err(error) if error.fs().is_some() => {}
             Err(error) => return Err(error),
         }
-        Ok(Self { view, top, below, only, origin, hidden })
+        Ok(Self { view, top, below, only, origin, hidden, gaps: Arc::default() })
+    }
+
+    /// The tree as a copy has it that lacks these files.
+    pub(super) async fn without(self, files: &[InodeId]) -> Result<Self, ClientError> {
+        if files.is_empty() {
+            return Ok(self);
+        }
+        let paths = self.paths(files).await?.concat();
+        let (dirs, mut by_dir) = (self.dirs_of(&paths).await?, BTreeMap::<_, Vec<_>>::new());
+        for (name, dir) in paths.iter().filter_map(|path| path.split_last()) {
+            by_dir.entry(dirs[dir].attr.inode).or_default().push(name.clone());
+        }
+        let gaps = Arc::new(Gaps { paths: paths.into_iter().collect(), by_dir });
+        Ok(Self { origin: self.origin.incomplete(), gaps, ..self })
+    }
+
+    /// The directories in which these paths end.
+    pub(super) async fn dirs_of(&self, paths: &[Names]) -> Result<BTreeMap<Names, Seen>, ClientError> {
+        let (top, mut dirs) = (self.seen(self.top).await?, BTreeMap::new());
+        for path in paths {
+            let (way, mut dir) = (&path[..path.len().saturating_sub(1)], top.clone());
+            if !dirs.contains_key(way) {
+                for name in way {
+                    dir = self.child(dir.attr.inode, name).await?.ok_or(FsError::NotFound)?;
+                }
+                dirs.insert(way.to_vec(), dir);
+            }
+        }
+        Ok(dirs)
+    }
+
+    pub(super) fn has_gaps(&self) -> bool {
+        !self.gaps.paths.is_empty()
+    }
+
+    pub(super) fn has_gaps_in(&self, dir: InodeId) -> bool {
+        self.gaps.by_dir.contains_key(&dir)
     }
 
     pub(super) fn hides(&self, path: &[Name]) -> bool {
-        path.first().is_some_and(|name| self.hidden.contains(name))
+        path.first().is_some_and(|name| self.hidden.contains(name)) || self.gaps.paths.contains(path)
     }
 
     pub(super) const fn top(&self) -> InodeId {
@@ -118,6 +164,10 @@ impl Frozen {
                 Touch::Inode(inode) => inodes.insert(inode),
                 Touch::Name(dir, name) => names.insert((dir, name)),
             };
+        }
+        for (dir, missing) in &self.gaps.by_dir {
+            inodes.insert(*dir);
+            names.extend(missing.iter().map(|name| (*dir, name.clone())));
         }
         Ok((inodes, names))
     }

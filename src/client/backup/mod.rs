@@ -17,7 +17,9 @@ mod diff;
 mod flat;
 mod forecast;
 mod frozen;
+mod gaps;
 mod in_use;
+mod inventory;
 mod local;
 #[cfg(test)]
 mod model;
@@ -31,6 +33,7 @@ mod ranges;
 mod reader;
 mod rebuild;
 mod receive;
+mod replay;
 mod room;
 #[doc(hidden)]
 pub mod samples;
@@ -58,3 +61,11 @@ pub use self::receive::IfChanged;
 pub use self::send::{Output, Sending};
 pub use self::stream::{Header, Input, Origin, Position};
 pub use self::view::SnapshotView;
+#[doc(hidden)]
+pub use self::{
+    gaps::gaps_of_stream,
+    inventory::Inventory,
+    offline::{Damage, glance, resumable_part},
+    replay::inventory_of_streams,
+    stream::Resumption,
+};

@@ -64,6 +64,24 @@ impl<T: Default> PathMap<T> {
         self.children(dir)?.remove(name)
     }
 
+    /// Moves a name with everything below it. `None` if the name or its new directory is missing.
+    pub(super) fn rename(&mut self, from: &[Name], to: &[Name]) -> Option<()> {
+        let (node, (name, dir)) = (self.remove(from)?, to.split_last()?);
+        self.children(dir)?.insert(name.clone(), node);
+        Some(())
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (Vec<Name>, &T)> {
+        let mut left = vec![(Vec::<Name>::new(), &self.nodes[0])];
+        std::iter::from_fn(move || {
+            let (path, node) = left.pop()?;
+            for (name, at) in &node.children {
+                left.push((path.iter().chain([name]).cloned().collect(), &self.nodes[*at]));
+            }
+            Some((path, &node.value))
+        })
+    }
+
     fn children(&mut self, dir: &[Name]) -> Option<&mut BTreeMap<Name, usize>> {
         let at = self.way(dir).nth(dir.len())?;
         Some(&mut self.nodes[at].children)

@@ -48,7 +48,7 @@ pub(super) enum Action {
     LinkFrom(Names),
     /// The name goes, with everything below it.
     Remove,
-    /// The ranges get the bytes that come with the step.
+    /// The ranges get the bytes that come with the step. No ranges: the sender cannot read the file (`gaps`).
     Write(Vec<Range<u64>>),
     /// The range becomes a hole.
     Punch(Range<u64>),
@@ -86,6 +86,11 @@ impl Step {
     pub(super) fn data_len(&self) -> u64 {
         let Action::Write(ranges) = &self.action else { return 0 };
         ranges.iter().map(|range| range.end - range.start).sum()
+    }
+
+    /// True if the sender has given up on the file.
+    pub(super) fn is_gap(&self) -> bool {
+        matches!(&self.action, Action::Write(ranges) if ranges.is_empty())
     }
 
     /// False for a step that no sender makes.
