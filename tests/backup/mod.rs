@@ -5,7 +5,6 @@ mod disaster;
 mod grace;
 mod interrupted;
 mod leftovers;
-mod nights;
 mod refusals;
 mod retention;
 mod rounds;

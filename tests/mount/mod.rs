@@ -39,7 +39,6 @@ mod random_io;
 mod record_lock;
 mod replace;
 mod seen;
-mod self_service;
 mod snapshots;
 mod space;
 mod starved;

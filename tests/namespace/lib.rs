@@ -4,5 +4,4 @@
 
 mod golden;
 mod model;
-mod tenancy;
 mod world;

@@ -215,9 +215,7 @@ fn what_to_show(args: &MountArgs, given: &options::Given) -> Result<(PathBuf, Op
         Some(SnapshotPath { dir, name }) if subdir == dir || subdir == Path::new("/") => {
             Ok((dir, Some(name)))
         }
-        Some(_) => {
-            Err(Failure::usage("leave out the subdirectory, and name it with the snapshot: DIR/SUBDIR@NAME"))
-        }
+        Some(_) => Err(Failure::usage("a snapshot is mounted whole: leave out the subdirectory")),
     }
 }
 

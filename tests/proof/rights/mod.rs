@@ -2,7 +2,5 @@
 
 mod bounds;
 mod caller;
-mod model;
 mod table;
-mod tenants;
 mod tokens;

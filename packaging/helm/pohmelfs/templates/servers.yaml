@@ -77,7 +77,7 @@ spec:
     spec:
       {{- include "pohmelfs.pod" $ | nindent 6 }}
       automountServiceAccountToken: false
-      {{- include "pohmelfs.scheduling" $servers | nindent 6 }}
+      nodeSelector: {{ toJson $servers.nodeSelector }}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

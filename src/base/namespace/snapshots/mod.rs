@@ -7,10 +7,9 @@
 //! Holds: a cluster without snapshots pays one cached read for each command.
 //!
 //! Reading order: `records`, `past`, `walk`, `olds`, `rebuilds`, `settings`, `save`, `updates`,
-//! `sight`, `catalog`, `answers`, `verify`.
+//! `sight`, `answers`, `verify`.
 
 mod answers;
-mod catalog;
 #[cfg(test)]
 mod model;
 mod olds;
@@ -26,8 +25,7 @@ mod updates;
 mod verify;
 mod walk;
 
-pub use answers::{all, answer, answer_with, chore, in_the_way, is_delayed, schedules};
-pub use catalog::Catalog;
+pub use answers::{all, answer, chore, in_the_way, is_delayed, schedules};
 pub(super) use records::{TAGS, has_any, is_scheduled};
 pub(super) use save::saving;
 #[cfg(test)]

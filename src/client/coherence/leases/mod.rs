@@ -29,9 +29,7 @@ use tokio::sync::Notify;
 
 use crate::namespace::{self, Keeps, Lacking, Owned, Partial};
 use crate::runtime::{self, Instant};
-use crate::types::{
-    Claim, ClusterMap, Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update,
-};
+use crate::types::{ClusterMap, Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update};
 use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateRequest};
 
 pub(crate) use self::ask::watch;
@@ -196,12 +194,6 @@ impl State {
         let now = runtime::now();
         self.late.retain(|(_, over)| *over > now);
         for recall in &terms.recalls {
-            if recall.number > self.holder.told && recall.inode == Claim::ALL_INODES {
-                // A directory has left the bounds of the key, with all that is below it.
-                self.forget_all();
-                self.holder.told = recall.number;
-                self.late.push_back((recall.number, now + shown::KEPT_MAX));
-            }
             if recall.number > self.holder.told {
                 self.give_up(Some(recall.inode));
                 self.part.forget(recall.inode);
