@@ -10,9 +10,9 @@ use crate::types::NodeState;
 use crate::wire::RpcError;
 use crate::wire::message::DataRequest;
 
-/// How long to wait for a server. This exceeds the timeout of a connection attempt, so that the warning can
-/// say why the attempt failed.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// How long to wait for a server. This exceeds the timeout of a connection attempt, which grows with the
+/// round trip, so that the warning can say why the attempt failed.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(4);
 /// The maximum number of servers that the warning names. Further servers usually fail for the same reason.
 const NAMED_MAX: usize = 5;
 
