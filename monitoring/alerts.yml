@@ -171,4 +171,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The newest backup of directory {{ $labels.inode }} is older than 36 hours."
-          description: "Look at the job that runs `pohmelfs send`. After a single copy, remove its snapshot."
+          description: "Look at the job that runs `pohmelfs backup` or `send`. After a single copy, remove its snapshot."

@@ -4,7 +4,8 @@
 //! server. Holds:
 //!
 //! - An error is one line on standard error that says what happened and what to do.
-//! - The exit code is 0 for success, 1 for a failure, 2 for an invalid command line or configuration.
+//! - The exit code is 0 for success, 1 for a failure, 2 for an invalid command line or configuration, and 3
+//!   for a backup that lacks files.
 //! - After a signal the exit code is 128 plus the signal's number, as a shell reports it.
 //! - A command whose output is closed early (`pohmelfs status | head -1`) ends at once, silently and with
 //!   exit code 0, so that scripts with `pipefail` go on.
@@ -22,6 +23,7 @@ mod cluster;
 mod connect;
 mod csi;
 pub(crate) mod dump;
+mod errand;
 mod fold;
 mod fs;
 mod health;
@@ -113,6 +115,9 @@ pub(crate) struct Global {
     #[arg(long, global = true, env = "POHMELFS_THREADS", value_name = "COUNT", hide_short_help = true,
         value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub(crate) threads: Option<u16>,
+    /// The command's paths are local ones, and their mount does the work.
+    #[arg(skip)]
+    pub(crate) is_errand: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -176,6 +181,11 @@ Examples:
     Locate(locate::LocateArgs),
     /// Check the whole namespace and every block it refers to
     Check(check::CheckArgs),
+    /// Save a directory to another cluster or to a local disk, and prune older backups
+    Backup(backup::nightly::BackupArgs),
+    /// Answer a backup from another machine, which starts this command over ssh
+    #[command(hide = true)]
+    BackupTarget(backup::nightly::serve::TargetArgs),
     /// Write a snapshot, or its changes since another one, as a stream for a backup
     Send(backup::send::SendArgs),
     /// Apply a stream of `send` to a directory; or verify or unpack it without a cluster
@@ -298,12 +308,12 @@ pub fn main() -> ExitCode {
     interrupt::obey_as_first_process();
     // mount(8) may start this program as its helper, under a name such as `mount.pohmelfs`. The arguments
     // then come in the order of mount(8), and must be translated.
-    let cli = match mount::args_of_helper() {
+    let mut cli = match mount::args_of_helper() {
         Some(args) => Cli::parse_from(std::iter::once("pohmelfs".into()).chain(args)),
         None => help::parse(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit()),
     };
     let matches = || Cli::command().try_get_matches().ok();
-    let ended = places::check(&cli.global, matches).and_then(|()| run(cli));
+    let ended = places::check(&mut cli.global, matches).and_then(|()| run(cli));
     // A server or a mount must end even if nobody reads its log.
     let is_read = logging::flush(std::time::Duration::from_secs(2));
     match ended {
@@ -352,6 +362,8 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Quota(args) => tool(&global, quota::run(&global, &args)),
         Command::Locate(args) => tool(&global, locate::run(&global, &args)),
         Command::Check(args) => tool(&global, check::run(&global, &args)),
+        Command::Backup(args) => tool(&global, backup::nightly::run(&global, &args)),
+        Command::BackupTarget(args) => tool(&global, backup::nightly::serve::run(&global, &args)),
         Command::Send(args) => tool(&global, backup::send::run(&global, &args)),
         Command::Receive(args) => tool(&global, backup::receive::run(&global, &args)),
         Command::Dump(args) => tool(&global, dump::run(&global, &args)),

@@ -1,8 +1,8 @@
 //! Refuses paths that people mean as local ones in a mount, and that a command would read as another place in
-//! the cluster.
+//! the cluster. For a user without a key, some commands take them as they are meant, and become errands.
 //!
-//! `main` calls [`check`] before it runs a command. Holds: a path is refused or keeps its meaning; no mount
-//! is accessed, because it may hang.
+//! `main` calls [`check`] before it runs a command. Holds: only a command that would fail becomes an errand;
+//! no mount is accessed, because it may hang.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -14,13 +14,14 @@ use clap::ArgMatches;
 use super::backup::SnapshotPath;
 use super::connect::connect;
 use super::{Failure, Global, text};
-use crate::client::ClientOptions;
+use crate::client::{Client, ClientOptions};
 use crate::mount::fuse::mountinfo::MountEntry;
 use crate::mount::{status, table};
 use crate::types::{FileKind, FsError};
 
 /// The commands that take paths in the cluster, with the ids of those arguments. `DIR@NAME` is a path too.
 const IN_CLUSTER: &[(&str, &[&str])] = &[
+    ("backup", &["dir"]),
     ("fs cat", &["paths"]),
     ("fs clone", &["source", "target"]),
     ("fs df", &["path"]),
@@ -56,6 +57,9 @@ const IN_CLUSTER: &[(&str, &[&str])] = &[
     ("trash restore", &["path", "to"]),
     ("trash set", &["path"]),
 ];
+
+/// The commands that a mount does for users.
+const ERRANDS: [&str; 4] = ["quota get", "snapshot ls", "trash ls", "trash restore"];
 
 /// The command, and the paths in the cluster that it was given.
 fn given(mut matches: &ArgMatches) -> (String, Vec<&OsStr>) {
@@ -128,7 +132,7 @@ fn local<'m>(path: &Path, cwd: &Path, mounts: &'m [MountEntry]) -> Option<Local<
 }
 
 /// The working directory, also after its removal: that is when people turn to the trash.
-fn working_dir() -> PathBuf {
+pub(super) fn working_dir() -> PathBuf {
     std::env::current_dir().unwrap_or_else(|_| {
         let link = std::fs::read_link("/proc/self/cwd").unwrap_or_default();
         let text = link.as_os_str().as_bytes();
@@ -137,10 +141,17 @@ fn working_dir() -> PathBuf {
 }
 
 /// Fails if the command line has a path that would silently mean another place.
-pub(super) fn check(global: &Global, matches: impl FnOnce() -> Option<ArgMatches>) -> Result<(), Failure> {
+pub(super) fn check(
+    global: &mut Global,
+    matches: impl FnOnce() -> Option<ArgMatches>,
+) -> Result<(), Failure> {
     let mounts = table::all();
     let Some(matches) = (!mounts.is_empty()).then(matches).flatten() else { return Ok(()) };
     let ((command, paths), cwd) = (given(&matches), working_dir());
+    let may_be_errand = ERRANDS.contains(&&*command)
+        && local(paths.first().map_or(&*cwd, Path::new), &cwd, &mounts).is_some()
+        && global.named_key().is_none()
+        && !matches!(global.key(), Ok(Some(_)));
     let mut doubts = Vec::new();
     for text in paths {
         let snapshot = SnapshotPath::parse(text).ok();
@@ -148,11 +159,34 @@ pub(super) fn check(global: &Global, matches: impl FnOnce() -> Option<ArgMatches
             snapshot.map_or_else(|| (text.into(), String::new()), |at| (at.dir, format!("@{}", at.name)));
         doubts.extend(local(&path, &cwd, &mounts).map(|local| (path, name, local)));
     }
-    if doubts.is_empty() {
+    if doubts.is_empty() && !may_be_errand {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::new)?;
-    runtime.block_on(Box::pin(judge(global, &command, doubts)))
+    global.is_errand = may_be_errand && runtime.block_on(Box::pin(is_shut_out(global)))?;
+    if !global.is_errand {
+        match runtime.block_on(Box::pin(judge(global, &command, doubts))) {
+            Err(_) if may_be_errand => global.is_errand = true,
+            verdict => verdict?,
+        }
+    }
+    Ok(())
+}
+
+/// True if this process knows no servers, or if they want a key.
+async fn is_shut_out(global: &Global) -> Result<bool, Failure> {
+    let servers = match global.servers() {
+        Err(_) if global.cluster.as_deref().is_none_or(str::is_empty) => return Ok(true),
+        servers => servers?,
+    };
+    if global.key().is_err() {
+        return Ok(true);
+    }
+    match Client::connect_with_key(&servers, ClientOptions::of_process(), None).await {
+        Err(error) if error.is_about_key() => return Ok(true),
+        connected => connected?.close().await,
+    }
+    Ok(false)
 }
 
 async fn judge(

@@ -9,9 +9,10 @@ use serde_json::json;
 use super::connect::connect;
 use super::fs::shown::Owners;
 use super::text::{self, Out};
-use super::{Failure, Global, progress};
+use super::{Failure, Global, errand, progress};
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
+use crate::mount::errand::Wish;
 use crate::types::FsError;
 use crate::types::space::{Account, Limit, Quota};
 
@@ -56,7 +57,9 @@ Examples:
     #[command(after_help = "\
 Examples:
   pohmelfs quota get /home/ann
-  pohmelfs quota get --group staff --json")]
+  pohmelfs quota get --group staff --json
+
+Without a key, give a path on a mount, or run it in a directory there.")]
     Get(Whose),
     /// List all quotas
     #[command(
@@ -115,8 +118,12 @@ fn gid(text: &str) -> Result<u32, &'static str> {
 }
 
 impl Whose {
+    fn owner(&self) -> Option<Account> {
+        self.user.map(Account::User).or(self.group.map(Account::Group))
+    }
+
     async fn account(&self, client: &Client) -> Result<Account, Failure> {
-        if let Some(owner) = self.user.map(Account::User).or(self.group.map(Account::Group)) {
+        if let Some(owner) = self.owner() {
             return Ok(owner);
         }
         Ok(Account::Dir(client.stat(self.path.clone().unwrap_or_default()).await?.inode))
@@ -124,9 +131,14 @@ impl Whose {
 }
 
 pub(super) async fn run(global: &Global, args: &QuotaArgs) -> Result<ExitCode, Failure> {
-    let client = connect(global, ClientOptions::default()).await?;
-    let quotas = Box::pin(dispatch(&client, &args.command)).await;
-    client.close().await;
+    let quotas = if let (true, Command::Get(whose)) = (global.is_errand, &args.command) {
+        Ok(vec![errand::send(&errand::real(whose.path.as_deref())?, Wish::Quota(whose.owner())).await?])
+    } else {
+        let client = connect(global, ClientOptions::default()).await?;
+        let quotas = Box::pin(dispatch(&client, &args.command)).await;
+        client.close().await;
+        quotas
+    };
     text::end(if args.json { print_json(&quotas?) } else { print_table(&quotas?) }, ExitCode::SUCCESS)
 }
 

@@ -14,6 +14,7 @@ use super::{Failure, Global, logging, run_to_end, text};
 use crate::client::ClientOptions;
 use crate::config::units;
 use crate::s3::{Gateway, Options};
+use crate::types::Name;
 
 #[derive(Clone, Debug, Parser)]
 #[command(after_help = "\
@@ -46,6 +47,12 @@ pub(super) struct S3Args {
     /// only its owner. rclone sends this ACL unasked
     #[arg(long, value_name = "WHO", default_value = "directory", value_parser = ["directory", "owner"], hide_short_help = true)]
     private_acl: String,
+    /// Let the owners of the buckets in this directory, such as /, open them to anonymous reading
+    #[arg(long, value_name = "DIR", value_parser = directory)]
+    public_buckets: Option<Box<[Name]>>,
+    /// For tests: the length of a day in the lifecycle rules that are put through this gateway
+    #[arg(long, value_name = "TIME", default_value = "1d", value_parser = expiry, hide = true)]
+    lifecycle_day: Duration,
     /// The process id of the parent, set by `serve` and `try`. The gateway stops when the parent ends
     #[arg(long, env = "POHMELFS_PARENT", hide = true, value_name = "PID")]
     pub(super) parent: Option<i32>,
@@ -58,6 +65,13 @@ fn domain(text: &str) -> Result<String, &'static str> {
         .all(is_label)
         .then(|| text.to_owned())
         .ok_or("give a host name without a port, such as s3.example.com")
+}
+
+fn directory(text: &str) -> Result<Box<[Name]>, String> {
+    let path =
+        text.strip_prefix('/').ok_or("give the directory that holds the buckets, such as / or /www")?;
+    let names = path.split('/').filter(|name| !name.is_empty());
+    names.map(|name| Name::new(name).map_err(|error| error.to_string())).collect()
 }
 
 /// A bare number is refused: whoever means days would lose uploads after seconds.
@@ -109,6 +123,8 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
             tls: tls_cert.zip(tls_key),
             upload_expiry,
             closes_private: private_acl == "owner",
+            public_buckets: args.public_buckets.map(Vec::from),
+            lifecycle_day: args.lifecycle_day,
         };
         let gateway = Gateway::start(&client, options).await.map_err(Failure::new)?;
         logs::info!(url = gateway.url(), "s3 listens");

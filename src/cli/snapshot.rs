@@ -11,11 +11,12 @@ use chrono::DateTime;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::backup::{SnapshotPath, trees};
+use super::backup::{SnapshotPath, doubt, trees};
 use super::connect::connect;
 use super::text::{self, Out};
-use super::{Failure, Global, progress};
+use super::{Failure, Global, errand, progress};
 use crate::client::{Client, ClientOptions};
+use crate::mount::errand::Wish;
 use crate::runtime;
 use crate::types::Timestamp;
 use crate::types::snapshots::{Period, Snapshot};
@@ -58,6 +59,7 @@ Examples:
         after_help = "\
 Examples:
   pohmelfs snapshot ls /home
+  pohmelfs snapshot ls /mnt/home/ann    without a key: those in its .snapshot
 
 KEEPS and RECORDS count what was changed or removed between a snapshot and the next one."
     )]
@@ -148,6 +150,10 @@ struct ScheduleArgs {
 }
 
 pub(super) async fn run(global: &Global, args: &SnapshotArgs) -> Result<ExitCode, Failure> {
+    if let (true, Command::Ls { dir, json }) = (global.is_errand, &args.command) {
+        let all: Vec<Snapshot> = errand::send(&errand::real(dir.as_deref())?, Wish::Snapshots).await?;
+        return text::end(list(&all, *json), ExitCode::SUCCESS);
+    }
     let client = connect(global, ClientOptions::default()).await?;
     let done = Box::pin(dispatch(&client, &args.command)).await;
     client.close().await;
@@ -231,13 +237,6 @@ async fn create(
         text::complain(&format!("the snapshot {doubt}"));
     }
     Ok(snapshot)
-}
-
-fn doubt(snapshot: &Snapshot) -> Option<String> {
-    let mounts = text::shown(snapshot.silent.join(", ").as_bytes());
-    (!mounts.is_empty()).then(|| {
-        format!("may lack the last writes of mounts that are silent or of an older release: {mounts}")
-    })
 }
 
 fn title(snapshot: &Snapshot) -> String {

@@ -13,9 +13,10 @@ use serde_json::{Value, json};
 use super::connect::connect;
 use super::fs::shown::Owners;
 use super::text::{self, Out};
-use super::{Failure, Global, progress};
-use crate::client::{Client, ClientOptions, RestoreOptions, RestoredTrash};
+use super::{Failure, Global, errand, progress};
+use crate::client::{Client, ClientOptions};
 use crate::config::units;
+use crate::mount::errand::{Choice, Restored, Rule, TrashList, Wish};
 use crate::runtime;
 use crate::types::{FileKind, InodeId, Timestamp};
 use crate::wire::status::kind_word;
@@ -27,7 +28,8 @@ Examples:
   pohmelfs trash ls /home/ann
   pohmelfs trash restore /home/ann/thesis
 
-Paths are those in the cluster. Users see what they own or have removed.")]
+Paths are those in the cluster. Without a key, `ls` and `restore` take paths on a mount.
+Users see what they own or have removed.")]
 pub(super) struct TrashArgs {
     #[command(subcommand)]
     command: Command,
@@ -114,6 +116,22 @@ fn ago(span: Duration) -> Timestamp {
 }
 
 pub(super) async fn run(global: &Global, args: &TrashArgs) -> Result<ExitCode, Failure> {
+    match &args.command {
+        Command::Ls { path } if global.is_errand => {
+            let path = errand::real(path.as_deref())?;
+            return list(&path, &errand::send(&path, Wish::Trash).await?, args.json);
+        }
+        Command::Restore { path, since, inode, to } if global.is_errand => {
+            let (path, to) =
+                (errand::real(Some(path))?, to.as_ref().map(|to| errand::real(Some(to))).transpose()?);
+            return report(
+                &path,
+                &errand::send(&path, Wish::Restore(choice(*since, *inode, to))).await?,
+                args.json,
+            );
+        }
+        _ => {}
+    }
     let client = connect(global, ClientOptions::default()).await?;
     let done = Box::pin(dispatch(&client, args)).await;
     client.close().await;
@@ -121,57 +139,25 @@ pub(super) async fn run(global: &Global, args: &TrashArgs) -> Result<ExitCode, F
 }
 
 async fn dispatch(client: &Client, args: &TrashArgs) -> Result<ExitCode, Failure> {
-    let say = |object: Value, words: String, code| {
-        text::end(text::print(&(if args.json { object.to_string() } else { words } + "\n")), code)
-    };
     match &args.command {
         Command::Set { path, keep } => {
             client.set_trash(path, keep.0).await?;
-            let (keep, words) = rule(client, path).await?;
-            say(json!({ "keep_seconds": keep.as_secs() }), words, ExitCode::SUCCESS)
+            let rule = Rule::at(client, path).await?;
+            say(
+                args.json,
+                &json!({ "keep_seconds": rule.keep.as_secs() }),
+                rule_text(path, &rule),
+                ExitCode::SUCCESS,
+            )
         }
         Command::Ls { path } => {
             let top = client.key().and_then(|key| key.info().path.clone()).unwrap_or_else(|| "/".into());
-            list(client, path.as_deref().unwrap_or(Path::new(&top)), args.json).await
+            let path = path.as_deref().unwrap_or(Path::new(&top));
+            list(path, &TrashList::at(client, path).await?, args.json)
         }
         Command::Restore { path, since, inode, to } => {
-            let mut options = RestoreOptions::default();
-            (options.since, options.inode, options.to) = (since.map(ago), inode.map(InodeId), to.clone());
-            let done = progress::waiting("restoring", Box::pin(client.restore_trash(path, &options))).await?;
-            let (restored, left_out, refused) = (done.restored, done.left_out, done.refused.len());
-            for error in &done.refused {
-                let advice = if error.is_exists() { "; --to gives it another path" } else { "" };
-                text::complain(&format!("{error}: it stays in the trash{advice}").replace('\n', "\\n"));
-            }
-            complain_of_settings(&done);
-            let of_others = done.of_others();
-            if of_others > 0 {
-                text::complain(&format!(
-                    "the restore is partial: {of_others} items of the same removal belong to other users, and stay \
-                     in the trash; their owners or root can restore them"
-                ));
-            }
-            let mut words = format!("Restored {restored} files and directories.");
-            if let [newest, ..] = done.left_out_paths() {
-                let newest = text::shown(newest.as_os_str().as_bytes());
-                words += &format!(
-                    " {left_out} others stay in the trash, such as {newest}: `pohmelfs trash ls` lists them, and \
-                     --since or --inode chooses them."
-                );
-            } else if restored == 0 && refused == 0 {
-                let (_, rule) = rule(client, path).await?;
-                return Err(Failure::new(format!("the trash has nothing of yours from this path. {rule}")));
-            }
-            let code = if restored > 0 && refused == 0 && of_others == 0 {
-                ExitCode::SUCCESS
-            } else {
-                ExitCode::FAILURE
-            };
-            say(
-                json!({ "restored": restored, "left_out": left_out, "refused": refused, "of_others": of_others }),
-                words,
-                code,
-            )
+            let restoring = Box::pin(choice(*since, *inode, to.clone()).restore(client, path));
+            report(path, &progress::waiting("restoring", restoring).await?, args.json)
         }
         Command::Empty { path, older_than } => {
             let (until, mut items) = (older_than.map(ago), client.trash(path).await?);
@@ -180,13 +166,56 @@ async fn dispatch(client: &Client, args: &TrashArgs) -> Result<ExitCode, Failure
             let inodes = BTreeMap::from_iter(items.iter().map(|item| (item.inode, item.used)));
             let bytes = inodes.values().fold(0, |sum, used| used.saturating_add(sum));
             let words = format!("Freed {} files and directories, {}.", items.len(), text::size(bytes, false));
-            say(json!({ "inodes": items.len(), "bytes": bytes }), words, ExitCode::SUCCESS)
+            say(args.json, &json!({ "inodes": items.len(), "bytes": bytes }), words, ExitCode::SUCCESS)
         }
     }
 }
 
-fn complain_of_settings(done: &RestoredTrash) {
-    for (path, setting) in done.lost_settings() {
+fn choice(since: Option<Duration>, inode: Option<u64>, to: Option<PathBuf>) -> Choice {
+    Choice { since: since.map(ago), inode: inode.map(InodeId), to: to.map(Into::into) }
+}
+
+fn say(as_json: bool, object: &Value, words: String, code: ExitCode) -> Result<ExitCode, Failure> {
+    text::end(text::print(&(if as_json { object.to_string() } else { words } + "\n")), code)
+}
+
+fn report(path: &Path, done: &Restored, as_json: bool) -> Result<ExitCode, Failure> {
+    let (restored, left_out, refused) = (done.restored, done.left_out, done.refused.len());
+    for (error, is_taken) in &done.refused {
+        let advice = if *is_taken { "; --to gives it another path" } else { "" };
+        text::complain(&format!("{error}: it stays in the trash{advice}").replace('\n', "\\n"));
+    }
+    complain_of_settings(done);
+    let of_others = done.of_others;
+    if of_others > 0 {
+        text::complain(&format!(
+            "the restore is partial: {of_others} items of the same removal belong to other users, and stay \
+                     in the trash; their owners or root can restore them"
+        ));
+    }
+    let mut words = format!("Restored {restored} files and directories.");
+    if let Some(newest) = &done.newest_left_out {
+        let newest = text::shown(newest.as_os_str().as_bytes());
+        words += &format!(
+            " {left_out} others stay in the trash, such as {newest}: `pohmelfs trash ls` lists them, and \
+                     --since or --inode chooses them."
+        );
+    } else if restored == 0 && refused == 0 {
+        let rule = rule_text(path, &done.rule);
+        return Err(Failure::new(format!("the trash has nothing of yours from this path. {rule}")));
+    }
+    let code =
+        if restored > 0 && refused == 0 && of_others == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    say(
+        as_json,
+        &json!({ "restored": restored, "left_out": left_out, "refused": refused, "of_others": of_others }),
+        words,
+        code,
+    )
+}
+
+fn complain_of_settings(done: &Restored) {
+    for (path, setting) in &done.lost_settings {
         let path = text::shown(path.as_os_str().as_bytes());
         text::complain(&format!(
             "{path} was made again, and lacks the {setting} of the removed directory: set it anew"
@@ -194,31 +223,29 @@ fn complain_of_settings(done: &RestoredTrash) {
     }
 }
 
-/// The time to keep at `path`, and all that a user should know about the trash there.
-async fn rule(client: &Client, path: &Path) -> Result<(Duration, String), Failure> {
-    let ((keep, totals), path) = (client.trash_rule(path).await?, text::shown(path.as_os_str().as_bytes()));
+fn rule_text(path: &Path, rule: &Rule) -> String {
+    let (keep, path) = (rule.keep, text::shown(path.as_os_str().as_bytes()));
     let mut words = if keep.is_zero() {
         format!("The trash is off at {path}.")
     } else {
         format!("What is removed at {path} is kept for {}.", units::period_text(keep))
     };
-    if totals.is_bypassed {
+    if rule.is_bypassed {
         words += " The disks of the metadata servers are full, so removals pass the trash by.";
     }
-    if let Some(at) = totals.gave_way {
+    if let Some(at) = rule.gave_way {
         words += &format!(" Space was short at {}, and the trash gave way.", text::time(at));
     }
-    Ok((keep, words))
+    words
 }
 
-async fn list(client: &Client, path: &Path, as_json: bool) -> Result<ExitCode, Failure> {
-    let (items, (_, rule)) = (client.trash(path).await?, rule(client, path).await?);
+fn list(path: &Path, TrashList { items, rule }: &TrashList, as_json: bool) -> Result<ExitCode, Failure> {
     let (mut out, owners) = (Out::new(), Owners::default());
     if !as_json {
-        text::note(&(rule + "\n"));
+        text::note(&(rule_text(path, rule) + "\n"));
         writeln!(out, "{:<25}  {:<8} {:>11} {:>8}  PATH", "REMOVED", "BY", "SIZE", "INODE")?;
     }
-    for item in &items {
+    for item in items {
         if as_json {
             let mut object = json!({
                 "inode": item.inode.0,

@@ -105,7 +105,16 @@ pub struct Client {
     core: Arc<Core>,
     cred: Arc<Cred>,
     umask: u32,
+    top: Option<Arc<Top>>,
     _owner: Arc<StopOnDrop>,
+}
+
+/// Where the paths of a client begin, if not at the root.
+struct Top {
+    path: std::path::PathBuf,
+    inode: InodeId,
+    /// Names and attributes are those of this snapshot.
+    snapshot: Option<u32>,
 }
 
 /// Stops the workers when the last clone is dropped.
@@ -156,7 +165,7 @@ impl Client {
         core.connection.first_map(deadline).await?;
         core.connection.session(deadline).await?;
         workers::start(&core, settling);
-        Ok(Self { _owner: Arc::new(StopOnDrop(core.clone())), core, cred, umask: 0 })
+        Ok(Self { _owner: Arc::new(StopOnDrop(core.clone())), core, cred, umask: 0, top: None })
     }
 
     /// The client's key, if it has one.
@@ -176,6 +185,18 @@ impl Client {
     #[must_use]
     pub fn with_cred(&self, cred: Cred) -> Self {
         Self { cred: Arc::new(cred), ..self.clone() }
+    }
+
+    /// The same client, for which `path` is the directory `inode`. No path leads out of it: others give
+    /// EACCES, and so does `..`. A symlink is not followed, and gives ENOTDIR.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn beneath(&self, path: &std::path::Path, inode: InodeId) -> Self {
+        Self { top: Some(Arc::new(Top { path: path.to_owned(), inode, snapshot: None })), ..self.clone() }
+    }
+
+    fn shown_snapshot(&self) -> Option<u32> {
+        self.top.as_ref()?.snapshot
     }
 
     /// The same client as the user that the cluster takes it for: a key may stand for another one.

@@ -8,7 +8,8 @@ use super::load::{Source, path_of};
 use super::parts::{File, S3};
 use super::{ConfigError, keys, units};
 
-const KEYS: [&str; 7] = ["listen", "domain", "tls_cert", "tls_key", "upload_expiry", "memory", "private_acl"];
+const KEYS: [&str; 8] =
+    ["listen", "domain", "tls_cert", "tls_key", "upload_expiry", "memory", "private_acl", "public_buckets"];
 
 /// The keys and values of `[s3]`; `None` if the machine runs no gateway.
 ///

@@ -3,7 +3,8 @@
 //! The command line uses these modules. `fuse` communicates with the kernel; `fs` answers its requests with
 //! calls of the client library; `service` combines both; `sharing` lets several mounts of a cluster be one
 //! filesystem; `table` and `status` give information about a mount to other programs; `ending` lets an
-//! unmount wait until everything is stored; `caches` keeps what was read.
+//! unmount wait until everything is stored; `caches` keeps what was read; `errand` has what users
+//! without a key may ask of a mount.
 //! Not here: what a lookup or a write does in the cluster (`client`).
 
 use pohmelfs_base::{types, wire};
@@ -14,6 +15,8 @@ use pohmelfs_transport::{net, runtime};
 pub mod caches;
 #[doc(hidden)]
 pub mod ending;
+#[doc(hidden)]
+pub mod errand;
 pub mod fs;
 pub mod fuse;
 #[doc(hidden)]

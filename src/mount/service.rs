@@ -247,14 +247,18 @@ impl Service {
         name: &str,
         is_dead: bool,
     ) -> Result<Self, StartError> {
-        let snapshot = client.snapshot(&options.subdir, name).await.map_err(StartError::Subdir)?;
+        let part = client.snapshot_part(&options.subdir, name).await.map_err(StartError::Subdir)?;
+        if !part.is_dir() {
+            return Err(StartError::NotDirectory(options.subdir));
+        }
         if is_dead {
             revival::detach(dir).await?;
         }
         options.fuse.read_only = true;
         (options.write_back, options.atime) = (Some(false), Atime::Off);
         let server =
-            Server::serve(client, dir, &options, snapshot.dir, Path::new("/"), Some(snapshot.number)).await?;
+            Server::serve(client, dir, &options, part.inode(), Path::new("/"), Some(part.snapshot().number))
+                .await?;
         Ok(Self { behind: Behind::Own(Box::new(server)), spare: None, warnings: Vec::new() })
     }
 
@@ -448,6 +452,7 @@ impl Server {
         tasks.spawn("mount-kernel", fs.clone().watch_kernel(tasks.stopping()));
         tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
         tasks.spawn("mount-snapshot", fs.clone().use_snapshots(tasks.stopping()));
+        tasks.spawn("mount-errands", fs.clone().sweep_errands(tasks.stopping()));
         tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
         let mut server = Self {
             mount,

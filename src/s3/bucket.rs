@@ -6,10 +6,14 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+use ring::digest::{Context, SHA256};
+
 use crate::client::{Client, ClientError, Draft};
 use crate::head::{self, Head};
 use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Error, Result};
+use crate::settings;
 use crate::types::copies::ACCESS_LIST;
 use crate::types::objects::{
     Body, EMPTIED, Expect, KEY_LEN_MAX, Note, Notes, ObjectUpdate, Put, SOURCES_MAX, Source, Trail, UMASK,
@@ -21,6 +25,7 @@ use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, NameError, ROOT
 const SNAPSHOTS: &[u8] = b".snapshot";
 /// How often a request looks again before it gives way to other writers.
 pub(crate) const LOOKS_MAX: usize = 16;
+const CONTESTED: &str = "others keep changing this key: try again";
 
 /// A valid key.
 #[derive(Clone, Debug, Default)]
@@ -69,14 +74,38 @@ pub(crate) async fn rights_of(client: &Client, attr: &Attr) -> Result<Source> {
     Ok(Source { mode: attr.mode, uid: attr.uid, gid: attr.gid, list })
 }
 
+/// Who may use a new object or bucket.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Acl {
+    /// The users that its directory allows.
+    Usual,
+    /// Only its owner.
+    Private,
+    /// The usual users, and requests without a signature.
+    Public,
+}
+
+impl Acl {
+    pub(crate) fn named(name: Option<&str>) -> Self {
+        [Self::Private, Self::Public].into_iter().find(|acl| acl.name() == name).unwrap_or(Self::Usual)
+    }
+
+    pub(crate) const fn name(self) -> Option<&'static str> {
+        match self {
+            Self::Usual => None,
+            Self::Private => Some("private"),
+            Self::Public => Some("public-read"),
+        }
+    }
+}
+
 /// All that a put stores beside the bytes.
 #[derive(Clone)]
 pub(crate) struct Described {
     pub(crate) notes: Notes,
     /// The files from which the bytes were copied.
     pub(crate) sources: Vec<Source>,
-    /// True if only its owner may use the file.
-    pub(crate) is_private: bool,
+    pub(crate) acl: Acl,
 }
 
 /// True if a call has failed because its path or file has changed since the last look.
@@ -94,6 +123,26 @@ pub(crate) struct Look {
 }
 
 impl Look {
+    pub(crate) fn bucket(&self) -> &Attr {
+        &self.trail.steps[0]
+    }
+
+    /// The bytes of [`head::PUBLIC`]. They hold only for this key in this bucket, and so in no copy.
+    pub(crate) fn public_note(&self) -> Bytes {
+        let mut hash = Context::new(&SHA256);
+        hash.update(&settings::seal(self.bucket()));
+        for name in &self.key.names {
+            hash.update(b"/");
+            hash.update(name.as_bytes());
+        }
+        Bytes::copy_from_slice(hash.finish().as_ref())
+    }
+
+    /// True for a file with the ACL `public-read`, if the look has asked for [`head::PUBLIC`].
+    pub(crate) fn is_public(&self) -> bool {
+        self.existing().is_some() && head::raw(&self.trail, head::PUBLIC) == self.public_note()
+    }
+
     /// The inode at the end of the path.
     pub(crate) fn end(&self) -> Option<&Attr> {
         self.trail.steps.get(self.key.names.len())
@@ -221,8 +270,10 @@ impl Bucket {
         mut look: Look,
         conditions: &Conditions,
         (mut draft, only_replaces): (Draft, bool),
-        Described { notes, mut sources, is_private }: Described,
+        Described { mut notes, mut sources, acl }: Described,
     ) -> Result<Attr> {
+        let is_private = acl == Acl::Private;
+        notes.extend((acl == Acl::Public && !look.key.is_dir).then(|| (head::PUBLIC, look.public_note())));
         // An object of very many kinds of files is private too.
         if is_private || sources.len() > SOURCES_MAX {
             sources = vec![Source { mode: 0o600, uid: 0, gid: 0, list: None }];
@@ -252,17 +303,25 @@ impl Bucket {
                 done => return Ok(done?),
             }
         }
-        Err(contested(conditions))
+        Err(contested(conditions).because(CONTESTED))
     }
 
     /// Removes an object if there is one.
     pub(crate) async fn remove(&self, key: Key, conditions: &Conditions) -> Result<()> {
+        self.remove_if(&key, |look| look.expect(conditions).map(Some), contested(conditions)).await.map(drop)
+    }
+
+    /// Removes an object if `decide` gives a condition for that. Tells whether it has.
+    pub(crate) async fn remove_if(
+        &self,
+        key: &Key,
+        decide: impl Fn(&Look) -> Result<Option<Expect>>,
+        contested: Code,
+    ) -> Result<bool> {
         for attempt in 0..LOOKS_MAX {
             let look = self.look(key.clone(), &[], false).await?;
-            let (expect, (_, depth)) = (look.expect(conditions)?, look.parent());
-            if look.existing().is_none() {
-                return Ok(());
-            }
+            let (Some(expect), Some(_)) = (decide(&look)?, look.existing()) else { return Ok(false) };
+            let (_, depth) = look.parent();
             let unless_last = attempt == 0 && depth > 0 && look.trail.steps[depth].size > 1;
             let unlink = |at: usize| Unlink {
                 parent: look.trail.steps[at].inode,
@@ -278,18 +337,17 @@ impl Bucket {
                 .await
             {
                 Err(error) if is_outdated(&error) => {}
-                done => return Ok(done?),
+                done => return Ok(done.map(|()| true)?),
             }
         }
-        Err(contested(conditions))
+        Err(contested.because(CONTESTED))
     }
 
-    pub(crate) async fn set_note(&self, inode: InodeId, note: Note, bytes: bytes::Bytes) -> Result<()> {
+    pub(crate) async fn set_note(&self, inode: InodeId, note: Note, bytes: Bytes) -> Result<()> {
         Ok(Box::pin(self.client.change_object(ObjectUpdate::Note(inode, note, bytes))).await?)
     }
 }
 
-fn contested(conditions: &Conditions) -> Error {
-    let code = if conditions.are_none() { Code::SlowDown } else { Code::ConditionalRequestConflict };
-    code.because("others keep changing this key: try again")
+fn contested(conditions: &Conditions) -> Code {
+    if conditions.are_none() { Code::SlowDown } else { Code::ConditionalRequestConflict }
 }

@@ -1,15 +1,22 @@
 //! The gateway's decoders as functions for a fuzzer, with valid inputs. The program never calls them.
 
-use bytes::Bytes;
+use std::time::Duration;
 
+use bytes::Bytes;
+use data_encoding::BASE64;
+
+use crate::ages::Ages;
 use crate::bucket::Key;
 use crate::head;
 use crate::protocol::chunks::Chunks;
 use crate::protocol::conditions::{self, Conditions};
+use crate::protocol::form::{Fields, Form};
+use crate::protocol::form_policy::FormPolicy;
 use crate::protocol::request::Request;
-use crate::protocol::signature::{Chain, Signature};
+use crate::protocol::signature::{Chain, FormSignature, Signature};
 use crate::protocol::xml::{Element, Xml};
-use crate::types::Timestamp;
+use crate::protocol::{bucket_policy, lifecycle};
+use crate::types::{Timestamp, codec};
 
 /// A URI, and a line for each header. No input has a valid signature, and a range lies in its object.
 pub fn request(input: &[u8]) {
@@ -90,4 +97,106 @@ pub fn xml(input: &[u8]) {
 pub fn xml_seeds() -> Vec<Vec<u8>> {
     let written = Xml::new("Delete").open("Object").add("Key", "<a&\n>").finish();
     vec![written.into(), "<Delete><!-- a --><Quiet/><s:Key b='c'><![CDATA[<]]>&#x41;</s:Key></Delete>".into()]
+}
+
+/// A form means the same however the network cuts it, and no input has a valid signature.
+pub fn form(input: &[u8]) {
+    let decode = |piece_len: usize| {
+        let (mut form, mut file) = (Form::new("multipart/form-data; boundary=B").ok()?, Vec::new());
+        for piece in input.chunks(piece_len) {
+            form.push(Bytes::copy_from_slice(piece)).ok()?;
+            file.extend_from_slice(&form.take());
+        }
+        form.end().ok().map(|()| (form.fields, file))
+    };
+    let whole = decode(usize::MAX);
+    assert_eq!(decode(1 + input.len() % 7), whole);
+    let (fields, _) = whole.unwrap_or_default();
+    assert!(FormSignature::of(&fields).and_then(|signature| signature.verify("secret")).is_err());
+}
+
+/// Inputs for [`form`].
+#[must_use]
+pub fn form_seeds() -> Vec<Vec<u8>> {
+    let part = |(name, value): (&str, &str)| {
+        format!("--B\r\nContent-Disposition: form-data; name=\"{name}\"; filename=\"a\"\r\n\r\n{value}\r\n")
+    };
+    let form = |signature: &str| {
+        let fields = format!("{signature}&Key=k/${{filename}}&policy=e30=&file=1\r\n--\r2&submit=");
+        (String::from_iter(fields.split('&').filter_map(|pair| pair.split_once('=')).map(part)) + "--B--\r\n")
+            .into()
+    };
+    let newer = "x-amz-algorithm=AWS4-HMAC-SHA256&x-amz-credential=ID/19700101/r/s3/aws4_request\
+                 &x-amz-date=19700101T000000Z&x-amz-signature=00";
+    vec![form("AWSAccessKeyId=ID&signature=AA=="), form(newer)]
+}
+
+/// The policy of a bucket fits no other bucket. That of a form ends, and admits no field that it lacks.
+pub fn policy(input: &[u8]) {
+    let text = String::from_utf8_lossy(input);
+    assert!(bucket_policy::patterns(&text, "b").is_err() || bucket_policy::patterns(&text, "bb").is_err());
+    let Ok(policy) = FormPolicy::parse(&BASE64.encode(input)) else { return };
+    let mut fields = Fields::from([("key".into(), "k/a".into())]);
+    assert!(!policy.lengths.is_empty() && policy.admit("b", &fields, i64::MAX).is_err());
+    if policy.admit("b", &fields, 0).is_ok() {
+        fields.insert("a".repeat(input.len()), String::new());
+        assert!(policy.admit("b", &fields, 0).is_err());
+    }
+}
+
+/// Inputs for [`policy`].
+#[must_use]
+pub fn policy_seeds() -> Vec<Vec<u8>> {
+    let of_bucket = r#"{"Version":"2012-10-17","Statement":[{"Sid":"","Effect":"Allow",
+        "Principal":{"AWS":"*"},"Action":"s3:GetObject","Resource":["arn:aws:s3:::b/k/*"]}]}"#;
+    let of_form = r#"{"expiration":"2030-01-31T12:00:00Z","conditions":[{"bucket":"b"},
+        ["starts-with","$key","k/"],["eq","$acl",""],["content-length-range",1,"99"]]}"#;
+    vec![of_bucket.into(), of_form.into()]
+}
+
+/// Lifecycle rules come back as they were put.
+pub fn rules(input: &[u8]) {
+    let parse = |bytes: &[u8]| lifecycle::parse(&Element::parse(bytes, lifecycle::ROOT).ok()?).ok();
+    if let Some(rules) = parse(input).filter(|_| !input.contains(&0)) {
+        assert_eq!(parse(lifecycle::document(&rules).finish().as_bytes()), Some(rules));
+    }
+}
+
+/// Inputs for [`rules`].
+#[must_use]
+pub fn rules_seeds() -> Vec<Vec<u8>> {
+    let rule = |id: &str, has_filter| {
+        let (id, prefix, expire_days, abort_days) = (id.into(), "tmp/<&".into(), Some(30), Some(1));
+        lifecycle::Rule { id, is_enabled: true, prefix, has_filter, expire_days, abort_days }
+    };
+    vec![lifecycle::document(&[rule("", true), rule("rule-1", false)]).finish().into()]
+}
+
+/// Each byte is an hour, in which the cluster's clock may jump, and one of two gateways may restart and read
+/// that clock. No file gets older than it is, and without a fault none stays younger.
+pub fn ages(input: &[u8]) {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let (mut clock, mut is_faultless) = (Timestamp(0), true);
+    let (mut ages, mut readings, mut files) = (Ages::new(clock), [(clock, 0); 2], Vec::new());
+    for (hour, byte) in (1..100u32).zip(input) {
+        clock.0 += crate::ages::nanos(HOUR * (1 + u32::from(byte >> 2).pow(2)));
+        files.push((clock, hour));
+        let last = std::mem::replace(&mut readings[usize::from(byte & 1)], (clock, hour));
+        let (before, then) = if byte & 2 == 0 { last } else { (clock, hour) };
+        ages.advance(before, clock, HOUR * (hour - then));
+        is_faultless &= *byte < 2;
+        for (time, made) in &files {
+            let (counted, real) = (ages.since(*time), HOUR * (hour - made));
+            assert!(counted == real || (counted < real && !is_faultless), "{counted:?} of {real:?}");
+        }
+    }
+    let [len, first_len] =
+        [ages, Ages::default()].map(|ages| codec::encode(&ages).ok().map(|bytes| bytes.len()));
+    assert_eq!(len, first_len);
+}
+
+/// Inputs for [`ages`].
+#[must_use]
+pub fn ages_seeds() -> Vec<Vec<u8>> {
+    vec![[0, 1, 1].repeat(4), [0, 2, 1, 200, 1, 7].repeat(7)]
 }

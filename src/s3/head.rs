@@ -14,7 +14,7 @@ use crate::protocol::request::Request;
 use crate::protocol::response::Response;
 use crate::protocol::xml::Xml;
 use crate::types::objects::{HEAD_LISTED, Note, Source, Trail};
-use crate::types::{Attr, codec};
+use crate::types::{Attr, Timestamp, codec};
 
 const VERSION: u8 = 1;
 /// The headers that an object keeps, beside those that begin with `x-amz-meta-`.
@@ -31,8 +31,12 @@ const HEADERS_LEN_MAX: usize = 8 << 10;
 
 /// A part keeps no headers. One that was copied has the rights of its source under this name.
 const SOURCE: &str = "source";
-/// An upload keeps this header if its object will be private.
+/// An upload keeps this header if its object will be private or public.
 pub(crate) const ACL: &str = "x-amz-acl";
+/// The note that says that a file has the ACL `public-read`. Only directories have CORS rules.
+pub(crate) const PUBLIC: Note = Note::Cors;
+/// See [`Head::upload`].
+const SEEN: &str = "seen/";
 
 /// Headers or tags.
 pub(crate) type Pairs = BTreeMap<String, String>;
@@ -50,7 +54,8 @@ pub(crate) struct Head {
     /// True if the checksum is that of the parts' checksums.
     pub(crate) is_composite: bool,
     pub(crate) headers: Pairs,
-    /// The id of the upload that made the object, so that its completion can be repeated.
+    /// The id of the upload that made the object, so that its completion can be repeated. A file that a mount
+    /// wrote may have [`SEEN`] here, and the time at which a lifecycle rule first met its contents.
     pub(crate) upload: String,
 }
 
@@ -118,6 +123,14 @@ impl Head {
         let Some(text) = self.headers.get(SOURCE) else { return Ok(None) };
         let source = BASE64.decode(text.as_bytes()).ok().and_then(|bytes| codec::decode(&bytes).ok());
         source.map(Some).ok_or_else(|| Code::InternalError.because("the note of a part is damaged"))
+    }
+
+    pub(crate) fn seen_at(time: Timestamp) -> Self {
+        Self { upload: format!("{SEEN}{}", time.0), ..Self::default() }
+    }
+
+    pub(crate) fn seen(&self) -> Option<Timestamp> {
+        self.upload.strip_prefix(SEEN)?.parse().ok().map(Timestamp)
     }
 
     /// As much of a head as a listing has.

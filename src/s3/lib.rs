@@ -3,14 +3,15 @@
 //! Holds: a gateway has no state of its own. An object appears in one command of the cluster, after all its
 //! checksums have matched, and that command decides the request's conditions.
 //!
-//! Reading order: `protocol` (S3 on the wire), `head` (what is stored with an object), `credentials`,
-//! `bucket` (keys as paths), `hollow` (directories without keys), `calls` (the operations), `service` (one
-//! request), `server` (connections).
+//! Reading order: `protocol` (S3 on the wire), `head` (what is stored with an object), `settings` (and with a
+//! bucket), `ages`, `credentials`, `bucket` (keys as paths), `hollow` (directories without keys), `calls`
+//! (the operations), `service` (one request), `server` (connections).
 
 use pohmelfs_base::types;
 use pohmelfs_client as client;
 use pohmelfs_transport::{net, runtime};
 
+mod ages;
 mod bucket;
 mod calls;
 mod credentials;
@@ -18,9 +19,12 @@ pub mod fuzz;
 mod head;
 mod hollow;
 mod metrics;
+mod options;
 mod protocol;
 mod server;
 mod service;
+mod settings;
 
 pub use credentials::new_access_key;
-pub use server::{Gateway, Options};
+pub use options::Options;
+pub use server::Gateway;

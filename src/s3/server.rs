@@ -4,7 +4,6 @@
 //! others. A request runs to its end even if its connection breaks, so that it frees what it has stored.
 
 use std::io;
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,8 +22,10 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 
+use crate::calls::expiry::Expiry;
 use crate::client::Client;
 use crate::net::{Lobby, next_connection};
+use crate::options::Options;
 use crate::protocol::spelling;
 use crate::runtime::{self, Failures, Tasks};
 use crate::service::Service;
@@ -44,21 +45,8 @@ const UNSENT_MAX: u32 = 512 << 10;
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Time between two searches for abandoned uploads, and two readings of the certificate.
 const CHORES_PERIOD: Duration = Duration::from_secs(3600);
-
-/// How a gateway runs.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The address to listen on.
-    pub listen: SocketAddr,
-    /// The host `BUCKET.DOMAIN` names a bucket.
-    pub domain: String,
-    /// The PEM files of the certificate chain and of its key. With them, the gateway speaks only TLS.
-    pub tls: Option<(PathBuf, PathBuf)>,
-    /// An upload that gets no part for so long is removed.
-    pub upload_expiry: Duration,
-    /// True if the ACL `private` closes a new object or bucket to all but its owner.
-    pub closes_private: bool,
-}
+/// How often in a day the lifecycle rules are applied.
+const EXPIRY_ROUNDS: u32 = 24;
 
 /// A running gateway.
 pub struct Gateway {
@@ -88,10 +76,8 @@ impl Gateway {
         let url = format!("{scheme}://{}", listener.local_addr()?);
         // With leases, each write through another gateway would wait for a recall.
         client.pause_caching(Duration::MAX);
-        let (service, spelling) = (
-            Service::new(client, scheme, &options.domain, options.closes_private),
-            spelling::extensions().await?,
-        );
+        let (service, spelling) =
+            (Service::new(client, scheme, options.clone()), spelling::extensions().await?);
         let shared =
             Arc::new(Shared { options, service, spelling, tls: Mutex::new(tls), tasks: Tasks::new() });
         let (own, stop) = (shared.clone(), shared.tasks.stopping());
@@ -100,6 +86,7 @@ impl Gateway {
             tokio::select! {
                 () = own.accept(listener) => {}
                 () = Box::pin(own.do_chores()) => {}
+                () = Box::pin(own.expire()) => {}
                 () = stop.stopped() => {}
             }
         });
@@ -144,6 +131,17 @@ impl Shared {
                     logs::debug!(%peer, %error, "connection broke");
                 }
             });
+        }
+    }
+
+    async fn expire(&self) {
+        let mut expiry = Expiry::default();
+        loop {
+            match self.service.buckets().await {
+                Ok(buckets) => expiry.run(buckets).await,
+                Err(error) => logs::warn!(%error, "cannot search for lifecycle rules"),
+            }
+            runtime::sleep(self.options.lifecycle_day / EXPIRY_ROUNDS).await;
         }
     }
 

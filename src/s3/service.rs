@@ -1,8 +1,9 @@
 //! Answers one request: checks its signature, and runs its operation with the rights of the access key.
 //!
-//! Holds: without a valid signature, a request learns only whether the gateway is ready, its metrics, and
-//! what the CORS rules of a bucket allow.
+//! Holds: without a valid signature, a request learns only whether the gateway is ready, its metrics, what
+//! the CORS rules of a bucket allow, and what is public (`calls/public`).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,20 +12,22 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use tokio::sync::{Notify, Semaphore};
 
+use crate::ages::nanos;
 use crate::bucket::{self, Bucket};
 use crate::calls::call::Call;
-use crate::calls::{self, cors, parts};
+use crate::calls::{self, cors, forms, parts, public};
 use crate::client::Client;
 use crate::credentials::Credentials;
 use crate::metrics::{Counted, Metrics};
+use crate::options::Options;
 use crate::protocol::body::{Body, Inflow};
-use crate::protocol::error::{Code, Result};
+use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::request::Request;
 use crate::protocol::response::{Payload, Response};
-use crate::protocol::signature::Signature;
+use crate::protocol::signature::{FormSignature, Signature};
 use crate::runtime::{self, Failures};
-use crate::types::objects::UMASK;
-use crate::types::{Cred, Timestamp};
+use crate::types::objects::{AccessKey, UMASK};
+use crate::types::{Cred, FileKind, InodeId, ROOT_INODE, Timestamp};
 
 /// Bytes of XML that may be arriving at one time.
 const DOCUMENTS_LEN_MAX: usize = 64 << 20;
@@ -39,8 +42,9 @@ pub(crate) struct Service {
     /// It has the rights of root.
     client: Client,
     scheme: &'static str,
-    domain: String,
-    closes_private: bool,
+    options: Options,
+    /// The rights of requests without a signature, if the operator allows any.
+    anonymous: Option<AccessKey>,
     credentials: Credentials,
     documents: Semaphore,
     sharing: Arc<Semaphore>,
@@ -48,18 +52,18 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    pub(crate) fn new(client: &Client, scheme: &'static str, domain: &str, closes_private: bool) -> Self {
+    pub(crate) fn new(client: &Client, scheme: &'static str, mut options: Options) -> Self {
         let client = client.with_cred(Cred::root()).with_umask(UMASK);
         let (credentials, documents) = (Credentials::new(client.clone()), Semaphore::new(DOCUMENTS_LEN_MAX));
-        let (domain, sharing) = (domain.to_ascii_lowercase(), Arc::new(Semaphore::new(SHARING_MAX)));
+        options.domain.make_ascii_lowercase();
         Self {
             client,
             scheme,
-            domain,
-            closes_private,
+            anonymous: options.public_buckets.clone().map(public::access),
+            options,
             credentials,
             documents,
-            sharing,
+            sharing: Arc::new(Semaphore::new(SHARING_MAX)),
             metrics: Arc::default(),
         }
     }
@@ -99,7 +103,7 @@ impl Service {
         cors: &mut HeaderMap,
         signed: &Notify,
     ) -> Result<Response> {
-        let mut request = Request::new(parts, &self.domain)?;
+        let mut request = Request::new(parts, &self.options.domain)?;
         match (
             request.method.as_str(),
             request.uri.path(),
@@ -120,21 +124,51 @@ impl Service {
             }
             _ => {}
         }
+        if request.is_form() {
+            return Box::pin(self.run_form(request, inflow, cors, signed)).await.map_err(without_details);
+        }
+        if let Some(access) =
+            self.anonymous.as_ref().filter(|_| !request.is_signed() && !request.bucket.is_empty())
+        {
+            let call = Call { is_anonymous: true, ..self.call(&request, access) };
+            *cors = cors::of_call(&call).await.map_err(without_details)?;
+            return Box::pin(calls::run_anonymous(&call)).await.map_err(without_details);
+        }
         let signature = Signature::of(&request, runtime::wall_clock().secs())?;
         let access = self.credentials.get(signature.key_id).await?;
         let chain = signature.verify(&request, &access.secret)?;
         signed.notify_one();
         request.restore_headers()?;
-        let client = self.client.with_cred(Cred { uid: access.uid, gid: access.gid, groups: Vec::new() });
-        let (scheme, documents, sharing) = (self.scheme, &self.documents, &self.sharing);
-        let is_private = self.closes_private && request.header("x-amz-acl") == Some("private");
-        let call =
-            Call { request: &request, access: &access, client, is_private, scheme, documents, sharing };
-        if request.header("origin").is_some() && !request.bucket.is_empty() {
-            *cors = cors::permission(call.bucket()?, &request).await?;
-        }
+        let call = self.call(&request, &access);
+        *cors = cors::of_call(&call).await?;
         let mut body = Body::new(&request, inflow, chain)?;
         calls::route(&call, &mut body)?.await
+    }
+
+    async fn run_form(
+        &self,
+        mut request: Request,
+        inflow: &mut Inflow,
+        cors: &mut HeaderMap,
+        signed: &Notify,
+    ) -> Result<Response> {
+        let mut form = inflow.form(&request).await?;
+        let fields = std::mem::take(&mut form.fields);
+        let signature = FormSignature::of(&fields)?;
+        let access = self.credentials.get(signature.key_id).await?;
+        signature.verify(&access.secret)?;
+        // So the page can read why its form is refused.
+        *cors = cors::of_call(&self.call(&request, &access)).await?;
+        let lengths = forms::adopt(&mut request, &fields)?;
+        signed.notify_one();
+        let mut body = Body::of_form(&request, inflow, form, lengths)?;
+        calls::run_form(&self.call(&request, &access), &mut body, &fields).await
+    }
+
+    fn call<'r>(&'r self, request: &'r Request, access: &'r AccessKey) -> Call<'r> {
+        let client = self.client.with_cred(Cred { uid: access.uid, gid: access.gid, groups: Vec::new() });
+        let Self { options, scheme, documents, sharing, .. } = self;
+        Call { request, access, client, is_anonymous: false, options, scheme, documents, sharing }
     }
 
     /// A preflight is not signed, so its bucket may lie in the directory of any access key. The browser
@@ -148,7 +182,8 @@ impl Service {
             Some((id, _)) => [self.credentials.get(id).await?.path.clone()].into(),
             None => self.credentials.paths().await?,
         };
-        for mut path in paths.into_iter().take(PREFLIGHT_PATHS_MAX) {
+        for mut path in paths.into_iter().take(PREFLIGHT_PATHS_MAX).chain(self.options.public_buckets.clone())
+        {
             path.push(bucket::name(&request.bucket)?);
             let headers = cors::permission(Bucket { client: self.client.clone(), path }, request).await?;
             if !headers.is_empty() {
@@ -160,11 +195,45 @@ impl Service {
 
     /// Removes the uploads that have got no part for so long.
     pub(crate) async fn sweep(&self, age: Duration) -> Result<()> {
-        let since =
-            Timestamp(runtime::wall_clock().0.saturating_sub(age.as_nanos().try_into().unwrap_or(i64::MAX)));
-        for path in self.credentials.paths().await? {
-            parts::sweep(&self.client, &path, since).await?;
+        let since = Timestamp(runtime::wall_clock().0.saturating_sub(nanos(age)));
+        for bucket in self.buckets().await?.into_keys() {
+            if let Err(error) =
+                Box::pin(parts::remove_if(&self.client, bucket, |dir, _| dir.mtime < since)).await
+            {
+                logs::warn!(%bucket, %error, "cannot remove abandoned uploads");
+            }
         }
         Ok(())
     }
+
+    /// The buckets of all access keys, with the rights of root.
+    pub(crate) async fn buckets(&self) -> Result<BTreeMap<InodeId, Bucket>> {
+        let mut buckets = BTreeMap::new();
+        for path in self.credentials.paths().await? {
+            let trail = self.client.find_object(ROOT_INODE, &path, &[], false).await?;
+            let Some(top) = trail.steps.get(path.len()).filter(|top| top.kind == FileKind::Dir) else {
+                continue;
+            };
+            let mut entries = self.client.readdir_at(top.inode, false);
+            while let Some(entry) = entries.next().await? {
+                if entry.kind == FileKind::Dir {
+                    let path = [&path[..], &[entry.name]].concat();
+                    buckets.insert(entry.inode, Bucket { client: self.client.clone(), path });
+                }
+            }
+        }
+        Ok(buckets)
+    }
+}
+
+/// A failure as the visitors of a site may see it. Its own text may name servers, so only the log gets that.
+fn without_details(error: Error) -> Error {
+    static FAILURES: Failures = Failures::new();
+    if !matches!(error.code, Code::InternalError | Code::ServiceUnavailable) {
+        return error;
+    }
+    if let Some(failures) = FAILURES.failed(error.code.status()) {
+        logs::warn!(%error, failures, "a form or an anonymous request failed");
+    }
+    error.code.because("the request has failed: the gateway's log has the cause")
 }

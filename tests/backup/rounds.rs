@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use xxhash_rust::xxh3::xxh3_64;
 
-type Listing = BTreeMap<PathBuf, String>;
+pub(super) type Listing = BTreeMap<PathBuf, String>;
 
 async fn entries(client: &Client, top: &str) -> BTreeMap<PathBuf, Attr> {
     let (mut all, mut left) = (BTreeMap::new(), vec![(PathBuf::from(top), client.stat(top).await.unwrap())]);
@@ -30,7 +30,7 @@ async fn entries(client: &Client, top: &str) -> BTreeMap<PathBuf, Attr> {
 }
 
 /// Everything that a copy keeps. What comes before the `;` can be compared with a local directory.
-async fn listing(client: &Client, top: &str) -> Listing {
+pub(super) async fn listing(client: &Client, top: &str) -> Listing {
     let (mut all, mut first_names) = (Listing::new(), HashMap::new());
     for (path, Attr { inode, kind, mode, uid, gid, mtime, .. }) in entries(client, top).await {
         let (mut bytes, mut holes, mut xattrs) = (Vec::new(), Vec::new(), Vec::new());
@@ -53,7 +53,7 @@ async fn listing(client: &Client, top: &str) -> Listing {
     all
 }
 
-fn assert_unpacked(top: &Path, wanted: &Listing) {
+pub(super) fn assert_unpacked(top: &Path, wanted: &Listing) {
     let (mut first_names, mut count) = (HashMap::new(), 1);
     for (path, line) in wanted {
         let (full, mut bytes) = (top.join(path), Vec::new());
@@ -73,7 +73,7 @@ fn assert_unpacked(top: &Path, wanted: &Listing) {
     assert_eq!(count, wanted.len());
 }
 
-async fn assert_equal(client: &Client, top: &str, wanted: &Listing, what: &str) {
+pub(super) async fn assert_equal(client: &Client, top: &str, wanted: &Listing, what: &str) {
     let found = listing(client, top).await;
     for path in wanted.keys().chain(found.keys()) {
         assert_eq!(found.get(path), wanted.get(path), "{what}: {path:?}");
@@ -128,6 +128,28 @@ async fn change(client: &Client, all: &BTreeMap<PathBuf, Attr>, rng: &mut StdRng
     }
 }
 
+pub(super) async fn changes(client: &Client, batch_count: usize, rng: &mut StdRng) {
+    for _ in 0..batch_count {
+        let all = entries(client, "/w").await;
+        for _ in 0..6 {
+            if let Err(error) = Box::pin(change(client, &all, rng)).await {
+                assert!(error.fs().is_some(), "{error}");
+            }
+        }
+    }
+}
+
+/// A source, and a target with the timers of `shape`.
+pub(super) async fn two_clusters(shape: Shape) -> [Cluster; 2] {
+    let source = Cluster::start(3, 1).await;
+    let (shape, places) = (Shape { meta: 3, data: 1, ..shape }, vec![node::Place::default(); 4]);
+    let mut target = Cluster::prepare_at(shape, tempfile::tempdir().unwrap(), Turn::UNLIMITED, &places);
+    target.start_all();
+    target.ready().await;
+    tokio::join!(source.at_newest_level(), target.at_newest_level());
+    [source, target]
+}
+
 async fn stream(near: &Client, far: &Client, snapshot: &Snapshot, since: Option<&Snapshot>) -> Vec<u8> {
     let (mut stream, resume) = (Vec::new(), far.receive_position("/copy").await.unwrap());
     let sending = near.send_snapshot(snapshot, since, resume).await.unwrap();
@@ -136,7 +158,7 @@ async fn stream(near: &Client, far: &Client, snapshot: &Snapshot, since: Option<
 }
 
 /// Kills the leader up to 200 ms from now, and starts it again.
-async fn kill_leader(cluster: &mut Cluster, rng: &mut StdRng) {
+pub(super) async fn kill_leader(cluster: &mut Cluster, rng: &mut StdRng) {
     let leader = cluster.leader().await;
     tokio::time::sleep(std::time::Duration::from_millis(rng.random_range(0..200))).await;
     cluster.nodes[leader].kill();
@@ -146,29 +168,16 @@ async fn kill_leader(cluster: &mut Cluster, rng: &mut StdRng) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_stays_equal_through_random_changes_and_killed_leaders() {
     let mut rng = StdRng::seed_from_u64(pohmelfs_kit::seed());
-    let mut source = Cluster::start(3, 1).await;
-    let (shape, places) = (Shape { meta: 3, data: 1, ..Shape::default() }, vec![node::Place::default(); 4]);
-    let mut target = Cluster::prepare_at(shape, tempfile::tempdir().unwrap(), Turn::UNLIMITED, &places);
-    target.start_all();
-    target.ready().await;
-    tokio::join!(source.at_newest_level(), target.at_newest_level());
+    let [mut source, mut target] = two_clusters(Shape::default()).await;
     let (near, far, progress) = (source.client().await, target.client().await, Progress::default());
     near.mkdir_all("/w/src/a/b", 0o755).await.unwrap();
     let unpacked = source.root().join("unpacked");
     let mut unpacker = Unpacker::new(&unpacked, &progress).unwrap();
     let mut history = Vec::<(Snapshot, Listing)>::new();
     for round in 0..pohmelfs_kit::rounds(3) {
-        for step in 0..10 {
-            let all = entries(&near, "/w").await;
-            for _ in 0..6 {
-                if let Err(error) = Box::pin(change(&near, &all, &mut rng)).await {
-                    assert!(error.fs().is_some(), "{error}");
-                }
-            }
-            if step == 5 {
-                near.create_snapshot("/w/src", &format!("unsent-{round}")).await.unwrap();
-            }
-        }
+        changes(&near, 6, &mut rng).await;
+        near.create_snapshot("/w/src", &format!("unsent-{round}")).await.unwrap();
+        changes(&near, 4, &mut rng).await;
         let (name, wanted) = (format!("round-{round}"), listing(&near, "/w/src").await);
         let snapshot = near.create_snapshot("/w/src", &name).await.unwrap();
         let sending = Box::pin(stream(&near, &far, &snapshot, history.last().map(|(base, _)| base)));

@@ -177,26 +177,6 @@ p send /src@one --resume "$(p receive --token /small)" | tee rest | p receive /s
 [ "$(stat -c %s rest)" -lt 200 ]
 same m/small one
 
-echo 'the nightly backup of the manual finishes a night that was cut off, and goes on to the present'
-sed -n '\|^#!/bin/bash|,/^`/p' "$(dirname "$0")/../../docs/backup.md" | sed "\$d; s|/var/lib|$PWD|" >nightly
-# The far /home is /far in this cluster, and the line breaks after $1 bytes. No two nights have one name.
-cat - nightly >night <<'END'
-program=$2 len=$1
-pohmelfs() { "$program" "$@"; }
-ssh() { shift; head -c "$len" | "${@/home/far}"; }
-date() { command date +%s%N; }
-END
-night() { bash night "$1" "$program" </dev/null; }
-mkdir m/home && echo first >m/home/text
-night 1G
-head -c 6M /dev/urandom >m/home/big
-fails cut night 5M
-echo third >m/home/text
-night 3M
-listing m/home >home
-same m/far home
-is "$(names /far | wc -w) $(names /home | wc -w)" '3 1'
-
 echo 'a removed snapshot is stale'
 exec 3<m/src/.snapshot/three/big
 p snapshot rm /src@three

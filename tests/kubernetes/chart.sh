@@ -44,6 +44,15 @@ helm template --dry-run=server files "${chart[@]}" | accept
 helm template --dry-run=server files "${chart[@]}" --set 'cluster={a:7000,b:7000}' | accept
 awk '/^```/ { inside = /yaml/; next } inside' "$root/docs/kubernetes.md" | accept
 
+echo "== each pod is placed and bounded as the values say"
+helm template --dry-run=server files "${chart[@]}" --values "$root/tests/kubernetes/values.yaml" >placed.yaml
+accept <placed.yaml
+for wanted in 5:pool 5:dedicated 5:files-first 6:77Mi 1:/var/cache 1:cache=/cache,cache_size=20G,nowriteback; do
+    [ "$(grep -c "${wanted#*:}" placed.yaml)" = "${wanted%%:*}" ]
+done
+refused 'must be a size' helm template --dry-run=server files "${chart[@]}" \
+    --values "$root/tests/kubernetes/values.yaml" --set driver.cache.size=much
+
 echo "== upgrades that would endanger files are refused"
 helm install files "${chart[@]}"
 helm upgrade files "${chart[@]}" --set servers.data.count=4

@@ -39,6 +39,7 @@ mod random_io;
 mod record_lock;
 mod replace;
 mod seen;
+mod self_service;
 mod snapshots;
 mod space;
 mod starved;

@@ -4,4 +4,5 @@
 
 mod golden;
 mod model;
+mod tenancy;
 mod world;

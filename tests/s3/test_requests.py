@@ -100,7 +100,7 @@ class Requests(Case):
             self.assertEqual(code(Signed("PUT", f"{top}/{key}").send()), "InvalidArgument", key)
         self.assertEqual(code(Signed("PUT", f"{top}/{'n' * 256}").send()), "KeyTooLongError")
         self.assertEqual(code(Signed("PUT", "/../a").send()), "InvalidBucketName")
-        self.assertEqual(code(Signed("DELETE", f"{top}?policy=").send()), "NotImplemented")
+        self.assertEqual(code(Signed("DELETE", f"{top}?website=").send()), "NotImplemented")
         self.assertEqual(code(Signed("GET", f"{top}?encoding-type=rot13").send(b"")), "InvalidArgument")
         for expected, name, value in [
             ("BadDigest", "content-md5", "A" * 22 + "=="),

@@ -114,6 +114,15 @@ class Case(unittest.TestCase):
     def access_key(self, *flags: str) -> dict[str, str]:
         return dict(json.loads(run("keys", "s3", "add", uuid.uuid4().hex, "--json", *flags)))
 
+    def copies(self) -> list[str]:
+        """Makes a clone of the bucket and a received copy."""
+        clone, received, stream = f"{self.bucket}-c", f"{self.bucket}-r", str(world().dir / self.bucket)
+        run("snapshot", "create", f"/{self.bucket}", "copied")
+        run("fs", "clone", f"/{self.bucket}@copied", f"/{clone}")
+        run("send", f"/{self.bucket}@copied", "--to", stream)
+        run("receive", f"/{received}", stream)
+        return [clone, received]
+
     @contextlib.contextmanager
     def refused(self, code: str) -> Iterator[None]:
         with self.assertRaises(ClientError) as caught:

@@ -40,6 +40,7 @@ mod sleepers;
 mod slow_stories;
 mod slowness;
 mod stage;
+mod tenant_stories;
 mod timer_stories;
 mod walk_stories;
 mod writer_stories;

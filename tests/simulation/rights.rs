@@ -41,6 +41,7 @@ pub async fn use_bounds(span: Duration) -> Vec<String> {
     owner.start_write_back();
     let key = keys::bound_to(KeyRole::Client, Some(DIR));
     let confined = workload::connect_with(key, "confined", &meta_addresses()).await;
+    confined.start_write_back();
     let (mut broken, mut rounds) = (Vec::new(), 0);
     while began.elapsed() < span {
         runtime::sleep(PAUSE).await;

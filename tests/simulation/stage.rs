@@ -9,10 +9,13 @@ use parking_lot::Mutex;
 use pohmelfs::client::{Client, ClientOptions};
 use pohmelfs::config::{MetaConfig, Peer};
 use pohmelfs::meta::MetaServer;
+use pohmelfs::net::Key;
 use pohmelfs::net::simulated::{LinkQuality, Network};
+use pohmelfs::types::KeyRole;
 use pohmelfs::wire::members::MembersRequest;
 use pohmelfs::wire::message::MetaRequest;
 use pohmelfs::wire::status::{ServerStatus, StatusSource};
+use pohmelfs_kit::judges::keys;
 
 use super::cluster::{META, address_of, node_of};
 use super::host::{Host, Program, TICK};
@@ -64,7 +67,7 @@ fn program(index: usize, server: Arc<Mutex<Server>>) -> Program {
         };
         config.timers.election_ms_max = server.lock().election_ms_max;
         Box::pin(async move {
-            let running = MetaServer::start_with_key(disk, config, None).await.unwrap();
+            let running = MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await.unwrap();
             server.lock().source = Some(running.status_source());
             panic!("{}", running.failed().await);
         })
@@ -74,8 +77,17 @@ fn program(index: usize, server: Arc<Mutex<Server>>) -> Program {
 impl Stage {
     /// A cluster that server 0 leads.
     pub fn new(seed: u64, timers: [u64; META]) -> Self {
+        Self::start(seed, timers, false)
+    }
+
+    pub fn with_keys(seed: u64) -> Self {
+        Self::start(seed, [SHORT; META], true)
+    }
+
+    fn start(seed: u64, timers: [u64; META], has_keys: bool) -> Self {
         super::seeded::hold(seed);
         pohmelfs::runtime::simulated::simulate(seed);
+        has_keys.then(keys::begin);
         let network = Network::install();
         let servers =
             timers.map(|election_ms_max| Arc::new(Mutex::new(Server { election_ms_max, source: None })));
@@ -145,10 +157,14 @@ impl Stage {
 
     /// A client that knows the servers from index `first` on.
     pub fn client(&mut self, first: usize) -> Client {
+        self.client_with(first, keys::of(KeyRole::Admin))
+    }
+
+    pub fn client_with(&mut self, first: usize, key: Option<Key>) -> Client {
         let options = ClientOptions { connect_timeout: STEP_MAX, ..ClientOptions::default() };
         let addresses =
             Vec::from_iter(self.servers.range(first..).map(|(index, _)| address_of(node_of(*index))));
-        self.run(async move { Client::connect_with_key(&addresses, options, None).await }).unwrap()
+        self.run(async move { Client::connect_with_key(&addresses, options, key).await }).unwrap()
     }
 
     pub fn status(&self, server: usize) -> Option<ServerStatus> {

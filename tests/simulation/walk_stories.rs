@@ -14,7 +14,7 @@ use super::stage::{SHORT, Stage};
 const ENTRY_COUNT: u64 = 6 + 6 * 8 * 21;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Walk {
+pub enum Walk {
     List,
     Grep,
     Chmod,
@@ -22,7 +22,7 @@ enum Walk {
     Remove,
 }
 
-async fn write(client: &Client, dir: InodeId, text: &str, contents: &'static [u8]) {
+pub async fn write(client: &Client, dir: InodeId, text: &str, contents: &'static [u8]) {
     let file = client.open_at(dir, &name(text), OpenOptions::writing()).await.unwrap().file;
     file.write_at(0, contents.into()).await.unwrap();
     file.close().await.unwrap();
@@ -40,7 +40,7 @@ async fn find(client: &Client, dir: InodeId, name: Name) -> Attr {
     client.shown_child_at(dir, name).await.unwrap().0
 }
 
-async fn fill(maker: &Client, parent: InodeId, text: &str, count: u32) -> InodeId {
+pub async fn fill(maker: &Client, parent: InodeId, text: &str, count: u32) -> InodeId {
     let dir = mkdir(maker, parent, text).await.unwrap();
     for n in 0..count {
         write(maker, dir, &format!("{n}"), b"old").await;
@@ -78,7 +78,7 @@ fn planted(seed: u64) -> (Stage, InodeId, InodeId) {
 }
 
 /// Makes the calls that a mount makes for such a program. Only `ls` sorts the names.
-async fn walk(client: &Client, dir: InodeId, how: Walk) {
+pub async fn walk(client: &Client, dir: InodeId, how: Walk) {
     let (mut entries, _) = client.page_with_attrs(dir, Cookie(2), 1000).await.unwrap();
     if how == Walk::List {
         entries.sort_by_key(|entry| entry.name.to_string());

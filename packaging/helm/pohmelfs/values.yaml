@@ -11,8 +11,8 @@ cluster: []
 # Each server needs a node of its own among those of its kind, and a storage class other than this chart's.
 # The counts cannot shrink, and that of `meta` cannot change: see docs/kubernetes.md.
 servers:
-  meta: {count: 3, size: 20Gi, storageClass: "", resources: {}, nodeSelector: {}}
-  data: {count: 3, size: 100Gi, storageClass: "", resources: {}, nodeSelector: {}}
+  meta: {count: 3, size: 20Gi, storageClass: "", resources: {}, nodeSelector: {}, tolerations: [], priorityClassName: ""}
+  data: {count: 3, size: 100Gi, storageClass: "", resources: {}, nodeSelector: {}, tolerations: [], priorityClassName: ""}
 
 driver:
   name: csi.pohmelfs
@@ -22,7 +22,17 @@ driver:
   # Options of each node's mount, such as memory=1G or nowriteback.
   mountOptions: []
   nodeSelector: {kubernetes.io/os: linux}
+  # These two are for the pods `mount` and `node`, which must run wherever a pod has a volume.
   tolerations: [{operator: Exists}]
+  priorityClassName: system-node-critical
+  # Of each container. If a mount is killed for its memory, all pods of its node lose their volumes.
+  resources: {mount: {}, node: {}, controller: {}, sidecars: {}}
+  # Each node's mount keeps up to `size` of what it has read in this volume, such as
+  # {hostPath: {path: /var/cache/pohmelfs, type: DirectoryOrCreate}}. Empty: only in memory.
+  cache: {volume: {}, size: 10Gi}
+
+# Without a nodeSelector, it has that of the driver.
+controller: {nodeSelector: {}, tolerations: [], priorityClassName: ""}
 
 storageClass:
   name: pohmelfs

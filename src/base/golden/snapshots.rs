@@ -86,6 +86,8 @@ pub(super) fn requests() -> Vec<MetaRequest> {
             PastQuery::Schedules { after: DIR },
             PastQuery::Notes { number: 2, inode: DIR },
             PastQuery::Removed { number: 2, after: DIR },
+            PastQuery::TouchedBelow { top: DIR, older: 1, newer: 2, after: None },
+            PastQuery::PathsBelow { top: DIR, number: 2, inodes: vec![DIR] },
         ]);
     queries
         .map(|query| MetaRequest::Past { cred: Cred::root(), query })

@@ -23,9 +23,11 @@ use crate::types::{
     ROOT_INODE, Scope, UpdateReply, Use,
 };
 
-/// Maximum number of directories that are read for one request. The longest path in Linux has half as many
+/// Maximum number of directories that are read above one inode. The longest path in Linux has half as many
 /// components.
-const DEPTH_MAX: usize = 4096;
+pub(super) const DEPTH_MAX: usize = 4096;
+/// The same for one request. Each step of a batch may name other directories.
+const CLIMBED_MAX: usize = 16 * DEPTH_MAX;
 
 /// Whether a key may use inodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,8 +61,7 @@ pub fn judge(
         if matches!(uses, [] | [(ROOT_INODE, Use::Walk([]))]) {
             return Ok(Verdict::Allowed);
         }
-        let (way, Some(top)) = follow(view, key)? else { return Ok(Verdict::NoDirectory) };
-        let mut bounds = Bounds { view, users: key.users, way, top, climbed: 0 };
+        let Some(mut bounds) = Bounds::of(view, key)? else { return Ok(Verdict::NoDirectory) };
         for (id, used) in uses {
             match bounds.judge(*id, *used, reached.contains(id))? {
                 Verdict::Allowed => {}
@@ -95,8 +96,12 @@ type Way = Vec<(InodeId, Name)>;
 /// Walks down the path to which the key is bound, and stops at the first name that is not a directory.
 /// Returns the steps of the walk, and the directory at the end of the path if it exists.
 pub(super) fn follow(view: &dyn View, key: &KeyInfo) -> Step<(Way, Option<InodeId>)> {
+    follow_path(view, key.path.as_deref().unwrap_or("/"))
+}
+
+pub(super) fn follow_path(view: &dyn View, path: &str) -> Step<(Way, Option<InodeId>)> {
     let (mut way, mut top, rule) = (Vec::new(), ROOT_INODE, hash_rule(view)?);
-    for name in key.path.iter().flat_map(|path| path.split('/')).filter(|name| !name.is_empty()) {
+    for name in path.split('/').filter(|name| !name.is_empty()) {
         let Ok(name) = Name::new(name) else { return Ok((way, None)) };
         let entry = dentry::find(view, rule, top, &name)?.map(|(_, entry)| entry);
         way.push((top, name));
@@ -106,18 +111,24 @@ pub(super) fn follow(view: &dyn View, key: &KeyInfo) -> Step<(Way, Option<InodeI
     Ok((way, Some(top)))
 }
 
-struct Bounds<'v> {
+pub(super) struct Bounds<'v> {
     view: &'v dyn View,
     users: KeyUsers,
-    way: Way,
-    /// The key's directory.
-    top: InodeId,
+    pub(super) way: Way,
+    /// The key's directory, and those that were found to lie below it.
+    inside: BTreeSet<InodeId>,
     /// The number of parent directories that were read so far.
     climbed: usize,
 }
 
-impl Bounds<'_> {
-    fn judge(&mut self, id: InodeId, used: Use<'_>, has_token: bool) -> Step<Verdict> {
+impl<'v> Bounds<'v> {
+    /// `None` if the key's directory is missing.
+    pub(super) fn of(view: &'v dyn View, key: &KeyInfo) -> Step<Option<Self>> {
+        let (way, top) = follow(view, key)?;
+        Ok(top.map(|top| Self { view, users: key.users, way, inside: [top].into(), climbed: 0 }))
+    }
+
+    pub(super) fn judge(&mut self, id: InodeId, used: Use<'_>, has_token: bool) -> Step<Verdict> {
         if let Some(depth) = self.way.iter().position(|(dir, _)| *dir == id) {
             let follows = |names: &[Name]| names.iter().zip(&self.way[depth..]).all(|(a, (_, b))| a == b);
             let is_on_the_way = matches!(used, Use::Walk(names) if follows(names));
@@ -138,14 +149,18 @@ impl Bounds<'_> {
 
     /// True if the key's users can walk from the key's directory to `dir`.
     fn is_inside(&mut self, mut dir: InodeId, mut parent: InodeId) -> Step<bool> {
-        while dir != self.top {
+        let mut passed = Vec::new();
+        while !self.inside.contains(&dir) {
             let above = usable(self.view, parent)?;
             self.climbed += 1;
-            if dir == ROOT_INODE || self.climbed > DEPTH_MAX || !may(self.users, &above, Access::EXEC) {
+            passed.push(dir);
+            let is_too_far = passed.len() > DEPTH_MAX || self.climbed > CLIMBED_MAX;
+            if dir == ROOT_INODE || is_too_far || !may(self.users, &above, Access::EXEC) {
                 return Ok(false);
             }
             (dir, parent) = (parent, above.parent);
         }
+        self.inside.extend(passed);
         Ok(true)
     }
 }
@@ -199,14 +214,18 @@ pub fn told_by_answer(reply: &QueryReply) -> Vec<Scope> {
 /// The token that a confined key gets with the answer to an update.
 #[must_use]
 pub fn told_by_update(reply: &UpdateReply) -> Option<Scope> {
-    if let UpdateReply::Made { attr, .. } = reply { file_of(attr) } else { None }
+    if let UpdateReply::Made { attr, .. } | UpdateReply::MadeOwned { attr, .. } = reply {
+        file_of(attr)
+    } else {
+        None
+    }
 }
 
 fn file_of(attr: &Attr) -> Option<Scope> {
     (attr.kind != FileKind::Dir).then_some(Scope::File(attr.inode))
 }
 
-fn bytes_of(extent: &Extent) -> Option<Scope> {
+pub(super) fn bytes_of(extent: &Extent) -> Option<Scope> {
     let ExtentSource::Block { block, block_offset } = &extent.source else { return None };
     let to = block_offset.checked_add(u32::try_from(extent.len).ok()?)?;
     Some(Scope::Bytes { block: block.id, group: block.group, from: *block_offset, to })

@@ -58,6 +58,13 @@ pub(super) fn reserving(view: &dyn View, inode: InodeId) -> Result<Option<(Sessi
     Ok(found)
 }
 
+/// The grant of a session, as the claim that recalls all of it.
+#[doc(hidden)]
+pub fn grant_of(view: &dyn View, session: SessionId) -> Result<Option<Claim>, ViewError> {
+    let grant = read::<Grant>(view, &keys::grant(session))?;
+    Ok(grant.map(|grant| Claim::of_grant(session, grant.number, Claim::ALL_INODES)))
+}
+
 /// The inodes and names on which the result of an update depends. In `inodes`, the directories that hold the
 /// names come first.
 #[must_use]

@@ -34,7 +34,7 @@ const TAIL_LEN: u64 = 64 << 10;
 /// Memory overhead of a record, in addition to its bytes.
 const RECORD_OVERHEAD: usize = 96;
 /// The tables of the cluster that updates and queries of owned inodes read.
-const CLUSTER_TABLES: [u8; 5] =
+pub(super) const CLUSTER_TABLES: [u8; 5] =
     [keys::SUPERBLOCK[0], keys::GROUP, keys::HEALTHY[0], keys::LEVEL[0], keys::ROUTE];
 
 /// All records of the inodes in `inodes` that `session` owns, for as many inodes as fit into one answer.

@@ -233,8 +233,13 @@ impl Update {
                 checked.extend(unlinks.chunk_by(|a, b| a.parent == b.parent).map(|run| run[0].parent));
             }
             Payload::Reads(reads) => checked.extend(reads.iter().map(|read| read.inode)),
-            // A confined key may not be an owner.
-            Payload::Owner(_) | Payload::Resend(_) => {}
+            // The steps of a batch need no tokens: `namespace/tenancy` judges them by the grant.
+            Payload::Owner(update) => checked.extend(update.taken()),
+            Payload::Resend(resend) => {
+                for update in resend.updates() {
+                    checked.extend(update.uses().into_iter().map(|(inode, _)| inode));
+                }
+            }
             Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
         }
         let single = [reach.read, reach.subject, reach.locked.map(|inode| (inode, Use::Lock))];

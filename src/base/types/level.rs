@@ -58,6 +58,9 @@ impl Level {
     /// From this level on, data servers keep journals of short blocks.
     #[doc(hidden)]
     pub const JOURNALS: Self = Self(5);
+    /// From this level on, a key that is bound to a directory gets leases and grants.
+    #[doc(hidden)]
+    pub const TENANTS: Self = Self(5);
     /// A data server whose program knows this level takes blocks in chunks, whatever the cluster's level is.
     #[doc(hidden)]
     pub const CHUNKS: Self = Self(5);

@@ -23,6 +23,10 @@ pub enum PastQuery {
     Notes { number: u32, inode: InodeId },
     /// A page of the directories of a snapshot that had settings when they were removed.
     Removed { number: u32, after: InodeId },
+    /// As `Touched`, below a directory that both snapshots contain. They may be of different directories.
+    TouchedBelow { top: InodeId, older: u32, newer: u32, after: Option<Bytes> },
+    /// As `Paths`, below a directory that the snapshot contains.
+    PathsBelow { top: InodeId, number: u32, inodes: Vec<InodeId> },
 }
 
 impl PastQuery {

@@ -47,6 +47,12 @@ impl Query {
         };
         self.subject().map(|inode| (inode, used))
     }
+
+    /// As [`Query::uses`], with the many inodes of a [`Query::Ahead`].
+    pub(crate) fn all_uses(&self) -> Vec<(InodeId, Use<'_>)> {
+        let Self::Ahead { pages, files } = self else { return Vec::from_iter(self.uses()) };
+        pages.iter().map(|(dir, ..)| dir).chain(files).map(|inode| (*inode, Use::Read)).collect()
+    }
 }
 
 impl SpaceUpdate {
@@ -84,6 +90,14 @@ impl KeyInfo {
     #[must_use]
     pub fn is_confined(&self) -> bool {
         self.path.is_some() || self.users != KeyUsers::Any
+    }
+
+    /// True if the key is bound to a directory, but not to users. It may then read every record below that
+    /// directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_tenant(&self) -> bool {
+        self.path.is_some() && self.users == KeyUsers::Any
     }
 }
 

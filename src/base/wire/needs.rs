@@ -111,6 +111,29 @@ impl Need {
         }
     }
 
+    /// What a request about leases or grants needs of a tenant's key, in place of [`Need::of_meta`]. The
+    /// server must keep such a request within the key's directory. `None` for all other requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_tenant(request: &MetaRequest) -> Option<Self> {
+        match request {
+            MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. })
+                if matches!(
+                    request.update,
+                    Update::Owner(_) | Update::MakeOwned { .. } | Update::Resend(_)
+                ) =>
+            {
+                Some(Self::Write)
+            }
+            MetaRequest::Change(change) => Some(Self::of_update(&change.update.update)),
+            MetaRequest::Owner(OwnerRequest::Records { .. }) => Some(Self::Write),
+            MetaRequest::Records(_)
+            | MetaRequest::Watch { .. }
+            | MetaRequest::Owner(OwnerRequest::WritesBack) => Some(Self::Read),
+            _ => None,
+        }
+    }
+
     /// What an update needs.
     #[must_use]
     pub fn of_update(update: &Update) -> Self {
@@ -227,7 +250,13 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
 #[must_use]
 pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
     match request {
-        MetaRequest::Update(request) => Some(request.update.uses()),
+        MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) => {
+            Some(request.update.uses())
+        }
+        MetaRequest::Records(asked) => Some(asked.query.all_uses()),
+        MetaRequest::Owner(OwnerRequest::Records { inodes, .. }) => {
+            Some(inodes.iter().map(|inode| (*inode, Use::Checked)).collect())
+        }
         MetaRequest::Query { query, .. } => Some(Vec::from_iter(query.uses())),
         MetaRequest::Space { query, .. } => query.uses(),
         // A key that is bound to a directory may read the attributes of the directories above that directory.

@@ -10,10 +10,13 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use serde_json::Value;
 
 use super::super::{Failure, progress, text};
-use crate::client::backup::Progress;
+use crate::client::backup::{Origin, Progress, SnapshotPart};
 use crate::client::{Client, ClientError};
 use crate::runtime;
 use crate::types::snapshots::Snapshot;
+
+/// The exit code of a command that has saved or restored all but some files.
+pub(super) const INCOMPLETE: u8 = 3;
 
 /// A snapshot, as people name it.
 #[derive(Clone, Debug)]
@@ -38,19 +41,20 @@ impl SnapshotPath {
         OsStringValueParser::new().try_map(|text: OsString| Self::parse(&text))
     }
 
-    pub(super) async fn find(&self, client: &Client) -> Result<Snapshot, ClientError> {
-        client.snapshot(&self.dir, &self.name).await
+    /// The path may lie below the directory of the snapshot.
+    pub(super) async fn find_part(&self, client: &Client) -> Result<SnapshotPart, ClientError> {
+        client.snapshot_part(&self.dir, &self.name).await
     }
 
-    /// A second snapshot, given as `NAME`, `@NAME` or `DIR@NAME`.
-    pub(super) async fn find_other(
+    /// The same path in a second snapshot, given as `NAME`, `@NAME` or `PATH@NAME`.
+    pub(super) async fn find_other_part(
         &self,
         client: &Client,
         text: Option<&str>,
-    ) -> Result<Option<Snapshot>, ClientError> {
+    ) -> Result<Option<SnapshotPart>, ClientError> {
         let Some(text) = text else { return Ok(None) };
         let beside = |_| Self { dir: self.dir.clone(), name: text.strip_prefix('@').unwrap_or(text).into() };
-        Self::parse(text.as_ref()).unwrap_or_else(beside).find(client).await.map(Some)
+        Self::parse(text.as_ref()).unwrap_or_else(beside).find_part(client).await.map(Some)
     }
 }
 
@@ -67,8 +71,21 @@ pub(super) async fn showing<T>(progress: &Progress, work: impl Future<Output = T
     }
 }
 
-/// The last line of a command: `json` with the totals, or `words` with them. Warns of what was left out.
-pub(super) fn summary(json: Option<Value>, words: &str, progress: &Progress) -> String {
+pub(in super::super) fn doubt(snapshot: &Snapshot) -> Option<String> {
+    let mounts = text::shown(snapshot.silent.join(", ").as_bytes());
+    (!mounts.is_empty()).then(|| {
+        format!("may lack the last writes of mounts that are silent or of an older release: {mounts}")
+    })
+}
+
+/// The exit code for a copy. Warns if the copy lacks files.
+pub(super) fn outcome(copy: &Origin) -> ExitCode {
+    let (true, Ok(list)) = (copy.is_incomplete(), copy.list_name()) else { return ExitCode::SUCCESS };
+    text::complain(&format!("{} lacks files that could not be read: its file {list} names them", copy.name));
+    INCOMPLETE.into()
+}
+
+pub(super) fn warn_of_left_out(progress: &Progress) {
     let totals = progress.totals();
     if totals.left_out > 0 {
         text::complain(&format!(
@@ -77,6 +94,12 @@ pub(super) fn summary(json: Option<Value>, words: &str, progress: &Progress) -> 
             totals.left_out
         ));
     }
+}
+
+/// The last line of a command: `json` with the totals, or `words` with them. Warns of what was left out.
+pub(super) fn summary(json: Option<Value>, words: &str, progress: &Progress) -> String {
+    warn_of_left_out(progress);
+    let totals = progress.totals();
     let Some(mut json) = json else {
         let (words, size) = (text::shown(words.as_bytes()), text::size(totals.bytes, false));
         return format!("{words}: {} inodes, {size}\n", totals.inodes);

@@ -1,8 +1,11 @@
-//! The commands that copy snapshots: `send`, `receive`, `fs clone`, `snapshot diff` and `snapshot rollback`.
+//! The commands that copy snapshots: `backup`, `send`, `receive`, `fs clone`, `snapshot diff` and
+//! `snapshot rollback`.
 
 mod common;
+pub(super) mod nightly;
 pub(super) mod receive;
 pub(super) mod send;
+mod stream_file;
 pub(super) mod trees;
 
-pub(super) use self::common::SnapshotPath;
+pub(super) use self::common::{SnapshotPath, doubt};

@@ -11,8 +11,8 @@ use tokio::fs::File;
 use super::super::connect::connect;
 use super::super::interrupt::unless_interrupted;
 use super::super::{Failure, Global, text};
-use super::common::{done, showing};
-use crate::client::backup::{self, IfChanged, Progress, Unpacker};
+use super::common::{INCOMPLETE, done, outcome, showing};
+use crate::client::backup::{self, Damage, IfChanged, Progress, Unpacker};
 use crate::client::{Client, ClientOptions};
 
 #[derive(Clone, Debug, Args)]
@@ -38,6 +38,9 @@ pub(in super::super) struct ReceiveArgs {
     /// DIR is a local directory; needs no cluster. The first stream must be a full one
     #[arg(long, group = "mode")]
     unpack: bool,
+    /// With --unpack: keep what precedes the damage in a stream. The exit code is 3 then
+    #[arg(long, requires = "unpack", conflicts_with_all = ["force", "verify", "token", "abort"])]
+    salvage: bool,
     /// Print how far an interrupted stream has arrived, for `pohmelfs send --resume`
     #[arg(long, group = "mode")]
     token: bool,
@@ -54,7 +57,7 @@ pub(in super::super) async fn run(global: &Global, args: &ReceiveArgs) -> Result
     let files: &[PathBuf] = if given.is_empty() { &["-".into()] } else { &given[..] };
     let Some(target) = &args.target else { return verify(files, args.json).await };
     if args.unpack {
-        return unless_interrupted(Box::pin(unpack(files, target, args.json))).await?;
+        return unless_interrupted(Box::pin(unpack(files, target, args))).await?;
     }
     let client = connect(global, ClientOptions::default()).await?;
     let received = unless_interrupted(Box::pin(receive(&client, files, target, args))).await;
@@ -76,12 +79,14 @@ async fn receive(
         text::print(if args.json { "{\"aborted\":true}\n" } else { "" })?;
     } else {
         let if_changed = if args.force { IfChanged::RollBack } else { IfChanged::Refuse };
+        let mut newest = None;
         for file in files {
             let (mut input, progress) = (open(file).await?, Progress::default());
             let work = Box::pin(client.receive_snapshot(&mut input, target, if_changed, &progress));
-            let name = showing(&progress, work).await.map_err(|e| about(file, e))?.name;
+            let name = &newest.insert(showing(&progress, work).await.map_err(|e| about(file, e))?).name;
             done(args.json.then(|| json!({ "snapshot": name })), &format!("received {name}"), &progress)?;
         }
+        return Ok(newest.map_or(ExitCode::SUCCESS, |copy| outcome(&(&copy).into())));
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -106,18 +111,33 @@ async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {
         let text = format!("the stream needs the base {}, which none of these streams has", base.name);
         return Err(about(&files[at], text));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(headers.iter().map(|one| &one.snapshot).max_by_key(|one| one.at).map_or(ExitCode::SUCCESS, outcome))
 }
 
-async fn unpack(files: &[PathBuf], target: &Path, json: bool) -> Result<ExitCode, Failure> {
-    let progress = Progress::default();
+async fn unpack(files: &[PathBuf], target: &Path, args: &ReceiveArgs) -> Result<ExitCode, Failure> {
+    let (progress, mut damage) = (Progress::default(), None);
     let mut unpacker = Unpacker::new(target, &progress).map_err(|e| about(target, e))?;
     for file in files {
-        unpacker =
-            showing(&progress, unpacker.unpack(&mut open(file).await?)).await.map_err(|e| about(file, e))?;
+        (unpacker, damage) =
+            showing(&progress, unpacker.salvage(&mut open(file).await?)).await.map_err(|e| about(file, e))?;
+        let Some(Damage { cause, partial }) = &damage else { continue };
+        if !args.salvage {
+            return Err(about(file, format!("{cause}; --salvage keeps what comes before")));
+        }
+        text::complain(&about(file, cause).message);
+        for (path, now) in partial {
+            text::complain(&format!("{path:?} may lack bytes, and is now {now:?}"));
+        }
+        break;
     }
-    let name = unpacker.finish().await.map_err(|e| about(target, e))?.name;
-    done(json.then(|| json!({ "snapshot": name })), &format!("unpacked {name}"), &progress)
+    let copy = unpacker.finish().await.map_err(|e| about(target, e))?;
+    let json = args.json.then(|| json!({ "snapshot": copy.name, "damaged": damage.is_some() }));
+    done(
+        json,
+        &format!("unpacked {}{}", copy.name, if damage.is_some() { " up to the damage" } else { "" }),
+        &progress,
+    )?;
+    Ok(if damage.is_some() { INCOMPLETE.into() } else { outcome(&copy) })
 }
 
 async fn open(file: &Path) -> Result<File, Failure> {

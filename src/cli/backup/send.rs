@@ -1,24 +1,21 @@
 //! `pohmelfs send`: a snapshot as a stream, to standard output or into a file.
 //!
-//! Holds: a file gets its name when it is whole and durable. A reader that goes away is a failure.
+//! Holds: a reader that goes away is a failure.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, IsTerminal, Seek};
+use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
-use rustix::fs::OFlags;
 use serde_json::json;
 
 use super::super::connect::connect;
 use super::super::{Failure, Global, text};
 use super::common::{SnapshotPath, done, showing, summary};
-use crate::client::backup::{Position, Progress, good_part};
+use super::stream_file::StreamFile;
+use crate::client::backup::{Position, Progress, SnapshotPart, good_part};
 use crate::client::{Client, ClientError, ClientOptions};
-use crate::types::snapshots::Snapshot;
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -27,8 +24,8 @@ Examples:
   pohmelfs send /home@tue --since mon | ssh far pohmelfs receive /home
   pohmelfs send /home@mon --to /backup/mon.stream")]
 pub(in super::super) struct SendArgs {
-    /// The snapshot to send
-    #[arg(value_name = "DIR@NAME", value_parser = SnapshotPath::parser())]
+    /// The snapshot to send, or a directory or file of it
+    #[arg(value_name = "PATH@NAME", value_parser = SnapshotPath::parser())]
     snapshot: SnapshotPath,
     /// Send only the changes since this snapshot, which the receiver must have
     #[arg(long, value_name = "NAME")]
@@ -57,8 +54,8 @@ pub(in super::super) async fn run(global: &Global, args: &SendArgs) -> Result<Ex
 }
 
 async fn send(client: &Client, args: &SendArgs) -> Result<ExitCode, Failure> {
-    let snapshot = args.snapshot.find(client).await?;
-    let since = args.snapshot.find_other(client, args.since.as_deref()).await?;
+    let snapshot = args.snapshot.find_part(client).await?;
+    let since = args.snapshot.find_other_part(client, args.since.as_deref()).await?;
     let job = Job { client, snapshot, since, progress: Progress::default() };
     let sent = match &args.to {
         Some(path) => showing(&job.progress, job.write_file(path)).await.map_err(|e| e.at(path)),
@@ -68,10 +65,14 @@ async fn send(client: &Client, args: &SendArgs) -> Result<ExitCode, Failure> {
         io::ErrorKind::BrokenPipe => Failure::new("the receiver went away before the end of the stream"),
         _ => Failure::new(error),
     })?;
-    if let Err(error) = client.mark_snapshot_sent(&job.snapshot, job.since.as_ref()).await {
+    let (snapshot, since) = (job.snapshot.snapshot(), job.since.as_ref().map(SnapshotPart::snapshot));
+    // A part is no backup of the snapshot's directory.
+    if job.snapshot.is_whole()
+        && let Err(error) = client.mark_snapshot_sent(snapshot, since).await
+    {
         text::complain(&format!("the stream is whole, but the cluster has not noted this backup: {error}"));
     }
-    let (name, base) = (&job.snapshot.name, job.since.as_ref().map(|since| &since.name));
+    let (name, base) = (&snapshot.name, since.map(|since| &since.name));
     let json = args.json.then(|| json!({ "snapshot": name, "base": base, "resumed": is_resumed }));
     let words = format!("sent {}{name}", if is_resumed { "the rest of " } else { "" });
     if args.to.is_some() {
@@ -84,14 +85,14 @@ async fn send(client: &Client, args: &SendArgs) -> Result<ExitCode, Failure> {
 /// What to send. Both ways of writing it return whether the stream was resumed.
 struct Job<'a> {
     client: &'a Client,
-    snapshot: Snapshot,
-    since: Option<Snapshot>,
+    snapshot: SnapshotPart,
+    since: Option<SnapshotPart>,
     progress: Progress,
 }
 
 impl Job<'_> {
     async fn write_output(&self, resume: Position) -> Result<bool, ClientError> {
-        let sending = self.client.send_snapshot(&self.snapshot, self.since.as_ref(), resume).await?;
+        let sending = self.client.send_part(&self.snapshot, self.since.as_ref(), resume).await?;
         let is_resumed = sending.header().is_resumed();
         let mut output = tokio::fs::File::from_std(io::stdout().as_fd().try_clone_to_owned()?.into());
         sending.write(&mut output, &self.progress).await?;
@@ -106,42 +107,12 @@ impl Job<'_> {
             return Err(io::Error::other("this exists already: name a new file").into());
         }
         let partial = path.with_added_extension("partial");
-        let mut file = open_partial(&partial)?;
-        let (resume, len) = good_part(&mut tokio::fs::File::from_std(file.try_clone()?)).await?;
-        let sending = self.client.send_snapshot(&self.snapshot, self.since.as_ref(), resume).await?;
+        let mut file = StreamFile::open(&partial)?;
+        let (resume, len) = good_part(&mut file.file).await?;
+        let sending = self.client.send_part(&self.snapshot, self.since.as_ref(), resume).await?;
         let is_resumed = sending.header().is_resumed();
-        file.set_len(if is_resumed { len } else { 0 })?;
-        file.seek(io::SeekFrom::End(0))?;
-        let mut output = tokio::fs::File::from_std(file);
-        if is_resumed {
-            sending.append(&mut output, &self.progress).await?;
-        } else {
-            sending.write(&mut output, &self.progress).await?;
-        }
-        output.sync_all().await?;
-        std::fs::rename(partial, path)?;
-        File::open(path.with_file_name("."))?.sync_all()?;
+        file.write(sending, len, &self.progress).await?;
+        file.name(path)?;
         Ok(is_resumed)
     }
-}
-
-/// Opens and locks the unfinished file. A stream has everybody's files, so only its owner may read it.
-fn open_partial(path: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).mode(0o600).custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
-    let file = match options.clone().create_new(true).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            let file = options.open(path)?;
-            if file.metadata()?.uid() != rustix::process::geteuid().as_raw() {
-                return Err(io::Error::other(format!(
-                    "{} belongs to another user: remove it",
-                    path.display()
-                )));
-            }
-            file
-        }
-        made => made?,
-    };
-    file.try_lock().map_err(|e| io::Error::other(format!("another send may be writing this file: {e}")))?;
-    Ok(file)
 }

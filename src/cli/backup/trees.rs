@@ -23,8 +23,8 @@ Examples:
 
 Lines begin with + (added), - (removed), M (modified) or R (renamed).")]
 pub(in super::super) struct DiffArgs {
-    /// The first snapshot
-    #[arg(value_name = "DIR@NAME", value_parser = SnapshotPath::parser())]
+    /// The first snapshot, or a directory or file of it
+    #[arg(value_name = "PATH@NAME", value_parser = SnapshotPath::parser())]
     first: SnapshotPath,
     /// The second snapshot of that directory [default: the present]
     #[arg(value_name = "NAME")]
@@ -35,9 +35,9 @@ pub(in super::super) struct DiffArgs {
 }
 
 pub(in super::super) async fn diff(client: &Client, args: &DiffArgs) -> Result<ExitCode, Failure> {
-    let first = args.first.find(client).await?;
-    let second = args.first.find_other(client, args.second.as_deref()).await?;
-    let work = progress::waiting("comparing", Box::pin(client.diff_snapshots(&first, second.as_ref())));
+    let first = args.first.find_part(client).await?;
+    let second = args.first.find_other_part(client, args.second.as_deref()).await?;
+    let work = progress::waiting("comparing", Box::pin(client.diff_parts(&first, second.as_ref())));
     let all = if second.is_some() { work.await? } else { tidily(&Progress::default(), work).await? };
     let mut out = text::Out::new();
     for one in all {
@@ -68,11 +68,12 @@ pub(in super::super) async fn diff(client: &Client, args: &DiffArgs) -> Result<E
 #[command(after_help = "\
 Examples:
   pohmelfs snapshot rollback /home@monday
+  pohmelfs snapshot rollback /home/ann/thesis@monday    only this directory or file
 
 Stop the programs that write there first. The present is kept in a new snapshot, and no snapshot is removed.")]
 pub(in super::super) struct RollbackArgs {
-    /// The snapshot to go back to
-    #[arg(value_name = "DIR@NAME", value_parser = SnapshotPath::parser())]
+    /// The snapshot to go back to, or a directory or file of it
+    #[arg(value_name = "PATH@NAME", value_parser = SnapshotPath::parser())]
     to: SnapshotPath,
     /// Print JSON
     #[arg(long)]
@@ -80,9 +81,10 @@ pub(in super::super) struct RollbackArgs {
 }
 
 pub(in super::super) async fn rollback(client: &Client, args: &RollbackArgs) -> Result<ExitCode, Failure> {
-    let (to, progress) = (args.to.find(client).await?, Progress::default());
+    let (to, progress) = (args.to.find_part(client).await?, Progress::default());
     match client.stat(&args.to.dir).await {
-        Ok(dir) if dir.inode == to.dir => {}
+        _ if !to.is_whole() => {}
+        Ok(dir) if dir.inode == to.inode() => {}
         Err(error) if !error.is_not_found() => return Err(error.into()),
         _ => {
             return Err(Failure::new(
@@ -90,20 +92,25 @@ pub(in super::super) async fn rollback(client: &Client, args: &RollbackArgs) -> 
             ));
         }
     }
-    let before = tidily(&progress, showing(&progress, Box::pin(client.roll_back(&to, &progress)))).await?;
-    let json = args.json.then(|| json!({ "snapshot": to.name, "before": before.name }));
-    done(json, &format!("took the snapshot {}, and rolled back to {}", before.name, to.name), &progress)
+    let before =
+        tidily(&progress, showing(&progress, Box::pin(client.roll_back_part(&to, &progress)))).await?;
+    let of = if to.is_whole() { String::new() } else { format!("{}@", before.path) };
+    let to = to.snapshot();
+    let json =
+        args.json.then(|| json!({ "snapshot": to.name, "before": before.name, "before_path": before.path }));
+    done(json, &format!("took the snapshot {of}{}, and rolled back to {}", before.name, to.name), &progress)
 }
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
   pohmelfs fs clone /datasets/images /experiments/one
-  pohmelfs fs clone /home@monday /home-of-monday")]
+  pohmelfs fs clone /home@monday /home-of-monday
+  pohmelfs fs clone /home/ann/text@monday /home/ann/text.old")]
 pub(in super::super) struct CloneArgs {
-    /// A directory, or a snapshot as DIR@NAME. End a directory with / if its name contains @
+    /// A directory, or PATH@NAME in a snapshot. End a directory with / if its name contains @
     source: PathBuf,
-    /// The new directory
+    /// The new directory or file
     target: PathBuf,
     /// Print JSON
     #[arg(long)]
@@ -114,7 +121,7 @@ pub(in super::super) async fn clone(client: &Client, args: &CloneArgs) -> Result
     let progress = Progress::default();
     let work = Box::pin(async {
         match SnapshotPath::parse(args.source.as_os_str()) {
-            Ok(source) => client.clone_snapshot(&source.find(client).await?, &args.target, &progress).await,
+            Ok(source) => client.clone_part(&source.find_part(client).await?, &args.target, &progress).await,
             Err(_) => client.clone_tree(&args.source, &args.target, &progress).await,
         }
     });

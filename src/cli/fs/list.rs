@@ -48,6 +48,7 @@ pub(super) struct TreeArgs {
 pub(super) async fn stat(client: &Client, args: &StatArgs) -> Result<ExitCode, Failure> {
     let mut out = Out::new();
     for path in &args.paths {
+        let client = tree::reader(client, path).await?;
         let attr = client.resolve(path, args.follow).await?.found.attr;
         if args.json {
             out.json(&attr_json(path, &attr))?;
@@ -82,6 +83,7 @@ fn tree_json(path: &Path, attr: &Attr, depth: usize) -> serde_json::Value {
 
 pub(super) async fn tree(client: &Client, args: &TreeArgs) -> Result<ExitCode, Failure> {
     let mut out = Out::new();
+    let client = &tree::reader(client, &args.path).await?;
     let attr = client.stat(&args.path).await?;
     let bar = tree::bar_beside_output();
     let (mut dir_count, mut file_count) = (0u64, 0u64);

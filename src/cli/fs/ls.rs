@@ -4,6 +4,7 @@
 //! numbers. Names that begin with a dot are always listed.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -82,6 +83,8 @@ pub(super) struct LsArgs {
 }
 
 struct Listing<'a> {
+    /// The client for each given path.
+    readers: BTreeMap<&'a Path, Client>,
     client: &'a Client,
     args: &'a LsArgs,
     out: Out,
@@ -92,8 +95,10 @@ struct Listing<'a> {
 
 pub(super) async fn run(client: &Client, args: &LsArgs) -> Result<ExitCode, Failure> {
     let mut failures = Failures::default();
-    let mut given = Vec::new();
+    let (mut given, mut readers) = (Vec::new(), BTreeMap::new());
     for path in &args.paths {
+        let Some(reader) = failures.unless_refused(tree::reader(client, path).await)? else { continue };
+        let client = &*readers.entry(path.as_path()).or_insert(reader);
         let attr = match client.resolve(path, !args.directory).await {
             // The path may name a symlink that leads nowhere.
             Err(e) if e.is_not_found() => client.lstat(path).await,
@@ -104,7 +109,7 @@ pub(super) async fn run(client: &Client, args: &LsArgs) -> Result<ExitCode, Fail
     sort(&mut given, args);
     let terminal = io::stdout().is_terminal();
     let mut listing =
-        Listing { client, args, out: Out::new(), terminal, owners: Owners::default(), failures };
+        Listing { readers, client, args, out: Out::new(), terminal, owners: Owners::default(), failures };
     let is_opened = |entry: &Entry| entry.attr.kind == FileKind::Dir && !args.directory;
     for run in given.chunk_by(|a, b| !is_opened(a) && !is_opened(b)) {
         match run {
@@ -117,6 +122,10 @@ pub(super) async fn run(client: &Client, args: &LsArgs) -> Result<ExitCode, Fail
 }
 
 impl Listing<'_> {
+    fn reader(&self, path: &Path) -> &Client {
+        path.ancestors().find_map(|given| self.readers.get(given)).unwrap_or(self.client)
+    }
+
     /// Lists a directory, and with `-R` those below it.
     async fn directories(&mut self, top: Entry) -> Result<(), Failure> {
         let titles = (self.args.paths.len() > 1 || self.args.recursive) && !self.args.format.json;
@@ -151,10 +160,10 @@ impl Listing<'_> {
         let mut entries = Vec::new();
         if self.args.all {
             for path in [".", ".."].map(|dots| dir.path.join(dots)) {
-                entries.push(Entry { attr: self.client.stat(&path).await?, path });
+                entries.push(Entry { attr: self.reader(&path).stat(&path).await?, path });
             }
         }
-        entries.extend(tree::entries(self.client, &dir.path, &dir.attr, bar).await?);
+        entries.extend(tree::entries(self.reader(&dir.path), &dir.path, &dir.attr, bar).await?);
         sort(&mut entries, self.args);
         Ok(entries)
     }
@@ -182,7 +191,8 @@ impl Listing<'_> {
             self.out.name(name(&entry.path))?;
             if long && entry.attr.kind == FileKind::Symlink {
                 write!(self.out, " -> ")?;
-                self.out.name(&self.client.readlink_at(entry.attr.inode).await?)?;
+                let target = self.reader(&entry.path).readlink_at(entry.attr.inode).await?;
+                self.out.name(&target)?;
                 writeln!(self.out)?;
             } else {
                 writeln!(self.out, "{}", mark(&entry.attr))?;

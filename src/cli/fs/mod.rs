@@ -60,7 +60,8 @@ enum FsCommand {
     /// Write files to standard output
     #[command(after_help = "\
 Examples:
-  pohmelfs fs cat /notes.txt")]
+  pohmelfs fs cat /notes.txt
+  pohmelfs fs cat /notes.txt@monday    as a snapshot has it")]
     Cat {
         /// Files
         #[arg(required = true)]
@@ -155,7 +156,7 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
         FsCommand::Clone(args) => trees::clone(client, args).await,
         FsCommand::Cat { paths } => {
             for path in paths {
-                get::to_output(client, path, text::is_output_unseen()).await?;
+                get::to_output(&tree::reader(client, path).await?, path, text::is_output_unseen()).await?;
             }
             Ok(ExitCode::SUCCESS)
         }

@@ -6,6 +6,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use indicatif::ProgressBar;
 
+use super::super::backup::SnapshotPath;
 use super::super::{progress, text};
 use super::join;
 use crate::client::{Client, ClientError};
@@ -19,6 +20,21 @@ const DIRS_IN_FLIGHT: usize = 16;
 pub(super) struct Entry {
     pub(super) path: PathBuf,
     pub(super) attr: Attr,
+}
+
+/// The client that reads `path`. That may be `PATH@SNAPSHOT`, unless a live file has this very name.
+pub(super) async fn reader(client: &Client, path: &Path) -> Result<Client, ClientError> {
+    let Ok(SnapshotPath { dir, name }) = SnapshotPath::parse(path.as_os_str()) else {
+        return Ok(client.clone());
+    };
+    // For a key that is bound to `/a`, the name `/a@monday` lies outside.
+    if !client.lstat(path).await.is_err_and(|error| error.is_not_found() || error.is_about_key()) {
+        return Ok(client.clone());
+    }
+    match client.snapshot_part(dir, &name).await {
+        Err(error) if error.is_unknown_to_servers() => Ok(client.clone()),
+        part => part.map(|part| client.showing(path, part.snapshot().number, part.inode())),
+    }
 }
 
 /// The entries of one directory, sorted by name, with attributes.

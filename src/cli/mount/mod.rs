@@ -215,7 +215,9 @@ fn what_to_show(args: &MountArgs, given: &options::Given) -> Result<(PathBuf, Op
         Some(SnapshotPath { dir, name }) if subdir == dir || subdir == Path::new("/") => {
             Ok((dir, Some(name)))
         }
-        Some(_) => Err(Failure::usage("a snapshot is mounted whole: leave out the subdirectory")),
+        Some(_) => {
+            Err(Failure::usage("leave out the subdirectory, and name it with the snapshot: DIR/SUBDIR@NAME"))
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use futures::future::{try_join, try_join_all};
 use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
 use super::step::{Names, child};
 use crate::ClientError;
-use crate::types::{InodeId, Name, Seen};
+use crate::types::{FileKind, InodeId, Name, Seen};
 
 /// The differences between an old and a new tree.
 #[derive(Debug, Default)]
@@ -38,6 +38,11 @@ type Places = BTreeMap<InodeId, (Names, Names)>;
 
 impl Changes {
     pub(super) async fn between(old: &Frozen, new: &Frozen) -> Result<Self, ClientError> {
+        if let Some(((name, was), (other, is))) = old.only().zip(new.only())
+            && name == other
+        {
+            return Self::of_entry(old, new, vec![name.clone()], [was.clone(), is.clone()]).await;
+        }
         // Every change of a name also changes its directory and its inode.
         let (mut inodes, names) = old.touched_until(new).await?;
         inodes.insert(new.top());
@@ -74,6 +79,29 @@ impl Changes {
         Ok(changes)
     }
 
+    /// Compares two trees of one entry. Their tops may be different directories.
+    async fn of_entry(
+        old: &Frozen,
+        new: &Frozen,
+        path: Names,
+        [was, is]: [Option<Seen>; 2],
+    ) -> Result<Self, ClientError> {
+        let (mut changes, tops) =
+            (Self::default(), try_join(old.seen(old.top()), new.seen(new.top())).await?);
+        changes.keep(&[], Kept { path: Names::new(), old: tops.0, new: tops.1 }, true);
+        match (was.filter(|_| !old.hides(&path)), is.filter(|_| !new.hides(&path))) {
+            (Some(was), Some(is)) if was.attr.inode == is.attr.inode && is.attr.kind != FileKind::Dir => {
+                let (old, new, has_changed) = compare(old, new, is.attr.inode).await?;
+                changes.keep(&path, Kept { path: path.clone(), old, new }, has_changed);
+            }
+            (was, is) => {
+                changes.lost.extend(was.map(|was| (path.clone(), was)));
+                changes.gained.extend(is.map(|is| (path, is)));
+            }
+        }
+        Ok(changes)
+    }
+
     /// Notes an inode of both trees, after those above it in the old tree.
     fn keep(&mut self, old_path: &[Name], kept: Kept, has_changed: bool) {
         let nearest = (1..=old_path.len()).rev().find_map(|len| self.lost.get(&old_path[..len]));
@@ -91,6 +119,8 @@ impl Changes {
 /// An inode in both trees, and whether it has changed. New tags of S3 do not raise the version.
 async fn compare(old: &Frozen, new: &Frozen, id: InodeId) -> Result<(Seen, Seen, bool), ClientError> {
     let (was, is) = try_join(old.seen(id), new.seen(id)).await?;
-    let has_changed = was.attr.version != is.attr.version || old.notes(&was).await? != new.notes(&is).await?;
+    let has_changed = was.attr.version != is.attr.version
+        || old.has_gaps_in(id)
+        || old.notes(&was).await? != new.notes(&is).await?;
     Ok((was, is, has_changed))
 }

@@ -13,7 +13,7 @@ use super::step::{Action, Attributes, Names, Step};
 use super::walk::{Visit, Walk};
 use crate::types::snapshots::Snapshot;
 use crate::types::space::{Account, SpaceAnswer, SpaceQuery};
-use crate::types::{FileKind, FsError, Name, ROOT_INODE, Seen};
+use crate::types::{FileKind, FsError, InodeId, Name, ROOT_INODE, Seen};
 use crate::{Client, ClientError};
 
 /// The bytes of extended attributes that no quota counts.
@@ -33,7 +33,8 @@ pub(super) struct Forecast<'a> {
     client: &'a Client,
     old: Frozen,
     origins: Origins,
-    known: HashMap<Names, Seen>,
+    /// The old inodes that were looked up, by directory and name. The top has neither.
+    known: HashMap<Option<(InodeId, Name)>, Seen>,
     /// The steps of the present inode have written so many bytes, and added at least so many.
     written: i128,
     added: i128,
@@ -116,6 +117,7 @@ impl<'a> Forecast<'a> {
         }
         match &step.action {
             Action::Make { kind: FileKind::File, content, .. } => self.written += content.len() as i128,
+            Action::Write(_) if step.is_gap() => (self.written, self.added) = (0, 0),
             Action::Punch(range) => self.added -= i128::from(range.end - range.start),
             Action::Resize(size) => {
                 // Reserved ranges may lie behind the end.
@@ -124,9 +126,10 @@ impl<'a> Forecast<'a> {
             }
             Action::MoveFrom(from) if !step.sets_aside() => {
                 let (from, kept) = (self.origins.of(from).unwrap_or_default(), self.above(path).await?);
-                for len in 0..from.len() {
-                    let dir = Account::Dir(self.find(&from[..len]).await?.attr.inode);
-                    self.left.extend((!kept.contains(&dir)).then_some(dir));
+                let (kept, mut dir) = (BTreeSet::from_iter(kept), self.old.top());
+                for name in &from {
+                    self.left.extend(Some(Account::Dir(dir)).filter(|dir| !kept.contains(dir)));
+                    dir = self.look_up(Some((dir, name.clone()))).await?.attr.inode;
                 }
             }
             Action::Remove => self.count_removal(path).await?,
@@ -191,10 +194,15 @@ impl<'a> Forecast<'a> {
 
     /// The old directories above a path, after the steps so far.
     async fn above(&mut self, path: &[Name]) -> Result<Vec<Account>, ClientError> {
-        let mut dirs = Vec::new();
-        for len in 0..path.len() {
-            let dir = self.before(&path[..len]).await?;
-            dirs.extend(dir.map(|dir| Account::Dir(dir.attr.inode)));
+        let (mut dirs, mut dir) = (Vec::new(), Some(self.old.top()));
+        for (len, noted) in self.origins.along(path).into_iter().enumerate().take(path.len()) {
+            dir = match (noted, dir.zip(path[..len].last().cloned())) {
+                (Some(Some(origin)), _) => Some(self.find(&origin).await?.attr.inode),
+                (Some(None), _) => None,
+                (None, None) => dir,
+                (None, place) => Some(self.look_up(place).await?.attr.inode),
+            };
+            dirs.extend(dir.map(Account::Dir));
         }
         Ok(dirs)
     }
@@ -206,17 +214,22 @@ impl<'a> Forecast<'a> {
     }
 
     async fn find(&mut self, path: &[Name]) -> Result<Seen, ClientError> {
-        let mut inode = self.old.top();
-        for len in 0..=path.len() {
-            if !self.known.contains_key(&path[..len]) {
-                let seen = match path[..len].last() {
-                    Some(name) => self.old.child(inode, name).await?.ok_or(FsError::NotFound)?,
-                    None => self.old.seen(inode).await?,
-                };
-                self.known.insert(path[..len].to_vec(), seen);
-            }
-            inode = self.known[&path[..len]].attr.inode;
+        let mut seen = self.look_up(None).await?;
+        for name in path {
+            seen = self.look_up(Some((seen.attr.inode, name.clone()))).await?;
         }
-        Ok(self.known[path].clone())
+        Ok(seen)
+    }
+
+    async fn look_up(&mut self, place: Option<(InodeId, Name)>) -> Result<Seen, ClientError> {
+        if let Some(seen) = self.known.get(&place) {
+            return Ok(seen.clone());
+        }
+        let seen = match &place {
+            Some((dir, name)) => self.old.child(*dir, name).await?.ok_or(FsError::NotFound)?,
+            None => self.old.seen(self.old.top()).await?,
+        };
+        self.known.insert(place, seen.clone());
+        Ok(seen)
     }
 }

@@ -1,11 +1,13 @@
-//! The whole tree of a snapshot, as a source of copies.
+//! The tree of a snapshot, or a part of it, as a source of copies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Deref;
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::part::SnapshotPart;
 use super::step::{Attributes, Names};
 use super::stream::Origin;
 use super::view::SnapshotView;
@@ -32,9 +34,21 @@ pub(super) fn staging_inside(target: InodeId) -> Result<Name, ClientError> {
 pub(super) struct Frozen {
     view: SnapshotView,
     top: InodeId,
+    /// The top, unless it is the directory of the snapshot.
+    below: Option<InodeId>,
+    /// If set, the top has at most this entry.
+    only: Option<(Name, Option<Seen>)>,
     origin: Origin,
     /// The names at the top that are no part of the tree, because streams wait there.
     hidden: Vec<Name>,
+    gaps: Arc<Gaps>,
+}
+
+/// The names that an incomplete copy of the tree lacks.
+#[derive(Debug, Default)]
+struct Gaps {
+    paths: BTreeSet<Names>,
+    by_dir: BTreeMap<InodeId, Vec<Name>>,
 }
 
 impl Deref for Frozen {
@@ -47,8 +61,19 @@ impl Deref for Frozen {
 
 impl Frozen {
     pub(super) async fn open(client: &Client, snapshot: &Snapshot) -> Result<Self, ClientError> {
-        let origin = Origin { id: snapshot.id, name: snapshot.name.clone(), at: snapshot.taken };
-        let (view, top) = (client.as_key_user().view_of(snapshot.number), snapshot.dir);
+        Self::of(client, &snapshot.into()).await
+    }
+
+    /// The tree of a file is its directory without the other entries.
+    pub(super) async fn of(client: &Client, part: &SnapshotPart) -> Result<Self, ClientError> {
+        let snapshot = &part.snapshot;
+        let origin = Origin { id: part.id(), name: snapshot.name.clone(), at: snapshot.taken };
+        let (view, top) = (client.as_key_user().view_of(snapshot.number), part.top);
+        let below = (top != snapshot.dir).then_some(top);
+        let only = match &part.only {
+            Some(name) => Some((name.clone(), view.child(top, name).await?)),
+            None => None,
+        };
         let (mut hidden, older) = (vec![staging_inside(top)?], Name::new(STAGING)?);
         // A user may have chosen that name too.
         let proof = async {
@@ -61,11 +86,48 @@ impl Frozen {
             Err(error) if error.fs().is_some() => {}
             Err(error) => return Err(error),
         }
-        Ok(Self { view, top, origin, hidden })
+        Ok(Self { view, top, below, only, origin, hidden, gaps: Arc::default() })
+    }
+
+    /// The tree as a copy has it that lacks these files.
+    pub(super) async fn without(self, files: &[InodeId]) -> Result<Self, ClientError> {
+        if files.is_empty() {
+            return Ok(self);
+        }
+        let paths = self.paths(files).await?.concat();
+        let (dirs, mut by_dir) = (self.dirs_of(&paths).await?, BTreeMap::<_, Vec<_>>::new());
+        for (name, dir) in paths.iter().filter_map(|path| path.split_last()) {
+            by_dir.entry(dirs[dir].attr.inode).or_default().push(name.clone());
+        }
+        let gaps = Arc::new(Gaps { paths: paths.into_iter().collect(), by_dir });
+        Ok(Self { origin: self.origin.incomplete(), gaps, ..self })
+    }
+
+    /// The directories in which these paths end.
+    pub(super) async fn dirs_of(&self, paths: &[Names]) -> Result<BTreeMap<Names, Seen>, ClientError> {
+        let (top, mut dirs) = (self.seen(self.top).await?, BTreeMap::new());
+        for path in paths {
+            let (way, mut dir) = (&path[..path.len().saturating_sub(1)], top.clone());
+            if !dirs.contains_key(way) {
+                for name in way {
+                    dir = self.child(dir.attr.inode, name).await?.ok_or(FsError::NotFound)?;
+                }
+                dirs.insert(way.to_vec(), dir);
+            }
+        }
+        Ok(dirs)
+    }
+
+    pub(super) fn has_gaps(&self) -> bool {
+        !self.gaps.paths.is_empty()
+    }
+
+    pub(super) fn has_gaps_in(&self, dir: InodeId) -> bool {
+        self.gaps.by_dir.contains_key(&dir)
     }
 
     pub(super) fn hides(&self, path: &[Name]) -> bool {
-        path.first().is_some_and(|name| self.hidden.contains(name))
+        path.first().is_some_and(|name| self.hidden.contains(name)) || self.gaps.paths.contains(path)
     }
 
     pub(super) const fn top(&self) -> InodeId {
@@ -76,12 +138,17 @@ impl Frozen {
         &self.origin
     }
 
+    /// The only name that the top can have, and what it leads to.
+    pub(super) const fn only(&self) -> Option<&(Name, Option<Seen>)> {
+        self.only.as_ref()
+    }
+
     /// The inodes and the names that may differ in `other`.
     pub(super) async fn touched_until(
         &self,
         other: &Self,
     ) -> Result<(BTreeSet<InodeId>, BTreeSet<(InodeId, Name)>), ClientError> {
-        if self.top != other.top {
+        if self.top != other.top || self.only.is_some() || other.only.is_some() {
             let text = format!(
                 "{} and {} are snapshots of different directories",
                 self.origin.name, other.origin.name
@@ -89,18 +156,32 @@ impl Frozen {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
         }
         let (mut inodes, mut names) = (BTreeSet::new(), BTreeSet::new());
-        for touch in Box::pin(self.client.touched_between(self.number, other.number)).await? {
+        for touch in
+            Box::pin(self.client.touched_between(self.number, other.number, self.below.or(other.below)))
+                .await?
+        {
             match touch {
                 Touch::Inode(inode) => inodes.insert(inode),
                 Touch::Name(dir, name) => names.insert((dir, name)),
             };
+        }
+        for (dir, missing) in &self.gaps.by_dir {
+            inodes.insert(*dir);
+            names.extend(missing.iter().map(|name| (*dir, name.clone())));
         }
         Ok((inodes, names))
     }
 
     /// The paths of each inode; none if the tree lacks it.
     pub(super) async fn paths(&self, inodes: &[InodeId]) -> Result<Vec<Vec<Names>>, ClientError> {
-        let mut all = Box::pin(self.client.paths_at(self.number, inodes)).await?;
+        let mut all = match &self.only {
+            None => Box::pin(self.client.paths_below(self.below, self.number, inodes)).await?,
+            // Nothing below the entry is asked for: a directory there is removed or made whole.
+            Some((name, entry)) => Vec::from_iter(inodes.iter().map(|inode| match entry {
+                Some(entry) if entry.attr.inode == *inode => vec![vec![name.clone()]],
+                _ => Vec::from_iter((*inode == self.top).then(Names::new)),
+            })),
+        };
         all.iter_mut().for_each(|paths| paths.retain(|path| !self.hides(path)));
         Ok(all)
     }

@@ -75,6 +75,11 @@ impl LocalTree {
         Ok(())
     }
 
+    /// Leaves the top to the caller alone: after half a stream, new contents may have old modes.
+    pub(super) fn keep_closed(&mut self) {
+        self.last = None;
+    }
+
     pub(super) fn finish(mut self) -> io::Result<()> {
         if let Some(last) = &self.last {
             self.set(&self.top, b".", last)?;

@@ -17,18 +17,23 @@ mod diff;
 mod flat;
 mod forecast;
 mod frozen;
+mod gaps;
 mod in_use;
+mod inventory;
 mod local;
 #[cfg(test)]
 mod model;
 mod offline;
 mod origins;
+mod part;
+mod path_map;
 mod plan;
 mod progress;
 mod ranges;
 mod reader;
 mod rebuild;
 mod receive;
+mod replay;
 mod room;
 #[doc(hidden)]
 pub mod samples;
@@ -48,6 +53,7 @@ pub use self::diff::{Change, Difference};
 #[doc(hidden)]
 pub use self::in_use::InUse;
 pub use self::offline::{Unpacker, gap, good_part, verify};
+pub use self::part::SnapshotPart;
 pub use self::progress::{Progress, Totals};
 #[doc(hidden)]
 pub use self::reader::SnapshotReader;
@@ -55,3 +61,11 @@ pub use self::receive::IfChanged;
 pub use self::send::{Output, Sending};
 pub use self::stream::{Header, Input, Origin, Position};
 pub use self::view::SnapshotView;
+#[doc(hidden)]
+pub use self::{
+    gaps::gaps_of_stream,
+    inventory::Inventory,
+    offline::{Damage, glance, resumable_part},
+    replay::inventory_of_streams,
+    stream::Resumption,
+};

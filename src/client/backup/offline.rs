@@ -2,23 +2,43 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt};
 
 use super::local::LocalTree;
 use super::progress::Progress;
-use super::stream::{DATA_LEN_MAX, Header, Input, Origin, Position, Reader, bad};
+use super::step::{Action, Names, Step, child, relative};
+use super::stream::{DATA_LEN_MAX, Header, Input, Origin, Position, Reader, Resumption, bad};
 use crate::runtime;
+use crate::types::{FileKind, Name};
 
 /// Reads a whole stream and checks every byte.
 ///
 /// # Errors
 /// Those of `input`. The kind `InvalidData` if the stream is cut, damaged or of a later version.
 pub async fn verify(input: Input<'_>, progress: &Progress) -> io::Result<Header> {
-    let (header, mut reader) = open_whole(input).await?;
+    let (mut header, mut reader) = open_whole(input).await?;
     while let Some((step, _)) = reader.next().await? {
+        header.follow(&step);
         progress.count(&step);
     }
     Ok(header)
+}
+
+/// Reads only the header of a file, and checks that the file ends like a stream.
+#[doc(hidden)]
+pub async fn glance(file: &mut (impl AsyncRead + AsyncSeek + Send + Unpin)) -> io::Result<Header> {
+    let (header, end) = (open_whole(file).await?.0, Position::default().encode(None, &[])?);
+    let (len, mut found) = (file.seek(io::SeekFrom::End(0)).await?, [0; 16]);
+    file.seek(io::SeekFrom::Start(len.saturating_sub(end.len() as u64))).await?;
+    file.read_exact(&mut found).await?;
+    if end.starts_with(&found) {
+        Ok(header)
+    } else {
+        Err(bad(format!("the stream is cut after {len} bytes")))
+    }
 }
 
 /// The index of a stream whose base is lost, in streams of any order. They may continue one snapshot that a
@@ -56,17 +76,24 @@ pub fn gap(streams: &[Header]) -> Option<usize> {
 /// The place behind the last good step of a partial stream, and the number of bytes up to there.
 #[doc(hidden)]
 pub async fn good_part(input: Input<'_>) -> io::Result<(Position, u64)> {
-    let mut good = (Position::default(), 0);
+    resumable_part(input).await.map(|(good, len)| (good.position, len))
+}
+
+/// The same for a stream that may have gaps.
+#[doc(hidden)]
+pub async fn resumable_part(input: Input<'_>) -> io::Result<(Resumption, u64)> {
+    let (mut good, mut len) = (Resumption::default(), 0);
     let read = async {
         let (_, mut reader) = open_whole(input).await?;
         while reader.next().await?.is_some() {
-            good = (reader.position, reader.offset);
+            (good.position, len) = (reader.position, reader.offset);
+            good.gaps.append(&mut reader.gaps);
         }
         io::Result::Ok(())
     };
     match read.await {
         Err(error) if error.kind() != io::ErrorKind::InvalidData => Err(error),
-        _ => Ok(good),
+        _ => Ok((good, len)),
     }
 }
 
@@ -86,6 +113,48 @@ pub struct Unpacker {
     newest: Option<Origin>,
 }
 
+/// Why a stream was unpacked only in part.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Damage {
+    pub cause: io::Error,
+    /// The files that may lack bytes, each with the name that it has got instead.
+    pub partial: Vec<(PathBuf, PathBuf)>,
+}
+
+/// The files whose first steps were done, but not their last one.
+#[derive(Default)]
+struct Unfinished(BTreeSet<Names>);
+
+impl Unfinished {
+    fn follow(&mut self, Step { path, action }: &Step) {
+        match action {
+            Action::Make { kind: FileKind::File, .. }
+            | Action::Write(_)
+            | Action::Punch(_)
+            | Action::Reserve(_)
+            | Action::Resize(_) => self.0.insert(path.clone()),
+            Action::LinkFrom(from) if self.0.contains(from) => self.0.insert(path.clone()),
+            Action::Set(_) | Action::Remove => self.0.remove(path),
+            _ => false,
+        };
+    }
+
+    /// Gives the files names under which nobody takes them for whole ones.
+    fn set_aside(self, tree: &mut LocalTree, cause: io::Error) -> io::Result<Damage> {
+        let mut partial = Vec::new();
+        for from in self.0 {
+            let name =
+                Name::new(format!("partial-{:016x}", runtime::random_u64())).map_err(io::Error::other)?;
+            let path = child(&from[..from.len() - 1], &name);
+            partial.push((relative(&from), relative(&path)));
+            tree.run(vec![(Step { path, action: Action::MoveFrom(from) }, Bytes::new())])?;
+        }
+        tree.keep_closed();
+        Ok(Damage { cause, partial })
+    }
+}
+
 impl Unpacker {
     /// Takes an empty directory, or makes one.
     ///
@@ -100,8 +169,20 @@ impl Unpacker {
     /// # Errors
     /// Those of [`verify`] and of the local filesystem; if the stream does not follow the one before.
     pub async fn unpack(self, input: Input<'_>) -> io::Result<Self> {
+        let (unpacker, damage) = self.salvage(input).await?;
+        damage.map_or(Ok(unpacker), |damage| Err(damage.cause))
+    }
+
+    /// Unpacks the next stream as far as it can be read. After damage, only [`Unpacker::finish`] may follow.
+    #[doc(hidden)]
+    pub async fn salvage(self, input: Input<'_>) -> io::Result<(Self, Option<Damage>)> {
+        let (mut header, mut reader) = match open_whole(input).await {
+            Err(cause) if self.newest.is_some() => {
+                return Ok((self, Some(Damage { cause, partial: Vec::new() })));
+            }
+            opened => opened?,
+        };
         let Self { mut tree, newest } = self;
-        let (header, mut reader) = open_whole(input).await?;
         if header.base.as_ref().map(|base| base.id) != newest.map(|newest| newest.id) {
             let what =
                 header.base.map_or("is a full one".into(), |base| format!("needs the base {}", base.name));
@@ -109,17 +190,26 @@ impl Unpacker {
                 "the stream {what}: give one full stream, then each later one in order"
             )));
         }
-        let mut has_ended = false;
-        while !has_ended {
+        let (mut end, mut unfinished) = (None, Unfinished::default());
+        while end.is_none() {
             let (mut steps, full) = (Vec::new(), reader.offset + DATA_LEN_MAX);
-            while !has_ended && reader.offset < full {
-                let next = reader.next().await?;
-                has_ended = next.is_none();
-                steps.extend(next);
+            while end.is_none() && reader.offset < full {
+                match reader.next().await {
+                    Ok(Some((step, data))) => {
+                        header.follow(&step);
+                        unfinished.follow(&step);
+                        steps.push((step, data));
+                    }
+                    other => end = Some(other.err()),
+                }
             }
             tree = runtime::blocking("unpack", move || tree.run(steps).map(|()| tree)).await?;
         }
-        Ok(Self { tree, newest: Some(header.snapshot) })
+        runtime::blocking("unpack", move || {
+            let damage = end.flatten().map(|cause| unfinished.set_aside(&mut tree, cause)).transpose()?;
+            Ok((Self { tree, newest: Some(header.snapshot) }, damage))
+        })
+        .await
     }
 
     /// Makes everything durable. Returns the snapshot that the directory shows now.

@@ -2,14 +2,13 @@
 //!
 //! Holds for the order of `arrange`: nothing moves or goes after it has got a name below it.
 
-use std::collections::HashMap;
-
+use super::path_map::PathMap;
 use super::step::{Action, Names, Step};
 use crate::types::Name;
 
 /// The old path of each name that steps have made, at the edge of the old tree. `None` for a new inode.
 #[derive(Default)]
-pub(super) struct Origins(HashMap<Names, Option<Names>>);
+pub(super) struct Origins(PathMap<Option<Option<Names>>>);
 
 impl Origins {
     /// Notes the next step. If it changes an inode of the old tree, returns it with that inode's old path.
@@ -21,12 +20,17 @@ impl Origins {
             Action::Remove => return None,
             _ => return Some(Step { path: self.of(&path)?, action }),
         };
-        self.0.insert(path, origin);
+        *self.0.entry(&path) = Some(origin);
         None
     }
 
+    /// What the steps have noted for the top, and for each name of `path`.
+    pub(super) fn along(&self, path: &[Name]) -> Vec<Option<Option<Names>>> {
+        self.0.along(path).cloned().chain(std::iter::repeat(None)).take(path.len() + 1).collect()
+    }
+
     pub(super) fn of(&self, path: &[Name]) -> Option<Names> {
-        match (1..=path.len()).rev().find_map(|len| Some((self.0.get(&path[..len])?, len))) {
+        match self.0.nearest(path) {
             Some((origin, len)) => Some([origin.as_deref()?, &path[len..]].concat()),
             None => Some(path.to_vec()),
         }

@@ -15,7 +15,7 @@ use super::ranges;
 use super::step::{Action, Names, Step, relative};
 use crate::error::At;
 use crate::types::objects::Notes;
-use crate::types::{Attr, Extent, ExtentSource, FileKind, InodeId, Seen};
+use crate::types::{Attr, Extent, ExtentSource, FileKind, FsError, InodeId, Seen};
 use crate::{ClientError, runtime};
 
 /// Files are compared in windows of this length, which bounds the extents in memory.
@@ -37,6 +37,8 @@ pub(super) struct Plan {
     pub(super) write_len_max: u64,
     /// The steps are only those for the inodes of both trees, at their old paths.
     pub(super) only_kept: bool,
+    /// A file that the caller may not read is a gap, and no error.
+    pub(super) allows_gaps: bool,
 }
 
 /// An inode whose steps are not all planned.
@@ -54,7 +56,7 @@ type Part = (Vec<(Step, Written)>, Option<Rest>);
 
 impl Plan {
     pub(super) const fn new(old: Option<Frozen>, new: Frozen) -> Self {
-        Self { old, new, write_len_max: u64::MAX, only_kept: false }
+        Self { old, new, write_len_max: u64::MAX, only_kept: false, allows_gaps: false }
     }
 
     /// The steps. A task of their own plans them, so that no query times out behind a slow consumer.
@@ -100,7 +102,15 @@ impl Plan {
             Job::Kept(kept) => (kept.path, Some(kept.old), kept.new),
         };
         let (shown, size) = (relative(&path), old.as_ref().map_or(0, |old| old.attr.size));
-        self.new.may_read(&new.attr).await.at(&shown)?;
+        let Attr { inode, kind, rdev, .. } = new.attr;
+        match self.new.may_read(&new.attr).await {
+            Err(ClientError::Fs(FsError::Denied)) if self.allows_gaps && kind == FileKind::File => {
+                let make = old.is_none().then(|| Action::Make { kind, rdev, content: Bytes::new() });
+                let step = |action| (Step { path: path.clone(), action }, Some((inode, Vec::new())));
+                return Ok((make.into_iter().chain([Action::Write(Vec::new())]).map(step).collect(), None));
+            }
+            allowed => allowed.at(&shown)?,
+        }
         self.go_on(Rest { path, old, new, from: 0, size }).await.at(shown)
     }
 

@@ -1,6 +1,7 @@
 //! How much of a tree was copied so far.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -26,6 +27,7 @@ pub struct Totals {
 pub struct Progress {
     totals: Arc<Mutex<Totals>>,
     is_cancelled: Arc<AtomicBool>,
+    unreadable: Arc<Mutex<Vec<(PathBuf, String)>>>,
 }
 
 impl Progress {
@@ -38,6 +40,17 @@ impl Progress {
     /// Makes a clone or a rollback fail soon. Unlike a dropped future, a clone then removes its parts.
     pub fn cancel(&self) {
         self.is_cancelled.store(true, Ordering::Relaxed);
+    }
+
+    /// The files that a stream has left out, each with the reason.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unreadable(&self) -> Vec<(PathBuf, String)> {
+        self.unreadable.lock().clone()
+    }
+
+    pub(super) fn give_up(&self, files: Vec<(PathBuf, String)>) {
+        self.unreadable.lock().extend(files);
     }
 
     pub(super) fn go_on(&self) -> io::Result<()> {

@@ -11,15 +11,17 @@ use futures::{FutureExt, StreamExt};
 
 use super::forecast::Forecast;
 use super::frozen::Frozen;
+use super::part::SnapshotPart;
 use super::plan::{Plan, STEPS_AHEAD};
 use super::progress::Progress;
+use super::room::is_refusal;
 use super::step::relative;
 use super::stream::Origin;
 use super::target::{Source, Target};
 use crate::connection::unexpected;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Snapshot, SnapshotUpdate, Which};
-use crate::types::{FsError, InodeId, Lock, LockKind, LockOwner, LockRange};
+use crate::types::{FsError, InodeId, Lock, LockKind, LockOwner, LockRange, Name};
 use crate::{Client, ClientError, runtime};
 
 /// Pause between two attempts to begin while another rebuild runs.
@@ -77,17 +79,29 @@ impl Rebuilder {
         to: &Snapshot,
         progress: &Progress,
     ) -> Result<Snapshot, ClientError> {
-        let _in_use = self.client.use_scheduled([Some(to), None]).await;
-        let present = self.begin_rollback(to.dir).await?;
-        if let Err(error) = self.foresee(&present, to).boxed().await {
+        self.roll_back_in(to.dir, &to.into(), progress).await
+    }
+
+    /// Rolls back the live directory `dir`, which stands for the top of `to`.
+    pub(super) async fn roll_back_in(
+        &self,
+        dir: InodeId,
+        to: &SnapshotPart,
+        progress: &Progress,
+    ) -> Result<Snapshot, ClientError> {
+        let _in_use = self.client.use_scheduled([Some(&to.snapshot), None]).await;
+        let present = self.begin_rollback(dir).await?;
+        let from = to.counterpart(&present);
+        if let Err(error) = self.foresee(&from, to).boxed().await {
             self.client.remove_snapshot(&present).await?;
             return Err(partial(error, "the rollback has not begun".into()));
         }
-        let Err(error) = self.turn(&present, to, progress).boxed().await else { return Ok(present) };
+        let Err(error) = self.turn_part(&from, to, progress).boxed().await else { return Ok(present) };
         // Another attempt would meet the quota again, and what moves would stay in its temporary directory.
         if error.fs() == Some(FsError::Quota) {
             let undo = async {
-                self.turn(&self.begin_rollback(to.dir).await?, &present, &Progress::default()).await
+                self.turn_part(&to.counterpart(&self.begin_rollback(dir).await?), &from, &Progress::default())
+                    .await
             };
             match undo.boxed().await {
                 Ok(()) => {
@@ -110,11 +124,11 @@ impl Rebuilder {
         ))
     }
 
-    async fn foresee(&self, old: &Snapshot, new: &Snapshot) -> Result<(), ClientError> {
+    async fn foresee(&self, old: &SnapshotPart, new: &SnapshotPart) -> Result<(), ClientError> {
         let client = &self.client;
-        let Some(mut forecast) = Forecast::begin(client, old).await? else { return Ok(()) };
+        let Some(mut forecast) = Forecast::begin(client, &old.snapshot).await? else { return Ok(()) };
         let mut steps =
-            Plan::new(Some(Frozen::open(client, old).await?), Frozen::open(client, new).await?).steps();
+            Plan::new(Some(Frozen::of(client, old).await?), Frozen::of(client, new).await?).steps();
         while let Some(planned) = steps.next().await {
             if !forecast.follow(planned?.0).await? {
                 return Ok(());
@@ -140,30 +154,64 @@ impl Rebuilder {
         new: &Snapshot,
         progress: &Progress,
     ) -> Result<(), ClientError> {
+        self.turn_part(&old.into(), &new.into(), progress).await
+    }
+
+    async fn turn_part(
+        &self,
+        old: &SnapshotPart,
+        new: &SnapshotPart,
+        progress: &Progress,
+    ) -> Result<(), ClientError> {
         let client = &self.client;
-        let mut plan = Plan::new(Some(Frozen::open(client, old).await?), Frozen::open(client, new).await?);
+        let mut plan = Plan::new(Some(Frozen::of(client, old).await?), Frozen::of(client, new).await?);
         plan.only_kept = true;
-        run(&plan, &Target::new(client, new.dir, progress).preparing(), &Progress::default()).boxed().await?;
+        run(&plan, &Target::new(client, old.top, progress).preparing(), &Progress::default()).boxed().await?;
         plan.only_kept = false;
-        let target = Target::new(client, new.dir, progress).between(old.id, new.id).boxed().await?;
+        let target = Target::new(client, old.top, progress).between(old.id(), new.id()).boxed().await?;
         run(&plan, &target, progress).boxed().await?;
-        self.pass_settings_on(old).await?;
-        self.pass_settings_on(new).await
+        self.pass_settings_of(old).await?;
+        self.pass_settings_of(new).await
+    }
+
+    async fn pass_settings_of(&self, part: &SnapshotPart) -> Result<(), ClientError> {
+        if part.is_whole() {
+            return self.pass_settings_on(&part.snapshot).await;
+        }
+        let mut way = match self.client.paths_at(part.snapshot.number, &[part.top]).await {
+            // A key that does not reach the snapshot's directory cannot see these settings.
+            Err(error) if error.fs() == Some(FsError::Denied) => return Ok(()),
+            paths => paths?.concat().pop().ok_or(FsError::Stale)?,
+        };
+        way.extend(part.only.clone());
+        self.pass_settings_below(&part.snapshot, &way).await
     }
 
     /// Gives the settings of the removed directories of a snapshot to those that have their paths now.
     pub(super) async fn pass_settings_on(&self, of: &Snapshot) -> Result<(), ClientError> {
+        self.pass_settings_below(of, &[]).await
+    }
+
+    async fn pass_settings_below(&self, of: &Snapshot, way: &[Name]) -> Result<(), ClientError> {
         let (dir, number, mut next) = (of.dir, of.number, self.is_watched().then_some(InodeId(0)));
         while let Some(after) = next {
             let answer = self.client.ask_past(PastQuery::Removed { number, after }).boxed().await?;
             let PastAnswer::Removed(page, rest) = answer else { return Err(unexpected(&answer)) };
             for (removed, path) in page {
+                if !path.starts_with(way) {
+                    continue;
+                }
                 match self.client.update_snapshots(SnapshotUpdate::Inherit { dir, number, removed }).await {
                     Err(error) if error.is_not_found() => logs::warn!(
                         directory = ?relative(&path),
                         snapshot = %of.name,
                         "a directory with a quota, policy, trash rule or schedule is removed; \
                          a rollback to the snapshot brings it back with them"
+                    ),
+                    Err(error) if !way.is_empty() && is_refusal(&error) => logs::warn!(
+                        directory = ?relative(&path),
+                        %error,
+                        "a directory is back without its quota, policy, trash rule or schedule: an admin must set them"
                     ),
                     inherited => drop(inherited?),
                 }
@@ -174,7 +222,8 @@ impl Rebuilder {
     }
 }
 
-/// Does the steps of a plan, and counts their bytes in `progress`.
+/// Does the steps of a plan, and counts their bytes in `progress`. A plan for one entry leaves the
+/// attributes of the top alone.
 pub(super) async fn run(plan: &Plan, target: &Target<'_>, progress: &Progress) -> Result<(), ClientError> {
     let mut batches = plan.steps().chunks(STEPS_AHEAD);
     let mut next = batches.next().await;
@@ -182,6 +231,9 @@ pub(super) async fn run(plan: &Plan, target: &Target<'_>, progress: &Progress) -
         let mut steps = Vec::new();
         for planned in batch {
             let (step, written) = planned?;
+            if step.path.is_empty() && plan.new.only().is_some() {
+                continue;
+            }
             progress.count_bytes(&step);
             steps.push((
                 step,

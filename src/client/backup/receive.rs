@@ -19,7 +19,7 @@ use super::frozen::{Frozen, staging_inside};
 use super::progress::Progress;
 use super::rebuild::{self, Rebuilder, partial};
 use super::staging::{self, Staging};
-use super::stream::{Header, Input, Position, Reader};
+use super::stream::{Header, Input, Origin, Position, Reader, Resumption};
 use super::target::Target;
 use crate::error::At;
 use crate::types::objects::UPLOADS;
@@ -87,7 +87,13 @@ impl Client {
     /// # Errors
     /// If the caller could not receive there.
     pub async fn receive_position(&self, target: impl AsRef<Path>) -> Result<Position, ClientError> {
-        staging::position(self, target.as_ref()).boxed().await
+        Ok(self.resumption(target.as_ref()).await?.position)
+    }
+
+    /// The same for [`Client::send_readable`].
+    #[doc(hidden)]
+    pub async fn resumption(&self, target: &Path) -> Result<Resumption, ClientError> {
+        staging::resumption(self, target).boxed().await
     }
 
     /// Frees what an interrupted receive has stored, and takes back its changes of `target`.
@@ -229,7 +235,7 @@ impl Receiver<'_> {
     ) -> Result<Snapshot, ClientError> {
         let client = self.client;
         let mark = self.rebuilder.begin(dir, UNFINISHED).await.at(self.target)?;
-        let fit = match self.fit(staging).boxed().await {
+        let fit = match self.fit_with_room(&mark, staging).boxed().await {
             Ok(Fit::Done(snapshot)) => return client.remove_snapshot(&mark).await.map(|()| snapshot),
             Err(refusal) => return client.remove_snapshot(&mark).await.and(Err(refusal)),
             Ok(fit) => fit,
@@ -259,6 +265,15 @@ impl Receiver<'_> {
         })
     }
 
+    /// A refusal at this point has nothing to take back, and so leaves no snapshot behind.
+    async fn fit_with_room(&self, mark: &Snapshot, staging: &Staging<'_>) -> Result<Fit, ClientError> {
+        let fit = self.fit(staging).boxed().await?;
+        if matches!(fit, Fit::Ready) && self.header.base.is_some() {
+            staging.foresee(mark).boxed().await?;
+        }
+        Ok(fit)
+    }
+
     async fn apply(
         &self,
         mark: &Snapshot,
@@ -281,18 +296,21 @@ impl Receiver<'_> {
         }
         let mut target = Target::new(client, dir, self.progress);
         if let Some(base) = &self.header.base {
-            staging.foresee(&began_with).boxed().await?;
+            if began_with != *mark {
+                staging.foresee(&began_with).boxed().await?;
+            }
             staging.prepare(&Target::new(client, dir, &unseen).preparing()).boxed().await?;
             target = target.collecting().between(base.id, self.header.snapshot.id).boxed().await?;
         }
-        staging.play(&target).boxed().await?;
+        let mut header = self.header.clone();
+        staging.play(&target, &mut header).boxed().await?;
         rebuilder.pass_settings_on(mark).boxed().await?;
         if staging.parent == dir {
             let mtime = Some(SetTime::At(client.getattr(dir).await?.mtime));
             staging.remove().boxed().await?;
             client.setattr_at(dir, SetAttr { mtime, ..SetAttr::default() }, false).await?;
         }
-        self.finish(&began_with, target.into_reached()).boxed().await
+        self.finish(&began_with, &header.snapshot, target.into_reached()).boxed().await
     }
 
     /// Takes the snapshot of the stream, unless somebody else has changed the target. `reached` are the
@@ -300,10 +318,11 @@ impl Receiver<'_> {
     async fn finish(
         &self,
         old: &Snapshot,
+        origin: &Origin,
         reached: Option<BTreeSet<InodeId>>,
     ) -> Result<Snapshot, ClientError> {
         let client = self.client;
-        let Some(made) = self.rebuilder.finish(old.dir, &self.header.snapshot).await? else {
+        let Some(made) = self.rebuilder.finish(old.dir, origin).await? else {
             let Some(reached) = &reached else { return Err(self.disturbed(None)) };
             // The cluster does not say where, but a comparison often does.
             let present = client.temporary_snapshot(old.dir).await?;
@@ -339,8 +358,9 @@ impl Receiver<'_> {
         let (client, Header { snapshot: new, base, .. }) = (self.client, &self.header);
         let (dir, all) = look(client, self.target).await?;
         let present = unfinished(&all);
-        if let Some(same) = all.iter().find(|one| one.name == new.name) {
-            let text = match same.id == new.id {
+        let incomplete = new.incomplete().id;
+        if let Some(same) = all.iter().find(|one| one.name == new.name || one.id == incomplete) {
+            let text = match [new.id, incomplete].contains(&same.id) {
                 true if client.diff_snapshots(same, present).await?.iter().all(is_housekeeping) => {
                     return Ok(Fit::Done(same.clone()));
                 }
@@ -350,7 +370,7 @@ impl Receiver<'_> {
                 }
                 false => "that is not the one of the stream: remove it, or send a snapshot of another name",
             };
-            return Err(self.refusal(format!("the target has a snapshot {} {text}", new.name)));
+            return Err(self.refusal(format!("the target has a snapshot {} {text}", same.name)));
         }
         let Some(base) = base else {
             let Some(dir) = dir else { return Ok(Fit::Ready) };

@@ -65,8 +65,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     [stream(&every_action())].into_iter().chain(records).collect()
 }
 
-/// Reads `input` as a stream, and as the record of a frame: no fuzzer guesses a checksum.
+/// Reads `input` as a list of gaps, as a stream, and as the record of a frame: no fuzzer guesses a checksum.
 pub fn decode(input: &[u8]) {
+    assert!(super::gaps::parse(input).map_or(0, |files| files.len()) <= input.len());
     for mut bytes in [input, &sealed(input)] {
         let mut steps = Vec::new();
         let read = async {

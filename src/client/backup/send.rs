@@ -2,23 +2,26 @@
 //!
 //! Holds: only a stream that has every step gets its last frame.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
+use std::path::PathBuf;
 
 use bytes::Bytes;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::frozen::Frozen;
+use super::gaps::closing_steps;
 use super::in_use::InUse;
-use super::plan::{Plan, Planned};
+use super::part::SnapshotPart;
+use super::plan::{Plan, Planned, Written};
 use super::progress::Progress;
-use super::step::{DEPTH_MAX, Step, relative};
-use super::stream::{DATA_LEN_MAX, Header, Position, bad};
-use crate::error::At;
+use super::step::{Action, DEPTH_MAX, Step, relative};
+use super::stream::{DATA_LEN_MAX, Header, Position, Resumption, bad};
 use crate::runtime::{self, Task};
 use crate::types::snapshots::Snapshot;
+use crate::types::{FsError, InodeId};
 use crate::{Client, ClientError};
 
 /// The bytes of up to this many later steps are read while a step is written: about 64 small files.
@@ -32,9 +35,17 @@ type Reading = Task<Result<Vec<Bytes>, ClientError>>;
 /// A stream that is ready to be written.
 pub struct Sending {
     header: Header,
-    tree: Frozen,
-    steps: BoxStream<'static, Planned>,
+    steps: Steps,
     _in_use: Vec<InUse>,
+}
+
+/// The steps of a plan, and then those that close its gaps.
+struct Steps {
+    plan: Plan,
+    planned: BoxStream<'static, Planned>,
+    gaps: BTreeSet<InodeId>,
+    reasons: Vec<(PathBuf, String)>,
+    is_closing: bool,
 }
 
 impl fmt::Debug for Sending {
@@ -55,32 +66,110 @@ impl Client {
         since: Option<&Snapshot>,
         resume: Position,
     ) -> Result<Sending, ClientError> {
-        let in_use = self.use_scheduled([Some(snapshot), since]).await;
-        let (mut old, tree) = (None, Frozen::open(self, snapshot).await?);
+        self.send_part(&snapshot.into(), since.map(Into::into).as_ref(), resume).await
+    }
+
+    /// The same for one directory or file of a snapshot. A file arrives as the only entry of the target.
+    ///
+    /// # Errors
+    /// If the snapshots cannot be read.
+    pub async fn send_part(
+        &self,
+        part: &SnapshotPart,
+        since: Option<&SnapshotPart>,
+        resume: Position,
+    ) -> Result<Sending, ClientError> {
+        Box::pin(self.sending(part, since, None, &Resumption { position: resume, gaps: Vec::new() })).await
+    }
+
+    /// Like [`Client::send_snapshot`], but leaves out the files that cannot be read: see
+    /// [`Progress::unreadable`]. The receiver's copy of `since` lacks the files `gaps`.
+    #[doc(hidden)]
+    pub async fn send_readable(
+        &self,
+        snapshot: &Snapshot,
+        since: Option<&Snapshot>,
+        gaps: &[InodeId],
+        resume: &Resumption,
+    ) -> Result<Sending, ClientError> {
+        Box::pin(self.sending(&snapshot.into(), since.map(Into::into).as_ref(), Some(gaps), resume)).await
+    }
+
+    async fn sending(
+        &self,
+        part: &SnapshotPart,
+        since: Option<&SnapshotPart>,
+        gaps: Option<&[InodeId]>,
+        resume: &Resumption,
+    ) -> Result<Sending, ClientError> {
+        let in_use = self.use_scheduled([Some(part.snapshot()), since.map(SnapshotPart::snapshot)]).await;
+        let (mut old, tree) = (None, Frozen::of(self, part).await?);
         if let Some(since) = since {
-            old = Some(Frozen::open(self, since).await?);
+            old = Some(Frozen::of(self, since).await?.without(gaps.unwrap_or_default()).await?);
         }
-        let mut header = Header::new(tree.origin().clone(), old.as_ref().map(|old| old.origin().clone()));
-        let plan = Plan { write_len_max: DATA_LEN_MAX, ..Plan::new(old, tree.clone()) };
-        let (mut steps, mut at) = (plan.steps().fuse().boxed(), header.start);
-        if resume.stream == at.stream {
-            while at.step_count < resume.step_count
-                && let Some((step, _)) = steps.try_next().await?
-            {
-                at.pass(&step)?;
-            }
-            if at == resume {
-                header.start = at;
-            } else {
-                // A rewrite has changed which bytes the two snapshots share.
-                steps = plan.steps();
+        Sending::new(Plan { allows_gaps: gaps.is_some(), ..Plan::new(old, tree) }, resume, in_use).await
+    }
+}
+
+impl Steps {
+    fn new(plan: Plan) -> Result<Self, ClientError> {
+        let list = plan.old.as_ref().filter(|old| old.has_gaps()).map(|old| old.origin().list_name());
+        let first =
+            list.transpose()?.map(|list| Ok((Step { path: vec![list], action: Action::Remove }, None)));
+        let planned = stream::iter(first).chain(plan.steps()).fuse().boxed();
+        Ok(Self { plan, planned, gaps: BTreeSet::new(), reasons: Vec::new(), is_closing: false })
+    }
+
+    /// The closing steps come only when `all_are_read`, because each read may add a gap.
+    async fn next(&mut self, all_are_read: bool) -> Result<Option<(Step, Written)>, ClientError> {
+        loop {
+            match self.planned.try_next().await? {
+                Some((_, Some((file, _)))) if self.gaps.contains(&file) => {}
+                None if all_are_read && !self.gaps.is_empty() && !self.is_closing => {
+                    let closing = Box::pin(closing_steps(&self.plan.new, &self.gaps)).await?;
+                    (self.planned, self.is_closing) = (stream::iter(closing).map(Ok).boxed(), true);
+                }
+                next => return Ok(next),
             }
         }
-        Ok(Sending { header, tree, steps, _in_use: in_use })
+    }
+
+    /// Makes `step` the last one of its file.
+    fn give_up(&mut self, step: &mut Step, file: Option<InodeId>, reason: impl ToString) {
+        step.action = Action::Write(Vec::new());
+        self.gaps.extend(file);
+        self.reasons.push((relative(&step.path), reason.to_string()));
     }
 }
 
 impl Sending {
+    async fn new(plan: Plan, resume: &Resumption, in_use: Vec<InUse>) -> Result<Self, ClientError> {
+        let base = plan.old.as_ref().map(|old| old.origin().clone());
+        let mut header = Header::new(plan.new.origin().clone(), base);
+        let (mut steps, mut at) = (Steps::new(Plan { write_len_max: DATA_LEN_MAX, ..plan })?, header.start);
+        if resume.position.stream == at.stream {
+            while at.step_count < resume.position.step_count
+                && let Some((mut step, written)) = steps.next(true).await?
+            {
+                if step.is_gap() || resume.gaps.binary_search(&at.step_count).is_ok() {
+                    steps.give_up(
+                        &mut step,
+                        written.map(|(file, _)| file),
+                        "an earlier attempt could not read it",
+                    );
+                }
+                at.pass(&step)?;
+            }
+            if at == resume.position {
+                header.start = at;
+            } else {
+                // A rewrite has changed which bytes the two snapshots share.
+                steps = Steps::new(steps.plan)?;
+            }
+        }
+        Ok(Self { header, steps, _in_use: in_use })
+    }
+
     /// What the stream contains.
     #[must_use]
     pub const fn header(&self) -> &Header {
@@ -99,40 +188,53 @@ impl Sending {
     /// Like [`Sending::write`], but without the header: for a file that has the first part of the stream.
     #[doc(hidden)]
     pub async fn append(self, output: Output<'_>, progress: &Progress) -> Result<(), ClientError> {
-        let (mut at, mut steps) = (self.header.start, self.steps.fuse());
+        let (mut at, tree, mut steps) = (self.header.start, self.steps.plan.new.clone(), self.steps);
         let mut output = BufWriter::with_capacity(256 << 10, output);
-        let core = &self.tree.client.core;
+        let core = &tree.client.core;
         let ahead_len_max = DATA_LEN_MAX
             .saturating_mul(core.transfers.depth_max() as u64)
             .min(core.connection.options.memory_max.max(1) as u64);
-        let (mut ahead, mut ahead_len) = (VecDeque::<(Step, Option<Reading>)>::new(), 0);
+        let (mut ahead, mut ahead_len) = (VecDeque::<(Step, Option<InodeId>, Option<Reading>)>::new(), 0);
         loop {
             while ahead.len() < AHEAD_MAX
                 && ahead_len < ahead_len_max
-                && let Some((step, written)) = steps.try_next().await?
+                && let Some((step, written)) = steps.next(ahead.is_empty()).await?
             {
+                let file = written.as_ref().map(|(file, _)| *file);
                 let reading = written.filter(|_| step.data_len() > 0).map(|(file, extents)| {
-                    let tree = self.tree.clone();
+                    let tree = tree.clone();
                     runtime::spawn("backup-read", async move { tree.read_extents(file, &extents).await })
                 });
                 ahead_len += step.data_len();
-                ahead.push_back((step, reading));
+                ahead.push_back((step, file, reading));
             }
-            let Some((step, reading)) = ahead.pop_front() else { break };
+            let Some((mut step, file, reading)) = ahead.pop_front() else { break };
+            ahead_len -= step.data_len();
+            if file.is_some_and(|file| steps.gaps.contains(&file)) {
+                continue;
+            }
             if !step.is_valid() {
                 let error = bad(format!("a stream cannot carry a tree of more than {DEPTH_MAX} levels"));
                 return Err(ClientError::from(error).at(relative(&step.path[..step.path.len().min(8)])));
             }
-            let pieces = match reading {
-                Some(reading) => {
-                    reading.await.unwrap_or(Err(ClientError::Closed)).at(relative(&step.path))?
+            let read = match reading {
+                Some(reading) => reading.await.unwrap_or(Err(ClientError::Closed)),
+                None if step.is_gap() => Err(FsError::Denied.into()),
+                None => Ok(Vec::new()),
+            };
+            let pieces = match read {
+                Err(why @ (ClientError::BlockLost { .. } | ClientError::Fs(FsError::Denied)))
+                    if steps.plan.allows_gaps =>
+                {
+                    steps.give_up(&mut step, file, why);
+                    Vec::new()
                 }
-                None => Vec::new(),
+                read => read.map_err(|error| error.at(relative(&step.path)))?,
             };
             output.write_all(&at.encode(Some(&step), &pieces)?).await?;
-            ahead_len -= step.data_len();
             progress.count(&step);
         }
+        progress.give_up(steps.reasons);
         output.write_all(&at.encode(None, &[])?).await?;
         Ok(output.flush().await?)
     }

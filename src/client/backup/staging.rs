@@ -9,6 +9,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Buf;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,7 +21,7 @@ use super::rebuild::{self, busy};
 use super::room::{Room, is_refusal};
 use super::spool::Spool;
 use super::step::{Action, Step};
-use super::stream::{Position, Reader, bad, encode};
+use super::stream::{Header, Position, Reader, Resumption, bad, encode};
 use super::target::{self, Source, Target};
 use crate::types::snapshots::Snapshot;
 use crate::types::{Access, FsError, InodeId, LockKind, LockRange, Name, ROOT_INODE, XattrMode, codec};
@@ -32,6 +33,8 @@ const CHECKPOINT_DISTANCE: u64 = 128 << 20;
 const BATCH_LEN: u64 = 512 << 10;
 /// Less than this is not kept after a failure: sending it again takes no time.
 const KEPT_LEN_MIN: u64 = 1 << 20;
+/// The attribute of `steps` with the gaps of a [`Resumption`].
+const GAPS: &str = "user.gaps";
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Checkpoint {
@@ -107,18 +110,23 @@ async fn place_outside(client: &Client, target: &Path) -> Result<(InodeId, Name)
 }
 
 /// How far a stream for `target` has arrived.
-pub(super) async fn position(client: &Client, target: &Path) -> Result<Position, ClientError> {
+pub(super) async fn resumption(client: &Client, target: &Path) -> Result<Resumption, ClientError> {
     let (parent, name, _) = place(client, target).await?;
-    let Some(dir) = client.child(parent, &name).await? else { return Ok(Position::default()) };
+    let Some(dir) = client.child(parent, &name).await? else { return Ok(Resumption::default()) };
     let Some(steps) = client.child(dir.inode, &Name::new("steps")?).await? else {
-        return Ok(Position::default());
+        return Ok(Resumption::default());
     };
-    Ok(checkpoint(client, steps.inode).await?.position)
+    let Checkpoint { position, .. } = attribute(client, steps.inode, CHECKPOINT).await?;
+    Ok(Resumption { position, gaps: attribute(client, steps.inode, GAPS).await? })
 }
 
-async fn checkpoint(client: &Client, steps: InodeId) -> Result<Checkpoint, ClientError> {
-    match client.getxattr_at(steps, CHECKPOINT).await {
-        Err(error) if error.fs() == Some(FsError::NoXattr) => Ok(Checkpoint::default()),
+async fn attribute<T: Default + DeserializeOwned>(
+    client: &Client,
+    steps: InodeId,
+    name: &'static str,
+) -> Result<T, ClientError> {
+    match client.getxattr_at(steps, name).await {
+        Err(error) if error.fs() == Some(FsError::NoXattr) => Ok(T::default()),
         value => Ok(codec::decode(&value?).map_err(|e| bad(e.to_string()))?),
     }
 }
@@ -157,7 +165,7 @@ impl<'a> Staging<'a> {
         if client.getattr(steps.inode()).await?.nlink == 0 {
             return Err(busy().into());
         }
-        self.stored = checkpoint(client, steps.inode()).await?;
+        self.stored = attribute(client, steps.inode(), CHECKPOINT).await?;
         [self.steps, self.bytes] = [steps, bytes].map(|file| Spool::new(client, dir.inode, Some(file)));
         Ok(())
     }
@@ -175,6 +183,9 @@ impl<'a> Staging<'a> {
                 "the stream resumes at another place than this target has reached: get a new token",
             )
             .into());
+        } else if let Some(steps) = &self.steps.file {
+            reader.gaps = attribute(self.client, steps.inode(), GAPS).await?;
+            reader.gaps.retain(|number| *number < self.stored.position.step_count);
         }
         let mut stored_at = 0;
         self.steps.cut(self.stored.steps_len).await?;
@@ -197,7 +208,7 @@ impl<'a> Staging<'a> {
             let batch = encode(&batch)?;
             self.steps.append(&[&(batch.len() as u64).to_le_bytes()[..], &batch].concat()).await?;
             if end.is_some() || reader.offset >= stored_at + CHECKPOINT_DISTANCE {
-                Box::pin(self.store(reader.position)).await?;
+                Box::pin(self.store(reader.position, &reader.gaps)).await?;
                 stored_at = reader.offset;
             }
             if let Some(end) = end {
@@ -206,9 +217,12 @@ impl<'a> Staging<'a> {
         }
     }
 
-    async fn store(&mut self, position: Position) -> Result<(), ClientError> {
+    async fn store(&mut self, position: Position, gaps: &[u64]) -> Result<(), ClientError> {
         let (steps_len, bytes_len) = (self.steps.len, self.bytes.len);
         if [self.bytes.store().await?, self.steps.store().await?] == [true; 2] {
+            if let Some(steps) = &self.steps.file {
+                self.client.setxattr_at(steps.inode(), GAPS, encode(&gaps)?, XattrMode::Any).await?;
+            }
             self.set_checkpoint(Checkpoint { position, steps_len, bytes_len }).await
         } else if bytes_len > Room::of_caller(self.client, self.parent).await?.capacity {
             Err(FsError::Quota.into())
@@ -277,14 +291,15 @@ impl<'a> Staging<'a> {
         Ok(())
     }
 
-    /// Does all stored steps.
-    pub(super) async fn play(&self, target: &Target<'_>) -> Result<(), ClientError> {
+    /// Does all stored steps, and lets `header` follow them.
+    pub(super) async fn play(&self, target: &Target<'_>, header: &mut Header) -> Result<(), ClientError> {
         let (mut steps_at, mut bytes_at) = (0, 0);
         while let Some(batch) = self.batch(&mut steps_at).await? {
             let mut steps = Vec::new();
             for step in batch {
                 let source = Source::Stream(&self.bytes, bytes_at);
                 bytes_at += step.data_len();
+                header.follow(&step);
                 steps.push((step, source));
             }
             target.run(steps).await?;

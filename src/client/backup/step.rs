@@ -3,7 +3,6 @@
 //! `plan` makes them; `stream` carries them; `target` and `unpack` do them.
 //! Holds: a path is a list of valid names below the top of the tree, so no step can spell `..` or `/`.
 
-use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
@@ -12,6 +11,7 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::path_map::PathMap;
 use crate::types::copies::{ACCESS_LIST, Original};
 use crate::types::objects::{NOTES_LEN_MAX, Note};
 use crate::types::{FileKind, INLINE_LEN_MAX, MODE_BITS, Name, NameError, Timestamp};
@@ -48,7 +48,7 @@ pub(super) enum Action {
     LinkFrom(Names),
     /// The name goes, with everything below it.
     Remove,
-    /// The ranges get the bytes that come with the step.
+    /// The ranges get the bytes that come with the step. No ranges: the sender cannot read the file (`gaps`).
     Write(Vec<Range<u64>>),
     /// The range becomes a hole.
     Punch(Range<u64>),
@@ -86,6 +86,11 @@ impl Step {
     pub(super) fn data_len(&self) -> u64 {
         let Action::Write(ranges) = &self.action else { return 0 };
         ranges.iter().map(|range| range.end - range.start).sum()
+    }
+
+    /// True if the sender has given up on the file.
+    pub(super) fn is_gap(&self) -> bool {
+        matches!(&self.action, Action::Write(ranges) if ranges.is_empty())
     }
 
     /// False for a step that no sender makes.
@@ -141,24 +146,22 @@ pub(super) fn temporary_dir(old: u128, new: u128) -> Result<Name, NameError> {
 /// Sorts steps into waves. The steps of one wave may run in any order, because none of their paths begins
 /// with another one, and none needs the room that another one makes.
 pub(super) fn waves<T>(steps: Vec<(Step, T)>) -> Vec<Vec<(Step, T)>> {
-    // The first wave that is free of steps at a path, and of steps at or below a path.
-    let (mut at, mut below) = (HashMap::<&[Name], usize>::new(), HashMap::<&[Name], usize>::new());
+    // The first wave that is free of steps at a path, and the first that is free of steps below it.
+    let mut free = PathMap::<(usize, usize)>::default();
     let mut numbers = Vec::with_capacity(steps.len());
     // The first wave that has all the room that the steps so far make.
     let mut with_room = 0;
     for (step, _) in &steps {
-        let ways = || step.paths().flat_map(|path| (0..=path.len()).map(|len| &path[..len]));
-        let busy = step.paths().filter_map(|path| below.get(&path[..]));
-        let mut wave = ways().filter_map(|way| at.get(way)).chain(busy).max().copied().unwrap_or(0);
+        let above = step.paths().flat_map(|path| free.along(path)).map(|(at, _)| *at);
+        let below = step.paths().filter_map(|path| free.get(path)).map(|(_, below)| *below);
+        let mut wave = above.chain(below).max().unwrap_or(0);
         if step.makes_room() {
             with_room = usize::max(with_room, wave + 1);
         } else {
             wave = wave.max(with_room);
         }
-        at.extend(step.paths().map(|path| (&path[..], wave + 1)));
-        for way in ways() {
-            let free = below.entry(way).or_default();
-            *free = (wave + 1).max(*free);
+        for path in step.paths() {
+            free.entry_through(path, |(_, below)| *below = (wave + 1).max(*below)).0 = wave + 1;
         }
         numbers.push(wave);
     }

@@ -19,12 +19,17 @@ use tokio::io::{AsyncRead, AsyncReadExt, BufReader};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::step::{Action, Step};
-use crate::types::{Timestamp, codec};
+use crate::types::snapshots::Snapshot;
+use crate::types::{Name, NameError, Timestamp, codec};
 
 const MAGIC: &[u8; 8] = b"POHMSEND";
 const VERSION: u32 = 1;
 /// Most bytes of a file in one frame: one block.
 pub(super) const DATA_LEN_MAX: u64 = 4 << 20;
+/// The lower half of the id of a copy that lacks files.
+const INCOMPLETE: u128 = u64::from_be_bytes(*b"LACKING!") as u128;
+/// A stream with more gaps cannot be resumed. So many fit an attribute that no quota counts.
+const GAPS_MAX: usize = 400;
 
 /// A snapshot, as a stream names it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +41,35 @@ pub struct Origin {
     pub name: String,
     /// When the sender took the snapshot.
     pub at: Timestamp,
+}
+
+impl From<&Snapshot> for Origin {
+    fn from(snapshot: &Snapshot) -> Self {
+        Self { id: snapshot.id, name: snapshot.name.clone(), at: snapshot.taken }
+    }
+}
+
+impl Origin {
+    /// True for a copy that lacks files, because `pohmelfs backup` could not read them.
+    #[must_use]
+    pub const fn is_incomplete(&self) -> bool {
+        self.id << 64 == INCOMPLETE << 64
+    }
+
+    /// Such a copy has an id of its own, so that no stream takes it for the whole snapshot.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn incomplete(&self) -> Self {
+        let name = if self.is_incomplete() { self.name.clone() } else { format!("{}-incomplete", self.name) };
+        Self { id: (self.id >> 64 << 64) | INCOMPLETE, name, at: self.at }
+    }
+
+    /// The file at the top of such a copy that names what it lacks. The snapshot itself has no file of this
+    /// name, because nobody knew its id before.
+    #[doc(hidden)]
+    pub fn list_name(&self) -> Result<Name, NameError> {
+        Name::new(format!(".pohmelfs-missing-{:016x}", self.id >> 64))
+    }
 }
 
 /// What a stream contains.
@@ -62,6 +96,15 @@ impl Header {
         self.start.step_count > 0
     }
 
+    /// Notes the next step. The list of missing files makes the snapshot an incomplete one.
+    pub(super) fn follow(&mut self, step: &Step) {
+        if let ([name], Action::Make { .. }) = (&step.path[..], &step.action)
+            && self.snapshot.list_name().is_ok_and(|list| list == *name)
+        {
+            self.snapshot = self.snapshot.incomplete();
+        }
+    }
+
     /// The first bytes of the stream.
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
         Ok([&MAGIC[..], &VERSION.to_le_bytes(), &frame(0, &encode(self)?, &[])?].concat())
@@ -75,6 +118,15 @@ pub struct Position {
     pub(super) stream: u64,
     pub(super) step_count: u64,
     digest: u64,
+}
+
+/// What a sender needs to plan the arrived part of a stream again. The digest proves that the gaps are right.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Resumption {
+    pub(super) position: Position,
+    /// The numbers of the steps at which the sender gave up on a file, in ascending order.
+    pub(super) gaps: Vec<u64>,
 }
 
 impl Position {
@@ -152,12 +204,15 @@ pub(super) struct Reader<'a> {
     /// The number of bytes up to that place.
     pub(super) offset: u64,
     consumed: u64,
+    /// See [`Resumption`].
+    pub(super) gaps: Vec<u64>,
 }
 
 impl<'a> Reader<'a> {
     pub(super) async fn open(input: Input<'a>) -> io::Result<(Header, Self)> {
         let input = BufReader::with_capacity(256 << 10, input);
-        let mut reader = Self { input, position: Position::default(), offset: 0, consumed: 0 };
+        let mut reader =
+            Self { input, position: Position::default(), offset: 0, consumed: 0, gaps: Vec::new() };
         if reader.array::<8>().await? != *MAGIC {
             return Err(bad(
                 "this is no stream of `pohmelfs send`: if it is compressed, decompress it first",
@@ -190,9 +245,17 @@ impl<'a> Reader<'a> {
         if !step.is_valid() || step.data_len() != data.len() as u64 {
             return Err(self.invalid("a step is out of bounds"));
         }
+        if step.is_gap() && self.gaps.len() < GAPS_MAX {
+            self.gaps.push(self.position.step_count);
+        }
         self.position.pass(&step)?;
         self.offset = self.consumed;
         Ok(Some((step, data)))
+    }
+
+    /// Where the record and the data of the last step end in the stream.
+    pub(super) const fn body_end(&self) -> u64 {
+        self.offset - 8
     }
 
     async fn frame(&mut self) -> io::Result<(Bytes, Bytes)> {

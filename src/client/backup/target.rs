@@ -3,7 +3,7 @@
 //! Holds: paths are resolved name by name from the top, and no symlink is followed. No byte of a block is
 //! copied. When a call returns, none of its updates is still being sent, unless the cluster does not answer.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures::StreamExt;
@@ -13,13 +13,13 @@ use parking_lot::Mutex;
 
 use super::flat::Flat;
 use super::frozen::Frozen;
+use super::path_map::PathMap;
 use super::progress::Progress;
 use super::room::{Room, is_refusal};
 use super::spool::{Spool, publish};
-use super::step::{Action, Attributes, Names, Step, private_mode, relative, temporary_dir, waves};
+use super::step::{Action, Attributes, Step, private_mode, relative, temporary_dir, waves};
 use super::stream::bad;
 use crate::connection::unexpected;
-use crate::error::At;
 use crate::types::copies::ACCESS_LIST;
 use crate::types::objects::ObjectUpdate;
 use crate::types::space::{Cause, Remover};
@@ -54,7 +54,7 @@ pub(super) struct Target<'a> {
     progress: &'a Progress,
     is_preparing: bool,
     flat: Option<Mutex<Flat>>,
-    known: Mutex<BTreeMap<Names, Seen>>,
+    known: Mutex<PathMap<Option<Seen>>>,
     /// The inodes that steps have made, or had in their paths. `None` unless the target collects inodes.
     reached: Option<Mutex<BTreeSet<InodeId>>>,
 }
@@ -101,12 +101,12 @@ impl<'a> Target<'a> {
         if let Some(reached) = &self.reached {
             reached.lock().insert(seen.attr.inode);
         }
-        self.known.lock().insert(path.to_vec(), seen);
+        *self.known.lock().entry(path) = Some(seen);
     }
 
     pub(super) async fn run(&self, mut steps: Vec<(Step, Source<'_>)>) -> Result<(), ClientError> {
-        if self.known.lock().len() > KNOWN_MAX {
-            self.known.lock().clear();
+        if self.known.lock().node_count() > KNOWN_MAX {
+            *self.known.lock() = PathMap::default();
         }
         if let Some(flat) = &self.flat {
             steps = flat.lock().rewrite(steps)?;
@@ -130,10 +130,11 @@ impl<'a> Target<'a> {
 
     async fn counted_step(&self, step: &Step, source: &Source<'_>) -> Result<(), ClientError> {
         self.progress.go_on()?;
+        let named = |error: ClientError| error.at(relative(&step.path));
         if self.is_preparing {
-            return Box::pin(self.prepare(step)).await.at(relative(&step.path));
+            return Box::pin(self.prepare(step)).await.map_err(named);
         }
-        self.step(step, source).await.at(relative(&step.path))?;
+        self.step(step, source).await.map_err(named)?;
         self.progress.count_inode(step);
         Ok(())
     }
@@ -225,7 +226,7 @@ impl<'a> Target<'a> {
                 }
                 let mode = RenameMode::NoReplace;
                 client.rename_at(Rename { from_parent, from_name, to_parent, to_name, mode }).await?;
-                self.forget(from);
+                self.known.lock().remove(from);
             }
             Action::LinkFrom(from) => {
                 let (dir, name) = self.spot(path).await?;
@@ -240,7 +241,7 @@ impl<'a> Target<'a> {
                     Attr { kind: FileKind::Dir, .. } => remove(client, dir.attr.inode, name).await?,
                     _ => discard(client, Unlink { parent: dir.attr.inode, name, dir: false }).await?,
                 }
-                self.forget(path);
+                self.known.lock().remove(path);
             }
             Action::Write(ranges) => self.write(self.file(path).await?, ranges, source).await?,
             Action::Punch(range) | Action::Reserve(range) => {
@@ -263,7 +264,7 @@ impl<'a> Target<'a> {
             }
             Action::Set(set) => {
                 self.set(&self.unlocked(path).await?, set).await?;
-                self.known.lock().remove(path);
+                *self.known.lock().entry(path) = None;
             }
         }
         Ok(())
@@ -417,10 +418,7 @@ impl<'a> Target<'a> {
 
     async fn find(&self, path: &[Name]) -> Result<Seen, ClientError> {
         loop {
-            let nearest = {
-                let known = self.known.lock();
-                (0..=path.len()).rev().find_map(|len| Some((known.get(&path[..len])?.clone(), len)))
-            };
+            let nearest = self.known.lock().nearest(path).map(|(seen, len)| (seen.clone(), len));
             let (mut found, len) = match nearest {
                 Some((seen, len)) if len == path.len() => return Ok(seen),
                 Some((dir, len)) => {
@@ -431,15 +429,6 @@ impl<'a> Target<'a> {
             };
             let seen = found.pop().ok_or(FsError::NotFound)?;
             self.remember(&path[..len], seen);
-        }
-    }
-
-    fn forget(&self, path: &Names) {
-        let mut known = self.known.lock();
-        let below =
-            known.range(path.clone()..).map(|(known, _)| known).take_while(|known| known.starts_with(path));
-        for path in below.cloned().collect::<Vec<_>>() {
-            known.remove(&path);
         }
     }
 }

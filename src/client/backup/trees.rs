@@ -6,13 +6,14 @@ use futures::FutureExt;
 
 use super::diff::{Difference, diff};
 use super::frozen::Frozen;
+use super::part::SnapshotPart;
 use super::plan::Plan;
 use super::progress::Progress;
 use super::rebuild::{Rebuilder, free_names, partial, run};
 use super::target::{self, Target};
 use crate::error::At;
 use crate::types::snapshots::Snapshot;
-use crate::types::{FsError, InodeId, Name, Rename, RenameMode};
+use crate::types::{Access, FsError, InodeId, Name, Rename, RenameMode};
 use crate::{Client, ClientError, runtime};
 
 impl Client {
@@ -26,14 +27,41 @@ impl Client {
         first: &Snapshot,
         second: Option<&Snapshot>,
     ) -> Result<Vec<Difference>, ClientError> {
-        let _in_use = self.use_scheduled([Some(first), second]).await;
-        let first = Frozen::open(self, first).await?;
+        self.diff_parts(&first.into(), second.map(SnapshotPart::from).as_ref()).await
+    }
+
+    /// As [`Client::diff_snapshots`], for one directory or file. If it is a file, or was removed or replaced,
+    /// the paths begin with its name.
+    ///
+    /// # Errors
+    /// Those of [`Client::diff_snapshots`].
+    pub async fn diff_parts(
+        &self,
+        first: &SnapshotPart,
+        second: Option<&SnapshotPart>,
+    ) -> Result<Vec<Difference>, ClientError> {
+        let _in_use = self.use_scheduled([Some(&first.snapshot), second.map(SnapshotPart::snapshot)]).await;
         if let Some(second) = second {
-            return diff(&first, &Frozen::open(self, second).await?).boxed().await;
+            if first.top == second.top || first.path != second.path {
+                return self.compare_parts(first, second).boxed().await;
+            }
+            let (first, second) = (self.as_entry(first).await?, self.as_entry(second).await?);
+            return self.compare_parts(&first, &second).boxed().await;
         }
-        let present = self.temporary_snapshot(first.top()).await?;
-        let found = async { diff(&first, &Frozen::open(self, &present).await?).await }.boxed().await;
+        let (dir, first) = self.place_of(first).boxed().await?;
+        let present = self.temporary_snapshot(dir).await?;
+        let found = self.compare_parts(&first, &first.counterpart(&present)).boxed().await;
         self.remove_snapshot(&present).await.and(found)
+    }
+
+    async fn compare_parts(
+        &self,
+        old: &SnapshotPart,
+        new: &SnapshotPart,
+    ) -> Result<Vec<Difference>, ClientError> {
+        let mut all = diff(&Frozen::of(self, old).await?, &Frozen::of(self, new).await?).await?;
+        all.retain(|one| old.only.is_none() || one.path.file_name().is_some());
+        Ok(all)
     }
 
     /// Makes the directory `to` as a writable copy of a snapshot, which shares all blocks with it. The copy
@@ -44,6 +72,19 @@ impl Client {
     pub async fn clone_snapshot(
         &self,
         from: &Snapshot,
+        to: impl AsRef<Path>,
+        progress: &Progress,
+    ) -> Result<(), ClientError> {
+        self.clone_part(&from.into(), to, progress).await
+    }
+
+    /// As [`Client::clone_snapshot`], for one directory or file.
+    ///
+    /// # Errors
+    /// Those of [`Client::clone_snapshot`].
+    pub async fn clone_part(
+        &self,
+        from: &SnapshotPart,
         to: impl AsRef<Path>,
         progress: &Progress,
     ) -> Result<(), ClientError> {
@@ -66,23 +107,34 @@ impl Client {
         cloned.and(self.remove_snapshot(&present).await)
     }
 
-    async fn clone_to(&self, from: &Snapshot, to: &Path, progress: &Progress) -> Result<(), ClientError> {
-        let _in_use = self.use_scheduled([Some(from), None]).await;
+    async fn clone_to(&self, from: &SnapshotPart, to: &Path, progress: &Progress) -> Result<(), ClientError> {
+        let _in_use = self.use_scheduled([Some(&from.snapshot), None]).await;
         let spot = self.spot(to).await?;
         if self.child(spot.parent, &spot.name).await.at(to)?.is_some() {
             return Err(ClientError::from(FsError::Exists).at(to));
         }
+        if spot.must_be_dir && !from.is_dir() {
+            return Err(ClientError::from(FsError::NotDir).at(to));
+        }
         let hidden = Name::new(format!(".pohmelfs-clone-{:016x}", runtime::random_u64()))?;
         let top = self.mkdir_at(spot.parent, hidden.clone(), 0o700).await.at(to)?.inode;
         let cloned = async {
-            let plan = Plan::new(None, Frozen::open(self, from).await?);
+            let plan = Plan::new(None, Frozen::of(self, from).await?);
             run(&plan, &Target::new(self, top, progress), progress).boxed().await?;
-            let (from_parent, from_name, mode) = (spot.parent, hidden.clone(), RenameMode::NoReplace);
+            let (from_parent, from_name) =
+                from.only.clone().map_or((spot.parent, hidden.clone()), |file| (top, file));
+            let mode = RenameMode::NoReplace;
             let rename =
-                Rename { from_parent, from_name, to_parent: from_parent, to_name: spot.name.clone(), mode };
+                Rename { from_parent, from_name, to_parent: spot.parent, to_name: spot.name.clone(), mode };
             self.rename_at(rename).await.at(to)
         };
-        let Err(error) = cloned.await else { return Ok(()) };
+        let Err(error) = cloned.await else {
+            return if from.is_dir() {
+                Ok(())
+            } else {
+                target::remove_temporary(self, spot.parent, hidden, top).await
+            };
+        };
         Err(match target::remove(self, spot.parent, hidden.clone()).await {
             Ok(()) => error,
             Err(_) => partial(error, format!("remove the partial clone {hidden} next to the target")),
@@ -95,8 +147,27 @@ impl Client {
     /// # Errors
     /// Those of [`Client::create_snapshot`]. [`ClientError::Partial`] says in which state the directory is.
     pub async fn roll_back(&self, to: &Snapshot, progress: &Progress) -> Result<Snapshot, ClientError> {
+        self.roll_back_part(&to.into(), progress).await
+    }
+
+    /// As [`Client::roll_back`], for one directory or file; nothing beside it changes. The snapshot of the
+    /// present is of that directory. For a file, and for a directory that was removed or replaced, it is of
+    /// the directory above.
+    ///
+    /// # Errors
+    /// Those of [`Client::roll_back`].
+    pub async fn roll_back_part(
+        &self,
+        to: &SnapshotPart,
+        progress: &Progress,
+    ) -> Result<Snapshot, ClientError> {
+        let (dir, to) = self.place_of(to).boxed().await?;
+        if to.only.is_some() {
+            // The steps would make the directory writable, and none would set its mode again.
+            self.access(dir, Access::WRITE).await.at(&to.path)?;
+        }
         let rebuilder = Rebuilder::connect(self).await?;
-        let before = rebuilder.roll_back(to, progress).boxed().await;
+        let before = rebuilder.roll_back_in(dir, &to, progress).boxed().await;
         rebuilder.client.close().await;
         before
     }

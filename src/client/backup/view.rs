@@ -1,19 +1,22 @@
 //! Reads names, attributes and bytes of a snapshot, by inode. Nothing is cached.
 
 use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::ranges::part;
+use crate::blocks::budget;
 use crate::blocks::cached::Manner;
 use crate::blocks::data_servers::Urgency;
 use crate::connection::unexpected;
 use crate::types::{
-    Attr, Cookie, Extent, ExtentSource, FsError, InodeId, Listed, Name, Query, QueryReply, Seen,
+    Access, Attr, Cookie, Extent, ExtentSource, FsError, InodeId, Listed, Name, Query, QueryReply, Seen,
 };
-use crate::{Client, ClientError, SeekFor, runtime};
+use crate::{BlockWriter, Client, ClientError, SeekFor, Top, runtime};
 
 /// One read asks for this many pieces of blocks at a time.
 const PIECES_IN_FLIGHT: usize = 32;
@@ -34,6 +37,46 @@ impl Client {
     #[must_use]
     pub fn view_of(&self, number: u32) -> SnapshotView {
         SnapshotView { client: self.clone(), number }
+    }
+
+    /// A client only for reading, for which `path` is this inode of the snapshot `number`. It answers for
+    /// names and attributes as usual; [`Client::get_shown`] gives the contents.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn showing(&self, path: &Path, number: u32, inode: InodeId) -> Self {
+        Self {
+            top: Some(Arc::new(Top { path: path.to_owned(), inode, snapshot: Some(number) })),
+            ..self.clone()
+        }
+    }
+
+    /// As [`Client::get_inode`], also for a client that shows a snapshot.
+    #[doc(hidden)]
+    pub async fn get_shown(&self, inode: InodeId, mut writer: impl BlockWriter) -> Result<Attr, ClientError> {
+        let Some(number) = self.shown_snapshot() else { return self.get_inode(inode, writer).await };
+        let (view, attr, mut at) = (self.view_of(number), self.access(inode, Access::READ).await?, 0);
+        let is_hole = |extent: &Extent| extent.source == ExtentSource::Zero;
+        while at < u64::MAX {
+            let (_, extents, next) = view.page(inode, at..u64::MAX).await?;
+            let extents = with_holes(&extents, at..next.min(attr.size));
+            for run in extents.chunk_by(|a, b| is_hole(a) == is_hole(b)) {
+                if is_hole(&run[0]) {
+                    writer.take_hole(run.iter().map(|hole| hole.len).sum()).await?;
+                    continue;
+                }
+                for extents in run.chunks(self.core.connection.options.blocks_in_flight.max(1)) {
+                    // The share of one block for each batch bounds how many files are read at a time.
+                    let len = usize::try_from(extents[0].len).unwrap_or(usize::MAX);
+                    let _room = budget::take(&self.core.transfers.ahead, len).await;
+                    for bytes in Box::pin(view.read_extents(inode, extents)).await? {
+                        writer.take(bytes).await?;
+                    }
+                }
+            }
+            at = if next < attr.size { next } else { u64::MAX };
+        }
+        writer.end().await?;
+        Ok(attr)
     }
 }
 

@@ -6,7 +6,7 @@ use super::frozen::Frozen;
 use super::step::{Names, child, relative};
 use crate::ClientError;
 use crate::error::At;
-use crate::types::{Cookie, Listed, Seen};
+use crate::types::{Cookie, Name, Seen};
 
 pub(super) struct Walk<'a> {
     tree: &'a Frozen,
@@ -24,7 +24,7 @@ pub(super) enum Visit {
 struct OpenDir {
     path: Names,
     dir: Seen,
-    page: VecDeque<Listed>,
+    page: VecDeque<(Name, Seen)>,
     /// Where the next page begins, if there is one.
     after: Option<Cookie>,
 }
@@ -35,6 +35,11 @@ impl<'a> Walk<'a> {
     }
 
     pub(super) async fn enter(&mut self, path: Names, dir: Seen) -> Result<(), ClientError> {
+        if let Some((name, entry)) = self.tree.only().filter(|_| path.is_empty()) {
+            let page = entry.iter().map(|seen| (name.clone(), seen.clone())).collect();
+            self.open.push(OpenDir { path, dir, page, after: None });
+            return Ok(());
+        }
         self.tree.may_read(&dir.attr).await.at(relative(&path))?;
         let after = (dir.attr.size > 0).then_some(Cookie(0));
         self.open.push(OpenDir { path, dir, page: VecDeque::new(), after });
@@ -43,16 +48,16 @@ impl<'a> Walk<'a> {
 
     pub(super) async fn next(&mut self) -> Result<Option<Visit>, ClientError> {
         while let Some(open) = self.open.last_mut() {
-            if let Some(entry) = open.page.pop_front() {
-                let path = child(&open.path, &entry.name);
+            if let Some((name, seen)) = open.page.pop_front() {
+                let path = child(&open.path, &name);
                 if !self.tree.hides(&path) {
-                    return Ok(Some(Visit::Entry(path, entry.seen)));
+                    return Ok(Some(Visit::Entry(path, seen)));
                 }
             } else if let Some(after) = open.after {
                 let (page, end) =
                     self.tree.list(open.dir.attr.inode, after, 1000).await.at(relative(&open.path))?;
                 open.after = page.last().filter(|_| !end).map(|last| last.cookie);
-                open.page = page.into();
+                open.page = page.into_iter().map(|entry| (entry.name, entry.seen)).collect();
             } else {
                 return Ok(self.open.pop().map(|open| Visit::Left(open.path, open.dir)));
             }

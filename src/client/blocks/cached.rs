@@ -17,6 +17,7 @@ use super::data_servers::Urgency;
 use super::fetches::{Driver, Fetch, Fetches, Unread};
 use super::sector_cache::Keep;
 use super::transfers::Transfers;
+use crate::connection::tokens::Tokens;
 use crate::runtime;
 use crate::types::{BlockRef, PAGE_LEN, SECTOR_LEN};
 
@@ -141,7 +142,7 @@ impl Transfers {
         }
         let mut started = Vec::new();
         // A request may have a quarter more bytes than are wanted.
-        'spans: for (block, span) in joined(missing, |wanted| wanted / 4) {
+        'spans: for (block, span) in joined(&self.connection.tokens, missing, |wanted| wanted / 4) {
             for gap in self.find(&fetches, (block, span), None).missing() {
                 let Some(fetch) = start((block, gap)) else { break 'spans };
                 started.push(fetches.add(&block, fetch));
@@ -178,7 +179,7 @@ impl Transfers {
         Gathered(slices)
     }
 
-    /// `range` in the units that the caches keep.
+    /// `range` in the units that the caches keep, as far as the key may read them.
     fn widened(&self, block: &BlockRef, range: Range<u32>, manner: Manner) -> Range<u32> {
         let unit = match manner.keep {
             Keep::Never => return range,
@@ -186,7 +187,9 @@ impl Transfers {
             _ if self.sectors.capacity() == 0 => return range,
             _ => manner.unit,
         };
-        range.start - range.start % unit..range.end.next_multiple_of(unit).min(block.len).max(range.end)
+        let Some(readable) = self.connection.tokens.readable(block, &range) else { return range };
+        let end = range.end.next_multiple_of(unit).min(block.len).min(readable.end);
+        (range.start - range.start % unit).max(readable.start)..end.max(range.end)
     }
 
     async fn fetch(
@@ -219,8 +222,11 @@ impl Transfers {
         let parts = parts.into_iter().map(|(block, from, len)| (block, from..from + len)).collect();
         let manner = Manner { unit: SECTOR_LEN, keep: Keep::Always, urgency: Urgency::Now };
         // The bytes between small files are other files of their directory.
-        let fetches =
-            self.fetch_ahead(&joined(parts, |_| u32::MAX), manner, &Semaphore::new(AT_A_TIME).into());
+        let fetches = self.fetch_ahead(
+            &joined(&self.connection.tokens, parts, |_| u32::MAX),
+            manner,
+            &Semaphore::new(AT_A_TIME).into(),
+        );
         let mut task = {
             let _home = self.connection.home.enter();
             runtime::spawn("client-read-ahead", async move {
@@ -239,13 +245,14 @@ impl Transfers {
 
 /// Joins the parts that lie near each other in a block, in the order of their first use. `waste_max` says
 /// how many other bytes may come with a number of wanted ones.
-fn joined(parts: Vec<Part>, waste_max: fn(u32) -> u32) -> Vec<Part> {
+fn joined(tokens: &Tokens, parts: Vec<Part>, waste_max: fn(u32) -> u32) -> Vec<Part> {
     let mut spans = Vec::from_iter(parts.into_iter().enumerate().map(|(place, part)| (part, place, 0)));
     spans.sort_unstable_by_key(|((block, range), ..)| (block.id, range.start));
     spans.dedup_by(|((block, range), place, _), ((earlier, span), first, waste)| {
         let (gap, end) = (range.start.saturating_sub(span.end), range.end.max(span.end));
         let is_near =
             block == earlier && gap <= GAP_MAX && *waste + gap <= waste_max(end - span.start - *waste - gap);
+        let is_near = is_near && tokens.readable(block, &(span.start..end)).is_some();
         if is_near {
             (span.end, *first, *waste) = (end, *place.min(first), *waste + gap);
         }

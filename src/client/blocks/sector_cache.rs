@@ -26,6 +26,9 @@ type Key = (BlockId, Checksum, u32, u32);
 
 /// In place of a unit: the entry has no bytes, and only says that a scan has passed.
 const PASSED: u32 = 0;
+/// In place of a unit: the entry has only the last bytes of a page. A confined key reads no byte beside a
+/// file, and files begin anywhere in a block. The first bytes of a page are simply a short page.
+const PAGE_END: u32 = 1;
 
 /// When fetched bytes enter the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,13 +94,17 @@ impl SectorCache {
         used_unit: Option<u32>,
     ) -> (Option<Bytes>, u32) {
         let Range { start, end } = range;
-        for unit in [BLOCK_LEN_MAX, SECTOR_LEN, PAGE_LEN] {
-            let (key, skip) = (key(block, unit, start / unit), start % unit);
+        for kind in [BLOCK_LEN_MAX, SECTOR_LEN, PAGE_LEN, PAGE_END] {
+            let unit = kind.max(PAGE_LEN);
+            let key = key(block, kind, start / unit);
             let entry = if used_unit.is_some() { self.kept.get(&key) } else { self.kept.peek(&key) };
-            let len = (unit - skip).min(end - start);
-            if let Some(bytes) = entry.filter(|bytes| bytes.len() >= (skip + len) as usize) {
+            let Some(bytes) = entry else { continue };
+            let len = (unit - start % unit).min(end - start);
+            let lacking = if kind == PAGE_END { unit as usize - bytes.len() } else { 0 };
+            let skip = ((start % unit) as usize).checked_sub(lacking);
+            if let Some(skip) = skip.filter(|skip| bytes.len() >= skip + len as usize) {
                 self.hits.fetch_add(used_unit.map_or(0, |unit| len.div_ceil(unit).into()), Ordering::Relaxed);
-                return (Some(bytes.slice(skip as usize..(skip + len) as usize)), start + len);
+                return (Some(bytes.slice(skip..skip + len as usize)), start + len);
             }
         }
         if self.kept.is_empty() {
@@ -109,11 +116,14 @@ impl SectorCache {
         (None, pages.find(|at| begins(*at, SECTOR_LEN) || begins(*at, PAGE_LEN)).unwrap_or(end))
     }
 
-    /// True if the cache has all sectors that cover `len` bytes of a block, starting at the offset `from`.
-    pub(crate) fn has(&self, block: &BlockRef, from: u32, len: u32) -> bool {
-        let mut sectors = from / SECTOR_LEN..(from + len).div_ceil(SECTOR_LEN);
-        self.kept.contains_key(&key(block, BLOCK_LEN_MAX, 0))
-            || sectors.all(|index| self.kept.contains_key(&key(block, SECTOR_LEN, index)))
+    /// True if the cache has `len` bytes of a block, starting at the offset `from`.
+    pub(crate) fn has(&self, block: &BlockRef, mut from: u32, len: u32) -> bool {
+        let end = from + len;
+        while from < end {
+            let (Some(_), next) = self.first(block, from..end, None) else { return false };
+            from = next;
+        }
+        true
     }
 
     /// Adds bytes that had to be fetched, starting at the offset `from`.
@@ -138,7 +148,7 @@ impl SectorCache {
         self.copy(block, 0, bytes);
     }
 
-    /// Adds copies of the whole sectors, and of the whole pages beside them, unless they would displace much
+    /// Adds copies of the whole sectors, and of the pages beside them, unless they would displace much
     /// of the cache. A slice would keep its whole buffer alive.
     fn copy(&self, block: &BlockRef, from: u32, bytes: &[u8]) {
         if bytes.len() as u64 > self.kept.capacity() / 4 {
@@ -154,6 +164,13 @@ impl SectorCache {
         {
             self.kept.insert(key(block, unit, at / unit), Bytes::copy_from_slice(part));
             at += unit;
+        }
+        let head = bytes.get(..(from.next_multiple_of(PAGE_LEN) - from) as usize);
+        for (kind, at, part) in [(PAGE_END, from, head), (PAGE_LEN, at, bytes.get((at - from) as usize..))] {
+            let (key, part) = (key(block, kind, at / PAGE_LEN), part.unwrap_or_default());
+            if !part.is_empty() && self.kept.peek(&key).is_none_or(|known| known.len() < part.len()) {
+                self.kept.insert(key, Bytes::copy_from_slice(part));
+            }
         }
     }
 

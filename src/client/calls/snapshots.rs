@@ -132,6 +132,23 @@ impl Client {
         Ok(all)
     }
 
+    /// True if any snapshot contains this directory.
+    #[doc(hidden)]
+    pub async fn is_in_a_snapshot(&self, dir: InodeId) -> Result<bool, ClientError> {
+        let mut next = Some(u32::MAX);
+        while let Some(upto) = next {
+            next = match self
+                .ask_past(PastQuery::List { which: Which::Showing(dir), name: None, upto })
+                .await?
+            {
+                PastAnswer::List(page, rest) if page.is_empty() => rest,
+                PastAnswer::List(..) => return Ok(true),
+                other => return Err(unexpected(&other)),
+            };
+        }
+        Ok(false)
+    }
+
     /// Removes a snapshot. The cluster frees its space in the background.
     ///
     /// # Errors
@@ -175,7 +192,7 @@ impl Client {
     }
 
     /// Notes that a stream of this snapshot was sent: see [`Snapshot::is_backup`]. A schedule spares the
-    /// newest such snapshot and its base `since`, and the metrics report its time.
+    /// last snapshot of each chain of streams and its base `since`, and the metrics report the newest time.
     ///
     /// # Errors
     /// [`FsError::NotOwner`] unless the caller is root, took the snapshot, or owns its directory.
@@ -234,14 +251,21 @@ impl Client {
     }
 
     /// What may differ between two snapshots of one directory, among the inodes that both have, and among the
-    /// names of such directories and of removed ones. Entries may repeat.
+    /// names of such directories and of removed ones. Entries may repeat. With `top`, only below it.
     #[doc(hidden)]
-    pub async fn touched_between(&self, one: u32, other: u32) -> Result<Vec<Touch>, ClientError> {
-        let (mut all, mut after) = (Vec::new(), None);
+    pub async fn touched_between(
+        &self,
+        one: u32,
+        other: u32,
+        top: Option<InodeId>,
+    ) -> Result<Vec<Touch>, ClientError> {
+        let (older, newer, mut all, mut after) = (one.min(other), one.max(other), Vec::new(), None);
         loop {
-            let answer = self
-                .ask_past(PastQuery::Touched { older: one.min(other), newer: one.max(other), after })
-                .await?;
+            let query = match top {
+                Some(top) => PastQuery::TouchedBelow { top, older, newer, after },
+                None => PastQuery::Touched { older, newer, after },
+            };
+            let answer = self.ask_past(query).await?;
             let PastAnswer::Touched((page, next)) = answer else { return Err(unexpected(&answer)) };
             all.extend(page);
             after = next;
@@ -258,10 +282,23 @@ impl Client {
         number: u32,
         inodes: &[InodeId],
     ) -> Result<Vec<Vec<Vec<Name>>>, ClientError> {
+        self.paths_below(None, number, inodes).await
+    }
+
+    pub(crate) async fn paths_below(
+        &self,
+        top: Option<InodeId>,
+        number: u32,
+        inodes: &[InodeId],
+    ) -> Result<Vec<Vec<Vec<Name>>>, ClientError> {
         let mut all = Vec::new();
         while all.len() < inodes.len() {
             let inodes = inodes[all.len()..].iter().take(PastQuery::PAGE).copied().collect();
-            match self.ask_past(PastQuery::Paths { number, inodes }).await? {
+            let query = match top {
+                Some(top) => PastQuery::PathsBelow { top, number, inodes },
+                None => PastQuery::Paths { number, inodes },
+            };
+            match self.ask_past(query).await? {
                 PastAnswer::Paths(page) if !page.is_empty() => all.extend(page),
                 other => return Err(unexpected(&other)),
             }

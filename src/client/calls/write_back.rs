@@ -16,12 +16,16 @@ impl Client {
     /// return before they are durable; other clients still see them at once. They are durable after
     /// [`File::sync`](crate::File::sync) or [`Client::sync_changes`], and usually within 0.2 s.
     ///
-    /// False if the mode stays off, because the client's key is read-only or confined.
+    /// False if the mode stays off, because the client's key is read-only or bound to users.
     #[doc(hidden)]
     pub fn start_write_back(&self) -> bool {
-        let may = self.core.connection.require(Need::WholeWrite).is_ok();
+        let may = self.may_own();
         self.core.owner.set_on(may);
         may
+    }
+
+    fn may_own(&self) -> bool {
+        self.core.connection.tokens.gets_records() && self.core.connection.require(Need::Write).is_ok()
     }
 
     /// True if the configuration of the cluster asks mounts to write back, and the client's key allows it.
@@ -30,14 +34,14 @@ impl Client {
     /// If no server answers.
     #[doc(hidden)]
     pub async fn cluster_writes_back(&self) -> Result<bool, ClientError> {
-        if self.core.connection.require(Need::WholeWrite).is_err() {
+        if !self.may_own() {
             return Ok(false);
         }
         let request = MetaRequest::Owner(OwnerRequest::WritesBack);
         match self.core.connection.request(&request, Patience::Short, self.core.deadline()).await {
             Ok(MetaReply::Owner(OwnerReply::WritesBack(writes_back))) => Ok(writes_back),
             Ok(other) => Err(unexpected(&other)),
-            Err(e) if e.is_unknown_to_servers() => Ok(false),
+            Err(e) if e.is_unknown_to_servers() || self.core.connection.is_out_of_bounds(&e) => Ok(false),
             Err(e) => Err(e),
         }
     }

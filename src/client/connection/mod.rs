@@ -242,8 +242,12 @@ impl Connection {
             }
         }
         let request = question.request(Reading::Exact);
-        let reply = self.request(&request, Patience::Short, deadline).await?;
-        let answer = Answer::of(reply).map_err(|other| unexpected(&other))?;
+        let reply = self.request(&request, Patience::Short, deadline).await;
+        if let Some(inode) = query.subject().filter(|_| reply.as_ref().is_err_and(ClientError::is_about_key))
+        {
+            self.tokens.denied(inode);
+        }
+        let answer = Answer::of(reply?).map_err(|other| unexpected(&other))?;
         self.saw_epoch(answer.epoch);
         Ok(answer)
     }
@@ -312,6 +316,26 @@ impl Connection {
                 other => Err(unexpected(&other)),
             }
         })
+    }
+
+    /// Ends a session as an outage would. If the cluster does not hear of it, the session expires.
+    pub(super) async fn give_up(&self, session: &Session) {
+        session.set_gone();
+        let request = MetaRequest::Update(UpdateRequest {
+            session: session.id(),
+            request: RequestId(0),
+            lowest_unanswered: RequestId(0),
+            cred: Cred::root(),
+            update: Update::CloseSession,
+        });
+        if let Err(error) = self.request(&request, Patience::Short, self.deadline()).await {
+            logs::debug!(%error, "cannot close the session");
+        }
+    }
+
+    /// True if a server has refused a request because of the bounds of this client's key.
+    pub(super) fn is_out_of_bounds(&self, error: &ClientError) -> bool {
+        self.tokens.is_confined() && matches!(error, ClientError::Rpc { last, .. } if last.denial().is_some())
     }
 
     /// Continues a session that another client has opened.

@@ -5,13 +5,17 @@
 //! (`connection`).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::types::{BlockRef, ExtentSource, InodeId, KeyInfo, KeyRole, Scope, SessionId, Token, codec};
+use crate::namespace;
+use crate::types::{
+    BlockRef, ExtentSource, InodeId, KeyInfo, KeyRole, QueryReply, Scope, SessionId, Token, Update, codec,
+};
 use crate::wire::RpcError;
-use crate::wire::message::{DataRequest, MetaRequest};
+use crate::wire::message::{ChangeRequest, DataRequest, MetaRequest};
 use crate::wire::needs::{Need, uses_of};
 use crate::wire::rights::{Denial, RightsRequest, attach};
 
@@ -37,6 +41,10 @@ struct Kept {
     /// Tokens of files and blocks, each with a sequence number that tells the order of arrival.
     told: BTreeMap<Scope, (Token, usize)>,
     arrivals: usize,
+    /// The tokens up to this arrival may have ended unnoticed: a server has refused one.
+    doubted: usize,
+    /// The ids of the files that an owner is going to make. No lookup could fetch their tokens again.
+    reserved: Range<u64>,
     /// The token of each session. `None` means that the cluster gives no tokens.
     sessions: BTreeMap<SessionId, Option<Token>>,
     /// The highest generation among the tokens received so far. A token's generation tells which signing key
@@ -50,13 +58,56 @@ impl Kept {
     /// The newest token that an answer has brought for a range of a block.
     fn of_bytes(&self, block: &BlockRef, offset: u32, len: u32) -> Option<Token> {
         let edge = |from, to| Scope::Bytes { block: block.id, group: block.group, from, to };
-        let told = self.told.range(edge(0, 0)..=edge(offset, u32::MAX)).map(|(_, (token, _))| *token);
-        told.filter(|token| token.scope.lets_read(block, offset, len)).max_by_key(|token| token.generation)
+        let told = self.told.range(edge(0, 0)..=edge(offset, u32::MAX)).map(|(_, told)| told);
+        let fitting = told.filter(|(token, _)| token.scope.lets_read(block, offset, len));
+        fitting.max_by_key(|(token, arrival)| (token.generation, *arrival)).map(|(token, _)| *token)
     }
 
-    /// A token for each extent that a request publishes from a block of another session, as a clone does.
+    fn of_session(&self, session: SessionId) -> Option<Token> {
+        self.sessions.get(&session).copied().flatten()
+    }
+
+    /// True if the token of a session is current, so that it opens all blocks of that session.
+    fn opens(&self, session: SessionId) -> bool {
+        self.of_session(session).is_some_and(|token| token.generation == self.generation)
+    }
+
+    /// True if a token for `scope` is here, and will stay for a while.
+    fn hold(&mut self, scope: Scope) -> bool {
+        let (first, last, age_max) = match scope {
+            Scope::Bytes { block, .. } if self.opens(block.session) => return true,
+            // These tokens are not renewed, so one that will end next does not count.
+            Scope::Bytes { block, group, from, .. } => {
+                let edge = |from, to| Scope::Bytes { block, group, from, to };
+                (edge(0, 0), edge(from, u32::MAX), 0)
+            }
+            Scope::File(_) | Scope::Session(_) => (scope, scope, 1),
+        };
+        let end = |scope| if let Scope::Bytes { to, .. } = scope { to } else { 0 };
+        let found = self.told.range_mut(first..=last).map(|(_, told)| told).rfind(|(token, arrival)| {
+            end(token.scope) >= end(scope)
+                && *arrival > self.doubted
+                && self.generation - token.generation <= age_max
+        });
+        let Some((_, arrival)) = found else { return false };
+        if self.arrivals - *arrival > KEPT_MAX / 4 {
+            self.arrivals += 1;
+            *arrival = self.arrivals;
+        }
+        true
+    }
+
+    /// The tokens for what a request takes from other sessions: the grant of an ended one, or each extent
+    /// that it publishes from their blocks, as a clone does.
     fn of_shared(&self, request: &MetaRequest) -> Vec<Token> {
-        let MetaRequest::Update(request) = request else { return Vec::new() };
+        let (MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. })) =
+            request
+        else {
+            return Vec::new();
+        };
+        if let Update::Resend(resend) = &request.update {
+            return Vec::from_iter(self.of_session(resend.session));
+        }
         let extents = request.update.describe().payload.extents().iter();
         let tokens = extents.filter_map(|extent| match &extent.source {
             ExtentSource::Block { block, block_offset } if block.id.session != request.session => {
@@ -73,10 +124,43 @@ impl Tokens {
         Self { key: key.filter(|key| key.role == KeyRole::Client), ..Self::default() }
     }
 
-    /// True if the key is bound to a directory or to users. The cluster then gives this client no records to
-    /// cache.
+    /// True if the key is bound to a directory or to users.
     pub(crate) fn is_confined(&self) -> bool {
         self.key.as_deref().is_some_and(KeyInfo::is_confined)
+    }
+
+    /// False if the key is bound to users: it gets neither leases nor grants.
+    pub(crate) fn gets_records(&self) -> bool {
+        self.key.as_deref().is_none_or(|key| key.is_tenant() || !key.is_confined())
+    }
+
+    /// True if the client has the tokens that a server would send with this answer.
+    pub(crate) fn back(&self, reply: &QueryReply) -> bool {
+        !self.is_confined() || {
+            let mut kept = self.kept.lock();
+            namespace::told_by_answer(reply).into_iter().all(|scope| kept.hold(scope))
+        }
+    }
+
+    /// The range around `wanted` that one request may read. `None` if no token covers `wanted`.
+    pub(crate) fn readable(&self, block: &BlockRef, wanted: &Range<u32>) -> Option<Range<u32>> {
+        let kept = self.is_confined().then(|| self.kept.lock());
+        let Some(kept) = kept.filter(|kept| !kept.opens(block.id.session)) else { return Some(0..u32::MAX) };
+        let scope = kept.of_bytes(block, wanted.start, wanted.end - wanted.start)?.scope;
+        if let Scope::Bytes { from, to, .. } = scope { Some(from..to) } else { None }
+    }
+
+    /// Notes the ids that the client's grant has reserved.
+    pub(crate) fn reserve(&self, ids: Range<u64>) {
+        self.kept.lock().reserved = ids;
+    }
+
+    /// Notes that a metadata server has refused a query about an inode.
+    pub(crate) fn denied(&self, inode: InodeId) {
+        let kept = &mut *self.kept.lock();
+        if kept.told.get(&Scope::File(inode)).is_some_and(|(_, arrival)| *arrival > kept.doubted) {
+            kept.doubted = kept.arrivals;
+        }
     }
 
     /// The directory to which the key is bound.
@@ -138,10 +222,10 @@ impl Tokens {
                 DataRequest::Put { id, .. }
                 | DataRequest::PutChunk { block: BlockRef { id, .. }, .. }
                 | DataRequest::Assemble { block: BlockRef { id, .. } },
-            ) => self.kept.lock().sessions.get(&id.session).copied().flatten(),
+            ) => self.kept.lock().of_session(id.session),
             (Some(key), DataRequest::Get { block, offset, len }) if key.is_confined() => {
                 let kept = self.kept.lock();
-                let own = kept.sessions.get(&block.id.session).copied().flatten();
+                let own = kept.of_session(block.id.session);
                 let fitting = kept.of_bytes(block, *offset, *len).into_iter().chain(own);
                 let lacking = || Denial::NoToken.of(key, format!("has no token for block {}", block.id));
                 Some(fitting.max_by_key(|token| token.generation).ok_or_else(lacking)?)
@@ -163,7 +247,9 @@ impl Tokens {
             _ => return,
         };
         if error.is_about_key() {
-            self.kept.lock().sessions.remove(&session);
+            let kept = &mut *self.kept.lock();
+            kept.sessions.remove(&session);
+            kept.doubted = kept.arrivals;
         }
     }
 
@@ -184,10 +270,11 @@ impl Tokens {
     /// Drops expired and surplus tokens. Returns the file tokens that need renewal because an older signing
     /// key signed them.
     pub(crate) fn tidy(&self, is_open: impl Fn(InodeId) -> bool) -> Vec<Token> {
-        let Kept { told, arrivals, generation, .. } = &mut *self.kept.lock();
+        let Kept { told, arrivals, generation, reserved, .. } = &mut *self.kept.lock();
         let oldest = if told.len() > KEPT_MAX { *arrivals - KEPT_MAX / 2 } else { 0 };
         told.retain(|scope, (token, arrival)| {
-            let is_wanted = *arrival >= oldest || matches!(scope, Scope::File(inode) if is_open(*inode));
+            let is_wanted = *arrival >= oldest
+                || matches!(scope, Scope::File(inode) if reserved.contains(&inode.0) || is_open(*inode));
             is_wanted && *generation - token.generation <= 1
         });
         let is_due = |token: &Token| matches!(token.scope, Scope::File(_)) && token.generation < *generation;

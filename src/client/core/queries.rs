@@ -206,8 +206,16 @@ impl Core {
         }
     }
 
-    /// Answers from owned records, from leased ones, or from both.
+    /// An answer from memory counts only with its tokens. Otherwise a server must answer, and sends them.
     fn answer_here(&self, cred: &Cred, query: &Query, shows: bool) -> Local {
+        match self.answer_from_memory(cred, query, shows) {
+            Local::Answer(Ok(reply), _) if !self.connection.tokens.back(&reply) => Local::Other,
+            local => local,
+        }
+    }
+
+    /// Answers from owned records, from leased ones, or from both.
+    fn answer_from_memory(&self, cred: &Cred, query: &Query, shows: bool) -> Local {
         let Some(grant) = self.owner.usable() else {
             return if self.owner.is_adrift() {
                 Local::Other
@@ -249,7 +257,8 @@ impl Core {
                 self.records.take(grant.as_ref().map(|grant| &grant.records), &asked, brought, cred, query);
             // This client may have become the owner of the inode meanwhile. Then the records of its grant
             // are newer than the leader's reply.
-            grant.and_then(|grant| grant.answer(cred, query)).or(answer)
+            let answer = grant.and_then(|grant| grant.answer(cred, query)).or(answer);
+            answer.filter(|answer| answer.iter().all(|reply| self.connection.tokens.back(reply)))
         })
     }
 }

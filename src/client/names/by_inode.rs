@@ -47,7 +47,9 @@ fn one(reply: QueryReply) -> Result<Attr, ClientError> {
 
 impl Client {
     async fn ask(&self, query: Query) -> Result<QueryReply, ClientError> {
-        self.core.query(&self.cred, query).await
+        let Some(number) = self.shown_snapshot() else { return self.core.query(&self.cred, query).await };
+        let asked: crate::connection::Boxed<'_, _> = Box::pin(self.query_at(number, query));
+        asked.await
     }
 
     async fn change(&self, update: Update) -> Result<UpdateReply, ClientError> {

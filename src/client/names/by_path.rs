@@ -7,6 +7,7 @@
 //! previous name. Errors name the path.
 
 use std::collections::VecDeque;
+use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
@@ -73,7 +74,19 @@ impl Client {
     /// [`ClientError::Fs`] with the errors of `stat(2)`. The error names the path.
     pub async fn resolve(&self, path: impl AsRef<Path>, follow: bool) -> Result<Resolved, ClientError> {
         let path = path.as_ref();
-        self.resolve_from(ROOT_INODE, path.as_os_str().as_bytes(), follow).await.at(path)
+        let (start, rest) = self.start_of(path.as_os_str().as_bytes()).at(path)?;
+        self.resolve_from(start, rest, follow).await.at(path)
+    }
+
+    /// The inode at which a path begins, and the rest of the path.
+    fn start_of<'p>(&self, path: &'p [u8]) -> Result<(InodeId, &'p [u8]), ClientError> {
+        let Some(top) = &self.top else { return Ok((ROOT_INODE, path)) };
+        match Path::new(OsStr::from_bytes(path)).strip_prefix(&top.path) {
+            Ok(rest) if top.snapshot.is_some() || rest.iter().all(|name| name != "..") => {
+                Ok((top.inode, rest.as_os_str().as_bytes()))
+            }
+            _ => Err(FsError::Denied.into()),
+        }
     }
 
     async fn resolve_from(&self, start: InodeId, path: &[u8], follow: bool) -> Result<Resolved, ClientError> {
@@ -105,6 +118,9 @@ impl Client {
             let attr = &walked.found.attr;
             let last = left.is_empty();
             if attr.kind == FileKind::Symlink && (!last || follow || must_be_dir) {
+                if self.top.is_some() {
+                    return Err(FsError::NotDir.into());
+                }
                 symlinks += 1;
                 if symlinks > SYMLINKS_MAX {
                     return Err(FsError::Loop.into());
@@ -133,7 +149,7 @@ impl Client {
                 Resolved { found, parent: at }
             }
         };
-        if must_be_dir && resolved.found.attr.kind != FileKind::Dir {
+        if must_be_dir && !path.is_empty() && resolved.found.attr.kind != FileKind::Dir {
             return Err(FsError::NotDir.into());
         }
         Ok(resolved)
@@ -154,6 +170,7 @@ impl Client {
     }
 
     async fn spot_of(&self, path: &[u8]) -> Result<Spot, ClientError> {
+        let (start, path) = self.start_of(path)?;
         let end = path.iter().rposition(|&b| b != b'/').map_or(0, |i| i + 1);
         let (trimmed, must_be_dir) = (&path[..end], end < path.len());
         let cut = trimmed.iter().rposition(|&b| b == b'/').map_or(0, |i| i + 1);
@@ -163,9 +180,9 @@ impl Client {
         };
         // The path before the name keeps its final slash, because that path must lead to a directory.
         let parent = if trimmed[..cut].iter().all(|&b| b == b'/') {
-            ROOT_INODE
+            start
         } else {
-            self.resolve_from(ROOT_INODE, &trimmed[..cut], true).await?.found.attr.inode
+            self.resolve_from(start, &trimmed[..cut], true).await?.found.attr.inode
         };
         Ok(Spot { parent, name, must_be_dir })
     }

@@ -310,7 +310,9 @@ impl Claims {
         self.reader.read(|view, _| {
             let (mut living, mut abandoned) = (Vec::new(), Vec::new());
             for claim in claims {
-                let behind = if claim.is_grant() {
+                let behind = if claim.is_grant() && claim.inode == Claim::ALL_INODES {
+                    Vec::from_iter(namespace::grant_of(view, claim.session)?.filter(|grant| *grant == claim))
+                } else if claim.is_grant() {
                     Vec::from_iter(namespace::grant_on(view, claim.inode)?.filter(|grant| *grant == claim))
                 } else {
                     namespace::claims_behind(view, claim)?

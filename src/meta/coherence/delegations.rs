@@ -3,7 +3,7 @@
 //!
 //! A grant is recalled like a claim (`claims`). If a query reads an owned inode, most clients recall the
 //! grant themselves. The server does the recalls for all updates, and for the queries of older clients and of
-//! confined keys.
+//! keys that are bound to users.
 //! Holds: an answer that rests on an owned inode names the grant, and comes without a lease.
 //! (Decision 0031.)
 
@@ -25,12 +25,13 @@ use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::UpdateRequest;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
-/// True if the caller itself recalls the grant when one of its queries reads an owned inode. A caller with a
-/// confined key cannot do that. The owned inode may be a directory above the key's directory, or a file for
-/// which the key has no token yet, and the key may not name such an inode in a recall.
+/// True if the caller itself recalls the grant when one of its queries reads an owned inode. A possible owner
+/// must: the server would recall the caller's own grant too.
 pub(crate) fn recalls_by_itself(caller: &PeerInfo) -> bool {
-    let is_confined = matches!(&caller.proof, Proof::Key(key) if key.is_confined());
-    caller.program.levels.has(Level::OWNERS) && !is_confined
+    match &caller.proof {
+        Proof::Key(key) if key.is_confined() => key.is_tenant() && caller.program.levels.has(Level::TENANTS),
+        _ => caller.program.levels.has(Level::OWNERS),
+    }
 }
 
 /// The configuration that [`Owners`] needs.

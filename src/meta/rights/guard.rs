@@ -3,27 +3,27 @@
 //! The server that a client asks decides, before it answers or forwards the request. Only a server's key may
 //! forward, so the leader does not decide again. Holds: every decision follows from the key, the tokens and
 //! the replicated state, so a failover changes no decision. (Decision 0030.)
-//! Not here: the rules themselves (`wire/needs`, `namespace/bounds`).
+//! Not here: the rules themselves (`wire/needs`, `namespace/bounds`, `namespace/tenancy`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::membership::execute::Membership;
-use crate::namespace::{self, Opener, Verdict};
+use crate::namespace::{self, Breach, Opener, Tenancy, Verdict, ViewError};
 use crate::net::Proof;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::Instant;
 use crate::types::past::PastAnswer;
 use crate::types::{
-    ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Query, QueryReply, Scope,
-    SessionId, Signing, Token, Update,
+    ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, OwnerOutcome, OwnerUpdate,
+    Query, QueryReply, Records, Scope, SessionId, Signing, Token, Update, UpdateReply,
 };
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
-use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading, UpdateRequest};
+use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading, RecordsReply, UpdateRequest};
 use crate::wire::needs::{Need, sessions_of, uses_of};
-use crate::wire::owners::OwnerReply;
+use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::wire::rights::{Denial, RightsRequest};
 
 /// Decides about the requests of callers with keys.
@@ -57,6 +57,17 @@ pub(crate) struct Pass {
     signing: Signing,
     reached: BTreeSet<InodeId>,
     query: Option<Query>,
+    /// The queries whose records go with the answer.
+    leased: Vec<Query>,
+    /// True if the request reserves ids for new inodes.
+    reserves: bool,
+}
+
+impl Pass {
+    fn new(key: &Arc<KeyInfo>, signing: Signing, tokens: &[Token]) -> Self {
+        let reached = reached(&signing, key, tokens);
+        Self { key: key.clone(), signing, reached, query: None, leased: Vec::new(), reserves: false }
+    }
 }
 
 impl Guard {
@@ -80,7 +91,8 @@ impl Guard {
             Proof::LocalRoot => return Ok(mark_opener(request, KeySerial::default())),
             Proof::Key(key) => key,
         };
-        Need::of_meta(request).check(key)?;
+        let of_tenant = key.is_tenant().then(|| Need::of_tenant(request)).flatten();
+        of_tenant.unwrap_or_else(|| Need::of_meta(request)).check(key)?;
         if key.role != KeyRole::Client {
             return Ok(mark_opener(request, key.serial));
         }
@@ -101,6 +113,7 @@ impl Guard {
             return Box::pin(self.renew(key, *session, tokens, deadline)).await;
         }
         match mark_opener(request, key.serial) {
+            _ if of_tenant.is_some() => Box::pin(self.admit_tenant(key, request, tokens, deadline)).await,
             Admitted::AsItIs if key.is_confined() => {
                 Box::pin(self.confine(key, request, tokens, deadline)).await
             }
@@ -160,21 +173,131 @@ impl Guard {
             MetaRequest::Update(update) => update.cred = key.users.map(&update.cred),
             _ => {}
         }
-        let uses = uses_of(request).ok_or_else(|| Denial::Forbidden.of(key, "may not make this request"))?;
-        if uses.is_empty() {
+        if uses_of(request).is_some_and(|uses| uses.is_empty()) {
             return Ok(Admitted::Changed);
         }
+        let pass = self.pass(key, tokens, deadline).await?;
+        self.judge(pass, request, tokens)
+    }
+
+    /// Waits until the state is up to date, and verifies the tokens of files.
+    async fn pass(&self, key: &Arc<KeyInfo>, tokens: &[Token], deadline: Instant) -> Result<Pass, RpcError> {
         let Some(signing) = self.signing_for(key, deadline).await? else {
             self.membership.allowed(Level::RIGHTS)?;
             return Err(RpcError::NotReady {
                 reason: "no leader with a key has made a signing key yet".into(),
             });
         };
-        if let MetaRequest::Update(update) = &*request {
-            require_readable_blocks(&signing, key, update, tokens)?;
+        Ok(Pass::new(key, signing, tokens))
+    }
+
+    /// Admits a request of a tenant about leases or grants.
+    async fn admit_tenant(
+        &self,
+        key: &Arc<KeyInfo>,
+        request: &mut MetaRequest,
+        tokens: &[Token],
+        deadline: Instant,
+    ) -> Result<Admitted, RpcError> {
+        if matches!(request, MetaRequest::Watch { .. } | MetaRequest::Owner(OwnerRequest::WritesBack)) {
+            return Ok(Admitted::Changed);
         }
-        let mut pass =
-            Pass { key: key.clone(), reached: reached(&signing, key, tokens), signing, query: None };
+        self.membership.allow(Level::TENANTS, deadline).await?;
+        if let MetaRequest::Records(asked) = request {
+            return self.admit_records(key, &mut asked.query, tokens);
+        }
+        let mut pass = self.pass(key, tokens, deadline).await?;
+        match request {
+            MetaRequest::Owner(OwnerRequest::Records { inodes, .. }) => {
+                inodes.truncate(OwnerUpdate::TAKE_MAX);
+                self.within(&pass, |tenancy| tenancy.narrow_inodes(inodes))?;
+            }
+            MetaRequest::Change(change) => {
+                change.then.truncate(ChangeRequest::THEN_MAX);
+                self.within(&pass, |tenancy| tenancy.narrow_queries(&mut change.then))?;
+                pass.leased.clone_from(&change.then);
+            }
+            _ => {}
+        }
+        if let Some(update) = update_in(request) {
+            pass.reserves = matches!(update.update, Update::Owner(OwnerUpdate::Take { id_count: 1.., .. }));
+            if let Some(refusal) = self.narrow_update(&pass, update, tokens)?
+                && !self.is_answered(request)?
+            {
+                return match refusal {
+                    FsError::Denied => Err(objection(key, Verdict::Outside)),
+                    other => self.failed(other),
+                };
+            }
+        }
+        self.judge(pass, request, tokens)
+    }
+
+    /// The state may lag here, because [`Guard::show`] judges again. A client that gets no records sends the
+    /// query itself, and learns the reason.
+    fn admit_records(
+        &self,
+        key: &Arc<KeyInfo>,
+        query: &mut Query,
+        tokens: &[Token],
+    ) -> Result<Admitted, RpcError> {
+        if let Some(signing) = self.reader.read(|view, _| namespace::signing(view))? {
+            let pass = Pass::new(key, signing, tokens);
+            if self.within(&pass, |tenancy| {
+                tenancy.narrow_guesses(query).and_then(|()| tenancy.allows_records(query))
+            })? {
+                return Ok(Admitted::Confined(Box::new(Pass { leased: vec![query.clone()], ..pass })));
+            }
+        }
+        Ok(Admitted::answered(MetaReply::Done))
+    }
+
+    /// Returns why a tenant's update must not run.
+    fn narrow_update(
+        &self,
+        pass: &Pass,
+        request: &mut UpdateRequest,
+        tokens: &[Token],
+    ) -> Result<Option<FsError>, RpcError> {
+        if let Some(reason) = request.update.describe().payload.excess() {
+            return Err(RpcError::Refused { reason });
+        }
+        // Only its token proves whose an ended session was. Without it, the client sends ordinary updates.
+        if let Update::Resend(resend) = &request.update
+            && !tokens.iter().any(|token| {
+                token.scope == Scope::Session(resend.session) && pass.signing.verifies(pass.key.serial, token)
+            })
+        {
+            return Ok(Some(FsError::Stale));
+        }
+        let breach =
+            self.within(pass, |tenancy| tenancy.narrow_update(request.session, &mut request.update))?;
+        Ok(breach.map(|breach| match breach {
+            Breach::Outside => FsError::Denied,
+            Breach::Overdrawn => FsError::Quota,
+        }))
+    }
+
+    fn within<R>(
+        &self,
+        pass: &Pass,
+        f: impl FnOnce(&mut Tenancy<'_>) -> Result<R, ViewError>,
+    ) -> Result<R, RpcError> {
+        self.reader.read(|view, _| f(&mut Tenancy::new(view, &pass.key, &pass.reached)?))
+    }
+
+    /// Admits a request if the key may use all inodes and blocks that it names.
+    fn judge(
+        &self,
+        mut pass: Pass,
+        request: &mut MetaRequest,
+        tokens: &[Token],
+    ) -> Result<Admitted, RpcError> {
+        let key = &pass.key;
+        if let Some(update) = update_in(request) {
+            require_readable_blocks(&pass.signing, key, update, tokens)?;
+        }
+        let uses = uses_of(request).ok_or_else(|| Denial::Forbidden.of(key, "may not make this request"))?;
         let (verdict, grants) = self.reader.read(|view, _| {
             let verdict = namespace::judge(view, key, &uses, &pass.reached)?;
             let is_missing = verdict == Verdict::NoDirectory;
@@ -183,8 +306,8 @@ impl Guard {
         if verdict != Verdict::Allowed && !self.is_answered(request)? {
             let epoch = self.reader.map()?.epoch;
             return match (verdict, request) {
-                (Verdict::Gone, MetaRequest::Update(_)) => {
-                    Ok(Admitted::answered(MetaReply::Updated { result: Err(FsError::Stale), epoch }))
+                (Verdict::Gone, MetaRequest::Update(_) | MetaRequest::Change(_)) => {
+                    self.failed(FsError::Stale)
                 }
                 (Verdict::Gone, MetaRequest::Query { .. }) => self.stale().map(Admitted::answered),
                 // The key's directory was not found, but an owner has a grant on the path to it, so the
@@ -197,6 +320,10 @@ impl Guard {
                 _ => Err(objection(key, verdict)),
             };
         }
+        // The remembered reply is repeated, but no records go with it.
+        if let (MetaRequest::Change(change), true) = (&*request, verdict != Verdict::Allowed) {
+            *request = MetaRequest::Update(change.update.clone());
+        }
         if let MetaRequest::Query { query, reading, .. } = request {
             // `signing_for` has just made sure that the state is up to date, so a stale read is enough for
             // the query.
@@ -208,8 +335,15 @@ impl Guard {
     /// True if `request` is an update that was answered before. Applying such an update again only repeats
     /// the answer.
     fn is_answered(&self, request: &MetaRequest) -> Result<bool, RpcError> {
-        let MetaRequest::Update(update) = request else { return Ok(false) };
+        let (MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. })) = request
+        else {
+            return Ok(false);
+        };
         self.reader.read(|view, _| Ok(namespace::remembered(view, update.session, update.request)?.is_some()))
+    }
+
+    fn failed(&self, error: FsError) -> Result<Admitted, RpcError> {
+        Ok(Admitted::answered(MetaReply::Updated { result: Err(error), epoch: self.reader.map()?.epoch }))
     }
 
     fn stale(&self) -> Result<MetaReply, RpcError> {
@@ -218,10 +352,11 @@ impl Guard {
     }
 
     /// Returns the answer for a confined key, with tokens for the scopes that the answer names.
-    pub(crate) fn sign(
+    pub(crate) async fn sign(
         &self,
         pass: &Pass,
         mut reply: MetaReply,
+        deadline: Instant,
     ) -> Result<(MetaReply, Vec<Token>), RpcError> {
         // Judge again: the answer may come from a later state than the first verdict, and a directory may
         // have moved meanwhile.
@@ -236,7 +371,7 @@ impl Guard {
             // Labels name the hosts and the keys of others.
             flush.waiting.values_mut().chain(flush.failed.values_mut()).for_each(String::clear);
         }
-        let scopes = match &reply {
+        let mut scopes = match &reply {
             MetaReply::Answered { result: Ok(reply), .. }
             | MetaReply::Claimed { reply, .. }
             | MetaReply::Owner(OwnerReply::Met { result: Ok(reply), .. }) => namespace::told_by_answer(reply),
@@ -244,16 +379,68 @@ impl Guard {
             MetaReply::Past { result: Ok(PastAnswer::At(reply @ QueryReply::Extents { .. })), .. } => {
                 namespace::told_by_answer(reply)
             }
-            MetaReply::Updated { result: Ok(reply), .. } => Vec::from_iter(namespace::told_by_update(reply)),
+            MetaReply::Updated { result: Ok(reply), .. } | MetaReply::Changed { result: Ok(reply), .. } => {
+                match reply {
+                    // The owner will make these files without asking.
+                    UpdateReply::Owner(OwnerOutcome::Done { ids, .. }) if pass.reserves => {
+                        ids.clone().map(InodeId).map(Scope::File).collect()
+                    }
+                    other => Vec::from_iter(namespace::told_by_update(other)),
+                }
+            }
             _ => Vec::new(),
         };
+        match &mut reply {
+            MetaReply::Records(brought) => scopes = self.show(pass, brought, deadline).await?,
+            MetaReply::Owner(OwnerReply::Records(records, _)) => {
+                scopes = self.within(pass, |tenancy| tenancy.show(records))?;
+            }
+            MetaReply::Changed { then, .. } => {
+                // The update is done, so a failure only leaves the records out.
+                if let Some(mut brought) = then.take()
+                    && let Ok(more) = self.show(pass, &mut brought, deadline).await
+                {
+                    scopes.extend(more);
+                    *then = Some(brought);
+                }
+            }
+            _ => {}
+        }
         Ok((reply, pass.signing.sign(pass.key.serial, scopes)))
+    }
+
+    /// Judges leased records in a state that is at least as new as they are, and returns their scopes.
+    async fn show(
+        &self,
+        pass: &Pass,
+        brought: &mut RecordsReply,
+        deadline: Instant,
+    ) -> Result<Vec<Scope>, RpcError> {
+        if self.reader.read_at(|at, _, _| Ok(at))? < brought.as_of {
+            self.linearizer.linearize(deadline).await?;
+        }
+        let is_revoked = self.reader.read(|view, _| namespace::is_revoked(view, pass.key.serial))?;
+        self.within(pass, |tenancy| {
+            let mut allowed = pass.leased.clone();
+            tenancy.narrow_queries(&mut allowed)?;
+            if is_revoked || allowed.len() < pass.leased.len() {
+                (brought.records, brought.refused) = (Records::default(), Vec::new());
+            }
+            tenancy.show(&mut brought.records)
+        })
+    }
+}
+
+const fn update_in(request: &mut MetaRequest) -> Option<&mut UpdateRequest> {
+    match request {
+        MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. }) => Some(update),
+        _ => None,
     }
 }
 
 /// If the request opens a session, writes the serial of the caller's key into the request.
 fn mark_opener(request: &mut MetaRequest, serial: KeySerial) -> Admitted {
-    if let MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) = request
+    if let Some(request) = update_in(request)
         && let Update::OpenSession(open) = &mut request.update
     {
         open.label = Opener::label(serial, &open.label);

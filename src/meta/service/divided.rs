@@ -11,11 +11,12 @@ use super::{Service, encode};
 use crate::admission;
 use crate::division::{Division, RANGES_MAX};
 use crate::jobs::rewrite::Desk;
-use crate::net::{PeerInfo, Proof, Reply};
+use crate::net::{PeerInfo, Reply};
+use crate::rights::guard::Admitted;
+use crate::runtime::Instant;
 use crate::types::{Level, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::needs::Need;
 use crate::wire::rights::detach;
 
 impl Service {
@@ -25,12 +26,20 @@ impl Service {
     }
 
     /// Answers a client whose leases hold, without the leader. An empty reply declines.
-    pub(super) async fn answer_on_loan(&self, caller: &PeerInfo, bytes: Bytes) -> Result<Reply, RpcError> {
-        let (request, _) = detach(&bytes)?;
+    pub(super) async fn answer_on_loan(
+        &self,
+        caller: &PeerInfo,
+        bytes: Bytes,
+        deadline: Instant,
+    ) -> Result<Reply, RpcError> {
+        let (mut request, tokens) = detach(&bytes)?;
         admission::admit(caller.cluster, &self.reader, &self.consensus, &self.pulses)?;
-        if let Proof::Key(key) = &caller.proof {
-            Need::of_meta(&request).check(key)?;
-        }
+        let pass = match self.guard.admit(&caller.proof, &mut request, &tokens, deadline).await? {
+            Admitted::AsItIs | Admitted::Changed => None,
+            Admitted::Confined(pass) => Some(pass),
+            // This server may lag, so the leader decides.
+            Admitted::Answered(..) => return Ok(Reply::default()),
+        };
         let records = match request {
             MetaRequest::Records(asked) if self.level()? >= Level::SAFEGUARDS => {
                 self.allow_records(&asked.holder)?;
@@ -44,7 +53,7 @@ impl Service {
             return Ok(Reply::default());
         };
         self.counts.on_loan.fetch_add(1, Ordering::Relaxed);
-        Ok(Reply { meta: encode(&MetaReply::Records(records))?.into(), ..Reply::default() })
+        self.signed(pass, MetaReply::Records(records), deadline).await
     }
 
     /// Answers another metadata server.

@@ -11,6 +11,7 @@
 mod blocks;
 mod divided;
 mod dumps;
+mod guarded;
 mod queries;
 mod space;
 mod updates;
@@ -24,9 +25,11 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use super::check;
 use super::coherence::claims::Claims;
 use super::coherence::delegations::{self, Owners};
 use super::coherence::leases::Recalls;
+use super::coherence::tenants::Tenants;
 use super::data_servers::{DataServers, bounded};
 use super::dumps::dump::Dumps;
 use super::dumps::restore::Restorer;
@@ -43,23 +46,21 @@ use super::pulse::Pulses;
 use super::raft::Consensus;
 use super::reads::linearizer::Linearizer;
 use super::reads::reader::{RESTORING, StateReader};
-use super::rights::guard::{Admitted, Guard};
+use super::rights::guard::Guard;
 use super::rights::trust::Trustee;
 use super::state::State;
 use super::status::{Counts, MetaStatusSource, Observed};
 use super::updates::proposer::Proposer;
-use super::{admission, check};
 use crate::namespace::{self, View, ViewError};
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Instant};
-use crate::types::{ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Token, codec};
+use crate::types::{ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, codec};
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
 use crate::wire::message::{
     BLOCKS_MAX, ChangeRequest, Introduction, KeepAlive, MetaReply, MetaRequest, PeerRequest, kind,
 };
 use crate::wire::needs::Need;
-use crate::wire::rights::detach;
 use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::{Applied, Program, Role, RpcError};
 
@@ -95,6 +96,7 @@ pub struct Service {
     pub(super) recalls: Arc<Recalls>,
     pub(super) claims: Arc<Claims>,
     owners: Owners,
+    tenants: Tenants,
     pub(super) pulses: Arc<Pulses>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
@@ -102,6 +104,7 @@ pub struct Service {
     pub(super) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
     post: Arc<Mutex<Post>>,
     counts: Arc<Counts>,
+    catalog: Mutex<namespace::snapshots::Catalog>,
     status: RwLock<Option<Arc<MetaStatusSource>>>,
     pub(super) exposed: Arc<super::jobs::rewrite::Exposed>,
 }
@@ -153,6 +156,7 @@ impl Service {
         Self {
             node: own.node,
             owners: Owners::new(settings, reader.clone(), linearizer.clone(), claims.clone(), pulses.clone()),
+            tenants: Tenants::new(reader.clone()),
             keeper: SpaceKeeper::new(reader.clone(), proposer.clone(), pulses.clone(), grace_ms),
             pulses,
             data_servers: Arc::new(data_servers),
@@ -184,6 +188,7 @@ impl Service {
             board: Arc::default(),
             post: Arc::default(),
             counts: Arc::default(),
+            catalog: Mutex::default(),
             exposed: Arc::default(),
             status: RwLock::new(None),
         }
@@ -243,32 +248,6 @@ impl Service {
     /// See [`Linearizer::linearize`].
     pub(super) fn linearize(&self, deadline: Instant) -> impl Future<Output = Result<LogIndex, RpcError>> {
         self.linearizer.linearize(deadline)
-    }
-
-    async fn meta(
-        self: &Arc<Self>,
-        caller: &PeerInfo,
-        bytes: Bytes,
-        deadline: Instant,
-    ) -> Result<(MetaReply, Vec<Token>), RpcError> {
-        let (mut request, tokens) = detach(&bytes)?;
-        if request != MetaRequest::Status {
-            admission::admit(caller.cluster, &self.reader, &self.consensus, &self.pulses)?;
-        }
-        let (bytes, pass) = match self.guard.admit(&caller.proof, &mut request, &tokens, deadline).await? {
-            Admitted::AsItIs if tokens.is_empty() => (bytes, None),
-            Admitted::AsItIs | Admitted::Changed => (encode(&request)?.into(), None),
-            Admitted::Confined(pass) => (encode(&request)?.into(), Some(pass)),
-            Admitted::Answered(reply, tokens) => return Ok((*reply, tokens)),
-        };
-        // Check the format level here, even if the request will be forwarded: the leader may run an older
-        // program that does not know the command.
-        self.membership.allow(level_of(&request), deadline).await?;
-        let reply = space::as_known_to(caller, self.answer(caller, request, bytes, deadline).await?);
-        match pass {
-            Some(pass) => self.guard.sign(&pass, reply),
-            None => Ok((reply, Vec::new())),
-        }
     }
 
     /// Answers a request that was admitted; `bytes` is its encoding.
@@ -575,8 +554,7 @@ impl Service {
         let request = codec::decode(bytes).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
         match request {
             PeerRequest::Forward(request) => {
-                let request: MetaRequest =
-                    codec::decode(&request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
+                let request = self.forwarded(&request)?;
                 // Never forward a request a second time. Finding the leader is the job of the server that the
                 // client asked first.
                 match self.consensus.leader() {
@@ -670,12 +648,10 @@ impl Handler for Entrance {
             service.data_servers.note_caller(node, &from.program);
         }
         match request.kind {
-            kind::LEASED if !service.leads() => service.answer_on_loan(from, request.meta).await,
-            kind::META | kind::LEASED => {
-                let (reply, tokens) = service.meta(from, request.meta, request.deadline).await?;
-                let payload = if tokens.is_empty() { Bytes::new() } else { encode(&tokens)?.into() };
-                Ok(Reply { meta: encode(&reply)?.into(), payload, ..Reply::default() })
+            kind::LEASED if !service.leads() => {
+                service.answer_on_loan(from, request.meta, request.deadline).await
             }
+            kind::META | kind::LEASED => service.meta(from, request.meta, request.deadline).await,
             kind::PEER | kind::DIVISION | kind::RAFT_FIRST..=kind::RAFT_LAST if from.role != Role::Meta => {
                 Err(RpcError::Refused {
                     reason: format!("a {} may not speak for a metadata server", from.role),

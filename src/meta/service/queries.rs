@@ -79,7 +79,12 @@ impl Service {
         self.counts.queries.fetch_add(1, Ordering::Relaxed);
         let key = if let Proof::Key(key) = &caller.proof { Some(&**key) } else { None };
         self.read(|view, epoch| {
-            Ok(MetaReply::Past { result: namespace::snapshots::answer(view, key, cred, query)?, epoch })
+            let result = if matches!(query, PastQuery::List { name: Some(_), .. }) {
+                namespace::snapshots::answer_with(&mut self.catalog.lock(), view, key, cred, query)?
+            } else {
+                namespace::snapshots::answer(view, key, cred, query)?
+            };
+            Ok(MetaReply::Past { result, epoch })
         })
     }
 

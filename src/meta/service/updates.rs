@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering;
 
 use super::Service;
-use crate::coherence::leases::Own;
+use crate::coherence::leases::{Own, Turn};
 use crate::leader::Leader;
 use crate::namespace;
 use crate::reads::reader::RESTORING;
@@ -57,18 +57,8 @@ impl Service {
             },
             None => None,
         };
-        let mut until = None;
-        let turn = loop {
-            let turn = self.recalls.recall(&request.update, own).await?;
-            let Some(grants) = self.owners.grants_in_the_way(&request.update, turn.as_ref())? else {
-                break turn;
-            };
-            drop(turn);
-            let until = *until.get_or_insert_with(|| runtime::now() + ClaimsRequest::WAIT_MAX);
-            self.claims.recall(grants, until).await?;
-            if runtime::now() >= until {
-                return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
-            }
+        let Some((turn, losers)) = self.clear_the_way(&request, own).await? else {
+            return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
         };
         let result = self.proposer.submit_in_turn(client_op(request, self.bounds.ttl_ms_max), turn).await?;
         if is_owner || may_narrow {
@@ -80,12 +70,41 @@ impl Service {
         if result == Err(FsError::Restoring) {
             return Err(RpcError::NotReady { reason: RESTORING.into() });
         }
+        if result.is_ok() && !losers.is_empty() {
+            Box::pin(self.recalls.recall_all(self.tenants.holders(&losers))).await;
+        }
         if result.is_ok() {
             // Wait for leases that this server gave before its restart.
             self.consensus.old_promises_over().await;
         }
         let epoch = self.map()?.epoch;
         Ok((result, epoch))
+    }
+
+    /// Recalls the leases and grants that are in the way of an update. Also returns the paths of the tenants
+    /// that lose a directory. `None`: that took too long, and the client must send the update again.
+    async fn clear_the_way(
+        &self,
+        request: &UpdateRequest,
+        own: Own<'_>,
+    ) -> Result<Option<(Option<Turn>, Vec<String>)>, RpcError> {
+        let mut until = None;
+        loop {
+            let turn = self.recalls.recall(&request.update, own).await?;
+            let losers = self.tenants.losers(request.session, &request.update)?;
+            let grants = self.owners.grants_in_the_way(&request.update, turn.as_ref())?;
+            // A batch waits for tenants only once: its moves have returned, and its log must go on.
+            let is_due = grants.is_none() && request.update.of_owner().is_some();
+            if grants.is_none() && (losers.grants.is_empty() || (is_due && until.is_some())) {
+                return Ok(Some((turn, losers.paths)));
+            }
+            drop(turn);
+            let until = *until.get_or_insert_with(|| runtime::now() + ClaimsRequest::WAIT_MAX);
+            self.claims.recall([losers.grants, grants.unwrap_or_default()].concat(), until).await?;
+            if runtime::now() >= until && !is_due {
+                return Ok(None);
+            }
+        }
     }
 
     /// Executes an update of a client that keeps records. The reply brings the new records.

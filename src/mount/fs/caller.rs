@@ -31,6 +31,9 @@ pub(super) const NOBODY: u32 = u32::MAX;
 /// `CAP_SYS_ADMIN` as a bit in `/proc/PID/status`.
 const ADMINISTERS: u64 = 1 << 21;
 
+/// `CAP_CHOWN` as such a bit.
+const GIVES_AWAY: u64 = 1;
+
 /// `CAP_DAC_OVERRIDE` as such a bit.
 const OVERRIDES_MODES: u64 = 1 << 1;
 
@@ -44,6 +47,32 @@ pub(super) const LOOK_MAX: Duration = Duration::from_secs(2);
 pub(super) fn cred(caller: &Caller) -> Cred {
     let groups = if caller.uid == 0 { Vec::new() } else { groups(caller) };
     Cred { uid: caller.uid, gid: caller.gid, groups }
+}
+
+/// Credentials that allow no more than the kernel allows the caller, for a call that it does not check.
+pub(super) async fn exact_cred(caller: &Caller) -> Result<Cred, &'static str> {
+    const ROOTS: u64 = GIVES_AWAY | OVERRIDES_MODES | OWNS_ALL;
+    const UNSEEN: &str = "the mount cannot see this process";
+    let (pid, status) = (caller.pid, status(caller.pid).ok_or(UNSEEN)?);
+    let for_files = |name| {
+        status.lines().find_map(|l| l.strip_prefix(name))?.split_ascii_whitespace().next_back()?.parse().ok()
+    };
+    // An overlay asks with the rights of whoever has mounted it.
+    if [for_files("Uid:"), for_files("Gid:")] != [Some(caller.uid), Some(caller.gid)] {
+        return Err("the call has come through another filesystem");
+    }
+    // In a namespace of its own, any user has all capabilities, and can change its table of mounts.
+    let maps = move || proc_file(pid, "uid_map").zip(proc_file(std::process::id(), "uid_map"));
+    let (theirs, ours) = look(LOOK_MAX, maps).await.ok_or(UNSEEN)?;
+    if theirs != ours {
+        return Err("the mount does not act for another user namespace");
+    }
+    if caller.uid == 0 && status_bits(&status, "CapEff:").is_none_or(|all| all & ROOTS != ROOTS) {
+        return Err("the mount does not act for a root without its capabilities");
+    }
+    // A group may also take permissions away, so none may be left out.
+    let groups = parse_groups(&status).filter(|groups| groups.len() <= Cred::GROUPS_MAX);
+    Ok(Cred { groups: groups.ok_or("the mount does not act for more than 256 groups")?, ..bare_cred(caller) })
 }
 
 /// The caller's user and group, without supplementary groups. Use this only if the supplementary groups

@@ -24,6 +24,7 @@ mod convert;
 mod data;
 mod dirs;
 mod dropped;
+mod errands;
 mod growth;
 pub(crate) mod handover;
 mod kernel;
@@ -148,6 +149,7 @@ struct Shared {
     known: Known,
     past: snapshots::Past,
     askers: Askers,
+    errands: errands::Errands,
     accesses: AccessTimes,
     space: LastSpace,
     removers: removers::Removers,
@@ -176,6 +178,7 @@ impl MountFs {
             known: Known::default(),
             past: snapshots::Past::default(),
             askers: Askers::default(),
+            errands: errands::Errands::default(),
             accesses: AccessTimes::default(),
             space: LastSpace::default(),
             removers: removers::Removers::default(),
@@ -406,7 +409,11 @@ impl MountFs {
         let mut out_of_time = pin!(self.out_of_time(moves_bytes));
         self.shared.removers.note(&request.caller, self.inode(request.inode), &request.op);
         let acting = self.acting_for(&request);
-        let mut running = acting.as_ref().unwrap_or(self).dispatch(request, arrival);
+        let fs = acting.as_ref().unwrap_or(self);
+        let mut running: BoxFuture<'_, _> = match errands::step_of(&request.op) {
+            Some((name, set)) => Box::pin(fs.errand(request.caller, self.inode(request.inode), name, set)),
+            None => fs.dispatch(request, arrival),
+        };
         // A dropped operation may have an update on its way; the client makes sure that the update takes
         // effect at most once.
         tokio::select! {

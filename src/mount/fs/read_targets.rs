@@ -179,6 +179,10 @@ impl MountFs {
         self.shared.read_targets.minor.store(minor, Ordering::SeqCst);
     }
 
+    pub(super) fn minor(&self) -> u32 {
+        self.shared.read_targets.minor.load(Ordering::SeqCst)
+    }
+
     /// Answers a read request. It comes from a direct read, unless it `fills_pages` of the kernel.
     pub(super) async fn read_call(
         &self,
@@ -283,7 +287,7 @@ impl MountFs {
         piece: Piece,
         bytes: Bytes,
     ) -> Result<bool, Errno> {
-        let (device, mut is_found) = ((0, self.shared.read_targets.minor.load(Ordering::SeqCst)), false);
+        let (device, mut is_found) = ((0, self.minor()), false);
         for read in reads {
             let first = match read.fd {
                 Some(fd) => Descriptor::of(piece.thread, fd, piece.source)

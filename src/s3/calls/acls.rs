@@ -1,38 +1,75 @@
 //! The ACL of an object or a bucket, which shows the permissions of its file.
 //!
 //! Holds: the cluster decides who is in an ACL, with the modes and access lists of the whole path.
+//! `public-read` gives a mode no bits but those that `private` has taken.
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
 use super::call::Call;
-use crate::bucket::{Key, rights_of};
+use super::public::{self, Listed};
+use crate::bucket::{Acl, Bucket, Key, Look, rights_of};
 use crate::client::{Client, ClientError};
-use crate::protocol::error::Result;
+use crate::head;
+use crate::protocol::error::{Code, Result};
 use crate::protocol::response::Response;
 use crate::protocol::xml::Xml;
-use crate::types::{Access, Cred, FsError, InodeId, Name, ROOT_INODE, SetAttr};
+use crate::settings::{self, Setting};
+use crate::types::{Access, Attr, Cred, FsError, InodeId, Name, ROOT_INODE, SetAttr};
 
 const USER: &str =
     r#"Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="CanonicalUser""#;
 const GROUP: &str = r#"Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="Group""#;
 /// All who have an access key.
 const EVERYBODY: &str = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers";
+/// Also those who have none.
+const PUBLIC: &str = "http://acs.amazonaws.com/groups/global/AllUsers";
 /// A user and a group that own nothing.
 const STRANGER: u32 = u32::MAX - 1;
 
-pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
-    let (owner, mut path) = (call.subject(&[]).await?.0.uid, call.bucket()?.path);
-    let is_bucket = call.request.key.is_empty();
-    if !is_bucket {
-        path.extend(Key::new(&call.request.key)?.names);
+/// The mode, owner and group before the ACL `private`.
+#[derive(Serialize, Deserialize)]
+struct Closed(u32, u32, u32);
+
+impl Setting for Closed {
+    const NAME: &'static str = "trusted.pohmelfs.s3.closed";
+}
+
+/// The object or the bucket, and the look that has found it.
+async fn subject(call: &Call<'_>) -> Result<(Attr, Look)> {
+    if call.request.key.is_empty() {
+        let (dir, trail) = call.bucket()?.own(&[]).await?;
+        return Ok((dir, Look { key: Key::default(), trail }));
     }
+    let look = call.look(&[head::PUBLIC], false).await?;
+    Ok((look.object()?.0.clone(), look))
+}
+
+async fn is_public(call: &Call<'_>, look: &Look) -> Result<bool> {
+    if call.request.key.is_empty() {
+        public::is_listed(call, look.bucket()).await
+    } else {
+        Ok(look.is_public())
+    }
+}
+
+pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
+    let (Attr { uid: owner, .. }, look) = subject(call).await?;
+    let (is_bucket, is_public) = (call.request.key.is_empty(), is_public(call, &look).await?);
+    let path = [call.bucket()?.path, look.key.names].concat();
     let of = |uid, gid| {
         permissions(call.client.with_cred(Cred { uid, gid, groups: Vec::new() }), &path, is_bucket)
     };
     let (mut xml, common) = (Xml::new("AccessControlPolicy"), of(STRANGER, STRANGER).await?);
     xml.add_user("Owner", owner).open("AccessControlList");
+    let is_public = is_public && common.contains("READ");
+    if is_public {
+        xml.open("Grant").open(GROUP).add("URI", PUBLIC).close().add("Permission", "READ").close();
+    }
     xml.open("Grant").add_user(USER, owner).add("Permission", "FULL_CONTROL").close();
-    for permission in &common {
+    for permission in common.iter().filter(|permission| !is_public || **permission != "READ") {
         xml.open("Grant").open(GROUP).add("URI", EVERYBODY).close().add("Permission", permission).close();
     }
     for (uid, gid) in named_on(&call.client.with_cred(Cred::root()), &path).await? {
@@ -86,12 +123,59 @@ pub(super) async fn may_change(client: &Client, dir: InodeId) -> Result<bool> {
     }
 }
 
-/// The ACL `private` takes all permissions from group and others.
+/// Any other ACL ends `public-read`.
 pub(super) async fn set(call: &Call<'_>) -> Result<Response> {
-    let (attr, _) = call.subject(&[]).await?;
-    if call.request.header("x-amz-acl") == Some("private") && attr.mode & 0o77 != 0 {
-        let set = SetAttr { mode: Some(attr.mode & !0o77), ..SetAttr::default() };
-        Box::pin(call.client.setattr_at(attr.inode, set, false)).await?;
+    let (acl, (attr, look)) = (Acl::named(call.request.header(head::ACL)), subject(call).await?);
+    match acl {
+        Acl::Private if attr.mode & 0o77 != 0 => close(call, &attr).await?,
+        Acl::Public => Box::pin(reopen(call, &attr, &look.key)).await?,
+        Acl::Private | Acl::Usual => {}
+    }
+    let opens = acl == Acl::Public;
+    if !look.key.is_dir && opens != is_public(call, &look).await? {
+        call.require_owner(&attr)?;
+        // An owner may do this to a file that nobody may write.
+        let root = Bucket { client: call.client.with_cred(Cred::root()), ..call.bucket()? };
+        match (call.request.key.is_empty(), opens) {
+            (true, true) => settings::set(&call.client, &attr, &Listed).await?,
+            (true, false) => settings::remove::<Listed>(&call.client, &attr).await?,
+            (false, true) => root.set_note(attr.inode, head::PUBLIC, look.public_note()).await?,
+            (false, false) => root.set_note(attr.inode, head::PUBLIC, Bytes::new()).await?,
+        }
     }
     Ok(Response::empty(200))
+}
+
+/// Takes all permissions from group and others.
+async fn close(call: &Call<'_>, attr: &Attr) -> Result<()> {
+    set_mode(call, attr, attr.mode & !0o77).await?;
+    if call.require_public().is_ok() {
+        settings::set(&call.client, attr, &Closed(attr.mode, attr.uid, attr.gid)).await?;
+    }
+    Ok(())
+}
+
+/// Undoes [`close`]. Fails, and changes nothing, if others could not read the inode even then.
+async fn reopen(call: &Call<'_>, attr: &Attr, key: &Key) -> Result<()> {
+    call.require_owner(attr)?;
+    let mode = match settings::get(&call.client, attr).await? {
+        Some(Closed(mode, uid, gid)) if (mode & !0o77, uid, gid) == (attr.mode, attr.uid, attr.gid) => mode,
+        _ => attr.mode,
+    };
+    let path = [&call.bucket()?.path[..], &key.names].concat();
+    let steps = call.client.find_object(ROOT_INODE, &path, &[], false).await?.steps;
+    Code::AccessDenied.unless(
+        mode & 0o004 != 0 && steps.iter().take(path.len()).all(|dir| dir.mode & 0o001 != 0),
+        "its mode, or that of a directory above, keeps others out: use chmod before `public-read`",
+    )?;
+    if mode != attr.mode {
+        set_mode(call, attr, mode).await?;
+        settings::remove::<Closed>(&call.client, attr).await?;
+    }
+    Ok(())
+}
+
+async fn set_mode(call: &Call<'_>, attr: &Attr, mode: u32) -> Result<()> {
+    let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+    Ok(Box::pin(call.client.setattr_at(attr.inode, set, false)).await.map(drop)?)
 }

@@ -4,8 +4,8 @@ use std::net::Ipv4Addr;
 
 use super::call::Call;
 use super::listings::Entries;
-use super::{acls, parts};
-use crate::bucket::{self, Bucket, is_object};
+use super::{acls, parts, public};
+use crate::bucket::{self, Acl, Bucket, is_object};
 use crate::client::ClientError;
 use crate::hollow;
 use crate::protocol::body::Body;
@@ -13,7 +13,7 @@ use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
 use crate::types::objects::Clearing;
-use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Timestamp};
+use crate::types::{Attr, Cred, FileKind, FsError, InodeId};
 
 /// Most buckets in a page, as in S3.
 const PAGE_MAX: usize = 10_000;
@@ -71,7 +71,7 @@ pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Respo
         && name.split('.').all(is_label)
         && name.parse::<Ipv4Addr>().is_err()
     {
-        let mode = if call.is_private { 0o700 } else { 0o777 };
+        let mode = if call.acl() == Acl::Private { 0o700 } else { 0o777 };
         match call.client.mkdir_at(top(call).await?, bucket::name(name)?, mode).await {
             Err(error) if !error.is_exists() => return Err(error.into()),
             _ => Code::BucketAlreadyExists.because("a file, or a directory of another user, has this name"),
@@ -83,7 +83,13 @@ pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Respo
     match bucket.own(&[]).await {
         Err(Error { code: Code::NoSuchBucket | Code::AccessDenied, .. }) => Err(refusal),
         Ok((dir, _)) if !is_the_callers(call, &dir).await? => Err(refusal),
-        found => found.map(|_| Response::empty(200).with("location", call.request.uri.path())),
+        found => {
+            found?;
+            if call.acl() == Acl::Public {
+                Box::pin(acls::set(call)).await?;
+            }
+            Ok(Response::empty(200).with("location", call.request.uri.path()))
+        }
     }
 }
 
@@ -126,13 +132,13 @@ pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
         removed => return removed.map(|()| Response::empty(204)).map_err(refusal),
     }
     Box::pin(hollow::empty(&call.client, dir, Clearing::InBucket)).await.map_err(refusal)?;
-    Box::pin(parts::remove_older(&root, dir, Timestamp(i64::MAX))).await?;
+    Box::pin(parts::remove_if(&root, dir, |_, _| true)).await?;
     hollow::remove(&call.client, top, name, Clearing::Bucket).await.map_err(refusal)?;
     Ok(Response::empty(204))
 }
 
 /// A setting that no bucket has.
 pub(super) async fn unset(call: &Call<'_>, root: &'static str) -> Result<Response> {
-    call.subject(&[]).await?;
+    public::admit_listing(call, &call.subject(&[]).await?.0).await?;
     Ok(Response::xml(&mut Xml::new(root)).with("x-amz-bucket-region", REGION))
 }

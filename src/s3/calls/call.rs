@@ -1,19 +1,20 @@
-//! A request whose signature is right, and what most operations need to know about it.
+//! A request whose sender is known, and what most operations need to know about it.
 
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 
-use crate::bucket::{self, Bucket, Key, Look};
+use crate::bucket::{self, Acl, Bucket, Key, Look};
 use crate::client::Client;
-use crate::hollow;
+use crate::options::Options;
 use crate::protocol::body::Body;
 use crate::protocol::conditions::Conditions;
-use crate::protocol::error::{Code, Result};
+use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::request::Request;
 use crate::protocol::xml::Element;
 use crate::types::objects::{AccessKey, Note, Trail};
 use crate::types::{Attr, FileKind};
+use crate::{head, hollow};
 
 /// Calls that one request has on their way to the cluster.
 pub(crate) const AT_ONCE: usize = 16;
@@ -25,8 +26,9 @@ pub(crate) struct Call<'r> {
     pub(crate) access: &'r AccessKey,
     /// It has the rights of the access key's user.
     pub(crate) client: Client,
-    /// True if only its owner may use what the request makes.
-    pub(crate) is_private: bool,
+    /// True if the request has no signature.
+    pub(crate) is_anonymous: bool,
+    pub(crate) options: &'r Options,
     /// `http` or `https`.
     pub(crate) scheme: &'static str,
     /// The bytes that all documents may take while they arrive.
@@ -47,6 +49,35 @@ impl Call<'_> {
         let is_allowed = self.access.bucket.as_ref().is_none_or(|only| *only == name);
         Code::AccessDenied.unless(is_allowed, "this access key is bound to another bucket")?;
         Ok(Bucket { client: self.client.clone(), path: [&self.access.path[..], &[name]].concat() })
+    }
+
+    /// The ACL of what the request makes.
+    pub(super) fn acl(&self) -> Acl {
+        match Acl::named(self.request.header(head::ACL)) {
+            Acl::Private if !self.options.closes_private => Acl::Usual,
+            acl => acl,
+        }
+    }
+
+    /// Checks that the operator lets the caller's buckets be public.
+    pub(super) fn require_public(&self) -> Result<()> {
+        if self.options.public_buckets.as_ref() == Some(&self.access.path) {
+            return Ok(());
+        }
+        Err(Error::not_offered(
+            "public access to this bucket: its operator can allow that with --public-buckets",
+        ))
+    }
+
+    pub(super) fn require_owner(&self, attr: &Attr) -> Result<()> {
+        Code::AccessDenied
+            .unless([0, attr.uid].contains(&self.access.uid), "only the owner may change this setting")
+    }
+
+    /// The bucket's directory, if the caller owns it.
+    pub(super) async fn owned_bucket(&self) -> Result<Attr> {
+        let (dir, _) = self.bucket()?.own(&[]).await?;
+        self.require_owner(&dir).map(|()| dir)
     }
 
     pub(super) fn conditions(&self) -> Conditions {

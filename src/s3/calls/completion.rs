@@ -10,7 +10,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::call::{AT_ONCE, Call};
 use super::parts::Unfinished;
-use crate::bucket::{Bucket, Described, Look};
+use crate::bucket::{Acl, Bucket, Described, Look};
 use crate::client::{ClientError, Draft};
 use crate::head::{self, Head, Parts, checksum_type};
 use crate::protocol::body::Body;
@@ -52,7 +52,7 @@ async fn join(
     let found = listed_parts(&unfinished, document).await?;
     let kind = call.request.header("x-amz-checksum-type").filter(|kind| !kind.is_empty());
     let (mut head, parts) = describe(&unfinished, &found, stated, kind)?;
-    let is_private = head.headers.remove(head::ACL).is_some();
+    let acl = Acl::named(head.headers.remove(head::ACL).as_deref());
     let size: u64 = parts.iter().map(|(len, _)| len).sum();
     let has_size = call.request.number::<u64>("x-amz-mp-object-size")?.is_none_or(|stated| stated == size);
     Code::InvalidRequest.unless(has_size, "x-amz-mp-object-size is not the length of the parts")?;
@@ -63,7 +63,7 @@ async fn join(
         (Note::Head, head::encode(&head)?),
         (Note::Parts, head::encode(&parts)?),
     ];
-    let described = Described { notes, sources: sources_of(&found)?, is_private };
+    let described = Described { notes, sources: sources_of(&found)?, acl };
     let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
     let (bucket, conditions) =
         (Bucket { client: unfinished.client.clone(), ..call.bucket()? }, call.conditions());

@@ -86,8 +86,7 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
         (Note::Head, head::encode(&head)?),
         (Note::Parts, head::encode(&parts)?),
     ];
-    let described =
-        Described { notes, sources: vec![rights_of(&call.client, attr).await?], is_private: call.is_private };
+    let described = Described { notes, sources: vec![rights_of(&call.client, attr).await?], acl: call.acl() };
     let (bucket, conditions, ranges) =
         (call.bucket()?, call.conditions(), vec![(attr.clone(), whole.clone())]);
     let draft = if whole.is_empty() {

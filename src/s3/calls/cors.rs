@@ -73,6 +73,14 @@ fn allows(patterns: &[String], text: &str) -> bool {
     })
 }
 
+/// The [`permission`] for a call, if a browser has sent it.
+pub(crate) async fn of_call(call: &Call<'_>) -> Result<HeaderMap> {
+    if call.request.header("origin").is_none() || call.request.bucket.is_empty() {
+        return Ok(HeaderMap::new());
+    }
+    permission(call.bucket()?, call.request).await
+}
+
 /// The headers with which the bucket allows a request of a browser, or its preflight. Empty if it does not.
 pub(crate) async fn permission(bucket: Bucket, request: &Request) -> Result<HeaderMap> {
     let rules = match rules(&Bucket { client: bucket.client.with_cred(Cred::root()), ..bucket }).await {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
 
 use super::call::Call;
+use super::public;
 use crate::bucket::{Key, is_object, size_of};
 use crate::client::Client;
 use crate::head::{self, Head};
@@ -93,6 +94,7 @@ async fn gather(call: &Call<'_>, marker: &str, count: usize) -> Result<Vec<(Stri
     let (above, start) = prefix.split_at(prefix.rfind('/').map_or(0, |at| at + 1));
     let key = if above.is_empty() { Some(Key::default()) } else { Key::new(above).ok() };
     let look = call.bucket()?.look(key.clone().unwrap_or_default(), &[], false).await?;
+    public::admit_listing(call, look.bucket()).await?;
     let dir = look.end().filter(|end| key.is_some() && end.kind == FileKind::Dir);
     let mut items = Vec::new();
     let Some(dir) = dir.filter(|_| marker < above || marker.starts_with(above)) else { return Ok(items) };

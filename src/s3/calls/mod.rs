@@ -1,7 +1,7 @@
 //! The operations of S3, and which of them a request means.
 //!
 //! Holds: a parameter or a header that asks for something which is not offered gets 501. It is never
-//! ignored: `DELETE /bucket?policy` would otherwise delete the bucket.
+//! ignored: `DELETE /bucket?website` would otherwise delete the bucket.
 
 mod acls;
 mod buckets;
@@ -9,8 +9,12 @@ pub(crate) mod call;
 mod completion;
 mod copies;
 pub(crate) mod cors;
+pub(crate) mod expiry;
+pub(crate) mod forms;
+mod lifecycle;
 mod listings;
 pub(crate) mod parts;
+pub(crate) mod public;
 mod reads;
 mod tags;
 mod transfers;
@@ -21,9 +25,11 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use self::call::Call;
+use crate::bucket::{Acl, Key};
 use crate::protocol::body::Body;
 use crate::protocol::checksum::Algorithm;
 use crate::protocol::error::{Code, Error, Result};
+use crate::protocol::form::Fields;
 use crate::protocol::request::Request;
 use crate::protocol::response::Response;
 
@@ -47,6 +53,9 @@ const OF_READS: [&str; 17] = [
     "upload-id-marker",
     "version-id-marker",
 ];
+/// The parameters with which a GET asks for something else than the bytes of an object.
+const OF_OBJECTS: [&str; 7] =
+    ["acl", "attributes", "legal-hold", "retention", "tagging", "torrent", "uploadId"];
 /// How the names of refused headers go on after `x-amz-`.
 const REFUSED: [&str; 11] = [
     "copy-source-server-side-encryption",
@@ -78,16 +87,8 @@ pub(crate) fn route<'c>(
     body: &'c mut Body<'_>,
 ) -> Result<BoxFuture<'c, Result<Response>>> {
     let (request, method) = (call.request, call.request.method.as_str());
-    let reads = matches!(method, "GET" | "HEAD");
-    Code::AccessDenied.unless(reads || !call.access.read_only, "this access key may only read")?;
-    require_offered(request)?;
-    require_valid(request)?;
-    let is_plain = |name: &str| {
-        name.to_ascii_lowercase().starts_with("x-")
-            || (name == "versionId" && request.text(name) == "null" && !request.key.is_empty())
-            || (reads && (OF_READS.contains(&name) || name.starts_with("response-")))
-    };
-    let chosen = Vec::from_iter(request.query.keys().map(String::as_str).filter(|name| !is_plain(name)));
+    admit(call)?;
+    let chosen = chosen(request);
     let (of_bucket, copies) = (request.key.is_empty(), request.header(copies::SOURCE).is_some());
     Ok(match (of_bucket, method, chosen.as_slice()) {
         (true, "GET", []) if request.bucket.is_empty() => buckets::list(call).boxed(),
@@ -102,6 +103,12 @@ pub(crate) fn route<'c>(
         (true, "POST", ["delete"]) => writes::delete_many(call, body).boxed(),
         (true, "GET", ["cors"]) => cors::get(call).boxed(),
         (true, "PUT" | "DELETE", ["cors"]) => cors::set(call, body).boxed(),
+        (true, "GET", ["policy"]) => public::get_policy(call).boxed(),
+        (true, "PUT", ["policy"]) => public::put_policy(call, body).boxed(),
+        (true, "DELETE", ["policy"]) => public::delete_policy(call).boxed(),
+        (true, "GET", ["lifecycle"]) => lifecycle::get(call).boxed(),
+        (true, "PUT", ["lifecycle"]) => lifecycle::put(call, body).boxed(),
+        (true, "DELETE", ["lifecycle"]) => lifecycle::delete(call).boxed(),
         (_, "GET", ["tagging"]) => tags::get(call).boxed(),
         (_, "PUT" | "DELETE", ["tagging"]) => tags::set(call, body).boxed(),
         (_, "GET", ["acl"]) => acls::get(call).boxed(),
@@ -119,6 +126,52 @@ pub(crate) fn route<'c>(
         (false, "POST", ["uploadId"]) => completion::complete(call, body).boxed(),
         _ => return Err(Error::not_offered(format!("{method} with the parameters {chosen:?} here"))),
     })
+}
+
+/// Runs a form whose fields have become the headers of the request.
+pub(crate) async fn run_form(call: &Call<'_>, body: &mut Body<'_>, fields: &Fields) -> Result<Response> {
+    admit(call)?;
+    forms::post(call, body, fields).await
+}
+
+/// Runs a request without a signature. Pages add parameters such as `?v=2` to an object, which mean nothing.
+pub(crate) async fn run_anonymous(call: &Call<'_>) -> Result<Response> {
+    let (request, chosen) = (call.request, chosen(call.request));
+    // A link could otherwise turn any public file into a page.
+    let overrides = request.query.keys().any(|name| name.starts_with("response-"));
+    Code::InvalidRequest.unless(!overrides, "only a signed request may choose the headers of its answer")?;
+    require_offered(request).and(require_valid(request))?;
+    let wants_bytes = !chosen.iter().any(|name| *name == "versionId" || OF_OBJECTS.contains(name));
+    let answer = match (request.key.is_empty(), request.method.as_str()) {
+        (true, "GET") if chosen.is_empty() => listings::list(call).boxed().await,
+        (true, "HEAD") if chosen.is_empty() => buckets::unset(call, "LocationConstraint").boxed().await,
+        (false, "GET" | "HEAD") if wants_bytes => reads::get(call).boxed().await,
+        _ => call.bucket()?.look(Key::default(), &[], false).await.and(Err(public::refusal())),
+    };
+    answer.map_err(|error| if error.code == Code::AccessDenied { public::refusal() } else { error })
+}
+
+fn only_reads(request: &Request) -> bool {
+    matches!(request.method.as_str(), "GET" | "HEAD")
+}
+
+/// The parameters that choose the operation.
+fn chosen(request: &Request) -> Vec<&str> {
+    let is_plain = |name: &str| {
+        name.to_ascii_lowercase().starts_with("x-")
+            || (name == "versionId" && request.text(name) == "null" && !request.key.is_empty())
+            || (only_reads(request) && (OF_READS.contains(&name) || name.starts_with("response-")))
+    };
+    request.query.keys().map(String::as_str).filter(|name| !is_plain(name)).collect()
+}
+
+fn admit(call: &Call<'_>) -> Result<()> {
+    Code::AccessDenied
+        .unless(only_reads(call.request) || !call.access.read_only, "this access key may only read")?;
+    if call.acl() == Acl::Public {
+        call.require_public()?;
+    }
+    require_offered(call.request).and(require_valid(call.request))
 }
 
 fn require_valid(request: &Request) -> Result<()> {
@@ -141,7 +194,7 @@ fn require_offered(request: &Request) -> Result<()> {
         let value = value.to_str().unwrap_or_default();
         let is_offered = match name.as_str().strip_prefix("x-amz-") {
             None | Some("checksum-mode" | "checksum-type" | "checksum-algorithm") => true,
-            Some("acl") => matches!(value, "" | "private" | "bucket-owner-full-control"),
+            Some("acl") => matches!(value, "" | "private" | "public-read" | "bucket-owner-full-control"),
             Some("bucket-namespace") => value == "global",
             Some("storage-class") => matches!(value, "" | "STANDARD"),
             Some("bucket-object-lock-enabled") => value.eq_ignore_ascii_case("false"),

@@ -20,7 +20,7 @@ use crate::protocol::error::{Code, Error, Result};
 use crate::runtime;
 use crate::types::copies::ACCESS_LIST;
 use crate::types::objects::{Body, Expect, Note, Put, UMASK, UPLOADS};
-use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, SetAttr, Timestamp};
+use crate::types::{Attr, Cred, FileKind, FsError, InodeId, Name, SetAttr};
 
 const STICKY: u32 = 0o1000;
 const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
@@ -213,38 +213,25 @@ async fn remove_empty_home(client: &Client, bucket: InodeId) -> Result<()> {
     }
 }
 
-/// Removes the uploads of a bucket that have got no part since `since`.
-pub(super) async fn remove_older(client: &Client, bucket: InodeId, since: Timestamp) -> Result<()> {
+/// Removes the uploads of a bucket that are due by their directory and key.
+pub(crate) async fn remove_if(
+    client: &Client,
+    bucket: InodeId,
+    is_due: impl Fn(&Attr, &str) -> bool,
+) -> Result<()> {
     let Some(home) = home(client, bucket).await? else { return Ok(()) };
     // A receive fails if anybody else changes its target.
     if Box::pin(client.is_being_received(bucket)).await? {
         return Ok(());
     }
     let mut entries = Entries::new(client, home, "", false);
-    while let Some((id, entry)) = entries.next(usize::MAX).await? {
-        if entry.attr.mtime < since
-            && let Some(unfinished) = Unfinished::find(client, bucket, &id).await?
+    while let Some((id, _)) = entries.next(usize::MAX).await? {
+        if let Some(unfinished) = Unfinished::find(client, bucket, &id).await?
+            && is_due(&unfinished.dir, &unfinished.upload.key)
         {
             Box::pin(unfinished.remove()).await?;
             logs::info!(%bucket, upload = %unfinished.id, key = ?unfinished.upload.key, "an unfinished upload was removed");
         }
     }
     remove_empty_home(client, bucket).await
-}
-
-/// Does [`remove_older`] for each bucket in the directory at `path`.
-pub(crate) async fn sweep(client: &Client, path: &[Name], since: Timestamp) -> Result<()> {
-    let trail = client.find_object(ROOT_INODE, path, &[], false).await?;
-    let Some(top) = trail.steps.get(path.len()).filter(|top| top.kind == FileKind::Dir) else {
-        return Ok(());
-    };
-    let mut entries = client.readdir_at(top.inode, false);
-    while let Some(entry) = entries.next().await? {
-        if entry.kind == FileKind::Dir
-            && let Err(error) = Box::pin(remove_older(client, entry.inode, since)).await
-        {
-            logs::warn!(bucket = %entry.inode, %error, "cannot remove abandoned uploads");
-        }
-    }
-    Ok(())
 }

@@ -10,8 +10,9 @@ use data_encoding::BASE64;
 use tokio::sync::mpsc;
 
 use super::call::Call;
+use super::public;
 use super::transfers::Outflow;
-use crate::bucket::{LOOKS_MAX, Look, is_outdated, size_of};
+use crate::bucket::{Key, LOOKS_MAX, Look, is_outdated, size_of};
 use crate::client::Survey;
 use crate::head::{self, Head, KEPT, Pairs, Parts};
 use crate::protocol::conditions;
@@ -28,10 +29,11 @@ const ATTRIBUTES: [&str; 5] = ["ETag", "Checksum", "ObjectParts", "StorageClass"
 
 pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
     let (request, with_bytes) = (call.request, call.request.method == "GET");
-    let notes: &[Note] =
-        if request.param("partNumber").is_some() { &[Note::Tags, Note::Parts] } else { &[Note::Tags] };
+    let first = if call.is_anonymous { head::PUBLIC } else { Note::Tags };
+    let notes: &[Note] = if request.param("partNumber").is_some() { &[first, Note::Parts] } else { &[first] };
     for attempt in 0..LOOKS_MAX {
         let look = call.look(notes, with_bytes).await?;
+        public::admit_read(call, &look).await?;
         let (attr, head) = look.object()?;
         // A file that a mount appends to changes after every look. It has no head that could get out of date,
         // so the answer may show a later state.
@@ -53,10 +55,9 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
         }
         let (mut response, range) = choose(request, &look, (attr, &head), response)?;
         let tag_count = head::note::<Pairs>(&look.trail, Note::Tags)?.len();
-        response = response
+        response = with_type(response, &head, &look.key)
             .with("content-length", range.end - range.start)
             .with("accept-ranges", "bytes")
-            .with("content-type", "application/octet-stream")
             .with_some("x-amz-tagging-count", Some(tag_count).filter(|count| *count > 0));
         response = head.headers.iter().fold(response, |response, (name, value)| response.with(name, value));
         for (name, value) in &request.query {
@@ -77,6 +78,17 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
         }
     }
     Err(FsError::Busy.into())
+}
+
+/// Sets the content type of an object that has none. A file that a mount wrote gets it from its name. An
+/// upload does not, or its sender could pass a page by a form that allows no type.
+fn with_type(response: Response, head: &Head, key: &Key) -> Response {
+    let is_untyped = head.stamp.is_none() && !key.is_dir && !head.headers.contains_key("content-type");
+    let name = key.names.last().filter(|_| is_untyped);
+    let guess = name.and_then(|name| mime_guess::from_path(name.to_string()).first_raw());
+    response
+        .with("content-type", guess.unwrap_or("application/octet-stream"))
+        .with_some("x-content-type-options", is_untyped.then_some("nosniff"))
 }
 
 /// The bytes that the request asks for, and the headers that go with this choice.

@@ -6,11 +6,21 @@ use crate::protocol::body::Body;
 use crate::protocol::error::{Code, Result};
 use crate::protocol::request::{self, Request};
 use crate::protocol::response::Response;
-use crate::protocol::xml::Xml;
+use crate::protocol::xml::{Element, Xml};
 use crate::types::objects::Note;
 
 pub(super) fn in_header(request: &Request) -> Result<Pairs> {
     checked(request, request::pairs(request.header("x-amz-tagging").unwrap_or_default())?)
+}
+
+pub(super) fn in_document(request: &Request, document: &Element) -> Result<Pairs> {
+    document.required("TagSet")?;
+    let mut tags = Pairs::new();
+    for tag in document.all("TagSet").flat_map(|set| set.all("Tag")) {
+        let old = tags.insert(tag.required("Key")?.to_owned(), tag.required("Value")?.to_owned());
+        Code::InvalidTag.unless(old.is_none(), "two tags have the same key")?;
+    }
+    checked(request, tags)
 }
 
 fn checked(request: &Request, tags: Pairs) -> Result<Pairs> {
@@ -36,16 +46,10 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
 
 /// Replaces or deletes the tags.
 pub(super) async fn set(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
-    let (mut tags, puts) = (Pairs::new(), call.request.method == "PUT");
-    if puts {
-        let document = call.document(body, "Tagging").await?;
-        document.required("TagSet")?;
-        for tag in document.all("TagSet").flat_map(|set| set.all("Tag")) {
-            let old = tags.insert(tag.required("Key")?.to_owned(), tag.required("Value")?.to_owned());
-            Code::InvalidTag.unless(old.is_none(), "two tags have the same key")?;
-        }
-    }
-    let bytes = head::encode(&checked(call.request, tags)?)?;
+    let puts = call.request.method == "PUT";
+    let tags =
+        if puts { in_document(call.request, &call.document(body, "Tagging").await?)? } else { Pairs::new() };
+    let bytes = head::encode(&tags)?;
     call.bucket()?.set_note(call.subject(&[]).await?.0.inode, Note::Tags, bytes).await?;
     Ok(Response::empty(if puts && !call.request.key.is_empty() { 200 } else { 204 }))
 }

@@ -29,7 +29,7 @@ pub(super) async fn create(call: &Call<'_>) -> Result<Response> {
         _ => return Err(Code::InvalidRequest.because("x-amz-checksum-type does not fit the algorithm")),
     };
     let (mut headers, tags) = (head::headers_of(request)?, tags::in_header(request)?);
-    headers.extend(call.is_private.then(|| (head::ACL.to_owned(), "private".to_owned())));
+    headers.extend(call.acl().name().map(|acl| (head::ACL.to_owned(), acl.to_owned())));
     let look = call.target().await?;
     Code::InvalidArgument.unless(!look.key.is_dir, DIRECTORY_IS_EMPTY)?;
     let upload = Upload { key: request.key.clone(), algorithm, is_composite, headers, tags };

@@ -7,13 +7,14 @@ use futures::{StreamExt, stream};
 use super::call::{AT_ONCE, Call};
 use super::{tags, transfers};
 use crate::bucket::{Bucket, Described, Key};
-use crate::head::{self, Head};
+use crate::head::{self, Head, Pairs};
 use crate::protocol::body::Body;
 use crate::protocol::conditions::Conditions;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::Response;
 use crate::protocol::xml::{Element, Xml};
 use crate::runtime;
+use crate::types::Attr;
 use crate::types::objects::Note;
 
 /// If a body has taken longer, the put looks at its path again: a mount may have moved a directory.
@@ -21,10 +22,17 @@ const LOOK_AGE_MAX: Duration = Duration::from_millis(100);
 pub(super) const DIRECTORY_IS_EMPTY: &str = "a key that ends with a slash is a directory, and holds no bytes";
 
 pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
-    let (headers, tags) = (head::headers_of(call.request)?, tags::in_header(call.request)?);
+    let tags = tags::in_header(call.request)?;
     let has_length =
         call.request.header("content-length").or(call.request.header("transfer-encoding")).is_some();
     Code::MissingContentLength.unless(has_length, "the request lacks Content-Length")?;
+    let (attr, head) = store(call, body, &tags).await?;
+    Ok(head.with_checksum(Response::empty(200).with("etag", head.etag(&attr))))
+}
+
+/// Makes a body the object of the request.
+pub(super) async fn store(call: &Call<'_>, body: &mut Body<'_>, tags: &Pairs) -> Result<(Attr, Head)> {
+    let headers = head::headers_of(call.request)?;
     let (mut look, looked) = (call.target().await?, runtime::now());
     let draft = if look.key.is_dir {
         Code::InvalidArgument.unless(body.announced_len.unwrap_or(0) == 0, DIRECTORY_IS_EMPTY)?;
@@ -36,10 +44,9 @@ pub(super) async fn put(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response
         look = call.target().await?;
     }
     let head = Head::new(body.sums()?, headers);
-    let notes = vec![(Note::Tags, head::encode(&tags)?), (Note::Head, head::encode(&head)?)];
-    let described = Described { notes, sources: Vec::new(), is_private: call.is_private };
-    let attr = call.bucket()?.put(look, &call.conditions(), draft, described).await?;
-    Ok(head.with_checksum(Response::empty(200).with("etag", head.etag(&attr))))
+    let notes = vec![(Note::Tags, head::encode(tags)?), (Note::Head, head::encode(&head)?)];
+    let described = Described { notes, sources: Vec::new(), acl: call.acl() };
+    Ok((call.bucket()?.put(look, &call.conditions(), draft, described).await?, head))
 }
 
 pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {

@@ -4,6 +4,7 @@
 //! A sender that is too slow gets an error, and so cannot keep memory.
 
 use std::future::poll_fn;
+use std::ops::RangeInclusive;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use ring::digest::{Context, SHA256};
 use super::checksum::{Algorithm, Summing, Sums};
 use super::chunks::Chunks;
 use super::error::{Code, Error, Result};
+use super::form::{FIELDS_LEN_MAX, Form};
 use super::request::Request;
 use super::signature::{Chain, UNSIGNED, content_hash};
 use crate::runtime::{self, Instant};
@@ -65,6 +67,18 @@ impl Inflow {
         Ok(Some(bytes))
     }
 
+    /// Reads a form up to the start of its file.
+    pub(crate) async fn form(&mut self, request: &Request) -> Result<Box<Form>> {
+        let mut form = Box::new(Form::new(request.header("content-type").unwrap_or_default())?);
+        while !form.has_fields() {
+            match self.next().await? {
+                Some(piece) => form.push(piece)?,
+                None => form.end()?,
+            }
+        }
+        Ok(form)
+    }
+
     /// Drops the rest, because many clients read no answer before they have sent all. Returns whether the
     /// connection can take another request.
     pub(crate) async fn drain(&mut self) -> bool {
@@ -86,6 +100,8 @@ pub(crate) struct Body<'r> {
     undecoded: Bytes,
     unread: Bytes,
     chunks: Option<Chunks>,
+    /// The form whose file is the body, and the lengths that its policy allows.
+    form: Option<(Box<Form>, RangeInclusive<u64>)>,
     len: u64,
     pub(crate) announced_len: Option<u64>,
     sha256: Option<(Vec<u8>, Context)>,
@@ -115,6 +131,27 @@ impl<'r> Body<'r> {
         let decoded_len = request.number("x-amz-decoded-content-length")?;
         let announced_len = decoded_len.or(inflow.incoming.size_hint().exact().filter(|_| chunks.is_none()));
         require_short(announced_len.unwrap_or(0))?;
+        Ok(Self { chunks, announced_len, sha256, ..Self::plain(request, inflow)? })
+    }
+
+    /// The file of a form whose fields have become the headers of `request`.
+    pub(crate) fn of_form(
+        request: &Request,
+        inflow: &'r mut Inflow,
+        mut form: Box<Form>,
+        lengths: RangeInclusive<u64>,
+    ) -> Result<Self> {
+        let len_min =
+            inflow.len.saturating_add(inflow.incoming.size_hint().lower()).saturating_sub(FIELDS_LEN_MAX);
+        require_allowed(len_min, &lengths).and(require_short(len_min))?;
+        let unread = form.take();
+        let mut body = Self { form: Some((form, lengths)), ..Self::plain(request, inflow)? };
+        body.count(&unread)?;
+        Ok(Self { unread, ..body })
+    }
+
+    /// A body of any length, with the checksums that the request states.
+    fn plain(request: &Request, inflow: &'r mut Inflow) -> Result<Self> {
         let md5 =
             request.header("content-md5").map(|text| BASE64.decode(text.as_bytes()).unwrap_or_default());
         Code::InvalidDigest
@@ -138,10 +175,11 @@ impl<'r> Body<'r> {
             inflow,
             undecoded,
             unread,
-            chunks,
+            chunks: None,
+            form: None,
             len: 0,
-            announced_len,
-            sha256,
+            announced_len: None,
+            sha256: None,
             md5,
             stated,
             summing,
@@ -173,18 +211,14 @@ impl<'r> Body<'r> {
                 }
                 continue;
             }
-            let bytes = match &mut self.chunks {
-                Some(chunks) => chunks.take(&mut self.undecoded)?,
-                None => std::mem::take(&mut self.undecoded),
+            let bytes = match (&mut self.chunks, &mut self.form) {
+                (Some(chunks), _) => chunks.take(&mut self.undecoded)?,
+                (_, Some((form, _))) => {
+                    form.push(std::mem::take(&mut self.undecoded)).map(|()| form.take())?
+                }
+                (None, None) => std::mem::take(&mut self.undecoded),
             };
-            self.len += bytes.len() as u64;
-            require_short(self.len)?;
-            Code::IncompleteBody.unless(
-                self.announced_len.is_none_or(|len| self.len <= len),
-                "the body is longer than announced",
-            )?;
-            self.summing.update(&bytes);
-            self.sha256.iter_mut().for_each(|(_, hash)| hash.update(&bytes));
+            self.count(&bytes)?;
             if !bytes.is_empty() {
                 return Ok(bytes);
             }
@@ -192,7 +226,26 @@ impl<'r> Body<'r> {
         Ok(Bytes::new())
     }
 
+    /// Adds decoded bytes to the length and the sums.
+    fn count(&mut self, bytes: &[u8]) -> Result<()> {
+        self.len += bytes.len() as u64;
+        require_short(self.len)?;
+        self.form.iter().try_for_each(|(_, lengths)| require_allowed(self.len, lengths))?;
+        Code::IncompleteBody.unless(
+            self.announced_len.is_none_or(|len| self.len <= len),
+            "the body is longer than announced",
+        )?;
+        self.summing.update(bytes);
+        self.sha256.iter_mut().for_each(|(_, hash)| hash.update(bytes));
+        Ok(())
+    }
+
     fn verify(&mut self) -> Result<Sums> {
+        if let Some((form, lengths)) = &self.form {
+            form.end()?;
+            let why = format!("the form's policy needs a file of at least {} bytes", lengths.start());
+            Code::EntityTooSmall.unless(lengths.contains(&self.len), &why)?;
+        }
         let awaited = self.stated.as_ref().filter(|(_, value)| value.is_none()).map(|(one, _)| one.header());
         let trailer = self.chunks.take().map_or(Ok(None), |chunks| chunks.end(awaited))?;
         Code::IncompleteBody.unless(
@@ -255,6 +308,14 @@ impl<'r> Body<'r> {
     pub(crate) fn sums(&self) -> Result<Sums> {
         self.sums.clone().ok_or_else(|| Code::InternalError.because("the body was not read to its end"))
     }
+}
+
+fn require_allowed(len: u64, lengths: &RangeInclusive<u64>) -> Result<()> {
+    if len <= *lengths.end() {
+        return Ok(());
+    }
+    Err(Code::EntityTooLarge
+        .because(format!("the form's policy allows a file of at most {} bytes", lengths.end())))
 }
 
 fn require_short(len: u64) -> Result<()> {

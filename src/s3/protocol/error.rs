@@ -24,11 +24,13 @@ macro_rules! codes {
 codes! {
     400: AuthorizationHeaderMalformed AuthorizationQueryParametersError BadDigest EntityTooLarge
         EntityTooSmall IncompleteBody InvalidArgument InvalidBucketName InvalidDigest InvalidPart
-        InvalidPartOrder InvalidRequest InvalidTag InvalidURI KeyTooLongError MalformedTrailerError
-        MalformedXML MaxMessageLengthExceeded MetadataTooLarge RequestTimeout XAmzContentSHA256Mismatch;
+        InvalidPartOrder InvalidPolicyDocument InvalidRequest InvalidTag InvalidURI KeyTooLongError
+        MalformedPOSTRequest MalformedPolicy MalformedTrailerError MalformedXML MaxMessageLengthExceeded
+        MaxPostPreDataLengthExceededError MetadataTooLarge RequestTimeout XAmzContentSHA256Mismatch;
     403: AccessDenied AccessForbidden InvalidAccessKeyId QuotaExceeded RequestTimeTooSkewed
         SignatureDoesNotMatch;
-    404: NoSuchBucket NoSuchCORSConfiguration NoSuchKey NoSuchTagSet NoSuchUpload;
+    404: NoSuchBucket NoSuchBucketPolicy NoSuchCORSConfiguration NoSuchKey NoSuchLifecycleConfiguration
+        NoSuchTagSet NoSuchUpload;
     409: BucketAlreadyExists BucketNotEmpty ConditionalRequestConflict KeyConflict;
     411: MissingContentLength;
     412: PreconditionFailed;

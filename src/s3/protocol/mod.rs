@@ -1,10 +1,14 @@
 //! S3 on the wire. Nothing here asks the cluster.
 
 pub(crate) mod body;
+pub(crate) mod bucket_policy;
 pub(crate) mod checksum;
 pub(crate) mod chunks;
 pub(crate) mod conditions;
 pub(crate) mod error;
+pub(crate) mod form;
+pub(crate) mod form_policy;
+pub(crate) mod lifecycle;
 pub(crate) mod request;
 pub(crate) mod response;
 pub(crate) mod signature;

@@ -54,6 +54,20 @@ impl Request {
         Ok(())
     }
 
+    /// True if the headers or the query have a signature of any kind.
+    pub(crate) fn is_signed(&self) -> bool {
+        self.header("authorization")
+            .or(self.param("X-Amz-Algorithm"))
+            .or(self.param("AWSAccessKeyId"))
+            .is_some()
+    }
+
+    /// True for an upload by a form, whose signature is in its body.
+    pub(crate) fn is_form(&self) -> bool {
+        let is_to_bucket = !self.bucket.is_empty() && self.key.is_empty() && self.query.is_empty();
+        self.method == "POST" && is_to_bucket && !self.is_signed()
+    }
+
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         str::from_utf8(self.headers.get(name)?.as_bytes()).ok()
     }

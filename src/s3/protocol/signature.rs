@@ -1,16 +1,18 @@
-//! Signature version 4, in a header or in a presigned URL.
+//! Signature version 4, in a header, a presigned URL or a form.
 //!
 //! Holds: the host and all `x-amz-` headers are signed, and the request is within its time. Any region will
 //! do. Signatures are compared in constant time.
 
 use chrono::{DateTime, NaiveDateTime};
-use data_encoding::HEXLOWER;
+use data_encoding::{BASE64, HEXLOWER};
 use ring::{digest, hmac};
 
 use super::error::{Code, Error, Result};
+use super::form::Fields;
 use super::request::{Request, decode, encode, encode_path};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
+const SCOPE_FORM: &str = "the credential must be ID/DAY/REGION/s3/aws4_request";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 const CONTENT_HASH: &str = "x-amz-content-sha256";
 pub(crate) const UNSIGNED: &str = "UNSIGNED-PAYLOAD";
@@ -43,7 +45,7 @@ impl<'r> Signature<'r> {
                 Self::in_header(request, &header[ALGORITHM.len()..], now)?
             }
             (None, Some(ALGORITHM)) => Self::in_query(request, now)?,
-            (None, None) if request.param("AWSAccessKeyId").is_none() => {
+            _ if !request.is_signed() => {
                 return Err(Code::AccessDenied
                     .because("the request is not signed: `pohmelfs keys s3 add` makes an access key"));
             }
@@ -64,11 +66,8 @@ impl<'r> Signature<'r> {
         if let Some(name) = needed.find(|name| names.binary_search(name).is_err()) {
             return Err(Code::AccessDenied.because(format!("the header {name} is not signed")));
         }
-        let scope = Vec::from_iter(signature.scope.split('/'));
-        let fits =
-            matches!(scope[..], [day, _, "s3", "aws4_request"] if signature.time.get(..8) == Some(day));
         Code::AuthorizationHeaderMalformed
-            .unless(fits, "the credential must be ID/DAY/REGION/s3/aws4_request")?;
+            .unless(is_scope_at(signature.scope, &signature.time), SCOPE_FORM)?;
         Ok(signature)
     }
 
@@ -125,6 +124,55 @@ impl<'r> Signature<'r> {
     }
 }
 
+/// The signature of a form's policy. Here version 2 covers as much as version 4, and is boto3's default.
+pub(crate) struct FormSignature<'f> {
+    pub(crate) key_id: &'f str,
+    /// Only version 4 has one.
+    scope: Option<&'f str>,
+    policy: &'f str,
+    text: &'f str,
+}
+
+impl<'f> FormSignature<'f> {
+    pub(crate) fn of(fields: &'f Fields) -> Result<Self> {
+        let field = |name: &str| {
+            let lacks =
+                || Code::InvalidArgument.because(format!("the form needs a field `{name}` before its file"));
+            fields.get(name).map(String::as_str).ok_or_else(lacks)
+        };
+        let policy = field("policy").map_err(|error| Code::AccessDenied.because(error.message))?;
+        if let Some(key_id) = fields.get("awsaccesskeyid") {
+            return Ok(Self { key_id, scope: None, policy, text: field("signature")? });
+        }
+        Code::InvalidArgument
+            .unless(field("x-amz-algorithm")? == ALGORITHM, "sign the form with AWS4-HMAC-SHA256")?;
+        let (key_id, scope) = field("x-amz-credential")?.split_once('/').unwrap_or_default();
+        Code::InvalidArgument.unless(is_scope_at(scope, field("x-amz-date")?), SCOPE_FORM)?;
+        Ok(Self { key_id, scope: Some(scope), policy, text: field("x-amz-signature")? })
+    }
+
+    pub(crate) fn verify(&self, secret: &str) -> Result<()> {
+        let (key, encoding) = match self.scope {
+            Some(scope) => (signing_key(secret, scope), HEXLOWER),
+            None => (hmac::Key::new(hmac::HMAC_SHA1_FOR_LEGACY_USE_ONLY, secret.as_bytes()), BASE64),
+        };
+        let stated = encoding.decode(self.text.as_bytes());
+        let is_right = stated.is_ok_and(|tag| hmac::verify(&key, self.policy.as_bytes(), &tag).is_ok());
+        Code::SignatureDoesNotMatch
+            .unless(is_right, "the signature is not that of the form's policy: check the secret")
+    }
+}
+
+fn is_scope_at(scope: &str, time: &str) -> bool {
+    matches!(Vec::from_iter(scope.split('/'))[..], [day, _, "s3", "aws4_request"] if time.get(..8) == Some(day))
+}
+
+fn signing_key(secret: &str, scope: &str) -> hmac::Key {
+    let key_of = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
+    let first = key_of(format!("AWS4{secret}").as_bytes());
+    scope.split('/').fold(first, |key, word| key_of(hmac::sign(&key, word.as_bytes()).as_ref()))
+}
+
 /// The SHA-256 of the body, or a word that says how else the body is protected.
 pub(crate) fn content_hash(request: &Request) -> &str {
     request.header(CONTENT_HASH).or(request.param("X-Amz-Content-Sha256")).unwrap_or(UNSIGNED)
@@ -154,10 +202,7 @@ fn mismatch<E>(_: E) -> Error {
 
 impl Chain {
     pub(crate) fn new(secret: &str, time: &str, scope: &str) -> Self {
-        let key_of = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
-        let first = key_of(format!("AWS4{secret}").as_bytes());
-        let key =
-            scope.split('/').fold(first, |key, word| key_of(hmac::sign(&key, word.as_bytes()).as_ref()));
+        let key = signing_key(secret, scope);
         Self { key, time_and_scope: format!("{time}\n{scope}"), previous: String::new() }
     }
 

@@ -85,8 +85,12 @@ pub(crate) struct Xml {
 
 impl Xml {
     pub(crate) fn new(root: &'static str) -> Self {
-        // SDKs do not recognise an error in a namespace.
-        let space = if root == "Error" { "" } else { r#" xmlns="http://s3.amazonaws.com/doc/2006-03-01/""# };
+        // SDKs do not recognise these two in a namespace.
+        let space = if matches!(root, "Error" | "PostResponse") {
+            ""
+        } else {
+            r#" xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#
+        };
         Self {
             text: format!("<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<{root}{space}>"),
             open: vec![root],

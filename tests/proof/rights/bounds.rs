@@ -16,7 +16,7 @@ use super::caller::{Caller, assert_denied, query, update};
 
 const CONTENT: &[u8] = &[7; 20_000];
 
-fn name(text: &str) -> Name {
+pub fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
@@ -86,7 +86,7 @@ async fn paths(keyed: &Keyed, admin: &Client, photos: &Client) {
 }
 
 /// Each kind of query and update that names `inode`. The key may use the directory `dir` and the file `own`.
-fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec<MetaRequest> {
+pub fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) -> Vec<MetaRequest> {
     let owner = LockOwner { kind: LockKind::Flock, id: 1 };
     let lock = Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: false, wait: false };
     let (a, xattr) = (|| name("a"), || bytes::Bytes::from("user.a"));

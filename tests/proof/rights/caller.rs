@@ -46,11 +46,21 @@ impl Caller {
         request: &MetaRequest,
         tokens: &[Token],
     ) -> Result<(MetaReply, Vec<Token>), RpcError> {
+        self.meta_as(kind::META, request, tokens).await.map(Option::unwrap)
+    }
+
+    /// `None` if a follower declines.
+    pub async fn meta_as(
+        &self,
+        kind: u16,
+        request: &MetaRequest,
+        tokens: &[Token],
+    ) -> Result<Option<(MetaReply, Vec<Token>)>, RpcError> {
         let meta = attach(codec::encode(request).unwrap(), tokens).unwrap();
-        let reply = self.send(kind::META, meta, Bytes::new()).await?;
+        let reply = self.send(kind, meta, Bytes::new()).await?;
         let tokens =
             if reply.payload.is_empty() { Vec::new() } else { codec::decode(&reply.payload).unwrap() };
-        Ok((codec::decode(&reply.meta).unwrap(), tokens))
+        Ok((!reply.meta.is_empty()).then(|| (codec::decode(&reply.meta).unwrap(), tokens)))
     }
 
     /// Sends a request to a data server. A put carries [`STORED`] as its payload.

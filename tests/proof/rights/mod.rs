@@ -2,5 +2,7 @@
 
 mod bounds;
 mod caller;
+mod model;
 mod table;
+mod tenants;
 mod tokens;

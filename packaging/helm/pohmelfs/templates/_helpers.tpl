@@ -35,3 +35,19 @@ imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
 {{- define "pohmelfs.env" -}}
 [{name: POHMELFS_CLUSTER, value: {{ include "pohmelfs.cluster" . | quote }}}, {name: POHMELFS_KEY, value: /keys/key}]
 {{- end }}
+
+{{/* Takes the values of a component. `helm upgrade --reuse-values` may leave any of the newer ones out. */}}
+{{- define "pohmelfs.scheduling" -}}
+nodeSelector: {{ toJson .nodeSelector }}
+{{- with .tolerations }}
+tolerations: {{ toJson . }}
+{{- end }}
+{{- with .priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- end }}
+
+{{/* Takes the chart and a key of driver.resources. */}}
+{{- define "pohmelfs.resources" -}}
+{{ dig "resources" (last .) dict (first .).Values.driver | toJson }}
+{{- end }}

@@ -47,7 +47,8 @@ spec:
     spec:
       {{- include "pohmelfs.pod" . | nindent 6 }}
       serviceAccountName: {{ $name }}
-      nodeSelector: {{ toJson .Values.driver.nodeSelector }}
+      {{- $own := .Values.controller | default dict | deepCopy }}
+      {{- include "pohmelfs.scheduling" (set $own "nodeSelector" ($own.nodeSelector | default .Values.driver.nodeSelector)) | nindent 6 }}
       securityContext: {runAsUser: 7000, runAsGroup: 7000, fsGroup: 7000}
       containers:
         - name: driver
@@ -55,11 +56,13 @@ spec:
           # The socket needs a directory that only its user can write to, which an emptyDir is not.
           args: [csi, controller, --socket=/csi/own/csi.sock, --root, {{ quote .Values.driver.root }}, --driver-name, {{ quote .Values.driver.name }}]
           env: {{ include "pohmelfs.env" . }}
+          resources: {{ include "pohmelfs.resources" (list $ "controller") }}
           volumeMounts: [{name: socket, mountPath: /csi}, {name: key, mountPath: /keys}]
         {{- range list "provisioner" "resizer" (ternary "snapshotter" "" .Values.snapshots) | compact }}
         - name: {{ . }}
           image: {{ get $.Values.sidecars . | quote }}
           args: [--csi-address=/csi/own/csi.sock, --leader-election, --timeout=60s]
+          resources: {{ include "pohmelfs.resources" (list $ "sidecars") }}
           volumeMounts: [{name: socket, mountPath: /csi}]
         {{- end }}
       volumes:

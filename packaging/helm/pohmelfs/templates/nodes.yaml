@@ -1,4 +1,12 @@
-{{- $driver := .Values.driver }}
+{{- $driver := deepCopy .Values.driver }}
+{{- $_ := set $driver "priorityClassName" (dig "priorityClassName" "system-node-critical" $driver) }}
+{{- $options := $driver.mountOptions | default list }}
+{{- $cache := dig "cache" "volume" dict $driver }}
+{{- if $cache }}
+{{- $size := dig "cache" "size" "10Gi" $driver | toString }}
+{{- if not (regexMatch "^[1-9][0-9]*[MGT]i?$" $size) }}{{ fail "driver.cache.size must be a size such as 500Mi or 10Gi" }}{{ end }}
+{{- $options = concat (list "cache=/cache" (printf "cache_size=%s" (trimSuffix "i" $size))) (kindIs "slice" $options | ternary $options (list $options)) }}
+{{- end }}
 {{- $sockets := printf "%s/plugins/%s" $driver.kubeletDir $driver.name }}
 {{- $pods := printf "%s/pods" $driver.kubeletDir }}
 {{- range $part := list "mount" "node" }}
@@ -16,9 +24,7 @@ spec:
     spec:
       {{- include "pohmelfs.pod" $ | nindent 6 }}
       automountServiceAccountToken: false
-      priorityClassName: system-node-critical
-      nodeSelector: {{ toJson $driver.nodeSelector }}
-      tolerations: {{ toJson $driver.tolerations }}
+      {{- include "pohmelfs.scheduling" $driver | nindent 6 }}
       {{- if eq $part "mount" }}
       # The mount looks at its callers, to see their groups and whether they were killed.
       hostPID: true
@@ -26,15 +32,22 @@ spec:
       containers:
         - name: mount
           image: {{ include "pohmelfs.image" $ }}
-          args: [csi, mount, /node/mount, -o, {{ join "," $driver.mountOptions | quote }}]
+          args: [csi, mount, /node/mount, -o, {{ join "," $options | quote }}]
           env: {{ include "pohmelfs.env" $ }}
+          resources: {{ include "pohmelfs.resources" (list $ "mount") }}
           securityContext: {privileged: true}
           readinessProbe: {exec: {command: [/pohmelfs, stats, /node/mount]}, timeoutSeconds: 5}
           volumeMounts:
             - {name: node, mountPath: /node, mountPropagation: Bidirectional}
             - {name: node, subPath: sockets, mountPath: /run/pohmelfs}
             - {name: key, mountPath: /keys}
+            {{- if $cache }}
+            - {name: cache, mountPath: /cache}
+            {{- end }}
       volumes:
+        {{- with $cache }}
+        - {{ set . "name" "cache" | toJson }}
+        {{- end }}
         - {{ include "pohmelfs.key" (list $ "nodes") }}
       {{- else }}
       containers:
@@ -42,6 +55,7 @@ spec:
           image: {{ include "pohmelfs.image" $ }}
           args: [csi, node, --socket=/csi/csi.sock, --name=$(NODE), --mount=/node/mount, --root, {{ quote $driver.root }}, --driver-name, {{ quote $driver.name }}]
           env: [{name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}]
+          resources: {{ include "pohmelfs.resources" (list $ "node") }}
           securityContext: {privileged: true}
           volumeMounts:
             - {name: socket, mountPath: /csi}
@@ -52,6 +66,7 @@ spec:
         - name: registrar
           image: {{ quote $.Values.sidecars.registrar }}
           args: [--csi-address=/csi/csi.sock, "--kubelet-registration-path={{ $sockets }}/csi.sock"]
+          resources: {{ include "pohmelfs.resources" (list $ "sidecars") }}
           # Under SELinux, only a privileged container may use the socket of a privileged one.
           securityContext: {privileged: true, runAsUser: 0}
           volumeMounts: [{name: socket, mountPath: /csi}, {name: registry, mountPath: /registration}]

@@ -77,7 +77,7 @@ spec:
     spec:
       {{- include "pohmelfs.pod" $ | nindent 6 }}
       automountServiceAccountToken: false
-      nodeSelector: {{ toJson $servers.nodeSelector }}
+      {{- include "pohmelfs.scheduling" $servers | nindent 6 }}
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:

@@ -10,6 +10,7 @@ use super::super::store::records::{Record, Slot, read};
 use super::super::store::view::page;
 use super::super::txn::{Before, Step, Stop};
 use super::super::{Touched, Txn, View, ViewError, access, bounds, notes};
+use super::catalog::Catalog;
 use super::past::Past;
 use super::records::{
     self, COMMON, ENTRY, HEAD, Head, List, OLD, SCHEDULE, STATE, State, old_key, saved_for, settings_key,
@@ -25,6 +26,8 @@ use crate::types::{
 };
 
 const PAGE: usize = if cfg!(test) { 3 } else { PastQuery::PAGE };
+/// The first page of a list is short: each lookup of `.snapshot` asks whether there is any snapshot.
+const FIRST_PAGE: usize = if cfg!(test) { 2 } else { 4 };
 /// Most paths of one inode. An answer also ends when it has so many.
 const PATHS_MAX: usize = 1024;
 
@@ -38,6 +41,20 @@ pub fn answer(
     cred: &Cred,
     query: &PastQuery,
 ) -> Result<FsResult<PastAnswer>, ViewError> {
+    answer_with(&mut Catalog::default(), live, key, cred, query)
+}
+
+/// As [`answer`], with a catalog that earlier questions for a name have filled.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn answer_with(
+    catalog: &mut Catalog,
+    live: &dyn View,
+    key: Option<&KeyInfo>,
+    cred: &Cred,
+    query: &PastQuery,
+) -> Result<FsResult<PastAnswer>, ViewError> {
     if cred.groups.len() > Cred::GROUPS_MAX {
         return Ok(Err(FsError::Invalid));
     }
@@ -45,12 +62,16 @@ pub fn answer(
     let cred = key.map_or_else(|| cred.clone(), |key| key.users.map(cred));
     let asker = Asker { live, key, cred: access::rights_of(live, &cred)? };
     let answer = match query {
-        PastQuery::List { which, name, upto } => list(asker, *which, name.as_deref(), *upto),
+        PastQuery::List { which, name, upto } => list(asker, catalog, *which, name.as_deref(), *upto),
         PastQuery::At { number, query, skipped } => at(asker, *number, query, *skipped),
         PastQuery::Touched { older, newer, after } => {
-            touched(asker, *older, *newer, after.as_ref()).map(PastAnswer::Touched)
+            touched(asker, None, *older, *newer, after.as_ref()).map(PastAnswer::Touched)
         }
-        PastQuery::Paths { number, inodes } => paths(asker, *number, inodes),
+        PastQuery::Paths { number, inodes } => paths(asker, None, *number, inodes),
+        PastQuery::TouchedBelow { top, older, newer, after } => {
+            touched(asker, Some(*top), *older, *newer, after.as_ref()).map(PastAnswer::Touched)
+        }
+        PastQuery::PathsBelow { top, number, inodes } => paths(asker, Some(*top), *number, inodes),
         PastQuery::Schedules { after } => schedules_of(asker, *after),
         PastQuery::Notes { number, inode } => notes_of(asker, *number, *inode),
         PastQuery::Removed { number, after } => removed(asker, *number, *after),
@@ -62,7 +83,13 @@ pub fn answer(
     }
 }
 
-fn list(asker: Asker<'_>, which: Which, name: Option<&str>, upto: u32) -> Step<PastAnswer> {
+fn list(
+    asker: Asker<'_>,
+    catalog: &mut Catalog,
+    which: Which,
+    name: Option<&str>,
+    upto: u32,
+) -> Step<PastAnswer> {
     let (Asker { live, cred, .. }, mut numbers) = (asker, BTreeSet::new());
     let newest = match which {
         Which::All => vec![List { dir: COMMON, number: upto }],
@@ -79,19 +106,24 @@ fn list(asker: Asker<'_>, which: Which, name: Option<&str>, upto: u32) -> Step<P
             Vec::new()
         }
     };
+    let is_first = matches!(which, Which::Showing(_)) && name.is_none() && upto == u32::MAX;
+    let len = if is_first { FIRST_PAGE } else { PAGE };
     for list in newest {
-        let lists = List { number: list.number.min(upto), ..list }.and_older(live, PAGE + 1)?;
-        numbers.extend(lists.iter().map(|(list, _)| list.number));
+        let list = List { number: list.number.min(upto), ..list };
+        match name {
+            Some(name) => numbers.extend(catalog.find(live, name, list, len + 1)?),
+            None => numbers.extend(list.and_older(live, len + 1)?.iter().map(|(list, _)| list.number)),
+        }
     }
     let mut found = Vec::new();
-    for number in numbers.iter().rev().take(PAGE) {
+    for number in numbers.iter().rev().take(len) {
         match listed(asker, which, name, *number) {
             Ok(snapshot) => found.extend(snapshot),
             Err(Stop::Fs(_)) => {}
             Err(unreadable) => return Err(unreadable),
         }
     }
-    Ok(PastAnswer::List(found, numbers.into_iter().nth_back(PAGE)))
+    Ok(PastAnswer::List(found, numbers.into_iter().nth_back(len)))
 }
 
 fn listed(asker: Asker<'_>, which: Which, name: Option<&str>, number: u32) -> Step<Option<Snapshot>> {
@@ -143,7 +175,10 @@ fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAn
     }
     let query =
         if matches!(query, Parent { .. }) && id == sight.top { &GetAttr { inode: id } } else { query };
-    let past = Past::new(asker.live, number, pages.then_some(skipped));
+    let mut past = Past::new(asker.live, number, pages.then_some(skipped));
+    if matches!(query, Extents { .. }) {
+        past.trace_extents(id, &inode)?;
+    }
     let mut reply = super::super::query(&past, asker.cred, query)??;
     if let Some(paused) = past.paused.get() {
         match &mut reply {
@@ -168,15 +203,27 @@ fn notes_of(asker: Asker<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
     Ok(PastAnswer::Notes(found))
 }
 
-fn whole(asker: Asker<'_>, number: u32) -> Step<Sight<'_>> {
-    Ok(Some(asker.open(number)?).filter(|sight| sight.top == sight.snapshot.dir).ok_or(FsError::Denied)?)
+/// All of a snapshot, or all of it below `top`. EACCES if the key sees less.
+fn whole(asker: Asker<'_>, top: Option<InodeId>, number: u32) -> Step<Sight<'_>> {
+    let sight = asker.open(number)?;
+    match top {
+        Some(top) => sight.below(top, asker.cred),
+        None if sight.top == sight.root => Ok(sight),
+        None => Err(FsError::Denied.into()),
+    }
 }
 
-/// Reads the common lists and then the directory's own, each from the newest to the oldest. A sweep moves
-/// entries in the same direction, so none escapes between two pages.
-fn touched(asker: Asker<'_>, older: u32, newer: u32, after: Option<&Bytes>) -> Step<Touches> {
-    let sights = [whole(asker, older)?, whole(asker, newer)?];
-    if older > newer || sights[0].snapshot.dir != sights[1].snapshot.dir {
+/// Reads the common lists and then those of the older snapshot's directory, each from the newest to the
+/// oldest. A sweep moves entries in the same direction, so none escapes between two pages.
+fn touched(
+    asker: Asker<'_>,
+    top: Option<InodeId>,
+    older: u32,
+    newer: u32,
+    after: Option<&Bytes>,
+) -> Step<Touches> {
+    let sights = [whole(asker, top, older)?, whole(asker, top, newer)?];
+    if older > newer || sights[0].root != sights[1].root {
         return Err(FsError::Invalid.into());
     }
     let mut entries = Vec::new();
@@ -217,8 +264,8 @@ fn touched(asker: Asker<'_>, older: u32, newer: u32, after: Option<&Bytes>) -> S
     Ok((found, entries.get(PAGE - 1).map(|(last, _)| Bytes::copy_from_slice(last))))
 }
 
-fn paths(asker: Asker<'_>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {
-    let (sight, mut all, mut count) = (whole(asker, number)?, Vec::new(), 0);
+fn paths(asker: Asker<'_>, top: Option<InodeId>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {
+    let (sight, mut all, mut count) = (whole(asker, top, number)?, Vec::new(), 0);
     for id in inodes.iter().take(PAGE) {
         let paths = sight.reach(*id, asker.cred, PATHS_MAX)?.map(|(_, paths)| paths).unwrap_or_default();
         count += paths.len();
@@ -231,7 +278,7 @@ fn paths(asker: Asker<'_>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> 
 }
 
 fn removed(asker: Asker<'_>, number: u32, after: InodeId) -> Step<PastAnswer> {
-    let (sight, mut found, mut last) = (whole(asker, number)?, Vec::new(), after);
+    let (sight, mut found, mut last) = (whole(asker, None, number)?, Vec::new(), after);
     let range = Range::prefix(&[OLD, STATE]).behind(&old_key(&settings_key(after), u32::MAX));
     let olds = page(asker.live, &range, PAGE)?;
     for (old, _) in &olds {

@@ -7,9 +7,10 @@
 //! Holds: a cluster without snapshots pays one cached read for each command.
 //!
 //! Reading order: `records`, `past`, `walk`, `olds`, `rebuilds`, `settings`, `save`, `updates`,
-//! `sight`, `answers`, `verify`.
+//! `sight`, `catalog`, `answers`, `verify`.
 
 mod answers;
+mod catalog;
 #[cfg(test)]
 mod model;
 mod olds;
@@ -25,7 +26,8 @@ mod updates;
 mod verify;
 mod walk;
 
-pub use answers::{all, answer, chore, in_the_way, is_delayed, schedules};
+pub use answers::{all, answer, answer_with, chore, in_the_way, is_delayed, schedules};
+pub use catalog::Catalog;
 pub(super) use records::{TAGS, has_any, is_scheduled};
 pub(super) use save::saving;
 #[cfg(test)]

@@ -342,26 +342,34 @@ impl World {
         );
         let all = Vec::from_iter(self.copies.iter().map(|(number, (dir, _))| (*number, *dir)));
         for &(older, dir) in &all {
-            all.iter()
-                .filter(|other| other.0 > older && other.1 == dir)
-                .for_each(|newer| self.judge_diff(older, newer.0));
+            for &(newer, other) in all.iter().filter(|other| other.0 > older) {
+                if other == dir {
+                    self.judge_diff(None, older, newer);
+                } else if self.copies[&older].1.contains_key(&other) {
+                    self.judge_diff(Some(other), older, newer);
+                }
+            }
         }
     }
 
-    fn judge_diff(&mut self, older: u32, newer: u32) {
+    /// `top` is the directory of the newer snapshot, if the older one is of a directory above it.
+    fn judge_diff(&mut self, top: Option<InodeId>, older: u32, newer: u32) {
         let (mut touched, mut next) = (Vec::new(), Some(None));
         while let Some(after) = next {
-            let PastAnswer::Touched((page, rest)) = self.past(&PastQuery::Touched { older, newer, after })
-            else {
-                panic!()
+            let query = match top {
+                Some(top) => PastQuery::TouchedBelow { top, older, newer, after },
+                None => PastQuery::Touched { older, newer, after },
             };
+            let PastAnswer::Touched((page, rest)) = self.past(&query) else { panic!() };
             touched.extend(page);
             next = rest.map(Some);
             if self.draw(8) == 0 {
                 self.chore();
             }
         }
-        for (id, was) in &self.copies[&older].1 {
+        let (dir, copy) = &self.copies[&older];
+        let way = copy[&top.unwrap_or(*dir)].paths.first().unwrap();
+        for (id, was) in copy.iter().filter(|(_, was)| was.paths.iter().any(|path| path.starts_with(way))) {
             let Some(is) = self.copies[&newer].1.get(id) else { continue };
             assert!(
                 was.attr == is.attr || touched.contains(&Touch::Inode(*id)),

@@ -10,15 +10,20 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::super::store::keys::{self, Range};
-use super::super::store::records::Record;
+use super::super::store::records::{Inode, Record};
 use super::super::store::view::{page, scan};
-use super::super::{View, ViewError};
-use super::records::{Old, eras, old_bound, saved_for, split_old};
+use super::super::{View, ViewError, extents};
+use super::records::{Old, eras, old_bound, old_key, saved_for, split_old};
+use crate::types::{BLOCK_LEN_MAX, InodeId};
 
 /// A scan that may pause passes over at most so many keys of other times: a few milliseconds.
 const SKIPS_MAX: usize = if cfg!(test) { 2 } else { 4096 };
 /// A scan reads ahead by so many keys at first, and twice as far each time up to the second number.
 const AHEAD: (usize, usize) = if cfg!(test) { (1, 4) } else { (8, 512) };
+/// After so many old records of one key, a scan jumps: to the era that it needs, or to the next key.
+const ERAS_MAX: usize = if cfg!(test) { 2 } else { 4 };
+/// Most extents of a file that are found without a scan.
+const TRACED_MAX: u64 = 16;
 
 type Values = BTreeMap<Vec<u8>, Option<Bytes>>;
 
@@ -29,11 +34,30 @@ pub(super) struct Past<'v> {
     skipped: Option<u64>,
     /// Where a scan has paused.
     pub(super) paused: Cell<Option<u64>>,
+    /// All extents of the file that is asked for, the last one first.
+    traced: Option<Vec<(Vec<u8>, Bytes)>>,
 }
 
 impl<'v> Past<'v> {
     pub(super) fn new(live: &'v dyn View, number: u32, skipped: Option<u64>) -> Self {
-        Self { live, number, skipped, paused: Cell::new(None) }
+        Self { live, number, skipped, paused: Cell::new(None), traced: None }
+    }
+
+    /// Finds the extents of a short file without holes from its end: each is keyed by the start of the next.
+    /// A scan would pass a key for each other size that the file has in any snapshot.
+    pub(super) fn trace_extents(&mut self, id: InodeId, file: &Inode) -> Result<(), ViewError> {
+        if file.used != file.size || file.size > TRACED_MAX * u64::from(BLOCK_LEN_MAX) {
+            return Ok(());
+        }
+        let (mut found, mut end) = (Vec::new(), file.size);
+        while end > 0 && (found.len() as u64) < TRACED_MAX {
+            let key = keys::extent(id, end);
+            let Some(value) = self.get(&key)? else { break };
+            end = extents::from_record(&key, &value)?.offset;
+            found.push((key.to_vec(), value));
+        }
+        self.traced = (end == 0).then_some(found);
+        Ok(())
     }
 
     /// The values of the first keys of `range`, which shrinks by them.
@@ -42,20 +66,32 @@ impl<'v> Past<'v> {
         let mut end = live.get(limit).map_or(&range.to, |(key, _)| key).clone();
         // A key that has only earlier eras counts too, so that the work stays bounded.
         let (mut values, mut saved) = (Values::new(), Values::new());
-        scan(self.live, &Range { from: old_bound(&range.from), to: old_bound(&end) }, |old, value| {
-            let (key, era) = split_old(old)?;
-            if values.len() == limit && !values.contains_key(&key) {
-                end = key;
-                return Ok(ControlFlow::Break(()));
-            }
-            if key >= range.from && !saved.contains_key(&key) {
-                if era >= self.number {
-                    saved.insert(key.clone(), Old::decode(value)?.value);
+        let mut next = Some(old_bound(&range.from));
+        while let Some(olds) = next.take().map(|from| Range { from, to: old_bound(&end) })
+            && olds.from < olds.to
+        {
+            let (mut last, mut era_count) = (Vec::new(), 0);
+            scan(self.live, &olds, |old, value| {
+                let (key, era) = split_old(old)?;
+                if values.len() == limit && !values.contains_key(&key) {
+                    end = key;
+                    return Ok(ControlFlow::Break(()));
                 }
-                values.insert(key, None);
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
+                if key >= range.from && !saved.contains_key(&key) {
+                    if era >= self.number {
+                        saved.insert(key.clone(), Old::decode(value)?.value);
+                    }
+                    values.insert(key.clone(), None);
+                }
+                era_count = if key == last { era_count + 1 } else { 1 };
+                if era_count == ERAS_MAX {
+                    next = Some(old_key(&key, if era < self.number { self.number } else { u32::MAX }));
+                    return Ok(ControlFlow::Break(()));
+                }
+                last = key;
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
         values.extend(
             live.into_iter().take_while(|(key, _)| *key < end).map(|(key, value)| (key, Some(value))),
         );
@@ -83,6 +119,14 @@ impl View for Past<'_> {
     ) -> Result<(), ViewError> {
         if saved_for(from).is_none() {
             return self.live.scan(from, to, each);
+        }
+        if let Some(traced) = self.traced.as_ref().filter(|_| from[0] == keys::EXTENT) {
+            for (key, value) in traced.iter().rev().filter(|(key, _)| (from..to).contains(&&key[..])) {
+                if each(key, value).is_break() {
+                    break;
+                }
+            }
+            return Ok(());
         }
         let mut range = Range { from: from.to_vec(), to: to.to_vec() };
         let skipped = self.skipped.filter(|_| matches!(from[0], keys::DENTRY | keys::EXTENT));

@@ -45,7 +45,7 @@ impl<'a> Asker<'a> {
             _ => snapshot.dir,
         };
         let users = self.key.map_or(KeyUsers::Any, |key| key.users);
-        Ok(Sight { past: Past::new(self.live, number, None), snapshot, top, users })
+        Ok(Sight { past: Past::new(self.live, number, None), root: snapshot.dir, snapshot, top, users })
     }
 }
 
@@ -53,6 +53,8 @@ impl<'a> Asker<'a> {
 pub(super) struct Sight<'a> {
     pub(super) past: Past<'a>,
     pub(super) snapshot: Snapshot,
+    /// Paths begin here.
+    pub(super) root: InodeId,
     /// The key sees this directory and what is below it.
     pub(super) top: InodeId,
     pub(super) users: KeyUsers,
@@ -62,11 +64,17 @@ pub(super) struct Sight<'a> {
 pub(super) type Reached = (Inode, Vec<Vec<Name>>);
 
 impl Sight<'_> {
+    /// The sight of one directory, as if the snapshot had been taken of it.
+    pub(super) fn below(self, top: InodeId, cred: &Cred) -> Step<Self> {
+        let (dir, _) = self.reach(top, cred, 1)?.ok_or(FsError::Stale)?;
+        if dir.is_dir() { Ok(Self { root: top, top, ..self }) } else { Err(FsError::NotDir.into()) }
+    }
+
     /// The inode with up to `limit` paths; none if it is not below the top. EACCES if `cred` or the users of
     /// the key may walk none of its paths.
     pub(super) fn reach(&self, id: InodeId, cred: &Cred, limit: usize) -> Step<Option<Reached>> {
         let Some(inode) = inode_of(&self.past, id)? else { return Ok(None) };
-        if id == self.snapshot.dir {
+        if id == self.root {
             return Ok((id == self.top).then(|| (inode, vec![Vec::new()])));
         }
         let (mut paths, mut is_barred) = (Vec::new(), false);
@@ -101,7 +109,7 @@ impl Sight<'_> {
             is_open &= is_above_top
                 || (access::may(&dir, cred, Access::EXEC) && bounds::may(self.users, &dir, Access::EXEC));
             is_above_top |= at == self.top;
-            if at == self.snapshot.dir {
+            if at == self.root {
                 return Ok(is_above_top.then_some((way, is_open)));
             }
             let Some(name) = names::name_of(&self.past, at, &dir)? else { break };

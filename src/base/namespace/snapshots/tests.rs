@@ -1,6 +1,8 @@
 //! The rules that a comparison with copies does not show: space, rights, schedules, dumps.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
@@ -8,9 +10,9 @@ use super::super::ops::fixture::{Bench, T0, name};
 use super::super::rewrite::{FileScan, Looked, Rewrite, SharedBlocks};
 use super::super::store::keys;
 use super::super::store::records::{Inode, Record};
-use super::super::{BackupStep, Op, Reply, check, dump_record};
+use super::super::{BackupStep, Op, Reply, View, ViewError, check, dump_record};
 use super::records::*;
-use super::{all, answer, in_the_way, schedules};
+use super::{Catalog, all, answer, answer_with, in_the_way, schedules};
 use crate::golden;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::*;
@@ -166,10 +168,10 @@ fn a_bound_key_sees_only_what_lay_below_its_directory() {
 }
 
 #[test]
-fn a_schedule_keeps_its_count_and_what_is_held_or_was_sent_last() {
+fn a_schedule_keeps_its_count_and_what_is_held_or_ends_a_chain() {
     let (mut bench, [(dir, _), _]) = two_trees();
     run(&mut bench, SnapshotUpdate::Schedule(dir, vec![Period { secs: 60, keep: 2 }])).unwrap();
-    for round in 1..=7 {
+    for round in 1..=9 {
         let (new, due) =
             (Box::new(new(dir, &round.to_string())), schedules(&bench.view).unwrap()[0].periods[0].1);
         let step =
@@ -178,18 +180,18 @@ fn a_schedule_keeps_its_count_and_what_is_held_or_was_sent_last() {
         assert!(bench.commands(&[step.clone(), step]).iter().all(Result::is_ok));
         match round {
             1 => run(&mut bench, SnapshotUpdate::Hold(1, true)).unwrap(),
-            // The streams of 3 and 4 do not arrive.
-            2..=4 => {
-                let since = (round > 2).then_some(2);
+            // A chain from 2 to 4, and then a full stream for another receiver.
+            2..=5 => {
+                let since = matches!(round, 3 | 4).then_some(round - 1);
                 run(&mut bench, SnapshotUpdate::MarkSent { dir, number: round, since }).unwrap()
             }
             _ => continue,
         };
     }
-    assert_eq!(Vec::from_iter(all(&bench.view).unwrap().iter().map(|kept| kept.number)), [7, 6, 4, 2, 1]);
-    assert_eq!(run(&mut bench, SnapshotUpdate::Remove { dir, number: 7 }), Err(FsError::NotOwner));
+    assert_eq!(Vec::from_iter(all(&bench.view).unwrap().iter().map(|kept| kept.number)), [9, 8, 5, 4, 3, 1]);
+    assert_eq!(run(&mut bench, SnapshotUpdate::Remove { dir, number: 9 }), Err(FsError::NotOwner));
     assert_eq!(run(&mut bench, SnapshotUpdate::ForceRemove(1)), Err(FsError::Busy));
-    assert_eq!(take(&mut bench, dir, "7"), Err(FsError::Exists));
+    assert_eq!(take(&mut bench, dir, "9"), Err(FsError::Exists));
     for bad in ["", "..", "a/b", "a\nb", "a@b", &"x".repeat(201)] {
         assert_eq!(take(&mut bench, dir, bad), Err(FsError::Invalid));
     }
@@ -392,4 +394,66 @@ fn golden_snapshots() {
         "directory_snapshots",
         all.map(|(name, key, value)| (name.to_owned(), [&key[..], &value].concat())).into(),
     );
+}
+
+/// Counts the lookups in a view, and the records that its scans pass.
+struct Counting<'v>(&'v dyn View, Cell<usize>);
+
+impl View for Counting<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        self.1.update(|count| count + 1);
+        self.0.get(key)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), ViewError> {
+        self.1.update(|count| count + 1);
+        self.0.scan(from, to, &mut |key, value| {
+            self.1.update(|count| count + 1);
+            each(key, value)
+        })
+    }
+}
+
+/// The records that a server reads for `cat DIR/.snapshot/NIGHT/FILE`.
+fn cost_of_reading(bench: &Bench, catalog: &mut Catalog, dir: InodeId, night: u64, file: &str) -> usize {
+    let view = Counting(&bench.view, Cell::new(0));
+    let mut ask = |query| answer_with(catalog, &view, None, &Cred::root(), &query).unwrap().unwrap();
+    let list = |name| PastQuery::List { which: Which::Showing(dir), name, upto: u32::MAX };
+    assert!(matches!(ask(list(None)), PastAnswer::List(page, _) if !page.is_empty()));
+    let PastAnswer::List(found, None) = ask(list(Some(night.to_string()))) else { panic!("several pages") };
+    let mut at = |query| match ask(PastQuery::At { number: found[0].number, query, skipped: 0 }) {
+        PastAnswer::At(reply) => reply,
+        other => panic!("{other:?}"),
+    };
+    let inode = at(Query::Steps { start: dir, names: vec![name(file)] }).attrs()[0].inode;
+    let read = at(Query::Extents { inode, offset: 0, len: 1 << 22, limit: 1000 });
+    let QueryReply::Extents { extents, end: true, .. } = read else { panic!("{read:?}") };
+    assert_eq!(extents.last().unwrap().end(), if file == "f" { 3 + night } else { 1 + night });
+    view.1.get()
+}
+
+#[test]
+fn an_old_file_costs_at_most_twice_as_much_among_1000_snapshots_as_among_10() {
+    let ((mut bench, [(a, growing), _]), mut catalog, mut costs) =
+        (two_trees(), Catalog::default(), Vec::new());
+    for night in 1..=1000 {
+        bench.write(growing, 2 + night, b"x");
+        let replaced = make(&mut bench, a, "replaced", FileKind::File, 0o600);
+        bench.write(replaced, night, b"x");
+        take(&mut bench, a, &night.to_string()).unwrap();
+        bench.update(unlink(a, "replaced")).unwrap();
+        if [10, 1000].contains(&night) {
+            // A server reads the name of each snapshot once.
+            cost_of_reading(&bench, &mut catalog, a, 1, "f");
+            let both =
+                |night| ["f", "replaced"].map(|file| cost_of_reading(&bench, &mut catalog, a, night, file));
+            costs.push([1, night / 2, night].map(both).concat());
+        }
+    }
+    assert!(costs[0].iter().zip(&costs[1]).all(|(few, many)| *many <= 2 * few), "{costs:?}");
 }

@@ -2,6 +2,8 @@
 //!
 //! Holds: a schedule removes snapshots by their count and by the running time, never by a wall clock.
 
+use std::collections::BTreeSet;
+
 use super::super::backups::Backups;
 use super::super::command::Caller;
 use super::super::locks::Table;
@@ -22,6 +24,8 @@ use crate::types::{
 const RAN_LAG_MS: u64 = 120_000;
 /// Most snapshots of a period that stay because they are in use. Readers must not fill the cluster.
 const IN_USE_MAX: usize = 64;
+/// Most chains of streams whose bases stay, and most full streams. Nobody says when a receiver is given up.
+const CHAINS_MAX: usize = 8;
 
 pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SnapshotUpdate) -> Step<UpdateReply> {
     match *update {
@@ -51,6 +55,8 @@ pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SnapshotUp
             if !caller.rights.is_root() && caller.cred.uid != snapshot.uid {
                 access::require_owner(&txn.dir(dir)?, caller.rights)?;
             }
+            let since =
+                if level::is_reached(txn, Level::REBUILDS)? { since.or(snapshot.sent_since) } else { since };
             txn.records
                 .put(&snapshot_key(number), &Snapshot { is_backup: true, sent_since: since, ..snapshot })?;
         }
@@ -235,15 +241,12 @@ fn take(
         if others.iter().any(|other| other.name == new.name) {
             new.name = format!("{}-{:08x}", new.name, new.id >> 96);
         }
-        // The next incremental backup needs the newest snapshot that was sent, or the base of that stream
-        // if the receiver has failed. A sender into a pipe does not learn of such a failure.
-        let sent = others.iter().find(|other| other.is_backup);
-        let bases = sent.map_or([None; 2], |sent| [Some(sent.number), sent.sent_since]);
+        let bases = bases(&others, level::is_reached(txn, Level::REBUILDS)?);
         let own = others.iter().filter(|other| other.period_secs == Some(secs));
         let now_ms = ran_ms(&txn.records)?;
         let (mut expired, young): (Vec<_>, Vec<_>) = own
             .skip(usize::from(rule.0.keep).saturating_sub(1))
-            .filter(|old| !old.is_held && !bases.contains(&Some(old.number)))
+            .filter(|old| !old.is_held && !bases.contains(&old.number))
             .partition(|old| has_served(old, rule.0, now_ms));
         spare_those_in_use(txn, dir, &mut expired)?;
         // A clock that never stops jumping must not use up the snapshots of the cluster.
@@ -253,6 +256,23 @@ fn take(
         expired.into_iter().try_for_each(|old| remove(&txn.records, old))?;
     }
     Ok(txn.records.put(&key, &schedule)?)
+}
+
+/// The next stream of a chain needs the snapshot that was sent last, or the base of that stream if the
+/// receiver has failed. A sender into a pipe does not learn of such a failure.
+fn bases(newest_first: &[Snapshot], of_each_chain: bool) -> Vec<u32> {
+    let (mut bases, mut continued, mut counts) = (Vec::new(), BTreeSet::new(), [0; 2]);
+    let sent = newest_first.iter().filter(|one| one.is_backup);
+    for one in sent.take(if of_each_chain { usize::MAX } else { 1 }) {
+        let count = &mut counts[usize::from(one.sent_since.is_some())];
+        let is_sent_here = !one.is_received() || one.sent_since.is_some();
+        if is_sent_here && !continued.contains(&one.number) && *count < CHAINS_MAX {
+            *count += 1;
+            bases.extend(one.sent_since.into_iter().chain([one.number]));
+        }
+        continued.extend(one.sent_since);
+    }
+    bases
 }
 
 /// Whoever reads a snapshot for long holds a lock on its directory, at the offset of its number. `expired`

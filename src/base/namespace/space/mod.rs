@@ -25,7 +25,7 @@ mod trash;
 mod verify;
 
 pub use answers::{Outlook, answer, outlook};
-pub(super) use quotas::session_ended;
+pub(super) use quotas::{is_overdrawn, session_ended};
 pub(super) use records::{TAGS, is_governed, is_in_trash, survives_restore};
 pub(super) use trash::{Candidate, candidates, closed_in_trash};
 pub(super) use verify::verify;

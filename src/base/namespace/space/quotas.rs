@@ -15,7 +15,7 @@ use super::records::{
 use super::sums::{self, Moves};
 use super::{charges, guests};
 use crate::types::space::{Account, Amount, Limit, Payer, SpaceUpdate};
-use crate::types::{FsError, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
+use crate::types::{FsError, InodeId, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
 
 /// A loan takes this part of the free room, so that other mounts find room too.
 const LOAN_PARTS: u64 = 8;
@@ -69,6 +69,29 @@ pub(super) fn allow_overdraft(txn: &mut Txn<'_>, account: Account) -> Result<(),
     }
     let until = txn.founded()?.newest.plus_millis(OVERDRAFT_MS);
     txn.records.put(&overdraft_key(account), &Overdraft { until, bytes: OVERDRAFT_BYTES })
+}
+
+/// True if a directory above an inode exceeds its quota by more than a loan, and has no overdraft. No client
+/// that pays for its changes still has one for that inode in its log.
+pub(in crate::namespace) fn is_overdrawn(view: &dyn View, id: InodeId) -> Step<bool> {
+    if !State::of(view)?.has_limits() {
+        return Ok(false);
+    }
+    let txn = &mut Txn::new(view);
+    let (inode, now) = (txn.inode(id)?, txn.founded()?.newest);
+    let dir = if inode.is_dir() { Some(id) } else { charges::place(id, &inode) };
+    for account in charges::limited(txn, dir)?.into_iter().map(Account::Dir) {
+        let limit: Limit = records::of(view, LIMIT, account)?;
+        let usage = records::total(view, account)?.usage();
+        let exceeds = |max: Option<u64>, used: u64, by| max.is_some_and(|max| used.saturating_sub(max) > by);
+        if (exceeds(limit.bytes, usage.used, LOAN_MAX.bytes)
+            || exceeds(limit.inodes, usage.inodes(), LOAN_MAX.inodes))
+            && read::<Overdraft>(view, &overdraft_key(account))?.is_none_or(|open| open.until <= now)
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// What is left of an account's overdraft after `update`, if it covers the update.

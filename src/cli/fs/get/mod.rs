@@ -41,6 +41,7 @@ use crate::types::{Attr, FileKind, FsError, InodeId};
 Examples:
   pohmelfs fs get /photos/one.jpg .
   pohmelfs fs get -r /photos copy
+  pohmelfs fs get -r /photos/2026@monday old    from a snapshot
   pohmelfs fs get /all.tar - | tar x")]
 pub(super) struct GetArgs {
     /// Copy directories and everything in them
@@ -56,6 +57,7 @@ pub(super) struct GetArgs {
 }
 
 pub(super) async fn run(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
+    let client = &tree::reader(client, &args.source).await?;
     if args.target.as_os_str() == "-" {
         to_output(client, &args.source, !io::stdout().is_terminal()).await?;
         return Ok(ExitCode::SUCCESS);
@@ -68,7 +70,7 @@ pub(super) async fn run(client: &Client, args: &GetArgs) -> Result<ExitCode, Fai
 pub(super) async fn to_output(client: &Client, path: &Path, with_bar: bool) -> Result<(), Failure> {
     let attr = client.stat(path).await?;
     let bar = if with_bar { progress::bytes(Some(attr.size)) } else { ProgressBar::hidden() };
-    let written = client.get_inode(attr.inode, Counted(Output::new()?, bar)).await;
+    let written = client.get_shown(attr.inode, Counted(Output::new()?, bar)).await;
     written.map(drop).map_err(|e| unwrap_io(e.at(path)))
 }
 
@@ -112,7 +114,7 @@ async fn copy(client: &Client, args: &GetArgs) -> Result<ExitCode, Failure> {
 /// Writes a file into a pipe or a device.
 async fn to_stream(client: &Client, attr: &Attr, path: &Path) -> Result<(), ClientError> {
     let output = Output::open(path).await?;
-    client.get_inode(attr.inode, Counted(output.clone(), progress::bytes(Some(attr.size)))).await?;
+    client.get_shown(attr.inode, Counted(output.clone(), progress::bytes(Some(attr.size)))).await?;
     Ok(output.sync().await?)
 }
 
@@ -285,7 +287,7 @@ impl Copier<'_> {
                 runtime::blocking("create local file", move || (temporary.create(), temporary)).await;
             let file = Arc::new(file?);
             let getting =
-                self.client.get_inode(attr.inode, LocalFile::new(file.clone(), Vec::new(), bar.clone()));
+                self.client.get_shown(attr.inode, LocalFile::new(file.clone(), Vec::new(), bar.clone()));
             let (listed, read) = try_join(self.attributes(attr), Box::pin(getting)).await?;
             // The mode and the times are those of the contents that were read.
             let source = Attributes { xattrs: listed.xattrs, ..Attributes::from(&read) };

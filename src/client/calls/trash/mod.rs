@@ -20,6 +20,10 @@ use crate::types::{
 };
 use crate::{Client, ClientError};
 
+/// Most bytes of a listing [beneath](Client::beneath) a directory: about 100,000 items. A mount makes such
+/// listings for any user, in its own memory.
+const FOR_OTHERS_LEN_MAX: usize = 16 << 20;
+
 /// What [`Client::restore_trash`] brings back, and where.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -180,7 +184,8 @@ impl Client {
     }
 
     /// The last directory of a path that exists.
-    async fn living_dir<'p>(&self, path: &'p Path) -> Result<(&'p Path, InodeId), ClientError> {
+    #[doc(hidden)]
+    pub async fn living_dir<'p>(&self, path: &'p Path) -> Result<(&'p Path, InodeId), ClientError> {
         for dir in path.ancestors() {
             match Box::pin(self.stat(Path::new("/").join(dir))).await {
                 Ok(attr) if attr.kind == FileKind::Dir => return Ok((dir, attr.inode)),
@@ -196,7 +201,9 @@ impl Client {
     async fn trash_at(&self, path: &Path) -> Result<Listing, ClientError> {
         // The search begins as high as the key allows: a directory of the path may have been removed and made
         // again, and its items belong to the old one.
-        let top = Path::new(self.core.connection.tokens.path().unwrap_or("/"));
+        let of_key = Path::new(self.core.connection.tokens.path().unwrap_or("/"));
+        let (top, mut room) =
+            self.top.as_ref().map_or((of_key, usize::MAX), |top| (&top.path, FOR_OTHERS_LEN_MAX));
         let (mut dir, mut below) = self.living_dir(path).await?;
         while let Some(parent) =
             dir.parent().filter(|parent| parent.starts_with(top) && dir.file_name().is_some())
@@ -212,6 +219,14 @@ impl Client {
         };
         while let Some(after) = cursor {
             let page = self.removals(below, rest.clone(), after).await.at(path)?;
+            let items = page.items.iter().map(|(item, _)| item).chain(&page.ways);
+            let len: usize =
+                items.map(|item| size_of_val(item) + dir.as_os_str().len() + item.path.len()).sum();
+            room = room.checked_sub(len + size_of_val(&page.hidden[..])).ok_or_else(|| {
+                std::io::Error::other(
+                    "the trash has too many items here for a mount: name a subdirectory, or use a key",
+                )
+            })?;
             for (item, origin) in page.items {
                 let one = Removed { item: absolute(item), origin };
                 if one.item.path().starts_with(path) {

@@ -27,8 +27,8 @@ use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, unexpected};
 use crate::runtime::{self, StopSignal};
 use crate::types::{
-    Attr, BlockRef, Claim, Cred, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass, Update,
-    UpdateReply, codec,
+    Attr, BlockRef, Claim, Cred, FsError, InodeId, Level, Logged, OwnerOutcome, OwnerUpdate, RetryClass,
+    Update, UpdateReply, codec,
 };
 use crate::wire::Applied;
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -164,6 +164,14 @@ impl Sender {
         let create = entries.last().and_then(|entry| entry.create.as_deref());
         let sent =
             self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }, create).await;
+        let sent = match sent {
+            Err(error) if self.is_cut_off(&error) => {
+                logs::warn!(%error, "the bounds of the key refuse a batch: its changes are sent in a new session");
+                self.connection.give_up(&session).await;
+                Err(ClientError::SessionExpired { session: session.id(), applied: Applied::Maybe })
+            }
+            other => other,
+        };
         if let Err(ClientError::SessionExpired { applied, .. }) = sent {
             if let Some(create) = create {
                 create.answer(Err(ClientError::SessionExpired { session: session.id(), applied }));
@@ -195,6 +203,15 @@ impl Sender {
         }
         self.owner.progress.notify_waiters();
         Ok(())
+    }
+
+    /// True if a directory has left the bounds of the key without a recall, or its quota refuses the log.
+    /// `resend` then finds a place or waits for room.
+    fn is_cut_off(&self, error: &ClientError) -> bool {
+        let is_refused = self.connection.is_out_of_bounds(error)
+            || (self.connection.tokens.is_confined()
+                && matches!(error.fs(), Some(FsError::Denied | FsError::Quota)));
+        is_refused && self.owner.state.read().log.change_count() > 0
     }
 
     /// Picks the steps of the next batch, and stores their file contents in a block. Returns the steps and
@@ -318,6 +335,10 @@ impl Sender {
 
     async fn take(&self, mut inodes: Vec<InodeId>) -> Result<(), ClientError> {
         let Some(session) = self.connection.live_session() else { return Ok(()) };
+        if self.connection.tokens.is_confined() {
+            // Once the session has ended, only its token proves whose the grant was.
+            self.connection.may_store(&session, self.connection.deadline()).await?;
+        }
         let needs_ids = self.begin_grant(session);
         if needs_ids {
             // The `Take` update below reserves new inode ids, which replace the old reservation. Send the log
@@ -364,6 +385,7 @@ impl Sender {
         grant.epoch.get_or_insert(epoch);
         grant.busy = runtime::now();
         if needs_ids {
+            self.connection.tokens.reserve(ids.clone());
             grant.records.set_ids(ids);
         }
         inodes.retain(|inode| !grant.records.has(*inode));

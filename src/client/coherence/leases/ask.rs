@@ -56,7 +56,7 @@ impl KeptRecords {
         query: &Query,
     ) -> Option<RecordsReply> {
         self.misses.fetch_add(1, Ordering::Relaxed);
-        if connection.tokens.is_confined() {
+        if !connection.tokens.gets_records() {
             return None;
         }
         let (holder, epoch) = (asked.holder, asked.epoch);
@@ -73,7 +73,8 @@ impl KeptRecords {
                 Some(brought)
             }
             Err(error) => {
-                let is_refused = matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. });
+                let is_refused = matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. })
+                    || error.denial().is_some();
                 self.pause(if is_refused { REFUSED_PAUSE } else { SILENT_PAUSE });
                 logs::debug!(%error, "cannot fetch records");
                 None

@@ -29,7 +29,9 @@ use tokio::sync::Notify;
 
 use crate::namespace::{self, Keeps, Lacking, Owned, Partial};
 use crate::runtime::{self, Instant};
-use crate::types::{ClusterMap, Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update};
+use crate::types::{
+    Claim, ClusterMap, Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update,
+};
 use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateRequest};
 
 pub(crate) use self::ask::watch;
@@ -194,6 +196,12 @@ impl State {
         let now = runtime::now();
         self.late.retain(|(_, over)| *over > now);
         for recall in &terms.recalls {
+            if recall.number > self.holder.told && recall.inode == Claim::ALL_INODES {
+                // A directory has left the bounds of the key, with all that is below it.
+                self.forget_all();
+                self.holder.told = recall.number;
+                self.late.push_back((recall.number, now + shown::KEPT_MAX));
+            }
             if recall.number > self.holder.told {
                 self.give_up(Some(recall.inode));
                 self.part.forget(recall.inode);

@@ -118,6 +118,20 @@ impl Sources {
         may_ask_follower: bool,
         patience: Duration,
     ) -> Result<Reply, RpcError> {
+        let unfit = |error: crate::types::codec::CodecError| RpcError::Refused { reason: error.to_string() };
+        let meta = servers.tokens.attach(meta).map_err(unfit)?;
+        let reply = self.ask_in_turn(servers, meta, may_ask_follower, patience).await?;
+        servers.tokens.learn(&reply.payload).map_err(unfit)?;
+        Ok(reply)
+    }
+
+    async fn ask_in_turn(
+        &self,
+        servers: &MetaServers,
+        meta: Vec<u8>,
+        may_ask_follower: bool,
+        patience: Duration,
+    ) -> Result<Reply, RpcError> {
         let leader = servers.pick(servers.start_of_update(), 0);
         if may_ask_follower && let Some((node, server)) = self.pick(servers) {
             let began = runtime::now();

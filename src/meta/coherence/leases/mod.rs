@@ -36,7 +36,7 @@ use tokio::sync::Notify;
 use self::borrower::Borrowing;
 use self::lender::Lender;
 pub(crate) use self::table::Own;
-use self::table::{Marks, Table};
+use self::table::{Marks, Table, Wait};
 use crate::division::{Borrower, Lent, Range, Season};
 use crate::namespace::{self, Recorder, Touched};
 use crate::peers::Peers;
@@ -288,7 +288,22 @@ impl Recalls {
             self.table.lock().mark_more(&mut turn.marks, targets, own);
         }
         let void_until = self.collect(&turn.marks.inodes).await;
-        let mut waits = self.table.lock().recall(&turn.marks, own, runtime::now());
+        let waits = self.table.lock().recall(&turn.marks, own, runtime::now());
+        self.wait_for(waits).await;
+        if let Some(until) = void_until {
+            runtime::sleep_until(until).await;
+        }
+        Ok(Some(turn))
+    }
+
+    /// Returns when these clients rely on none of the records that they have now.
+    pub(crate) async fn recall_all(&self, clients: Vec<u64>) {
+        let recall = |client| self.table.lock().recall_all(client, runtime::now());
+        let waits = clients.into_iter().filter_map(recall).collect();
+        self.wait_for(waits).await;
+    }
+
+    async fn wait_for(&self, mut waits: Vec<Wait>) {
         while let Some(longest) = waits.iter().map(|wait| wait.until).max() {
             let seen = self.seen.notified();
             tokio::pin!(seen);
@@ -303,10 +318,6 @@ impl Recalls {
                 let _ = runtime::timeout_at(longest, seen).await;
             }
         }
-        if let Some(until) = void_until {
-            runtime::sleep_until(until).await;
-        }
-        Ok(Some(turn))
     }
 }
 

@@ -19,7 +19,7 @@ use crate::config::resources;
 use crate::division::{Borrower, Leases, Mask, Range, Season};
 use crate::namespace::Touched;
 use crate::runtime::{self, Instant};
-use crate::types::{InodeId, Name};
+use crate::types::{Claim, InodeId, Name};
 use crate::wire::message::{self, Recall};
 
 /// Maximum number of leases of all clients together; each takes about 100 bytes. Beyond this number, answers
@@ -54,6 +54,16 @@ struct Holder {
     recalled: u64,
     /// Wakes the client's open watch request.
     news: Arc<Notify>,
+}
+
+impl Holder {
+    /// Queues a recall. Returns the wait for it, unless the leases have ended.
+    fn recall(&mut self, client: u64, inode: InodeId, now: Instant) -> Option<Wait> {
+        self.recalled += 1;
+        self.recalls.push_back(Recall { number: self.recalled, inode });
+        self.news.notify_one();
+        (self.until > now).then_some(Wait { client, number: self.recalled, until: self.until })
+    }
 }
 
 /// A recall that an update waits for.
@@ -323,13 +333,7 @@ impl Table {
                 let Some(holder) = self.holders.get_mut(&client) else { continue };
                 holder.inodes.remove(inode);
                 self.lease_count -= 1;
-                holder.recalled += 1;
-                let number = holder.recalled;
-                holder.recalls.push_back(Recall { number, inode: *inode });
-                holder.news.notify_one();
-                if holder.until > now {
-                    waits.push(Wait { client, number, until: holder.until });
-                }
+                waits.extend(holder.recall(client, *inode, now));
             }
             if waits.len() > before {
                 self.cooling.insert(*inode, now + COOLING);
@@ -340,6 +344,11 @@ impl Table {
             }
         }
         waits
+    }
+
+    /// Tells a client to forget all its records. Its leases stay in the table.
+    pub(super) fn recall_all(&mut self, client: u64, now: Instant) -> Option<Wait> {
+        self.holders.get_mut(&client)?.recall(client, Claim::ALL_INODES, now)
     }
 
     /// True once the client has carried out the recall, or its leases have ended.

@@ -198,10 +198,11 @@ impl MountFs {
                 if told(self.client().child(dir, &name(NAME)?).await)?.is_some() {
                     return Ok(None);
                 }
-                if self.snapshots_in(dir, None).await?.is_empty() {
-                    return Err(Errno::NOENT);
+                match self.client().is_in_a_snapshot(dir).await {
+                    Ok(true) => self.entry_in_past((None, dir)).await?,
+                    Err(error) if !error.is_unknown_to_servers() => return Err(errno(&error)),
+                    Ok(false) | Err(_) => return Err(Errno::NOENT),
                 }
-                self.entry_in_past((None, dir)).await?
             }
             Op::Open { flags, .. } if flags & (flag::ACCESS_MODE | flag::TRUNCATE) != 0 => {
                 return Err(Errno::ROFS);

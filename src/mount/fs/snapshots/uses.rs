@@ -41,15 +41,22 @@ struct Hold {
     taken: Arc<OnceCell<Option<InUse>>>,
 }
 
+impl Hold {
+    fn new() -> Self {
+        Self { owner: runtime::random_u64(), taken: Arc::default() }
+    }
+}
+
 impl Uses {
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     fn of(&mut self, snapshot: u32) -> &mut Use {
-        self.0.entry(snapshot).or_insert_with(|| {
-            let hold = Hold { owner: runtime::random_u64(), taken: Arc::default() };
-            Use { handles: BTreeSet::new(), is_recent: true, hold }
+        self.0.entry(snapshot).or_insert_with(|| Use {
+            handles: BTreeSet::new(),
+            is_recent: true,
+            hold: Hold::new(),
         })
     }
 
@@ -100,12 +107,10 @@ impl MountFs {
     /// Uses the snapshot that the whole filesystem shows, and ends the idle uses of others, until `stop`.
     pub(crate) async fn use_snapshots(self, stop: StopSignal) {
         let using = async {
-            let _shown = match self.shown_snapshot() {
-                Some(number) => Some(self.shared.client.use_snapshot(self.shared.options.root, number).await),
-                None => None,
-            };
+            let shown = self.shown_snapshot().map(|number| (number, Hold::new()));
             loop {
-                let untaken = self.shared.past.opens.lock().uses.sweep();
+                let mut untaken = self.shared.past.opens.lock().uses.sweep();
+                untaken.extend(shown.clone());
                 for (snapshot, hold) in untaken {
                     if let Err(error) = self.take_hold(snapshot, &hold).await {
                         logs::debug!(%error, snapshot, "cannot tell schedules yet that a snapshot is in use");

@@ -3,7 +3,7 @@
 //! ```text
 //! a new name is taken          the inode gets the name NAME.conflict-SESSION-N
 //! a written file has changed   the written bytes go to a new file NAME.conflict-SESSION-N.partial
-//! the directory is gone        the same, in /lost+found/UID
+//! the directory is gone        the same, in lost+found/UID of the root, or of the key's directory
 //! anything else                the change is left out
 //! ```
 //!
@@ -148,7 +148,12 @@ impl Resender<'_> {
     /// names.
     async fn lost_and_found(&self, user: &Cred) -> Result<Option<Attr>, ClientError> {
         let root = Cred::root();
-        let top = (ROOT_INODE, Name::new(LOST_AND_FOUND)?);
+        let mut home = ROOT_INODE;
+        for name in self.connection.tokens.path().unwrap_or("/").split('/').filter(|name| !name.is_empty()) {
+            let Some(dir) = self.lookup(&(home, Name::new(name)?)).await? else { return Ok(None) };
+            home = dir.inode;
+        }
+        let top = (home, Name::new(LOST_AND_FOUND)?);
         self.make(&root, top.clone(), FileKind::Dir, 0o755).await?;
         let Some(top) = self.lookup(&top).await?.filter(|top| top.uid == 0) else { return Ok(None) };
         let own = (top.inode, Name::new(user.uid.to_string())?);

@@ -248,6 +248,7 @@ impl<'c> Resender<'c> {
             // The update is deferred, and the next round sends it again.
             Ok(UpdateReply::RoomIsLent) => Err(FsError::TooManyInFlight.into()),
             Err(error) if error.fs().is_some() && !passes(&error) => Ok(None),
+            Err(error) if self.connection.is_out_of_bounds(&error) => Ok(None),
             other => other.map(Some),
         }
     }
@@ -256,7 +257,10 @@ impl<'c> Resender<'c> {
     async fn ask(&self, query: Query) -> Result<Option<QueryReply>, ClientError> {
         let deadline = self.connection.deadline();
         let ask = || Box::pin(self.ask_past_owners(&query, deadline));
-        let mut answer = ask().await?;
+        let mut answer = match ask().await {
+            Err(error) if self.connection.is_out_of_bounds(&error) => return Ok(None),
+            other => other?,
+        };
         if !answer.claims.is_empty() {
             exchange::recall(self.connection, answer.claims, deadline).await?;
             answer = ask().await?;

@@ -1,0 +1,93 @@
+//! Asks a target in a cluster, directly or over ssh.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures::future::join;
+use serde::de::DeserializeOwned;
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+
+use super::night::{Fault, Survey};
+use super::serve::{Request, answer};
+use super::ssh::Ssh;
+use crate::client::backup::{Origin, Progress, Sending};
+use crate::client::{Client, ClientError};
+use crate::runtime;
+
+/// A little more than the far program waits for its cluster. ssh alone may wait for ever.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(45);
+/// One block.
+const PIPE_LEN: usize = 4 << 20;
+
+pub(super) struct Far {
+    pub(super) way: Way,
+    pub(super) force: bool,
+}
+
+pub(super) enum Way {
+    Direct(Client, PathBuf),
+    Ssh(Ssh),
+}
+
+type Stream<'a> = Option<(Sending, &'a Progress)>;
+
+impl Far {
+    pub(super) async fn survey(&self) -> Result<Survey, Fault> {
+        let late = |_| Fault::new(format!("the target has not answered within {SURVEY_TIMEOUT:?}"));
+        runtime::timeout(SURVEY_TIMEOUT, self.ask(Request::Survey)).await.map_err(late)?
+    }
+
+    pub(super) async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, Fault> {
+        decode(&Box::pin(self.exchange(request, None)).await?)
+    }
+
+    pub(super) async fn store(&self, sending: Sending, progress: &Progress) -> Result<Origin, Fault> {
+        decode(
+            &Box::pin(self.exchange(Request::Receive { force: self.force }, Some((sending, progress))))
+                .await?,
+        )
+    }
+
+    async fn exchange(&self, request: Request, stream: Stream<'_>) -> Result<String, Fault> {
+        let (sent, answered) = match &self.way {
+            Way::Direct(client, dir) => {
+                let (output, mut input) = tokio::io::duplex(PIPE_LEN);
+                let answering = async move { Box::pin(answer(client, dir, &request, &mut input)).await };
+                join(write(output, String::new(), stream), answering).await
+            }
+            Way::Ssh(ssh) => {
+                let line = serde_json::to_string(&request).map_err(Fault::new)? + "\n";
+                let (call, output) = ssh.call().map_err(|e| Fault::new(format!("cannot start ssh: {e}")))?;
+                join(write(output, line, stream), call.answer()).await
+            }
+        };
+        match sent {
+            // If the pipe broke, the target knows why.
+            Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(Fault::of_sender(error)),
+            _ => answered.map_err(of_target),
+        }
+    }
+}
+
+/// Closes `output` at the end.
+async fn write(
+    mut output: impl AsyncWrite + Send + Unpin,
+    line: String,
+    stream: Stream<'_>,
+) -> Result<(), ClientError> {
+    output.write_all(line.as_bytes()).await?;
+    match stream {
+        Some((sending, progress)) => Box::pin(sending.write(&mut output, progress)).await,
+        None => Ok(output.flush().await?),
+    }
+}
+
+fn decode<T: DeserializeOwned>(answer: &str) -> Result<T, Fault> {
+    let unknown = |e| Err(Fault::new(format!("cannot read its answer ({e}): use one release on both sides")));
+    serde_json::from_str::<Result<T, Fault>>(answer).unwrap_or_else(unknown).map_err(of_target)
+}
+
+fn of_target(fault: Fault) -> Fault {
+    Fault { message: format!("target: {}", fault.message), ..fault }
+}

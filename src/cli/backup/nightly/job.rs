@@ -1,0 +1,264 @@
+//! One run of a backup.
+//!
+//! ```text
+//! survey -> send the night that an earlier run has left -> snapshot -> send -> remove old bases -> prune
+//! ```
+//!
+//! Holds: the source loses a night only after the target has shown a later one, or has refused this one. So
+//! both sides have a common base wherever a run ends.
+
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use futures::future::join;
+
+use super::far::{Far, Way};
+use super::keep::Keep;
+use super::night::{self, Fault, Survey, tag_of};
+use super::serve::Request;
+use super::streams::Streams;
+use crate::cli::backup::common::{doubt, showing};
+use crate::cli::connect::connect;
+use crate::cli::{Global, text};
+use crate::client::backup::{Origin, Progress, Resumption};
+use crate::client::{Client, ClientOptions};
+use crate::runtime;
+use crate::types::snapshots::{Snapshot, Which};
+use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange};
+
+/// The lock of a killed command lasts this long. A lock that is lost costs only the early error: the target
+/// admits one receive at a time.
+const LOCK_TTL: Duration = Duration::from_secs(2);
+
+pub(super) enum Target {
+    Streams(Streams),
+    Far(Far),
+}
+
+pub(super) struct Job<'a> {
+    client: &'a Client,
+    dir: InodeId,
+    target: Target,
+    locker: Option<Client>,
+    tag: u32,
+    /// The snapshots of the source, the oldest first.
+    ours: Vec<Snapshot>,
+    theirs: Survey,
+}
+
+pub(super) struct Saved {
+    pub(super) copy: Origin,
+    pub(super) base: Option<String>,
+    pub(super) progress: Progress,
+}
+
+impl<'a> Job<'a> {
+    pub(super) fn new(client: &'a Client, dir: InodeId, target: Target) -> Self {
+        Self { client, dir, target, locker: None, tag: 0, ours: Vec::new(), theirs: Survey::default() }
+    }
+
+    /// Locks the target, and refuses one that does not belong to the source.
+    pub(super) async fn begin(&mut self, global: &Global) -> Result<(), Fault> {
+        self.survey().await?;
+        let cluster = self.client.refresh_map().await?.cluster;
+        if self.theirs.above.as_ref().is_some_and(|(id, dirs)| *id == cluster.0 && dirs.contains(&self.dir)) {
+            return Err(Fault::new("the target lies in the directory that is saved: name another one"));
+        }
+        self.tag = crc32c::crc32c(format!("{cluster} {} {}", self.dir.0, self.theirs.identity).as_bytes());
+        let may_begin_anew = if let Target::Streams(streams) = &self.target {
+            streams.last_tag().is_none_or(|tag| tag == self.tag)
+        } else {
+            Box::pin(self.lock(global)).await?;
+            self.survey().await?;
+            self.theirs.nights.is_empty()
+        };
+        if self.common().is_none() && !may_begin_anew {
+            return Err(Fault::new(
+                "the target has the backups of another source, or their base was removed here: name a new directory",
+            ));
+        }
+        Ok(())
+    }
+
+    async fn lock(&mut self, global: &Global) -> Result<(), Fault> {
+        let options = ClientOptions { session_ttl: LOCK_TTL, ..ClientOptions::default() };
+        let locker = self.locker.insert(connect(global, options).await.map_err(Fault::new)?);
+        // Lower offsets stand for snapshots that are in use.
+        let (at, owner) = ((1 << 32) + u64::from(self.tag), LockOwner { kind: LockKind::Posix, id: 0 });
+        let range = LockRange { first: at, last: at };
+        let lock = Lock { inode: self.dir, owner, pid: std::process::id(), range, write: true, wait: true };
+        match Box::pin(locker.lock_unless(lock, runtime::sleep(LOCK_TTL * 3))).await {
+            Err(error) if error.kind() == ErrorKind::Interrupted => {
+                Err(Fault::new("another backup uses this target: wait for its end"))
+            }
+            locked => Ok(locked?),
+        }
+    }
+
+    pub(super) async fn close(self) {
+        if let Target::Far(Far { way: Way::Direct(client, _), .. }) = self.target {
+            client.close().await;
+        }
+        if let Some(locker) = self.locker {
+            locker.close().await;
+        }
+    }
+
+    async fn survey(&mut self) -> Result<(), Fault> {
+        self.theirs = match &mut self.target {
+            Target::Streams(streams) => streams.survey().await?,
+            Target::Far(far) => far.survey().await?,
+        };
+        self.ours = self.client.list_snapshots(Which::Of(self.dir), None).await?;
+        Ok(())
+    }
+
+    /// The target's newest copy of a snapshot that the source has.
+    fn common(&self) -> Option<(&Snapshot, &Origin)> {
+        self.theirs.nights.iter().rev().find_map(|night| {
+            let is_original =
+                |one: &&Snapshot| [one.id, Origin::from(*one).incomplete().id].contains(&night.origin.id);
+            Some((self.ours.iter().rfind(is_original)?, &night.origin))
+        })
+    }
+
+    fn own_nights(&self) -> impl DoubleEndedIterator<Item = &Snapshot> {
+        self.ours.iter().filter(|one| tag_of(&one.name) == Some(self.tag))
+    }
+
+    /// The night that has not arrived.
+    fn pending(&self) -> Option<Snapshot> {
+        let base = self.common().map_or(0, |(base, _)| base.number);
+        self.own_nights().next_back().filter(|night| night.number > base).cloned()
+    }
+
+    pub(super) async fn save(&mut self) -> Result<Saved, Fault> {
+        if let Some(night) = self.pending() {
+            text::complain(&match Box::pin(self.deliver(&night)).await {
+                Ok(Saved { copy, progress, .. }) => {
+                    format!("finished {}: {} more", copy.name, text::size(progress.totals().bytes, false))
+                }
+                Err(fault) if fault.is_refusal => format!("gave up {}: {}", night.name, fault.message),
+                Err(fault) => return Err(fault),
+            });
+        }
+        let night = Box::pin(self.client.create_snapshot_of(self.dir, &self.free_name(), None)).await?;
+        if let Some(doubt) = doubt(&night) {
+            text::complain(&format!("the snapshot {doubt}"));
+        }
+        Box::pin(self.deliver(&night)).await
+    }
+
+    fn free_name(&self) -> String {
+        let theirs = self.theirs.nights.iter().map(|night| &night.origin.name);
+        let (used, mut at) =
+            (Vec::from_iter(theirs.chain(self.ours.iter().map(|one| &one.name))), runtime::wall_clock());
+        loop {
+            let name = night::name(at, self.tag);
+            if !used.iter().any(|used| used.starts_with(&name)) {
+                return name;
+            }
+            at = at.plus_millis(1000);
+        }
+    }
+
+    /// Sends a night, and removes the snapshots that the source no longer needs for this target.
+    async fn deliver(&mut self, night: &Snapshot) -> Result<Saved, Fault> {
+        let progress = Progress::default();
+        let (copy, base) = match showing(&progress, Box::pin(self.send(night, &progress))).await {
+            Err(fault) if fault.is_refusal => {
+                if let Err(why) = self.give_up(night).await {
+                    text::complain(&format!("the snapshot {} stays: {}", night.name, why.message));
+                }
+                return Err(fault);
+            }
+            sent => sent?,
+        };
+        // The alert about late backups counts only complete nights.
+        if !copy.is_incomplete() {
+            self.client.mark_snapshot_sent(night, base.as_ref()).await?;
+        }
+        self.survey().await?;
+        let complete = self.nights().into_iter().rfind(|one| !one.is_incomplete()).map(|one| one.id);
+        let arrived = self.common().map_or(0, |(base, _)| base.number);
+        for old in
+            self.own_nights().filter(|old| old.number < arrived && Some(old.id) != complete && !old.is_held)
+        {
+            self.client.remove_snapshot(old).await.map_err(|error| error.at(&old.name))?;
+        }
+        Ok(Saved { copy, base: base.map(|base| base.name), progress })
+    }
+
+    async fn give_up(&mut self, night: &Snapshot) -> Result<(), Fault> {
+        self.survey().await?;
+        if self.pending().is_some_and(|pending| pending.id == night.id && !pending.is_backup) {
+            self.client.remove_snapshot(night).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(&self, night: &Snapshot, progress: &Progress) -> Result<(Origin, Option<Snapshot>), Fault> {
+        let (base, copy) = self.common().unzip();
+        let gaps = match &self.target {
+            Target::Streams(streams) => streams.follow(copy).await,
+            Target::Far(_) => Some(self.gaps().await?),
+        };
+        let base = base.filter(|_| gaps.is_some());
+        let gaps = gaps.filter(|_| self.lacking().is_some()).unwrap_or_default();
+        let prepare = async |resume: &Resumption| self.client.send_readable(night, base, &gaps, resume).await;
+        let copy = match &self.target {
+            Target::Streams(streams) => streams.store(prepare, progress).await?,
+            Target::Far(far) => {
+                far.store(prepare(&far.ask(Request::Resumption).await?).await?, progress).await?
+            }
+        };
+        Ok((copy, base.cloned()))
+    }
+
+    /// The common night, if the target has less of it than the source. A restored source lacks the same.
+    fn lacking(&self) -> Option<&Origin> {
+        self.common().filter(|(base, copy)| base.id != copy.id).map(|(_, copy)| copy)
+    }
+
+    async fn gaps(&self) -> Result<Vec<InodeId>, Fault> {
+        match (self.lacking(), &self.target) {
+            (None, _) => Ok(Vec::new()),
+            (Some(copy), Target::Streams(streams)) => streams.gaps(copy).await,
+            (Some(copy), Target::Far(far)) => far.ask(Request::Gaps(copy.name.clone())).await,
+        }
+    }
+
+    /// What this command has brought to the target. The tag changes when the source is restored.
+    fn nights(&self) -> Vec<&Origin> {
+        let all = self.theirs.nights.iter();
+        let own =
+            all.filter(|one| tag_of(&one.origin.name).is_some_and(|tag| tag == self.tag || one.is_received));
+        own.map(|one| &one.origin).collect()
+    }
+
+    /// Returns the names of the removed nights.
+    pub(super) async fn prune(&self, keep: &Keep) -> Result<Vec<String>, Fault> {
+        let expired = keep.expired(&self.nights());
+        match &self.target {
+            _ if expired.is_empty() => Ok(Vec::new()),
+            Target::Streams(streams) => streams.prune(&expired).await,
+            Target::Far(far) => far.ask(Request::Prune(expired)).await,
+        }
+    }
+
+    /// The newest common night, and a line for each difference.
+    pub(super) async fn compare(&self) -> Result<(Origin, Vec<String>), Fault> {
+        let (night, copy) =
+            self.common().ok_or_else(|| Fault::new("the target has no backup to compare with"))?;
+        let theirs = async {
+            match &self.target {
+                Target::Streams(streams) => streams.inspect(copy).await,
+                Target::Far(far) => far.ask(Request::Inspect(copy.name.clone())).await,
+            }
+        };
+        let gaps = self.gaps().await?;
+        let (ours, theirs) = join(Box::pin(self.client.inventory(night, &gaps)), Box::pin(theirs)).await;
+        let (theirs, flaws) = theirs?;
+        Ok((copy.clone(), [ours?.differences(&theirs), flaws].concat()))
+    }
+}

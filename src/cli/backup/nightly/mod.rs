@@ -1,0 +1,182 @@
+//! `pohmelfs backup`: one more night on a target, or a comparison with it (decision 0059).
+//!
+//! `job` decides, from what both sides have. `streams` is a local target; `far` is one in a cluster, for
+//! which `serve` answers, in this process or behind `ssh`.
+
+mod address;
+mod far;
+mod job;
+mod keep;
+mod night;
+pub(in crate::cli) mod serve;
+mod ssh;
+mod streams;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args;
+use serde_json::json;
+
+use self::address::Address;
+use self::far::{Far, Way};
+use self::job::{Job, Target};
+use self::keep::Keep;
+use self::night::Fault;
+use self::ssh::Ssh;
+use self::streams::Streams;
+use super::common::{outcome, summary};
+use crate::cli::connect::connect;
+use crate::cli::interrupt::unless_interrupted;
+use crate::cli::{Failure, Global, progress, text};
+use crate::client::{Client, ClientError, ClientOptions};
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs backup /home --to far:/home --keep-daily 14 --keep-monthly 12
+  pohmelfs backup /home --to pohmelfs://far1:7000/home --to-key far.key
+  pohmelfs backup /home --to /media/disk/home
+  pohmelfs backup /home --to far:/home --compare
+
+After an interruption, the same command continues. Without a --keep flag, all backups stay.
+Exit code 3 means that the backup lacks files that could not be read.")]
+pub(in crate::cli) struct BackupArgs {
+    /// The directory in this cluster
+    dir: PathBuf,
+    /// HOST:/DIR over ssh, pohmelfs://HOST:PORT,.../DIR, or a local directory for streams
+    #[arg(long, value_name = "TARGET", value_parser = Address::parse)]
+    to: Address,
+    #[command(flatten)]
+    keep: Keep,
+    /// Save nothing, but compare every byte of the newest backup with its snapshot
+    #[arg(long)]
+    compare: bool,
+    /// Roll a changed target in a cluster back first. A new snapshot keeps those changes
+    #[arg(long)]
+    force: bool,
+    /// The key for a pohmelfs:// target
+    #[arg(long, value_name = "FILE")]
+    to_key: Option<PathBuf>,
+    /// The command that logs in, such as 'ssh -p 2222' [default: ssh]
+    #[arg(long, value_name = "COMMAND", hide_short_help = true)]
+    ssh: Option<String>,
+    /// The program behind ssh, such as 'sudo pohmelfs --key FILE' [default: pohmelfs]
+    #[arg(long, value_name = "COMMAND", hide_short_help = true)]
+    remote_program: Option<String>,
+    /// One in so many local streams is a full one [default: 30 with a --keep flag, else 1000]
+    #[arg(long, value_name = "COUNT", hide_short_help = true, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    full_every: Option<u32>,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(in crate::cli) async fn run(global: &Global, args: &BackupArgs) -> Result<ExitCode, Failure> {
+    args.check()?;
+    let client = connect(global, ClientOptions::default()).await?;
+    let done = Box::pin(with_target(global, &client, args)).await;
+    client.close().await;
+    done
+}
+
+async fn with_target(global: &Global, client: &Client, args: &BackupArgs) -> Result<ExitCode, Failure> {
+    // The slash makes a file an error.
+    let dir = client.stat(args.dir.join("")).await?.inode;
+    let mut job = Job::new(client, dir, args.target(global).await?);
+    let work = Box::pin(async {
+        job.begin(global).await?;
+        if args.compare { compare(&job, args).await } else { save(&mut job, args).await }
+    });
+    let done = unless_interrupted(work).await;
+    job.close().await;
+    done?
+}
+
+async fn save(job: &mut Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {
+    let saved = Box::pin(job.save()).await?;
+    let (name, mut missing) = (&saved.copy.name, Vec::new());
+    for (path, reason) in saved.progress.unreadable() {
+        let (path, mut one) = (args.dir.join(path), json!({ "reason": reason }));
+        let path = path.as_os_str().as_encoded_bytes();
+        text::complain(&format!("{} is not saved: {reason}", text::shown(path)));
+        text::put_path(&mut one, path);
+        missing.push(one);
+    }
+    let pruned = Box::pin(job.prune(&args.keep)).await;
+    let pruned =
+        pruned.map_err(|fault| Failure::new(format!("saved {name}, but cannot prune: {}", fault.message)))?;
+    let json = args.json.then(|| {
+        json!({
+            "snapshot": name, "base": saved.base, "complete": !saved.copy.is_incomplete(),
+            "missing": missing, "pruned": pruned,
+        })
+    });
+    let kind = saved.base.as_ref().map_or("in full".into(), |base| format!("since {base}"));
+    let mut lines = summary(json, &format!("saved {name} {kind}"), &saved.progress);
+    lines.extend(pruned.iter().filter(|_| !args.json).map(|name| format!("pruned {name}\n")));
+    text::end(text::print(&lines), outcome(&saved.copy))
+}
+
+async fn compare(job: &Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {
+    let (copy, differences) = progress::waiting("comparing", Box::pin(job.compare())).await?;
+    let lines = if args.json {
+        json!({ "snapshot": copy.name, "complete": !copy.is_incomplete(), "differences": differences })
+            .to_string()
+    } else if differences.is_empty() {
+        format!("{} is equal on both sides", copy.name)
+    } else {
+        differences.join("\n")
+    };
+    text::end(
+        text::print(&(lines + "\n")),
+        if differences.is_empty() { outcome(&copy) } else { ExitCode::FAILURE },
+    )
+}
+
+impl BackupArgs {
+    fn check(&self) -> Result<(), Failure> {
+        let (is_local, is_ssh) = (matches!(self.to, Address::Local(_)), matches!(self.to, Address::Ssh(..)));
+        for (is_wrong, text) in [
+            (
+                self.to_key.is_some() && (is_local || is_ssh),
+                "--to-key needs a target pohmelfs://HOST:PORT/DIR",
+            ),
+            (self.ssh.is_some() && !is_ssh, "--ssh needs a target HOST:/DIR"),
+            (self.remote_program.is_some() && !is_ssh, "--remote-program needs a target HOST:/DIR"),
+            (self.full_every.is_some() && !is_local, "--full-every needs a local target"),
+            (self.force && is_local, "--force needs a target in a cluster"),
+        ] {
+            if is_wrong {
+                return Err(Failure::usage(text));
+            }
+        }
+        Ok(())
+    }
+
+    async fn target(&self, global: &Global) -> Result<Target, Failure> {
+        let way = match &self.to {
+            Address::Local(dir) => {
+                let full_every = self.full_every.unwrap_or(if self.keep.is_all() { 1000 } else { 30 });
+                let streams = Streams::lock(dir, full_every, !self.compare).map_err(|e| Fault::at(dir, e))?;
+                return Ok(Target::Streams(streams));
+            }
+            Address::Ssh(host, dir) => {
+                Way::Ssh(Ssh::new(self.ssh.as_deref(), host, self.remote_program.as_deref(), dir))
+            }
+            Address::Cluster(servers, dir) => {
+                // POHMELFS_KEY is the key of the source.
+                let key =
+                    self.to_key.clone().map(|file| Global { key_file: Some(file), ..global.clone() }.key());
+                let options = ClientOptions::of_process();
+                let client = Client::connect_with_key(servers, options, key.transpose()?.flatten()).await;
+                let named = |error: ClientError| {
+                    let advice = if error.is_about_key() { "; --to-key names the target's key" } else { "" };
+                    Failure::new(format!("cannot reach the target: {error}{advice}"))
+                };
+                Way::Direct(client.map_err(named)?, dir.into())
+            }
+        };
+        Ok(Target::Far(Far { way, force: self.force }))
+    }
+}

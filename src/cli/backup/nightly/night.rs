@@ -1,0 +1,90 @@
+//! What all kinds of target tell: their nights, and their failures.
+
+use std::io::{self, ErrorKind};
+use std::path::Path;
+
+use chrono::{DateTime, NaiveDateTime};
+use serde::{Deserialize, Serialize};
+
+use crate::cli::Failure;
+use crate::client::ClientError;
+use crate::client::backup::Origin;
+use crate::types::{InodeId, Timestamp};
+
+const NAME_START: &str = "backup-%Y-%m-%d-%H%M%S-";
+
+/// The name of a night. The tag stands for one pair of source and target.
+pub(super) fn name(at: Timestamp, tag: u32) -> String {
+    format!("{}{tag:08x}", DateTime::from_timestamp_nanos(at.0).format(NAME_START))
+}
+
+/// `None` if this command has not chosen the name.
+pub(super) fn tag_of(name: &str) -> Option<u32> {
+    let rest = NaiveDateTime::parse_and_remainder(name, NAME_START).ok()?.1;
+    let tag = rest.strip_suffix("-incomplete").unwrap_or(rest);
+    u32::from_str_radix(tag, 16).ok().filter(|_| tag.len() == 8)
+}
+
+/// What a target has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Survey {
+    /// The same by whichever way the target is reached.
+    pub(super) identity: String,
+    /// In a cluster: its id, and the directories from the target up.
+    pub(super) above: Option<(u128, Vec<InodeId>)>,
+    /// The oldest first.
+    pub(super) nights: Vec<Night>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Night {
+    pub(super) origin: Origin,
+    /// False for what the target's cluster may have taken itself.
+    pub(super) is_received: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Fault {
+    pub(super) message: String,
+    /// The same stream would fail again, but that of a newer snapshot may not.
+    pub(super) is_refusal: bool,
+}
+
+impl Fault {
+    pub(super) fn new(message: impl ToString) -> Self {
+        Self { message: message.to_string(), is_refusal: false }
+    }
+
+    pub(super) fn at(path: &Path, error: io::Error) -> Self {
+        ClientError::from(error).at(path).into()
+    }
+
+    /// For a sender, invalid data is a tree that no stream can carry. For a receiver it is a broken line.
+    pub(super) fn of_sender(error: ClientError) -> Self {
+        let (is_invalid, fault) = (error.kind() == ErrorKind::InvalidData, Self::from(error));
+        Self { is_refusal: fault.is_refusal || is_invalid, ..fault }
+    }
+}
+
+pub(super) fn is_full(error: &ClientError) -> bool {
+    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded | ErrorKind::FileTooLarge)
+}
+
+impl From<ClientError> for Fault {
+    fn from(error: ClientError) -> Self {
+        let is_refused = matches!(
+            error.kind(),
+            ErrorKind::PermissionDenied
+                | ErrorKind::InvalidInput
+                | ErrorKind::NotFound
+                | ErrorKind::TooManyLinks
+        );
+        Self { is_refusal: is_full(&error) || (is_refused && !error.is_about_key()), ..Self::new(error) }
+    }
+}
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
+        Self::new(fault.message)
+    }
+}

@@ -1,0 +1,162 @@
+//! The target's side of a backup into a cluster. Behind ssh, it is the command `pohmelfs backup-target`.
+//!
+//! A request is a line of JSON, which a stream may follow. The answer is a line with `Ok` or `Err`. Other
+//! releases read both, so a new field needs a default.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::Args;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+
+use super::night::{Fault, Night, Survey, is_full, tag_of};
+use crate::cli::backup::common::warn_of_left_out;
+use crate::cli::connect::connect;
+use crate::cli::{Failure, Global, text};
+use crate::client::backup::{IfChanged, Input, Inventory, Origin, Progress};
+use crate::client::{Client, ClientError, ClientOptions};
+use crate::types::snapshots::{Snapshot, Which};
+use crate::types::{InodeId, ROOT_INODE};
+
+/// Enough for the ids of all snapshots of a directory.
+const REQUEST_LEN_MAX: u64 = 1 << 20;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Request {
+    Survey,
+    Resumption,
+    Gaps(String),
+    Receive { force: bool },
+    Prune(BTreeSet<u128>),
+    Inspect(String),
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(after_help = "\
+Examples:
+  pohmelfs backup-target /home      as the forced command of an ssh key")]
+pub(in crate::cli) struct TargetArgs {
+    /// The directory that receives
+    dir: PathBuf,
+}
+
+pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<ExitCode, Failure> {
+    let (mut input, mut request) = (BufReader::new(text::stdin()?), Vec::new());
+    (&mut input).take(REQUEST_LEN_MAX).read_until(b'\n', &mut request).await?;
+    let work = async {
+        let request = serde_json::from_slice(&request).map_err(|e| {
+            Fault::new(format!("this release does not know the request ({e}): upgrade its program"))
+        })?;
+        let client = connect(global, ClientOptions::default()).await.map_err(Fault::new)?;
+        let answered = Box::pin(answer(&client, &args.dir, &request, &mut input)).await;
+        client.close().await;
+        answered
+    };
+    let answer = Box::pin(work).await.or_else(|fault| line(&Err::<(), _>(fault)))?;
+    // A login script may have begun a line.
+    text::print(&format!("\n{answer}\n")).map(|()| ExitCode::SUCCESS)
+}
+
+fn line<T: Serialize>(answer: &Result<T, Fault>) -> Result<String, Fault> {
+    serde_json::to_string(answer).map_err(Fault::new)
+}
+
+pub(super) async fn answer(
+    client: &Client,
+    dir: &Path,
+    request: &Request,
+    input: Input<'_>,
+) -> Result<String, Fault> {
+    match request {
+        Request::Survey => line(&Ok(survey(client, dir).await?)),
+        Request::Resumption => line(&Ok(client.resumption(dir).await?)),
+        Request::Gaps(name) => line(&Ok(client.gaps_of(&client.snapshot(dir, name).await?).await?)),
+        Request::Receive { force } => line(&Ok(receive(client, dir, *force, input).await?)),
+        Request::Prune(expired) => line(&Ok(prune(client, dir, expired).await?)),
+        Request::Inspect(name) => line(&Ok(Box::pin(inspect(client, dir, name)).await?)),
+    }
+}
+
+async fn survey(client: &Client, dir: &Path) -> Result<Survey, ClientError> {
+    let path = PathBuf::from_iter(Path::new("/").join(dir).components());
+    let (nearest, which) = match client.stat(path.join("")).await {
+        Ok(dir) => (dir.inode, Which::Of(dir.inode)),
+        // No snapshot has this number, but a cluster without snapshots refuses the question.
+        Err(error) if error.is_not_found() => {
+            (client.stat(path.with_file_name("")).await?.inode, Which::Number(0))
+        }
+        Err(error) => return Err(error),
+    };
+    let all = client.list_snapshots(which, None).await?.into_iter().filter(|one| one.is_backup);
+    let nights = all.map(|one| Night { origin: (&one).into(), is_received: one.is_received() }).collect();
+    let cluster = client.refresh_map().await?.cluster;
+    let above = Some((cluster.0, above(client, nearest).await?));
+    Ok(Survey { identity: format!("{cluster} {}", path.display()), above, nights })
+}
+
+/// `dir` and the directories above it, as far as the key reaches.
+async fn above(client: &Client, mut dir: InodeId) -> Result<Vec<InodeId>, ClientError> {
+    let mut all = vec![ROOT_INODE];
+    while !all.contains(&dir) {
+        all.push(dir);
+        match client.parent_of(dir).await {
+            Err(error) if error.fs().is_some() || error.is_about_key() => break,
+            parent => dir = parent?.attr.inode,
+        }
+    }
+    Ok(all)
+}
+
+async fn receive(client: &Client, dir: &Path, force: bool, input: Input<'_>) -> Result<Origin, ClientError> {
+    let (if_changed, progress) =
+        (if force { IfChanged::RollBack } else { IfChanged::Refuse }, Progress::default());
+    let received = Box::pin(client.receive_snapshot(input, dir, if_changed, &progress)).await;
+    warn_of_left_out(&progress);
+    let error = match received {
+        Ok(copy) => return Ok((&copy).into()),
+        // That advice is for those who send by hand.
+        Err(ClientError::Partial { source, left }) if left.contains("send --resume") => *source,
+        Err(error) => error,
+    };
+    if is_full(&error)
+        && let Err(why) = Box::pin(client.abort_receive(dir)).await
+    {
+        text::complain(&format!("cannot free the stream that does not fit: {why}"));
+    }
+    Err(error)
+}
+
+/// A night goes together with the temporary snapshots that killed receives have left right after it.
+async fn prune(client: &Client, dir: &Path, expired: &BTreeSet<u128>) -> Result<Vec<String>, ClientError> {
+    let all = client.list_snapshots(Which::Of(client.stat(dir).await?.inode), None).await?;
+    let mut removed = Vec::new();
+    for group in all.chunk_by(|_, next| !next.is_backup) {
+        let night = &group[0];
+        if !expired.contains(&night.id) || night.is_held || tag_of(&night.name).is_none() {
+            continue;
+        }
+        let is_left = |one: &&Snapshot| {
+            let is_temporary = one.name.strip_prefix("temporary-").is_some_and(|n| n.parse::<u32>().is_ok());
+            is_temporary && one.uid == night.uid && !one.is_held
+        };
+        for one in group.iter().filter(is_left).chain([night]) {
+            match client.remove_snapshot(one).await {
+                Err(error) if error.is_not_found() => {}
+                done => done.map_err(|error| error.at(&one.name))?,
+            }
+        }
+        removed.push(night.name.clone());
+    }
+    Ok(removed)
+}
+
+/// The inventory of a night, and what has changed in the directory since.
+async fn inspect(client: &Client, dir: &Path, name: &str) -> Result<(Inventory, Vec<String>), ClientError> {
+    let night = client.snapshot(dir, name).await?;
+    let changes = Box::pin(client.diff_snapshots(&night, None)).await?;
+    let changes =
+        changes.iter().map(|one| format!("{:?} has changed on the target since the backup", one.path));
+    Ok((Box::pin(client.inventory(&night, &[])).await?, changes.collect()))
+}

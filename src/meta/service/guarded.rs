@@ -1,0 +1,80 @@
+//! Leads a client's request past the guard: before it is answered or forwarded, and again with its answer.
+//!
+//! Not here: what a key may do (`rights/guard`).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{Service, encode, level_of, space};
+use crate::admission;
+use crate::net::{PeerInfo, Proof, Reply};
+use crate::rights::guard::{Admitted, Pass};
+use crate::runtime::Instant;
+use crate::types::{Level, Token, codec};
+use crate::wire::RpcError;
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::rights::detach;
+
+impl Service {
+    pub(super) async fn meta(
+        self: &Arc<Self>,
+        caller: &PeerInfo,
+        bytes: Bytes,
+        deadline: Instant,
+    ) -> Result<Reply, RpcError> {
+        let (mut request, tokens) = detach(&bytes)?;
+        if request != MetaRequest::Status {
+            admission::admit(caller.cluster, &self.reader, &self.consensus, &self.pulses)?;
+        }
+        let (bytes, pass) = match self.guard.admit(&caller.proof, &mut request, &tokens, deadline).await? {
+            Admitted::AsItIs if tokens.is_empty() => (bytes, None),
+            Admitted::AsItIs | Admitted::Changed => (self.for_leader(caller, &request)?, None),
+            Admitted::Confined(pass) => (self.for_leader(caller, &request)?, Some(pass)),
+            Admitted::Answered(reply, tokens) => return with_tokens(&reply, &tokens),
+        };
+        // Check the format level here, even if the request will be forwarded: the leader may run an older
+        // program that does not know the command.
+        self.membership.allow(level_of(&request), deadline).await?;
+        let reply = space::as_known_to(caller, self.answer(caller, request, bytes, deadline).await?);
+        self.signed(pass, reply, deadline).await
+    }
+
+    /// The frame of an answer; for a confined key, as the guard lets it pass.
+    pub(super) async fn signed(
+        &self,
+        pass: Option<Box<Pass>>,
+        reply: MetaReply,
+        deadline: Instant,
+    ) -> Result<Reply, RpcError> {
+        let Some(pass) = pass else { return with_tokens(&reply, &[]) };
+        let (reply, tokens) = Box::pin(self.guard.sign(&pass, reply, deadline)).await?;
+        with_tokens(&reply, &tokens)
+    }
+
+    /// Encodes a request as it is forwarded. The leader must know the path of a tenant, so it follows.
+    fn for_leader(&self, caller: &PeerInfo, request: &MetaRequest) -> Result<Bytes, RpcError> {
+        if let Proof::Key(key) = &caller.proof
+            && let Some(path) = key.path.as_ref().filter(|_| key.is_tenant())
+            && self.level()? >= Level::TENANTS
+        {
+            self.tenants.note(path.clone(), request)?;
+            return Ok(encode(&(request, path))?.into());
+        }
+        Ok(encode(request)?.into())
+    }
+
+    /// Decodes a request that another server has forwarded.
+    pub(super) fn forwarded(&self, bytes: &[u8]) -> Result<MetaRequest, RpcError> {
+        codec::decode(bytes).or_else(|error| {
+            let (request, path) =
+                codec::decode(bytes).map_err(|_| RpcError::Refused { reason: error.to_string() })?;
+            self.tenants.note(path, &request).map(|()| request)
+        })
+    }
+}
+
+fn with_tokens(reply: &MetaReply, tokens: &[Token]) -> Result<Reply, RpcError> {
+    let payload = if tokens.is_empty() { Bytes::new() } else { encode(&tokens)?.into() };
+    Ok(Reply { meta: encode(reply)?.into(), payload, ..Reply::default() })
+}

@@ -1,0 +1,97 @@
+//! Decides whether an errand stays within what its caller reaches through the kernel.
+//!
+//! The kernel has let the caller reach the mount point. Below it, the cluster checks the caller's rights,
+//! so a caller is refused whom the cluster would take for somebody else.
+//! Holds: an errand concerns only its mount point's tree, without what other mounts cover for the caller.
+
+use std::path::{Path, PathBuf};
+
+use super::super::super::errand::{Errand, Wish};
+use super::super::super::fuse::Caller;
+use super::super::super::fuse::mountinfo::{self, MountEntry};
+use super::super::{MountFs, caller};
+use crate::types::space::Account;
+use crate::types::{Cred, InodeId, KeyUsers};
+
+/// An errand that may run.
+pub(super) struct Admitted {
+    pub(super) errand: Errand,
+    pub(super) cred: Cred,
+    /// The directory at the mount point.
+    pub(super) top: InodeId,
+    /// The paths below it that lead into other mounts.
+    pub(super) covered: Vec<PathBuf>,
+}
+
+impl MountFs {
+    pub(super) async fn admit_errand(
+        &self,
+        caller: &Caller,
+        top: InodeId,
+        text: &[u8],
+        may_write: bool,
+    ) -> Result<Admitted, String> {
+        let errand: Errand = serde_json::from_slice(text)
+            .map_err(|error| format!("the mount may be of an older release: {error}"))?;
+        let cred = caller::exact_cred(caller).await.map_err(|why| format!("{why}: give --key FILE"))?;
+        if let Some(KeyUsers::Only { uid, gid }) = self.shared.client.key().map(|key| key.info().users)
+            && !(cred.is_root() || (cred.uid == uid && cred.in_group(gid)))
+        {
+            return Err(format!("the key of the mount is for user {uid} in group {gid}"));
+        }
+        let covered = self.covered(caller.pid, Path::new(&errand.mount_point), top).await?;
+        let mut paths = vec![Path::new(&errand.path)];
+        match &errand.wish {
+            Wish::Restore(_) if !may_write => return Err("the mount is read-only".into()),
+            Wish::Restore(choice) => paths.extend(choice.to.as_ref().map(Path::new)),
+            Wish::Quota(Some(Account::User(uid))) if *uid == cred.uid => {}
+            Wish::Quota(Some(Account::Group(gid))) if cred.in_group(*gid) => {}
+            Wish::Quota(Some(Account::User(_) | Account::Group(_))) if caller::lister(caller).is_root() => {}
+            Wish::Quota(Some(_)) => {
+                return Err("users see only their own quota, and those of their groups".into());
+            }
+            Wish::Quota(None) | Wish::Snapshots | Wish::Trash => {}
+        }
+        for path in paths {
+            if !path.starts_with(&errand.mount_point) || path.iter().any(|name| name == "..") {
+                return Err(format!(
+                    "{} is not on the mount {}",
+                    path.display(),
+                    errand.mount_point.display()
+                ));
+            }
+            let changes = matches!(errand.wish, Wish::Restore(_));
+            if let Some(other) =
+                covered.iter().find(|dir| path.starts_with(dir) || (changes && dir.starts_with(path)))
+            {
+                return Err(format!("another mount covers {}: name a path beside it", other.display()));
+            }
+        }
+        Ok(Admitted { errand, cred, top, covered })
+    }
+
+    /// Makes sure that `thread` has `top` mounted at `mount_point`, and finds the mounts below it.
+    async fn covered(&self, thread: u32, mount_point: &Path, top: InodeId) -> Result<Vec<PathBuf>, String> {
+        let read = move || std::fs::read(format!("/proc/{thread}/mountinfo")).ok();
+        let all = mountinfo::parse(&caller::look(caller::LOOK_MAX, read).await.unwrap_or_default());
+        let device = format!("0:{}", self.minor());
+        let unknown = || format!("the mount cannot find {} among the caller's mounts", mount_point.display());
+        let own = all
+            .iter()
+            .rfind(|mount| mount.dir == mount_point && mount.device == device)
+            .ok_or_else(unknown)?;
+        let root = self.client().beneath(Path::new("/"), self.shared.options.root);
+        match root.lstat(&own.root).await {
+            Ok(dir) if dir.inode == top => {}
+            Err(error) if error.fs().is_none() => return Err(error.to_string()),
+            _ => return Err(unknown()),
+        }
+        // The kernel does not say through which mount of this directory a request has come.
+        let is_twin = |mount: &&MountEntry| (&mount.device, &mount.root) == (&own.device, &own.root);
+        let below = all
+            .iter()
+            .filter(is_twin)
+            .flat_map(|twin| all.iter().filter_map(|other| other.dir.strip_prefix(&twin.dir).ok()));
+        Ok(below.filter(|rest| rest.file_name().is_some()).map(|rest| mount_point.join(rest)).collect())
+    }
+}

@@ -1,0 +1,77 @@
+//! Does an errand, with the mount's key and the caller's permissions.
+//!
+//! It has a client of its own. So the mount and its kernel learn of a restore as of another client's change.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+
+use super::super::super::errand::{TrashList, Wish};
+use super::sight::Admitted;
+use crate::client::{Client, ClientError, ClientOptions};
+use crate::types::Access;
+use crate::types::snapshots::{Snapshot, Which};
+use crate::types::space::Account;
+
+/// The JSON of a `Result`.
+pub(super) async fn run(mount: Client, timeout: Duration, admitted: Result<Admitted, String>) -> Bytes {
+    let result = match admitted {
+        Ok(admitted) => {
+            Box::pin(connected(&mount, timeout, admitted)).await.map_err(|error| error.to_string())
+        }
+        Err(why) => Err(why),
+    };
+    result.unwrap_or_else(|why| serde_json::json!({ "Err": why }).to_string().into())
+}
+
+async fn connected(mount: &Client, timeout: Duration, admitted: Admitted) -> Result<Bytes, ClientError> {
+    let (label, cred) = (format!("errand of user {}", admitted.cred.uid), admitted.cred.clone());
+    let options = ClientOptions { label, cred, call_timeout: timeout, ..ClientOptions::default() };
+    let client = Client::connect_with_key(&mount.meta_addresses(), options, mount.key().cloned()).await?;
+    let confined = client.beneath(Path::new(&admitted.errand.mount_point), admitted.top);
+    let result = Box::pin(answer(&confined, admitted)).await;
+    client.close().await;
+    result
+}
+
+async fn answer(client: &Client, Admitted { errand, covered, .. }: Admitted) -> Result<Bytes, ClientError> {
+    let path = Path::new(&errand.path);
+    match errand.wish {
+        Wish::Quota(Some(owner)) => json(&client.quota(owner).await?),
+        Wish::Quota(None) => {
+            let dir = client.stat(path).await?.inode;
+            let mut quota = client.quota(Account::Dir(dir)).await.map_err(|error| error.at(path))?;
+            quota.path = errand.path.as_bytes().to_vec();
+            json(&quota)
+        }
+        Wish::Snapshots => json(&snapshots(client, path).await.map_err(|error| error.at(path))?),
+        Wish::Trash => {
+            let mut list = TrashList::at(client, path).await?;
+            list.items.retain(|item| !covered.iter().any(|dir| item.path().starts_with(dir)));
+            json(&list)
+        }
+        Wish::Restore(choice) => json(&choice.restore(client, path).await?),
+    }
+}
+
+/// The snapshots in the `.snapshot` of the last directory of `path`. They tell nothing of what lies above it.
+async fn snapshots(client: &Client, path: &Path) -> Result<Vec<Snapshot>, ClientError> {
+    let (path, dir) = client.living_dir(path).await?;
+    client.access(dir, Access::EXEC).await?;
+    let mut all = client.list_snapshots(Which::Showing(dir), None).await?;
+    for snapshot in &mut all {
+        snapshot.path = path.display().to_string();
+        snapshot.silent.fill("a mount".to_owned());
+        if snapshot.dir != dir {
+            (snapshot.dir, snapshot.kept_bytes, snapshot.kept_records) = (dir, 0, 0);
+        }
+    }
+    Ok(all)
+}
+
+fn json(value: &impl Serialize) -> Result<Bytes, ClientError> {
+    Ok(serde_json::to_vec(&Ok::<_, ()>(value)).map_err(std::io::Error::from)?.into())
+}

@@ -1,0 +1,54 @@
+//! Settings that must have no effect in a copy: public access and lifecycle rules (decision 0062).
+//!
+//! Each is an extended attribute that only root reaches: a version byte, the number and birth time of its
+//! inode, and a value in the encoding of `types::codec`.
+//! Holds: on any other inode, the attribute counts as absent. Not here: who may change a setting.
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::client::{Client, ClientError};
+use crate::protocol::error::{Code, Result};
+use crate::types::{Attr, Cred, FsError, XATTR_VALUE_LEN_MAX, XattrMode, codec};
+
+const VERSION: u8 = 1;
+
+pub(crate) trait Setting: Serialize + DeserializeOwned + Sync {
+    /// The name of the attribute.
+    const NAME: &'static str;
+}
+
+/// Bytes that tell an inode from all its copies, also from those in other clusters.
+pub(crate) fn seal(attr: &Attr) -> Vec<u8> {
+    [&[VERSION][..], &attr.inode.0.to_be_bytes(), &attr.btime.0.to_be_bytes()].concat()
+}
+
+pub(crate) async fn get<S: Setting>(client: &Client, attr: &Attr) -> Result<Option<S>> {
+    let bytes = match Box::pin(client.with_cred(Cred::root()).getxattr_at(attr.inode, S::NAME)).await {
+        Err(ClientError::Fs(FsError::NoXattr)) => return Ok(None),
+        bytes => bytes?,
+    };
+    let value = bytes.strip_prefix(&seal(attr)[..]).map(codec::decode).transpose();
+    value.map_err(|_| Code::InternalError.because(format!("the attribute {} is damaged", S::NAME)))
+}
+
+/// Fails if the setting is too long.
+pub(crate) fn encode(attr: &Attr, setting: &impl Setting) -> Result<Vec<u8>> {
+    let bytes = codec::encode(setting).ok().map(|value| [seal(attr), value].concat());
+    bytes.filter(|bytes| bytes.len() <= XATTR_VALUE_LEN_MAX).ok_or_else(|| {
+        Code::MaxMessageLengthExceeded
+            .because("a bucket keeps about 3,800 bytes of this setting: use fewer or shorter prefixes")
+    })
+}
+
+pub(crate) async fn set<S: Setting>(client: &Client, attr: &Attr, setting: &S) -> Result<()> {
+    let (root, bytes) = (client.with_cred(Cred::root()), encode(attr, setting)?);
+    Ok(Box::pin(root.setxattr_at(attr.inode, S::NAME, bytes, XattrMode::Any)).await?)
+}
+
+pub(crate) async fn remove<S: Setting>(client: &Client, attr: &Attr) -> Result<()> {
+    match Box::pin(client.with_cred(Cred::root()).removexattr_at(attr.inode, S::NAME)).await {
+        Err(ClientError::Fs(FsError::NoXattr)) => Ok(()),
+        removed => Ok(removed?),
+    }
+}

@@ -1,0 +1,90 @@
+//! Caches and write-back with a key that is bound to a directory (decision 0060).
+
+use pohmelfs::client::Reader;
+use pohmelfs::types::*;
+use pohmelfs::wire::Role;
+use pohmelfs::wire::message::{MetaReply, MetaRequest, RecordsRequest};
+use pohmelfs::wire::rights::{Denial, RightsRequest};
+use pohmelfs::{Client, OpenOptions};
+use pohmelfs_kit::keyed::{Keyed, key_for};
+
+use super::caller::{Caller, assert_denied, query, update};
+
+fn contents(number: u8) -> Vec<u8> {
+    (number..=250).cycle().take(4100 + 311 * usize::from(number)).collect()
+}
+
+async fn read_all(client: &Client) {
+    for number in 0..60 {
+        let file = client.stat(format!("/ann/d/{number}")).await.unwrap().inode;
+        let read = Reader::new(client.share(file).await.unwrap()).read(0, 1 << 20).await.unwrap();
+        assert!(read.concat() == contents(number), "file {number}");
+    }
+}
+
+/// Such files begin anywhere in a block, and the key may read no byte beside them.
+#[tokio::test(flavor = "multi_thread")]
+async fn packed_files_are_cached_and_their_records_outlive_their_tokens() {
+    let (mut keyed, admin) = Keyed::start(1, 1).await;
+    admin.mkdir("/ann", 0o755).await.unwrap();
+    let (writer, reader) = (keyed.client(&key_for("/ann")).await, keyed.client(&key_for("/ann")).await);
+    assert!(writer.start_write_back());
+    writer.mkdir("/ann/d", 0o755).await.unwrap();
+    for number in 0..60 {
+        let file = writer.open(format!("/ann/d/{number}"), OpenOptions::writing()).await.unwrap();
+        file.write_at(0, contents(number).into()).await.unwrap();
+        file.close().await.unwrap();
+    }
+    assert!(writer.write_back_use().changes > 0);
+    writer.close().await;
+    reader.set_cache_max(0);
+    read_all(&reader).await;
+    for _ in 0..2 {
+        admin.replace_signing_key().await.unwrap();
+        reader.renew_tokens().await.unwrap();
+    }
+    reader.set_cache_max(64 << 20);
+    read_all(&reader).await;
+    keyed.cluster.nodes[1].kill();
+    read_all(&reader).await;
+}
+
+/// With the unused ids of another client's grant, a key could make the files into which that client writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn only_its_own_key_continues_an_ended_grant() {
+    let (keyed, admin) = Keyed::start(1, 1).await;
+    admin.mkdir("/ann", 0o755).await.unwrap();
+    let keys = [key_for("/ann"), key_for("/ann")];
+    let (first, caller) = (keyed.client(&keys[0]).await, Caller::new(&keyed, 0, &keys[0], Role::Client));
+    let session = first.session_id().unwrap();
+    let take = Update::Owner(OwnerUpdate::Take { grant: 1, inodes: Vec::new(), id_count: 4 });
+    caller.meta(&update(session, take), &[]).await.unwrap();
+    let (_, tokens) = caller.meta(&MetaRequest::Rights(RightsRequest::Tokens(session)), &[]).await.unwrap();
+    caller.meta(&update(session, Update::CloseSession), &[]).await.unwrap();
+    for (key, may) in keys.iter().zip([true, false]) {
+        let next = keyed.client(key).await;
+        let resend = Update::Resend(Resend { session, grant: 1, changes: Vec::new() });
+        let request = update(next.session_id().unwrap(), resend);
+        let (reply, _) = Caller::new(&keyed, 0, key, Role::Client).meta(&request, &tokens).await.unwrap();
+        assert_eq!(matches!(reply, MetaReply::Updated { result: Ok(_), .. }), may, "{reply:?}");
+    }
+}
+
+/// Records show contents and attributes whatever the permissions say.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_is_bound_to_users_gets_neither_records_nor_grants() {
+    let (keyed, admin) = Keyed::start(1, 1).await;
+    let inode = admin.mkdir("/ann", 0o777).await.unwrap().inode;
+    for users in [KeyUsers::SquashRoot, KeyUsers::Only { uid: 1000, gid: 1000 }] {
+        let key = KeyInfo { users, ..key_for("/ann") };
+        let (client, caller) = (keyed.client(&key).await, Caller::new(&keyed, 0, &key, Role::Client));
+        assert!(!client.start_write_back());
+        caller.meta(&query(Query::GetAttr { inode }), &[]).await.unwrap();
+        let (holder, cred, query) = (Default::default(), Cred::root(), Query::GetAttr { inode });
+        let take = Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 });
+        let records = MetaRequest::Records(RecordsRequest { holder, cred, query, epoch: Epoch(0) });
+        for request in [records, update(client.session_id().unwrap(), take)] {
+            assert_denied(caller.meta(&request, &[]).await, Denial::Forbidden);
+        }
+    }
+}
