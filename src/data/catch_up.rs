@@ -174,6 +174,8 @@ pub(super) async fn pass(core: &Core) -> Result<Pass, RpcError> {
                 let mut whole = core.whole.lock();
                 whole.found(absences, lacking, true);
                 if whole.absences == absences {
+                    let is_futile = lacking > 0 && total.failed > 0 && total.fetched == 0;
+                    whole.futile_count = if is_futile { whole.futile_count.saturating_add(1) } else { 0 };
                     whole.comparison = (left_out == 0)
                         .then(|| Comparison { epoch, incomplete: incomplete.into_iter().collect() });
                 }

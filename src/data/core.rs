@@ -166,6 +166,8 @@ pub(super) struct Whole {
     pub begun: Epoch,
     /// The result of the last catch-up pass that ran to its end.
     pub comparison: Option<Comparison>,
+    /// How many passes in a row have failed to fetch lacking blocks, and have fetched none.
+    pub futile_count: u32,
 }
 
 impl Whole {

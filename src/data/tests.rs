@@ -352,9 +352,12 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     assert_eq!(catch_up::pass(second.core()).await.unwrap().failed, 1);
     let lacking = || (second.core().load().compared, second.core().load().lacking);
     assert_eq!(lacking(), (true, 1), "the heartbeat says what is still to be fetched");
+    let is_told = || troubles::troubles(second.core(), &[]).iter().any(|t| t.what.contains("may be lost"));
+    catch_up::pass(second.core()).await.unwrap();
+    assert!(is_told());
     Caller::new(&first).put(lost, &data).await.unwrap();
     catch_up::pass(second.core()).await.unwrap();
-    assert_eq!(lacking(), (true, 0));
+    assert_eq!((lacking(), is_told()), ((true, 0), false));
     assert_eq!(caller.get(lost, 0, 100).await.unwrap(), data);
 
     // If another member's replica is damaged, this server does not store a copy of it.

@@ -1,5 +1,6 @@
 //! Finds the troubles that heartbeats do not show: a directory of this server that is not healthy, files that
-//! cannot be deleted, metadata that went back, and a data server that does not answer at its address.
+//! cannot be deleted, blocks that cannot be fetched, metadata that went back, and a data server that does not
+//! answer at its address.
 //!
 //! The troubles appear in this server's status, and are sent to the leader for the status of the cluster.
 //! Holds: each trouble comes with advice; the leader hears of a change within seconds, and a new leader hears
@@ -13,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::core::Core;
+use super::core::{Core, Whole};
 use super::history;
 use super::store::{DirectoryState, DirectoryUsage};
 use crate::runtime::{self, StopSignal};
@@ -27,8 +28,8 @@ const PERIOD: Duration = Duration::from_secs(2);
 const AGAIN: u32 = 5;
 /// Timeout for a call to another data server.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// A server is reported after this many failed calls in a row. A server that merely restarts is back before
-/// that many calls have failed.
+/// Calls to a server, or passes of catch-up, are reported after this many failures in a row. A server that
+/// merely restarts is back before that.
 const FAILURES_MIN: u32 = 2;
 
 /// Looks for troubles and reports them to the leader, until the server stops.
@@ -90,8 +91,18 @@ pub(super) fn troubles(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
             hint: "look at its log, and free some space if its disk is full: the server keeps trying".into(),
         });
     }
+    troubles.extend(of_catch_up(&core.config.name, &core.whole.lock()));
     troubles.extend(core.uncallable.lock().iter().cloned());
     troubles
+}
+
+fn of_catch_up(server: &str, whole: &Whole) -> Option<Trouble> {
+    (whole.futile_count >= FAILURES_MIN).then(|| Trouble {
+        what: format!("data server {server} keeps failing to fetch {} blocks, which may be lost", whole.lacking),
+        hint: "waiting does not help: `pohmelfs workers` shows the error. Bring back missing servers and disks, or make \
+               room. `pohmelfs check` names the files whose blocks are lost: restore or remove these"
+            .into(),
+    })
 }
 
 fn of_directory(server: &str, usage: &DirectoryUsage) -> Option<Trouble> {

@@ -309,7 +309,14 @@ impl Transfers {
                     if !definite && !error.is_busy() && error.denial().is_none() {
                         server.avoid();
                     }
-                    unread.tried.push((server.node, server.address.clone(), error.to_string()));
+                    // A member answers for all shards of a coded block, and its own may be whole.
+                    let said = match error {
+                        RpcError::BlockNotFound { .. } if block.code().is_some() => {
+                            "it finds too few shards in the cluster".to_owned()
+                        }
+                        error => error.to_string(),
+                    };
+                    unread.tried.push((server.node, server.address.clone(), said));
                     look_at = runtime::now();
                 }
             }
