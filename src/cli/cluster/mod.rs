@@ -26,7 +26,7 @@ use super::{Failure, Global};
 use crate::client::ClientOptions;
 use crate::config;
 use crate::runtime;
-use crate::types::{Drain, NodeAddress, NodeId};
+use crate::types::{Drain, Level, NodeAddress, NodeId};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::status::ClusterStatus;
 use crate::wire::upkeep::{DirectoryOrder, Order};
@@ -265,6 +265,12 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             let status = operator.look().await?;
             if let Some(reason) = keeps_level(&status) {
                 return Err(Failure::new(reason));
+            }
+            if status.meta.iter().filter_map(|m| m.levels).any(|known| known.last < Level::NEWEST.0) {
+                text::complain(&format!(
+                    "this program knows format level {}, but the metadata servers do not: to reach it, install this program there, start it, and repeat this command",
+                    Level::NEWEST.0
+                ));
             }
             older_clients::tell(operator).await;
             (operator.change(&MembersRequest::RaiseLevel).await?, MembersRequest::RaiseLevel)
