@@ -127,26 +127,33 @@ fn write_in_place(file: &File, parts: &[&[u8]], memory: &mut Vec<u8>) -> io::Res
     if !total.is_multiple_of(ALIGN) || copied_len > STAGE_LEN {
         return Ok(false);
     }
-    // Between two runs that are written in place, the copied bytes fill whole pages. So each copied run
-    // begins at a page boundary too.
-    let mut rest = aligned(memory, copied_len);
-    let mut slices = Vec::with_capacity(runs.len());
-    for run in &runs {
-        if run.in_place {
-            slices.push(IoSlice::new(run.bytes));
-        } else {
-            let (copy, behind) = rest.split_at_mut(run.bytes.len());
-            copy.copy_from_slice(run.bytes);
-            slices.push(IoSlice::new(copy));
-            rest = behind;
-        }
-    }
-    match rustix::io::pwritev(file, &slices, 0) {
+    match rustix::io::pwritev(file, &slices(&runs, aligned(memory, copied_len)), 0) {
         Ok(len) if len == total => Ok(true),
         // Only some bytes were written, or none: the caller writes all of them again through the stage.
         Ok(_) | Err(Errno::INVAL | Errno::OPNOTSUPP | Errno::INTR) => Ok(false),
         Err(error) => Err(error.into()),
     }
+}
+
+/// The runs as slices of whole pages: copied runs that follow each other become one slice of `stage`. Linux
+/// refuses a slice that ends within a sector, and may do so only after it has written the earlier ones.
+fn slices<'a>(runs: &[Run<'a>], mut stage: &'a mut [u8]) -> Vec<IoSlice<'a>> {
+    let mut slices = Vec::new();
+    for neighbours in runs.chunk_by(|a, b| !a.in_place && !b.in_place) {
+        if let [Run { bytes, in_place: true }] = neighbours {
+            slices.push(IoSlice::new(bytes));
+            continue;
+        }
+        let mut len = 0;
+        for Run { bytes, .. } in neighbours {
+            stage[len..][..bytes.len()].copy_from_slice(bytes);
+            len += bytes.len();
+        }
+        let (copy, rest) = stage.split_at_mut(len);
+        slices.push(IoSlice::new(copy));
+        stage = rest;
+    }
+    slices
 }
 
 /// A run of bytes that is either written in place or copied first.
@@ -269,6 +276,16 @@ mod tests {
             write(&file, &parts).unwrap();
             assert!(std::fs::read(dir.path().join("file")).unwrap() == parts.concat());
         }
+    }
+
+    #[test]
+    fn a_block_that_ends_within_a_sector_goes_to_the_disk_as_whole_pages() {
+        let block = Buffer::new((1 << 20) + 4, 0, HEAD_ROOM);
+        let parts = [&[7; HEAD_ROOM][..], &block[..], &[9; ALIGN - HEAD_ROOM - 4]];
+        let mut memory = Vec::new();
+        let slices = slices(&runs(&parts), aligned(&mut memory, 2 * ALIGN));
+        assert_eq!(Vec::from_iter(slices.iter().map(|slice| slice.len())), [ALIGN, (1 << 20) - ALIGN, ALIGN]);
+        assert!(slices.iter().flat_map(|slice| slice.iter()).eq(&parts.concat()));
     }
 
     #[test]
