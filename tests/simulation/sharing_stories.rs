@@ -17,7 +17,7 @@ use super::stage::{SHORT, Stage};
 
 const SEGMENT_LEN: u64 = 1 << 30;
 
-fn data_server(stage: &Stage, number: u64) -> Host {
+pub(super) fn data_server(stage: &Stage, number: u64) -> Host {
     let name = format!("data-{number}");
     let config = DataConfig {
         node: 100 + number,

@@ -8,8 +8,6 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use pohmelfs::client::Client;
-use pohmelfs::config::DataConfig;
-use pohmelfs::data::DataServer;
 use pohmelfs::net::simulated::Line;
 use pohmelfs::net::{Channel, ChannelOptions, Handler, Limits, PeerInfo, Reply, Request, Server};
 use pohmelfs::runtime::{self, Tasks};
@@ -17,8 +15,9 @@ use pohmelfs::types::{KeyRole, NodeAddress, NodeState, ROOT_INODE, SetAttr};
 use pohmelfs::wire::{Applied, Class, Hello, Role, RpcError};
 use pohmelfs_kit::judges::keys;
 
-use super::cluster::{META, meta_addresses};
+use super::cluster::META;
 use super::host::{Host, Program};
+use super::sharing_stories::data_server;
 use super::stage::{SHORT, Stage};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -108,26 +107,7 @@ fn a_data_server_registers_although_a_commit_takes_seconds() {
     let mut stage = Stage::new(1, [SHORT; META]);
     let client = stage.client(0);
     stage.set_syncs(2000);
-    let config = DataConfig {
-        node: 101,
-        name: "data-1".into(),
-        listen: format!("10.0.0.{}:7000", stage.hosts.len() + 1),
-        advertise: "data-1:7000".into(),
-        http_listen: String::new(),
-        http_advertise: String::new(),
-        meta_servers: meta_addresses().into_iter().map(|address| address.0).collect(),
-        directories: vec!["/data".into()],
-        reserve_bytes: 1 << 20,
-        ..DataConfig::example()
-    };
-    let program: Program = Box::new(move |disk| {
-        let config = config.clone();
-        Box::pin(async move {
-            let _running = DataServer::start_with_key(disk, config, None).await.unwrap();
-            std::future::pending().await
-        })
-    });
-    stage.add_host("data-1", program);
+    stage.hosts.push(data_server(&stage, 1));
     // Without heartbeats, which follow the answer to its registration, the server would be down by then.
     stage.pass(30_000);
     let map = stage.run(async move { client.refresh_map().await }).unwrap();
