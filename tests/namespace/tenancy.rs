@@ -1,53 +1,106 @@
 //! The batches of a key that is bound to a directory get around neither quotas nor the trash.
 
-use pohmelfs_base::namespace::{Breach, Op, Tenancy};
+use pohmelfs_base::namespace::{Op, Reply, check, grant_on};
 use pohmelfs_base::types::space::{Account, Limit, SpaceUpdate};
 use pohmelfs_base::types::*;
 
 use crate::world::{World, name};
+
+const GRANT: u64 = OwnerUpdate::CHECKED_MIN;
+const DIR: InodeId = InodeId(2);
+const FILE: InodeId = InodeId(3);
 
 fn make(parent: InodeId, text: &str, kind: FileKind) -> Update {
     let (name, content) = (name(text), Default::default());
     Update::Make(MakeNode { parent, name, kind, mode: 0o755, umask: 0, rdev: 0, content, exclusive: true })
 }
 
-/// The step as the guard lets it pass, if the client has dated it to 1970.
-fn narrowed(world: &World, update: &Update) -> Result<Logged, Breach> {
-    let key = KeyInfo {
-        path: Some("/ann".into()),
-        ..KeyInfo::new(KeySerial(1), "ann".to_owned(), KeyRole::Client)
-    };
-    let step = Logged::Change {
-        at: Timestamp(0),
+fn append(inode: InodeId, len: u64) -> Publish {
+    let extents = vec![Extent { offset: 0, len, source: ExtentSource::Zero }];
+    Publish { inode, extents, grow_to: None, append: true, mtime: None }
+}
+
+fn run(world: &mut World, update: Update) -> Reply {
+    world.update(&Cred::root(), update)
+}
+
+fn take(world: &mut World, grant: u64, inodes: &[InodeId]) -> Reply {
+    run(world, Update::Owner(OwnerUpdate::Take { grant, inodes: inodes.into(), id_count: 9 }))
+}
+
+/// A directory that has just got a quota of 1,000 bytes and two inodes, and has one file.
+fn limited() -> World {
+    let mut world = World::new(63);
+    (2..=5).for_each(|level| drop(world.command(Op::RaiseLevel(Level(level))).unwrap()));
+    let limit = Limit::new(Some(1000), Some(2));
+    run(&mut world, make(ROOT_INODE, "ann", FileKind::Dir)).unwrap();
+    run(&mut world, make(DIR, "a", FileKind::File)).unwrap();
+    run(&mut world, Update::Space(SpaceUpdate::SetLimit { account: Account::Dir(DIR), limit, force: false }))
+        .unwrap();
+    world
+}
+
+/// Returns how many steps took effect.
+fn batch(world: &mut World, at: i64, updates: &[Update]) -> usize {
+    take(world, GRANT, &[DIR, FILE]).unwrap();
+    let step = |update| Logged::Change {
+        at: Timestamp(at),
         cred: Cred::root(),
         update: codec::encode(update).unwrap().into(),
     };
-    let mut batch = Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps: vec![step] });
-    let breach =
-        Tenancy::new(&world.view, &key, &[].into()).unwrap().narrow_update(world.session, &mut batch);
-    let Update::Owner(OwnerUpdate::Batch { mut steps, .. }) = batch else { panic!("{batch:?}") };
-    breach.unwrap().map_or_else(|| Ok(steps.remove(0)), Err)
+    let steps = updates.iter().map(step).collect();
+    match run(world, Update::Owner(OwnerUpdate::Batch { grant: GRANT, block: None, steps })).unwrap() {
+        UpdateReply::Resent { done, .. } => done.into(),
+        UpdateReply::Owner(OwnerOutcome::Done { .. }) => updates.len(),
+        other => panic!("{other:?}"),
+    }
 }
 
 #[test]
-fn an_overdrawn_directory_only_shrinks_and_removals_are_not_dated_back() {
-    let (mut world, dir, file) = (World::new(63), InodeId(2), InodeId(3));
-    (2..=5).for_each(|level| drop(world.command(Op::RaiseLevel(Level(level))).unwrap()));
-    let extents = vec![Extent { offset: 0, len: 1 << 30, source: ExtentSource::Zero }];
-    let limit = Limit::new(Some(1 << 20), None);
-    for update in [
-        make(ROOT_INODE, "ann", FileKind::Dir),
-        make(dir, "a", FileKind::File),
-        Update::Publish(Publish { inode: file, extents, grow_to: None, append: false, mtime: None }),
-        Update::Space(SpaceUpdate::SetLimit { account: Account::Dir(dir), limit, force: true }),
-    ] {
-        world.update(&Cred::root(), update).unwrap();
-    }
-    let create = make(dir, "b", FileKind::File);
-    assert!(narrowed(&world, &create).is_ok(), "the log may be older than the limit");
+fn a_checked_batch_stops_at_the_limit() {
+    let mut world = limited();
     world.now += 3600 * Timestamp::NANOS;
-    world.update(&Cred::root(), make(ROOT_INODE, "later", FileKind::Dir)).unwrap();
-    assert_eq!(narrowed(&world, &create), Err(Breach::Overdrawn));
-    let removal = narrowed(&world, &Update::Unlink(Unlink { parent: dir, name: name("a"), dir: false }));
-    assert!(matches!(removal, Ok(Logged::Change { at, .. }) if at.0 == world.now - 61 * Timestamp::NANOS));
+    assert_eq!(batch(&mut world, 0, &[600, 400, 1].map(|len| Update::Publish(append(FILE, len)))), 2);
+    assert_eq!(batch(&mut world, 0, &["b", "c"].map(|name| make(DIR, name, FileKind::File))), 1);
+    assert_eq!(world.attr(FILE).unwrap().size, 1000);
+    assert!(check(&world.view).unwrap().is_empty());
+}
+
+#[test]
+fn a_log_that_is_older_than_the_limit_uses_up_the_overdraft() {
+    let mut world = limited();
+    assert_eq!(batch(&mut world, 0, &["b", "c"].map(|name| make(DIR, name, FileKind::File))), 2);
+    assert_eq!(batch(&mut world, 0, &vec![Update::Publish(append(FILE, 1 << 30)); 20]), 15);
+}
+
+#[test]
+fn a_removed_file_that_grows_opens_no_overdraft() {
+    let mut world = limited();
+    world.now += 3600 * Timestamp::NANOS;
+    run(&mut world, Update::Claim { inode: FILE, number: 1 }).unwrap();
+    run(&mut world, Update::Unlink(Unlink { parent: DIR, name: name("a"), dir: false })).unwrap();
+    run(&mut world, Update::Publish(append(FILE, 1))).unwrap();
+    assert_eq!(
+        run(&mut world, Update::Space(SpaceUpdate::PublishAccepted(append(FILE, 1000)))),
+        Err(FsError::Quota)
+    );
+}
+
+#[test]
+fn the_times_of_checked_steps_stay_near_those_of_the_cluster() {
+    let mut world = limited();
+    world.now += 3600 * Timestamp::NANOS;
+    for (at, secs) in [(0, -61), (i64::MAX, 59)] {
+        batch(&mut world, at, &[Update::Publish(append(FILE, 1))]);
+        assert_eq!(world.attr(FILE).unwrap().ctime.0, world.now + secs * Timestamp::NANOS);
+    }
+}
+
+#[test]
+fn an_ended_checked_grant_never_comes_back() {
+    let mut world = limited();
+    take(&mut world, GRANT, &[DIR]).unwrap();
+    take(&mut world, GRANT + 1, &[]).unwrap();
+    assert_eq!(take(&mut world, GRANT, &[]), Err(FsError::Stale));
+    assert_eq!(grant_on(&world.view, DIR).unwrap(), None);
 }

@@ -1,13 +1,18 @@
 //! Stories about clients whose key is bound to a directory (decision 0060).
 
+use std::time::Duration;
+
 use pohmelfs::client::Client;
 use pohmelfs::runtime;
-use pohmelfs::types::{InodeId, KeyRole, ROOT_INODE, RenameMode};
+use pohmelfs::types::space::{Account, Limit, SpaceUpdate};
+use pohmelfs::types::*;
+use pohmelfs::wire::message::{KeepAlive, MetaReply, MetaRequest, UpdateRequest};
 use pohmelfs_kit::judges::keys;
 
 use super::cluster::META;
+use super::host::Host;
 use super::owner_stories::name;
-use super::stage::Stage;
+use super::stage::{STEP_MAX, Stage};
 use super::walk_stories::{Walk, fill, walk, write};
 
 const HOME: &str = "/home/ann";
@@ -66,9 +71,7 @@ fn a_bound_key_needs_as_few_requests_as_any_other() {
         }))
     });
     println!("requests to make 600 files, and for {walks:?}: {bound:?} instead of {unbound:?}");
-    assert!(
-        bound.iter().zip(&unbound).all(|(bound, unbound)| (1..=unbound + unbound / 4 + 5).contains(bound))
-    );
+    assert!(bound.iter().zip(&unbound).all(|(bound, unbound)| (1..=unbound + 5).contains(bound)));
 }
 
 /// The move itself touches neither the owned nor the leased directory.
@@ -85,7 +88,7 @@ fn a_directory_moves_out_with_all_changes_and_is_closed_at_once() {
         stage.run(async move {
             let owned = admin.mkdir_all("/home/ann/x/y", 0o755).await.unwrap().inode;
             let leased = fill(&admin, admin.stat("/home/ann/x").await.unwrap().inode, "z", 1).await;
-            runtime::sleep(std::time::Duration::from_millis(600)).await;
+            runtime::sleep(Duration::from_millis(600)).await;
             let session = ann.session_id();
             for number in 0..20 {
                 ann.lookup(leased, &name("0")).await.unwrap();
@@ -105,37 +108,157 @@ fn a_directory_moves_out_with_all_changes_and_is_closed_at_once() {
     }
 }
 
-/// The leader cannot see that a batch moves a directory out, if the same batch has renamed it first.
-#[test]
-fn files_whose_directory_has_left_without_a_recall_are_saved() {
-    let (mut stage, admin, leaving) = with_dir("/home/ann/x/y");
-    let (ann, mover) = (mount(&mut stage, Some(HOME)), mount(&mut stage, None));
-    stage.run(async move {
-        let staying = admin.mkdir("/home/ann/stays", 0o755).await.unwrap().inode;
+/// A tenant on a host of its own, which stands still with unsent files `19` in `dirs`. The host runs again
+/// once it is among those of the stage.
+fn stopped_tenant(stage: &mut Stage, dirs: Vec<InodeId>) -> (Client, Host) {
+    let mut host = Host::new(&stage.network, "ann", Box::new(|_disk| Box::pin(std::future::pending())));
+    host.start();
+    stage.hosts.insert(META, host);
+    let ann = mount(stage, Some(HOME));
+    let ann = stage.run(async move {
         for number in 0..20 {
-            rename(&mover, "/home/ann/x", "/home/ann/w").await;
-            rename(&mover, "/home/ann/w", "/home/ann/x").await;
-            mover.mkdir(format!("/home/{number}"), 0o755).await.unwrap();
-            for dir in [leaving, staying] {
-                write(&ann, dir, &number.to_string(), b"old").await;
+            if number == 15 {
+                ann.store_changes().await;
+            }
+            for dir in &dirs {
+                write(&ann, *dir, &number.to_string(), b"new").await;
             }
         }
-        for client in [&mover, &ann] {
-            client.store_changes().await;
+        ann
+    });
+    assert!(ann.write_back_use().unsent > 0);
+    (ann, stage.hosts.remove(META))
+}
+
+/// Sends an update past the client's own rules.
+async fn send(client: &Client, session: SessionId, number: u64, update: Update) -> UpdateReply {
+    let (request, lowest_unanswered) = (RequestId(2000 + number), RequestId(0));
+    let update = UpdateRequest { session, request, lowest_unanswered, cred: Cred::root(), update };
+    match client.request(&MetaRequest::Update(update), STEP_MAX).await.unwrap() {
+        MetaReply::Updated { result, .. } => result.unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Moves `x` out by a batch that renames it first.
+async fn move_by_batch(admin: &Client) {
+    let (ann, home) = (admin.stat(HOME).await.unwrap().inode, admin.stat("/home").await.unwrap().inode);
+    let inodes = vec![ann, home, admin.stat("/home/ann/x").await.unwrap().inode];
+    let step = |from, to_parent, to| {
+        let (from_name, to_name, mode) = (name(from), name(to), RenameMode::Replace);
+        let rename = Update::Rename(Rename { from_parent: ann, from_name, to_parent, to_name, mode });
+        Logged::Change {
+            at: runtime::wall_clock(),
+            cred: Cred::root(),
+            update: codec::encode(&rename).unwrap().into(),
         }
-        rename(&mover, "/home/ann/x", "/home/ann/w").await;
-        rename(&mover, "/home/ann/w", "/home/gone").await;
-        mover.store_changes().await;
-        let mark = ann.sync_mark();
-        for dir in [leaving, staying] {
-            write(&ann, dir, "late", b"new").await;
-        }
+    };
+    let (session, steps) =
+        (admin.session_id().unwrap(), vec![step("x", ann, "w"), step("w", home, "gone"), Logged::End]);
+    send(admin, session, 1, Update::Owner(OwnerUpdate::Take { grant: 1, inodes, id_count: 0 })).await;
+    send(admin, session, 2, Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps })).await;
+}
+
+#[test]
+fn a_move_within_a_batch_recalls_the_tenant() {
+    let (mut stage, admin, dir) = with_dir("/home/ann/x/y");
+    let (_ann, host) = stopped_tenant(&mut stage, vec![dir]);
+    stage.hosts.push(host);
+    stage.run(async move {
+        move_by_batch(&admin).await;
+        assert_eq!(admin.read("/home/gone/y/19").await.unwrap(), &b"new"[..]);
+    });
+}
+
+#[test]
+fn files_whose_directory_has_left_a_stopped_tenant_are_saved() {
+    let (mut stage, admin, leaving) = with_dir("/home/ann/x/y");
+    let (maker, mover) = (admin.clone(), admin.clone());
+    let staying = stage.run(async move { maker.mkdir("/home/ann/stays", 0o755).await.unwrap().inode });
+    let (ann, host) = stopped_tenant(&mut stage, vec![leaving, staying]);
+    let mark = ann.sync_mark();
+    stage.run(async move { move_by_batch(&mover).await });
+    stage.hosts.push(host);
+    stage.pass(3000);
+    stage.run(async move {
         ann.sync_changes(ROOT_INODE, &mark).await.unwrap_err();
-        assert!(admin.stat("/home/gone/y/late").await.unwrap_err().is_not_found());
-        let found = ann.stat("/home/ann/lost+found/0").await.unwrap().inode;
-        let (saved, _) = ann.page_with_attrs(found, pohmelfs::types::Cookie(2), 9).await.unwrap();
-        for path in ["stays/late".to_owned(), format!("lost+found/0/{}", saved[0].name)] {
+        assert!(admin.stat("/home/gone/y/19").await.unwrap_err().is_not_found());
+        let found = admin.stat("/home/ann/lost+found/0").await.unwrap().inode;
+        let (saved, _) = admin.page_with_attrs(found, Cookie(2), 9).await.unwrap();
+        assert_eq!(saved.len(), 5);
+        for path in ["stays/19".to_owned(), format!("lost+found/0/{}", saved[0].name)] {
             assert_eq!(admin.read(format!("{HOME}/{path}")).await.unwrap(), &b"new"[..]);
         }
+    });
+}
+
+#[test]
+fn a_new_leader_waits_for_a_tenant_that_it_has_not_heard() {
+    let (mut stage, admin, dir) = with_dir("/home/ann/x/y");
+    let (_ann, host) = stopped_tenant(&mut stage, vec![dir]);
+    for server in 0..META {
+        stage.hosts[server].kill();
+        stage.hosts[server].start();
+    }
+    let runtime = stage.run(async { tokio::runtime::Handle::current() });
+    let moving = runtime.spawn(async move {
+        rename(&admin, "/home/ann/x", "/x").await;
+        admin.read("/x/y/19").await
+    });
+    stage.pass(4000);
+    stage.hosts.push(host);
+    assert_eq!(stage.run(moving).unwrap().unwrap(), &b"new"[..]);
+}
+
+#[test]
+fn a_log_that_a_quota_stops_waits_for_room_and_loses_nothing() {
+    let (mut stage, admin, dir) = with_dir("/home/ann/x");
+    let (ann, host) = stopped_tenant(&mut stage, vec![dir]);
+    let admin = stage.run(async move {
+        // This uses up the overdraft, and leaves room for 17 of the 20 files.
+        let (home, len) = (admin.stat("/home").await.unwrap().inode, 16 << 30);
+        let inode = admin.create_at(home, name("large"), 0o644, true).await.unwrap().0.inode;
+        admin
+            .set_quota_at_once(Account::Dir(home), Limit::new(Some(len + 17 * 3), None), false)
+            .await
+            .unwrap();
+        let extents = vec![Extent { offset: 0, len, source: ExtentSource::Zero }];
+        let publish = Publish { inode, extents, grow_to: None, append: false, mtime: None };
+        send(&admin, admin.session_id().unwrap(), 1, Update::Space(SpaceUpdate::PublishAccepted(publish)))
+            .await;
+        admin
+    });
+    stage.hosts.push(host);
+    stage.pass(3000);
+    stage.run(async move {
+        assert_eq!(admin.stat("/home/ann/x/16").await.unwrap().size, 3);
+        assert!(admin.stat("/home/ann/x/18").await.unwrap_err().is_not_found());
+        admin.unlink_at(admin.stat("/home").await.unwrap().inode, name("large")).await.unwrap();
+        ann.store_changes().await;
+        assert_eq!((ann.write_back_use().lost, admin.getattr(dir).await.unwrap().size), (0, 20));
+        for number in 0..20 {
+            assert_eq!(admin.read(format!("{HOME}/x/{number}")).await.unwrap(), &b"new"[..]);
+        }
+    });
+}
+
+#[test]
+fn a_tenant_that_ignores_recalls_loses_its_session() {
+    let (mut stage, admin, dir) = with_dir("/home/ann/x");
+    let ann = mount(&mut stage, Some(HOME));
+    stage.run(async move {
+        let open = Update::OpenSession(OpenSession { ttl_ms: 2000, label: String::new() });
+        let UpdateReply::Session { session, .. } = send(&ann, SessionId(0), 0, open).await else {
+            panic!("no session")
+        };
+        let take = OwnerUpdate::Take { grant: OwnerUpdate::CHECKED_MIN, inodes: vec![dir], id_count: 0 };
+        send(&ann, session, 1, Update::Owner(take)).await;
+        let living = async {
+            let request = MetaRequest::KeepAlive(KeepAlive { session, handles: Vec::new() });
+            while !matches!(ann.request(&request, STEP_MAX).await, Ok(MetaReply::SessionGone)) {
+                runtime::sleep(Duration::from_millis(500)).await;
+            }
+        };
+        tokio::join!(rename(&admin, "/home", "/old"), living);
     });
 }

@@ -14,6 +14,10 @@ use super::{audit, names, ops, restore, snapshots};
 use crate::types::space::SpaceUpdate;
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
+/// The time of a checked step differs at most this much from that of its command. The trash counts from it,
+/// and backup programs rely on ctimes.
+const SKEW_MAX: i64 = 60 * Timestamp::NANOS;
+
 /// Applies one command. It never panics, whatever the command holds. Errors of the namespace are part of the
 /// reply.
 ///
@@ -128,6 +132,18 @@ fn logged_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Ste
     space::accounted(txn, Author::Returned(caller, update), &mut |txn| client_update(txn, caller, update))
 }
 
+fn checked_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
+    let now = txn.founded()?.newest.0;
+    let at = Timestamp(caller.at.0.clamp(now.saturating_sub(SKEW_MAX), now.saturating_add(SKEW_MAX)));
+    let caller = &Caller { at, ..*caller };
+    space::accounted(txn, Author::Checked(caller, update), &mut |txn| client_update(txn, caller, update))
+}
+
+/// How the steps of a grant run.
+fn runner(txn: &Txn<'_>, grant: u64) -> Result<ops::grant::Run, ViewError> {
+    Ok(if ops::grant::is_checked(txn, grant)? { checked_update } else { logged_update })
+}
+
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
     if caller.cred.groups.len() > Cred::GROUPS_MAX || update.describe().payload.excess().is_some() {
@@ -159,13 +175,16 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::AccessKey(update) => super::objects::access_keys::update(txn, update),
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
-        Update::Owner(update) => ops::grant::update(txn, caller, update, logged_update),
+        Update::Owner(update) => ops::grant::update(txn, caller, update, runner(txn, update.grant())?),
         Update::ClaimRanges(inode, step) => ops::share::update(txn, caller, *inode, step),
         Update::MakeOwned { batch, make, number } => {
-            let outcome = ops::grant::update(txn, caller, batch, logged_update)?;
+            let outcome = ops::grant::update(txn, caller, batch, runner(txn, batch.grant())?)?;
+            if matches!(outcome, UpdateReply::Resent { .. }) {
+                return Ok(outcome);
+            }
             Ok(ops::grant::make_owned(txn, caller, make, *number, sent_update)?.unwrap_or(outcome))
         }
-        Update::Resend(resend) => ops::resend::resend(txn, caller, resend, logged_update),
+        Update::Resend(resend) => ops::resend::resend(txn, caller, resend, runner(txn, resend.grant)?),
         Update::Space(update) => space::update(txn, caller, update),
         Update::Snapshot(update) => snapshots::update(txn, caller, update),
         Update::SetLabel(set) => ops::label::set(txn, caller, set),

@@ -200,6 +200,7 @@ fn of_files_and_servers() -> Vec<Sample> {
         of("", &super::names::NameCount(2)),
         of("", &super::names::Crawl(InodeId(3), Cookie(4))),
         of("", &super::writers::Writer),
+        of("", &super::writers::CheckedWriter(3)),
         of("", &Label { label: "lab".into() }),
         of("held", &held),
         of("waiting", &StoredLock { waiting, ..held }),

@@ -15,7 +15,7 @@ use super::store::keys;
 use super::store::records::{Grant, Record, StoredInodeOwned, read};
 use super::store::view::scan;
 use super::{Touched, View, ViewError};
-use crate::types::{Claim, Description, InodeId, Payload, SessionId, Update};
+use crate::types::{Claim, Description, InodeId, OwnerUpdate, Payload, SessionId, Update};
 
 /// The grant that covers an inode. It is returned as a `Claim`, because a grant is recalled like a claim.
 ///
@@ -63,6 +63,19 @@ pub(super) fn reserving(view: &dyn View, inode: InodeId) -> Result<Option<(Sessi
 pub fn grant_of(view: &dyn View, session: SessionId) -> Result<Option<Claim>, ViewError> {
     let grant = read::<Grant>(view, &keys::grant(session))?;
     Ok(grant.map(|grant| Claim::of_grant(session, grant.number, Claim::ALL_INODES)))
+}
+
+/// All checked grants, each as the claim that recalls all of it.
+#[doc(hidden)]
+pub fn checked_grants(view: &dyn View) -> Result<Vec<Claim>, ViewError> {
+    let mut all = Vec::new();
+    scan(view, &keys::all_grants(), |key, value| {
+        let number = Grant::decode(value)?.number;
+        let session = keys::first(key).filter(|_| number >= OwnerUpdate::CHECKED_MIN);
+        all.extend(session.map(|session| Claim::of_grant(SessionId(session), number, Claim::ALL_INODES)));
+        Ok(ControlFlow::Continue(()))
+    })?;
+    Ok(all)
 }
 
 /// The inodes and names on which the result of an update depends. In `inodes`, the directories that hold the

@@ -58,7 +58,7 @@ pub use bounds::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_upda
 pub use burdens::{Burden, burdens, is_being_freed};
 pub use check::check;
 pub use command::{BackupStep, Command, Op, Reply};
-pub use grants::{GrantFinder, grant_of, grant_on, needed_by};
+pub use grants::{GrantFinder, checked_grants, grant_of, grant_on, needed_by};
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
     level_in, map, orders, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,
@@ -93,7 +93,7 @@ pub use store::keys::counting_key_len;
 pub use store::memory::MemoryView;
 pub use store::view::{Change, ChangeSet, View, ViewError};
 #[doc(hidden)]
-pub use tenancy::{Breach, Departures, Tenancy};
+pub use tenancy::{Departures, Tenancy};
 pub use touched::Touched;
 pub use txn::{Memo, Txn};
 #[doc(hidden)]

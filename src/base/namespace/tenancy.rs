@@ -3,43 +3,30 @@
 //!
 //! `meta/rights/guard` narrows a tenant's requests before they run, and the records in their answers.
 //! Holds: only inodes that the key may use enter its grant; no step names a directory that has moved out.
-//! Not here: which inodes a key may use (`bounds`); that a batch changes only its grant (`ops/grant`).
+//! Not here: which inodes a key may use (`bounds`); that a batch keeps to its grant and to the quotas
+//! (`ops/grant`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::bounds::{self, Bounds, DEPTH_MAX, Verdict};
-use super::lookup::{hash_rule, inode_of, superblock};
+use super::lookup::{hash_rule, inode_of};
 use super::owned::CLUSTER_TABLES;
 use super::routes::Routes;
 use super::store::keys;
 use super::store::records::{Inode, Record, Slot};
 use super::txn::{Step, Stop};
-use super::{View, ViewError, dentry, extents, grant_on, space};
+use super::{View, ViewError, dentry, extents, grant_on};
 use crate::types::{
-    ExtentSource, FileKind, InodeId, KeyInfo, Logged, OwnerUpdate, Query, ROOT_INODE, Records, RenameMode,
-    Resend, Scope, SessionId, Timestamp, Update, Use, codec,
+    ExtentSource, FileKind, InodeId, KeyInfo, Logged, Name, OwnerUpdate, Query, ROOT_INODE, Records,
+    RenameMode, Resend, Scope, SessionId, Update, Use, codec,
 };
 
 /// Maximum number of ids that a take reserves. Each comes with a token.
 const IDS_MAX: u16 = 4096;
 /// Maximum number of tokens that go with records: they fit into a frame. A client asks again for the rest.
 const SCOPES_MAX: usize = 32_768;
-/// Maximum number of bytes in blocks that the steps of one request publish: more than a log holds. Quotas are
-/// checked between requests.
-const PUBLISHED_MAX: u64 = 256 << 20;
-/// A removal is dated back at most this far, because the trash counts from its time.
-const BACKDATED_MAX: i64 = 60 * Timestamp::NANOS;
-
-/// Why the steps of an owner are refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Breach {
-    /// A step names an inode or a block that the key may not use.
-    Outside,
-    /// A step adds to a directory that is beyond its quota by more than loans explain.
-    Overdrawn,
-}
 
 /// What a tenant may use in one state, for one request.
 pub struct Tenancy<'v> {
@@ -48,9 +35,6 @@ pub struct Tenancy<'v> {
     bounds: Option<Bounds<'v>>,
     /// The files for which the caller has shown tokens.
     reached: &'v BTreeSet<InodeId>,
-    published_len: u64,
-    /// The inodes whose quotas were checked.
-    grown: BTreeSet<InodeId>,
 }
 
 /// `None` for an error of the namespace.
@@ -74,11 +58,16 @@ fn retain<T>(
     Ok(())
 }
 
+fn has_own_blocks(session: SessionId, update: &Update) -> bool {
+    let mut sources = update.describe().payload.extents().iter().map(|extent| &extent.source);
+    !sources.any(|source| matches!(source, ExtentSource::Block { block, .. } if block.id.session != session))
+}
+
 impl<'v> Tenancy<'v> {
     /// Finds the key's directory.
     pub fn new(view: &'v dyn View, key: &KeyInfo, reached: &'v BTreeSet<InodeId>) -> Result<Self, ViewError> {
         let bounds = found(Bounds::of(view, key))?.flatten();
-        Ok(Self { view, bounds, reached, published_len: 0, grown: BTreeSet::new() })
+        Ok(Self { view, bounds, reached })
     }
 
     fn judge(&mut self, id: InodeId, used: Use<'_>, is_reached: bool) -> Result<bool, ViewError> {
@@ -120,12 +109,8 @@ impl<'v> Tenancy<'v> {
         retain(inodes, |id| self.allows(&[(*id, Use::Checked)]))
     }
 
-    /// Narrows an update of an owner, or says why it must not run. Other updates stay as they are.
-    pub fn narrow_update(
-        &mut self,
-        session: SessionId,
-        update: &mut Update,
-    ) -> Result<Option<Breach>, ViewError> {
+    /// Narrows an update of an owner. False if it must not run. Other updates stay as they are.
+    pub fn narrow_update(&mut self, session: SessionId, update: &mut Update) -> Result<bool, ViewError> {
         // The client then sends the create by itself, and learns the reason.
         if let Update::MakeOwned { batch, make, .. } = update
             && !self.allows(&[(make.parent, Use::Checked)])?
@@ -135,39 +120,39 @@ impl<'v> Tenancy<'v> {
         match update {
             Update::Owner(update) => self.narrow_owner(session, update),
             Update::MakeOwned { batch, .. } => self.narrow_owner(session, batch),
-            Update::Resend(resend) => self.narrow_resend(session, resend),
-            _ => Ok(None),
+            Update::Resend(resend) => {
+                Ok(resend.grant >= OwnerUpdate::CHECKED_MIN && self.narrow_resend(session, resend)?)
+            }
+            _ => Ok(true),
         }
     }
 
-    fn narrow_owner(
-        &mut self,
-        session: SessionId,
-        update: &mut OwnerUpdate,
-    ) -> Result<Option<Breach>, ViewError> {
+    fn narrow_owner(&mut self, session: SessionId, update: &mut OwnerUpdate) -> Result<bool, ViewError> {
+        if update.grant() < OwnerUpdate::CHECKED_MIN {
+            return Ok(false);
+        }
         let steps = match update {
             OwnerUpdate::Take { inodes, id_count, .. } => {
                 *id_count = IDS_MAX.min(*id_count);
-                return self.narrow_inodes(inodes).map(|()| None);
+                return self.narrow_inodes(inodes).map(|()| true);
             }
             OwnerUpdate::Batch { block: Some(block), .. } if block.id.session != session => {
-                return Ok(Some(Breach::Outside));
+                return Ok(false);
             }
             OwnerUpdate::Batch { steps, .. } => steps,
         };
         let mut judged = BTreeSet::new();
         for step in steps {
             match step {
-                Logged::Change { at, update, .. } => {
+                Logged::Change { update, .. } => {
                     let update = codec::decode(update).ok().filter(Update::can_be_logged);
-                    let Some(update) = update else { return Ok(Some(Breach::Outside)) };
+                    let Some(update) = update.filter(|update| has_own_blocks(session, update)) else {
+                        return Ok(false);
+                    };
                     for (id, _) in update.uses() {
                         if judged.insert(id) && !self.owns(session, id)? {
-                            return Ok(Some(Breach::Outside));
+                            return Ok(false);
                         }
-                    }
-                    if let Some(breach) = self.weigh(session, at, &update)? {
-                        return Ok(Some(breach));
                     }
                 }
                 // The key has tokens for the unused ids, so no other client may get them.
@@ -176,7 +161,7 @@ impl<'v> Tenancy<'v> {
                 Logged::EndClaim(..) | Logged::Release(_) | Logged::Abandon => {}
             }
         }
-        Ok(None)
+        Ok(true)
     }
 
     /// A grant stands for the token of a file, because the take needed one. A missing inode passes: `apply`
@@ -188,54 +173,19 @@ impl<'v> Tenancy<'v> {
     }
 
     /// Ends the changes before the first one that leads outside. The client takes that one for a conflict.
-    fn narrow_resend(
-        &mut self,
-        session: SessionId,
-        resend: &mut Resend,
-    ) -> Result<Option<Breach>, ViewError> {
-        for mut resent in std::mem::take(&mut resend.changes) {
+    fn narrow_resend(&mut self, session: SessionId, resend: &mut Resend) -> Result<bool, ViewError> {
+        for resent in std::mem::take(&mut resend.changes) {
             let Some(update) = resent.update() else { break };
             let uses = Vec::from_iter(update.uses().into_iter().map(|(id, _)| (id, Use::Checked)));
             if !self.allows(&uses)? {
                 break;
             }
-            if let Some(breach) = self.weigh(session, &mut resent.at, &update)? {
-                return Ok(Some(breach));
+            if !has_own_blocks(session, &update) {
+                return Ok(false);
             }
             resend.changes.push(resent);
         }
-        Ok(None)
-    }
-
-    /// Checks what `apply` believes of a logged change: its blocks, its time, and that it was paid for.
-    fn weigh(
-        &mut self,
-        session: SessionId,
-        at: &mut Timestamp,
-        update: &Update,
-    ) -> Result<Option<Breach>, ViewError> {
-        let description = update.describe();
-        for extent in description.payload.extents() {
-            if let ExtentSource::Block { block, .. } = &extent.source {
-                self.published_len = self.published_len.saturating_add(extent.len);
-                if block.id.session != session || self.published_len > PUBLISHED_MAX {
-                    return Ok(Some(Breach::Outside));
-                }
-            }
-        }
-        if description.reach.targets
-            && let Some(cluster) = found(superblock(self.view))?
-        {
-            at.0 = at.0.max(cluster.newest.0.saturating_sub(BACKDATED_MAX));
-        }
-        // A link within one quota needs no loan.
-        let is_paid = update.grows() && !matches!(update, Update::Link(_));
-        for (id, _) in update.uses().into_iter().filter(|_| is_paid) {
-            if self.grown.insert(id) && found(space::is_overdrawn(self.view, id))? == Some(true) {
-                return Ok(Some(Breach::Overdrawn));
-            }
-        }
-        Ok(None)
+        Ok(true)
     }
 
     /// Takes the records of allowed queries or owned inodes. Leaves out those that say more than an answer
@@ -299,12 +249,14 @@ impl<'v> Tenancy<'v> {
     }
 }
 
-/// The directories that an update moves. The steps of a batch all count as if they came first.
+/// The directories that an update moves.
 #[derive(Debug, Default)]
 pub struct Departures {
     moved: BTreeSet<InodeId>,
     /// The directories that are above a moved one before the update, but not after it.
     left: BTreeSet<InodeId>,
+    /// The names that earlier steps of a batch have given to directories.
+    renamed: BTreeMap<(InodeId, Name), InodeId>,
 }
 
 impl Departures {
@@ -330,18 +282,21 @@ impl Departures {
 
     fn add(&mut self, view: &dyn View, update: &Update) -> Step<()> {
         let (Update::Rename(rename) | Update::RenameWithWhiteout(rename)) = update else { return Ok(()) };
-        let there = (rename.from_parent, &rename.from_name, rename.to_parent);
-        let back = (rename.to_parent, &rename.to_name, rename.from_parent);
-        for (from, name, to) in
-            [there].into_iter().chain((rename.mode == RenameMode::Exchange).then_some(back))
-        {
-            let entry = dentry::find(view, hash_rule(view)?, from, name)?;
-            let Some((_, dir)) = entry.filter(|(_, entry)| entry.kind == FileKind::Dir) else { continue };
-            self.moved.insert(dir.inode);
-            if from != to {
-                self.left.extend(upward(view, from)?.difference(&upward(view, to)?));
+        let old = (rename.from_parent, rename.from_name.clone());
+        let new = (rename.to_parent, rename.to_name.clone());
+        let back = (rename.mode == RenameMode::Exchange).then_some((&new, &old));
+        let mut arrivals = Vec::new();
+        for (from, to) in [(&old, &new)].into_iter().chain(back) {
+            let entry = dentry::find(view, hash_rule(view)?, from.0, &from.1)?.map(|(_, entry)| entry);
+            let stored = entry.filter(|entry| entry.kind == FileKind::Dir).map(|entry| entry.inode);
+            let Some(dir) = self.renamed.remove(from).or(stored) else { continue };
+            self.moved.insert(dir);
+            arrivals.push((to.clone(), dir));
+            if from.0 != to.0 {
+                self.left.extend(upward(view, from.0)?.difference(&upward(view, to.0)?));
             }
         }
+        self.renamed.extend(arrivals);
         Ok(())
     }
 

@@ -8,15 +8,36 @@ use serde::{Deserialize, Serialize};
 use super::store::records::{Record, Session, read};
 use super::store::view::page;
 use super::store::{keys, level_record};
-use super::txn::Overlay;
+use super::txn::{Overlay, Step};
 use super::{View, ViewError};
-use crate::types::{Level, SessionId};
+use crate::types::{FsError, Level, SessionId};
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Writer;
 
 impl Record for Writer {
     const NAME: &'static str = "writer";
+}
+
+/// A writer with the number of its latest checked grant.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CheckedWriter(pub(super) u64);
+
+impl Record for CheckedWriter {
+    const VERSION: u8 = 2;
+    const NAME: &'static str = "checked writer";
+}
+
+/// Fails unless the number of a new grant is above all earlier ones. Inodes keep the number of an ended
+/// grant, so its second use would bring them all back, wherever they are now.
+pub(super) fn use_up(records: &Overlay<'_>, session: SessionId, number: u64) -> Step<()> {
+    let key = keys::writer(session);
+    if let Some(last) = records.get(&key)?.filter(|record| record.first() == Some(&CheckedWriter::VERSION))
+        && CheckedWriter::decode(&last)?.0 >= number
+    {
+        return Err(FsError::Stale.into());
+    }
+    Ok(records.put(&key, &CheckedWriter(number))?)
 }
 
 pub(super) fn enter(records: &Overlay<'_>, session: SessionId) -> Result<(), ViewError> {

@@ -39,6 +39,18 @@ impl OwnerUpdate {
     pub const TAKE_MAX: usize = 512;
     /// Maximum number of steps in a batch: a server applies them within some milliseconds.
     pub const STEPS_MAX: usize = 2048;
+    /// From format level 5 on, a grant with this number or a higher one is *checked*: the cluster believes
+    /// neither that its steps were paid for, nor their times. A tenant gets no other grants.
+    #[doc(hidden)]
+    pub const CHECKED_MIN: u64 = 1 << 31;
+
+    /// The number of the grant.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn grant(&self) -> u64 {
+        let (Self::Take { grant, .. } | Self::Batch { grant, .. }) = self;
+        *grant
+    }
 
     /// The inodes that the update asks for.
     #[must_use]

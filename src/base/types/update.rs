@@ -169,7 +169,7 @@ pub enum UpdateReply {
     Owner(super::OwnerOutcome),
     /// UnlinkMany: for each name that was removed, the inode that had it.
     Unlinked(Vec<InodeId>),
-    /// Answer to `Resend`.
+    /// Answer to `Resend`, and to a checked batch that a quota has stopped.
     #[doc(hidden)]
     Resent {
         /// How many changes took effect. The next one conflicts.

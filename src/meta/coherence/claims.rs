@@ -22,6 +22,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard, oneshot};
 
+use super::overdue::Overdue;
 use crate::namespace::{self, Op};
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
@@ -60,6 +61,7 @@ pub(crate) struct Claims {
     starved: Mutex<BTreeMap<InodeId, Instant>>,
     /// The questions to writers that readers wait for.
     peeks: Mutex<BTreeMap<Claim, oneshot::Sender<Option<Written>>>>,
+    overdue: Mutex<Overdue>,
 }
 
 /// Removes claims from `wanted` when their request no longer waits.
@@ -77,8 +79,20 @@ impl Drop for Wanting<'_> {
 impl Claims {
     pub(crate) fn new(reader: Arc<StateReader>, linearizer: Arc<Linearizer>, proposer: Proposer) -> Self {
         let signals = std::iter::repeat_with(Notify::new).take(SIGNALS).collect();
-        let (wanted, ended, flushed, queues, starved, peeks) = Default::default();
-        Self { reader, linearizer, proposer, wanted, signals, ended, flushed, queues, starved, peeks }
+        let (wanted, ended, flushed, queues, starved, peeks, overdue) = Default::default();
+        Self {
+            reader,
+            linearizer,
+            proposer,
+            wanted,
+            signals,
+            ended,
+            flushed,
+            queues,
+            starved,
+            peeks,
+            overdue,
+        }
     }
 
     pub(crate) async fn answer(&self, request: ClaimsRequest) -> Result<Vec<Claim>, RpcError> {
@@ -285,7 +299,7 @@ impl Claims {
         loop {
             let mut ended = pin!(self.ended.notified());
             ended.as_mut().enable();
-            let (living, abandoned) = self.standing(find(claims)?)?;
+            let (living, abandoned) = self.awaited(&find(claims)?)?;
             claims = living;
             for some in abandoned.chunks(Claim::BATCH_MAX) {
                 self.end(some.to_vec()).await?;
@@ -303,6 +317,21 @@ impl Claims {
             // Wait until a claim ends or the time is up. In both cases, the loop looks at the claims again.
             let _ = runtime::timeout_at(until.min(next_recall), ended).await;
         }
+    }
+
+    /// True if a tenant has ignored a recall for so long that its session must expire. Repeats that recall.
+    pub(crate) fn is_overdue(&self, session: SessionId) -> Result<bool, RpcError> {
+        let due = self.overdue.lock().of(session);
+        let left = if due.is_empty() { due } else { self.awaited(&due)?.0 };
+        left.iter().for_each(|grant| self.tell(*grant));
+        Ok(!left.is_empty())
+    }
+
+    /// As [`Claims::standing`], for claims that somebody waits for.
+    fn awaited(&self, claims: &[Claim]) -> Result<(Vec<Claim>, Vec<Claim>), RpcError> {
+        let (living, abandoned) = self.standing(claims.to_vec())?;
+        self.overdue.lock().note(claims, &living, runtime::now());
+        Ok((living, abandoned))
     }
 
     /// The `claims` that still stand, in two lists: those of living sessions, and those of ended sessions.

@@ -7,4 +7,5 @@
 pub(crate) mod claims;
 pub(crate) mod delegations;
 pub(crate) mod leases;
+mod overdue;
 pub(crate) mod tenants;

@@ -5,8 +5,8 @@
 //! mv /ann/x /old ──> the grants of /ann end ──> the move ──> the leases of /ann end ──> done
 //! ```
 //!
-//! The table is in memory, and a new leader learns it from the next requests. It only spares honest clients a
-//! refused batch: the bound itself does not rest on it (`rights/guard`).
+//! The table is in memory, and a new leader learns it from the next requests. Until then, each move recalls
+//! the checked grants of unknown sessions. The bound itself does not rest on any of this (`rights/guard`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 use crate::namespace::{self, Departures};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, SessionId, Update};
+use crate::types::{Claim, OwnerUpdate, SessionId, Update};
 use crate::wire::RpcError;
-use crate::wire::message::MetaRequest;
+use crate::wire::message::{ChangeRequest, MetaRequest};
 use crate::wire::needs::sessions_of;
 use crate::wire::owners::OwnerRequest;
 
@@ -27,7 +27,8 @@ use crate::wire::owners::OwnerRequest;
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of holders for one path: clients choose these ids themselves.
 const HOLDERS_MAX: usize = 16_384;
-/// For this long after the check of a move, owners get no records: their take may have overtaken the move.
+/// For this long after the check of a move, owners take nothing. Nor do they get records: their take may
+/// have overtaken the move.
 const CLOSED_FOR: Duration = Duration::from_secs(1);
 
 /// The clients whose keys have one path, each with the time of its last request.
@@ -75,19 +76,19 @@ impl Tenants {
         Self { reader, table: Mutex::default() }
     }
 
-    /// Notes a request whose key is bound to `path`. Refuses an owner's records during a move.
+    /// Notes a request whose key is bound to `path`. Refuses takes and their records during a move.
     pub(crate) fn note(&self, path: String, request: &MetaRequest) -> Result<(), RpcError> {
         let (mut table, now) = (self.table.lock(), runtime::now());
         table.forget_silent(now);
         let clients = table.paths.entry(path).or_default();
         clients.sessions.extend(sessions_of(request).first().map(|session| (*session, now)));
+        if Some(now) < clients.closed_until && takes(request) {
+            return Err(RpcError::Refused { reason: "a directory is moving out of bounds".into() });
+        }
         let holder = match request {
             MetaRequest::Records(asked) => asked.holder,
             MetaRequest::Change(change) => change.holder,
             MetaRequest::Watch { holder, .. } => *holder,
-            MetaRequest::Owner(OwnerRequest::Records { .. }) if Some(now) < clients.closed_until => {
-                return Err(RpcError::Refused { reason: "a directory is moving out of bounds".into() });
-            }
             _ => return Ok(()),
         };
         clients.holders.insert(holder.client, now);
@@ -100,11 +101,20 @@ impl Tenants {
     /// Call this right before an update of `session` is proposed.
     pub(crate) fn losers(&self, session: SessionId, update: &Update) -> Result<Losers, RpcError> {
         let mut losers = Losers::default();
-        if self.table.lock().paths.is_empty() {
+        if !matches!(update, Update::Rename(_) | Update::RenameWithWhiteout(_) | Update::Resend(_))
+            && update.of_owner().is_none()
+        {
             return Ok(losers);
         }
         self.reader.read(|view, _| {
+            // The steps of a batch are decoded only in a cluster with tenants.
+            let is_unheard = update.of_owner().is_some() && self.table.lock().paths.is_empty();
+            if is_unheard && namespace::checked_grants(view)?.is_empty() {
+                return Ok(losers);
+            }
             let Some(departures) = Departures::by(view, update)? else { return Ok(losers) };
+            losers.grants = namespace::checked_grants(view)?;
+            losers.grants.retain(|grant| grant.session != session && !self.knows(grant.session));
             for path in self.paths_beside(session) {
                 if departures.concern(view, &path)? {
                     for owner in self.close(&path) {
@@ -115,6 +125,10 @@ impl Tenants {
             }
             Ok(losers)
         })
+    }
+
+    fn knows(&self, session: SessionId) -> bool {
+        self.table.lock().paths.values().any(|clients| clients.sessions.contains_key(&session))
     }
 
     /// A tenant cannot move a directory out of its own bounds.
@@ -137,5 +151,14 @@ impl Tenants {
         let table = self.table.lock();
         let all = paths.iter().filter_map(|path| table.paths.get(path));
         all.flat_map(|clients| clients.holders.keys().copied()).collect()
+    }
+}
+
+const fn takes(request: &MetaRequest) -> bool {
+    match request {
+        MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) => {
+            matches!(request.update.of_owner(), Some(OwnerUpdate::Take { .. }))
+        }
+        other => matches!(other, MetaRequest::Owner(OwnerRequest::Records { .. })),
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::membership::execute::Membership;
-use crate::namespace::{self, Breach, Opener, Tenancy, Verdict, ViewError};
+use crate::namespace::{self, Opener, Tenancy, Verdict, ViewError};
 use crate::net::Proof;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
@@ -270,12 +270,9 @@ impl Guard {
         {
             return Ok(Some(FsError::Stale));
         }
-        let breach =
+        let is_inside =
             self.within(pass, |tenancy| tenancy.narrow_update(request.session, &mut request.update))?;
-        Ok(breach.map(|breach| match breach {
-            Breach::Outside => FsError::Denied,
-            Breach::Overdrawn => FsError::Quota,
-        }))
+        Ok((!is_inside).then_some(FsError::Denied))
     }
 
     fn within<R>(

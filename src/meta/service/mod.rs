@@ -540,6 +540,9 @@ impl Service {
         if !alive {
             return Ok(MetaReply::SessionGone);
         }
+        if self.claims.is_overdue(session)? {
+            return Err(RpcError::NotReady { reason: "the session has not answered a recall".into() });
+        }
         let ask = leader.keep_alive(session, &keep_alive.handles, runtime::now());
         let ask = ask.ok_or_else(|| RpcError::NotReady { reason: "the session is being ended".into() })?;
         // A leader that was replaced must not confirm a keep-alive: its successor has already begun to count

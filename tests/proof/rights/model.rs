@@ -34,6 +34,8 @@ struct Ann {
     holder: Holder,
     session: SessionId,
     ended: SessionId,
+    grant: u64,
+    ended_grant: u64,
     request: RequestId,
     tokens: BTreeMap<Scope, Token>,
     /// The inodes that requests name, inside and outside.
@@ -120,17 +122,29 @@ impl Ann {
         }
     }
 
-    /// Always uses the same number, which brings back all inodes that the grant ever had.
+    /// Begins a grant. The leader refuses that for a moment after a move.
     async fn take(&mut self, inodes: Vec<InodeId>) -> InodeId {
-        match self.change(Update::Owner(OwnerUpdate::Take { grant: 1, inodes, id_count: 4 })).await {
-            Some(UpdateReply::Owner(OwnerOutcome::Done { ids, .. })) => InodeId(ids.start),
-            other => panic!("{other:?}"),
-        }
+        self.grant += 1;
+        let take = Update::Owner(OwnerUpdate::Take { grant: self.grant, inodes, id_count: 4 });
+        pohmelfs_kit::until("a take", async || match self.change(take.clone()).await {
+            Some(UpdateReply::Owner(OwnerOutcome::Done { ids, .. })) => Ok(InodeId(ids.start)),
+            other => Err(format!("{other:?}")),
+        })
+        .await
     }
 
+    /// Also tries to begin the grant again, and one that is not checked.
     async fn end_grant(&mut self) {
-        self.change(Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps: vec![Logged::End] }))
-            .await;
+        self.change(Update::Owner(OwnerUpdate::Batch {
+            grant: self.grant,
+            block: None,
+            steps: vec![Logged::End],
+        }))
+        .await;
+        for grant in [self.grant, 1] {
+            let take = OwnerUpdate::Take { grant, inodes: Vec::new(), id_count: 0 };
+            assert_eq!(self.change(Update::Owner(take)).await, None);
+        }
     }
 
     async fn open_session(&mut self) {
@@ -138,7 +152,7 @@ impl Ann {
         let Some(UpdateReply::Session { session, .. }) = self.change(open).await else {
             panic!("no session")
         };
-        (self.ended, self.session) = (self.session, session);
+        (self.ended, self.ended_grant, self.session) = (self.session, self.grant, session);
         self.send(&MetaRequest::Rights(RightsRequest::Tokens(session))).await.unwrap();
     }
 
@@ -213,11 +227,14 @@ impl Ann {
         .await;
         if let Some(make) = &stray {
             let steps = vec![Logged::Release(make.parent)];
-            self.change(Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps })).await;
+            self.change(Update::Owner(OwnerUpdate::Batch { grant: self.grant, block: None, steps })).await;
         }
         let step = |update| Logged::Change { at: Timestamp(1), cred: Cred::root(), update };
-        let batch =
-            OwnerUpdate::Batch { grant: 1, block: None, steps: self.steps().into_iter().map(step).collect() };
+        let batch = OwnerUpdate::Batch {
+            grant: self.grant,
+            block: None,
+            steps: self.steps().into_iter().map(step).collect(),
+        };
         let update = match stray {
             Some(make) => Update::MakeOwned { batch: batch.into(), make, number: 1 },
             None => Update::Owner(batch),
@@ -232,7 +249,9 @@ impl Ann {
         let expected = || Expected { made: Some(made), ..Expected::default() };
         let resent = |update| Resent { at: Timestamp(1), cred: Cred::root(), update, expected: expected() };
         let changes = self.steps().into_iter().map(resent).collect();
-        let reply = self.change(Update::Resend(Resend { session: self.ended, grant: 1, changes })).await;
+        let reply = self
+            .change(Update::Resend(Resend { session: self.ended, grant: self.ended_grant, changes }))
+            .await;
         *self.seen.entry("resends").or_default() += usize::from(reply.is_some());
     }
 
@@ -350,6 +369,8 @@ async fn random_requests_of_a_bound_key_stay_in_its_directory() {
         holder: HOLDER,
         session: SessionId(0),
         ended: SessionId(0),
+        grant: OwnerUpdate::CHECKED_MIN,
+        ended_grant: 0,
         request: RequestId(0),
         tokens: BTreeMap::new(),
         dirs: [&way[..], &[bob]].concat(),

@@ -57,13 +57,14 @@ async fn only_its_own_key_continues_an_ended_grant() {
     let keys = [key_for("/ann"), key_for("/ann")];
     let (first, caller) = (keyed.client(&keys[0]).await, Caller::new(&keyed, 0, &keys[0], Role::Client));
     let session = first.session_id().unwrap();
-    let take = Update::Owner(OwnerUpdate::Take { grant: 1, inodes: Vec::new(), id_count: 4 });
+    let take =
+        Update::Owner(OwnerUpdate::Take { grant: OwnerUpdate::CHECKED_MIN, inodes: Vec::new(), id_count: 4 });
     caller.meta(&update(session, take), &[]).await.unwrap();
     let (_, tokens) = caller.meta(&MetaRequest::Rights(RightsRequest::Tokens(session)), &[]).await.unwrap();
     caller.meta(&update(session, Update::CloseSession), &[]).await.unwrap();
     for (key, may) in keys.iter().zip([true, false]) {
         let next = keyed.client(key).await;
-        let resend = Update::Resend(Resend { session, grant: 1, changes: Vec::new() });
+        let resend = Update::Resend(Resend { session, grant: OwnerUpdate::CHECKED_MIN, changes: Vec::new() });
         let request = update(next.session_id().unwrap(), resend);
         let (reply, _) = Caller::new(&keyed, 0, key, Role::Client).meta(&request, &tokens).await.unwrap();
         assert_eq!(matches!(reply, MetaReply::Updated { result: Ok(_), .. }), may, "{reply:?}");
@@ -81,7 +82,11 @@ async fn a_key_that_is_bound_to_users_gets_neither_records_nor_grants() {
         assert!(!client.start_write_back());
         caller.meta(&query(Query::GetAttr { inode }), &[]).await.unwrap();
         let (holder, cred, query) = (Default::default(), Cred::root(), Query::GetAttr { inode });
-        let take = Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 });
+        let take = Update::Owner(OwnerUpdate::Take {
+            grant: OwnerUpdate::CHECKED_MIN,
+            inodes: vec![inode],
+            id_count: 0,
+        });
         let records = MetaRequest::Records(RecordsRequest { holder, cred, query, epoch: Epoch(0) });
         for request in [records, update(client.session_id().unwrap(), take)] {
             assert_denied(caller.meta(&request, &[]).await, Denial::Forbidden);

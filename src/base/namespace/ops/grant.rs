@@ -11,8 +11,8 @@ use super::super::store::records::{Grant, Inode, read};
 use super::super::txn::{Step, Stop};
 use super::super::{Txn, ViewError, access, extents, grants, writers};
 use crate::types::{
-    BLOCK_LEN_MAX, BlockRef, Claim, FileKind, FsError, InodeId, Logged, MakeNode, OwnerOutcome, OwnerUpdate,
-    ROOT_INODE, SessionId, Update, UpdateReply, codec,
+    BLOCK_LEN_MAX, BlockRef, Claim, FileKind, FsError, InodeId, Level, Logged, MakeNode, OwnerOutcome,
+    OwnerUpdate, ROOT_INODE, SessionId, Update, UpdateReply, codec,
 };
 
 /// A directory with more names than this is not taken into a grant, because the owner has to fetch all names.
@@ -20,6 +20,19 @@ const NAMES_MAX: u64 = 32_768;
 
 /// Carries out an ordinary update.
 pub(crate) type Run = fn(&mut Txn<'_>, &Caller<'_>, &Update) -> Step<UpdateReply>;
+
+/// What becomes of a grant after an update of its owner.
+enum Sequel {
+    GoesOn,
+    Ends,
+    /// A quota has refused the step with this index. The grant stays, so that the rest can be sent again.
+    LacksRoom(u16),
+}
+
+/// See [`OwnerUpdate::CHECKED_MIN`].
+pub(crate) fn is_checked(txn: &Txn<'_>, number: u64) -> Result<bool, ViewError> {
+    Ok(number >= OwnerUpdate::CHECKED_MIN && super::level::is_reached(txn, Level::TENANTS)?)
+}
 
 /// The session and the number of the grant that covers an inode.
 pub(crate) fn standing(txn: &mut Txn<'_>, id: InodeId) -> Result<Option<(SessionId, u64)>, ViewError> {
@@ -56,22 +69,25 @@ pub(crate) fn update(
     update: &OwnerUpdate,
     run: Run,
 ) -> Step<UpdateReply> {
-    let (OwnerUpdate::Take { grant: number, .. } | OwnerUpdate::Batch { grant: number, .. }) = *update;
-    let key = keys::grant(caller.session);
+    let (number, key) = (update.grant(), keys::grant(caller.session));
     let stored = read::<Grant>(&txn.records, &key)?.filter(|grant| grant.number == number);
     let mut grant = stored.clone().unwrap_or(Grant { number, ids: 0..0 });
-    let goes_on = match update {
+    let sequel = match update {
         OwnerUpdate::Take { inodes, id_count, .. } => {
-            take(txn, caller.session, &mut grant, inodes, *id_count).map(|()| true)
+            if stored.is_none() && is_checked(txn, number)? {
+                writers::use_up(&txn.records, caller.session, number)?;
+            }
+            take(txn, caller.session, &mut grant, inodes, *id_count).map(|()| Sequel::GoesOn)
         }
         OwnerUpdate::Batch { .. } if stored.is_none() => return Err(FsError::Stale.into()),
         OwnerUpdate::Batch { block, steps, .. } => batch(txn, caller, &mut grant, *block, steps, run),
     };
-    match goes_on {
-        Ok(true) => txn.records.put(&key, &grant)?,
+    match sequel {
+        Ok(Sequel::GoesOn | Sequel::LacksRoom(_)) => txn.records.put(&key, &grant)?,
         _ => txn.records.delete(&key)?,
     }
-    match goes_on {
+    match sequel {
+        Ok(Sequel::LacksRoom(done)) => Ok(UpdateReply::Resent { done, unused: InodeId(grant.ids.start) }),
         Ok(_) => Ok(UpdateReply::Owner(OwnerOutcome::Done { at: caller.at, ids: grant.ids })),
         Err(Stop::Fs(error)) => Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))),
         Err(unreadable) => Err(unreadable),
@@ -136,7 +152,7 @@ fn take(
     Ok(())
 }
 
-/// Applies the steps of a batch. Returns false if the batch ends its grant.
+/// Applies the steps of a batch.
 fn batch(
     txn: &mut Txn<'_>,
     sender: &Caller<'_>,
@@ -144,7 +160,7 @@ fn batch(
     mut block: Option<BlockRef>,
     steps: &[Logged],
     run: Run,
-) -> Step<bool> {
+) -> Step<Sequel> {
     // The batch packs several files into one block. While the steps run, the batch holds a reference of its
     // own to that block. Otherwise a step that truncates the first file could free the block before the
     // second file is published.
@@ -157,11 +173,11 @@ fn batch(
         extents::admit(&txn.records, sender.session, block, group)?;
         extents::count_references(&txn.records, *block, 1, 0)?;
     }
-    let goes_on = replay(txn, sender, grant, steps, run);
+    let sequel = replay(txn, sender, grant, steps, run);
     if let Some(block) = block {
         extents::count_references(&txn.records, block, 0, 1)?;
     }
-    goes_on
+    sequel
 }
 
 fn replay(
@@ -170,15 +186,20 @@ fn replay(
     grant: &mut Grant,
     steps: &[Logged],
     run: Run,
-) -> Step<bool> {
+) -> Step<Sequel> {
     let session = sender.session;
-    for step in steps {
+    for (index, step) in (0..).zip(steps) {
         match step {
             Logged::Change { at, cred, update } => {
                 let update = codec::decode(update).map_err(|_| FsError::Invalid)?;
                 let caller =
                     Caller { at: *at, cred, rights: access::rights_of(&txn.records, cred)?, ..*sender };
-                change(txn, &caller, grant, &update, run)?;
+                match change(txn, &caller, grant, &update, run) {
+                    Err(Stop::Fs(FsError::Quota)) if is_checked(txn, grant.number)? => {
+                        return Ok(Sequel::LacksRoom(index));
+                    }
+                    changed => drop(changed?),
+                }
             }
             Logged::EndClaim(inode, number) => {
                 super::claim::end(txn, &[Claim { session, number: *number, inode: *inode }])?;
@@ -187,18 +208,18 @@ fn replay(
                 txn.with_inode(*id, |inode| inode.grant = None)?;
             }
             Logged::Release(_) => {}
-            Logged::Abandon => return Ok(false),
+            Logged::Abandon => return Ok(Sequel::Ends),
             Logged::End => {
                 // No program has seen any of the unused ids, so they may be given out again.
                 let next = &mut txn.founded()?.next_inode;
                 if next.0 == grant.ids.end {
                     *next = InodeId(grant.ids.start);
                 }
-                return Ok(false);
+                return Ok(Sequel::Ends);
             }
         }
     }
-    Ok(true)
+    Ok(Sequel::GoesOn)
 }
 
 fn bears(txn: &mut Txn<'_>, id: InodeId, grant: (SessionId, u64)) -> Result<bool, ViewError> {

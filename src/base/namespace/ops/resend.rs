@@ -13,7 +13,7 @@ use super::super::store::records::{Grant, read};
 use super::super::store::view::scan;
 use super::super::txn::{Step, Stop};
 use super::super::{Touched, Txn, View, ViewError, access, locks};
-use super::grant::Run;
+use super::grant::{Run, is_checked};
 use crate::types::{FsError, InodeId, Level, Resend, Resent, SessionId, UpdateReply};
 
 /// How many ended grants are kept. A killed owner never comes back, so those of the oldest sessions go.
@@ -34,7 +34,8 @@ pub(super) fn keep_grant(txn: &Txn<'_>, session: SessionId) -> Result<(), ViewEr
     txn.records.put_bytes(&keys::ended_grant(session), grant)
 }
 
-/// Fails with [`FsError::Stale`] if the grant is not kept.
+/// Fails with [`FsError::Stale`] if the grant is not kept, and with [`FsError::Quota`] if the first change
+/// of a checked grant lacks room.
 pub(crate) fn resend(txn: &mut Txn<'_>, sender: &Caller<'_>, resend: &Resend, run: Run) -> Step<UpdateReply> {
     let key = keys::ended_grant(resend.session);
     let kept = read::<Grant>(&txn.records, &key)?.filter(|grant| grant.number == resend.grant);
@@ -42,6 +43,9 @@ pub(crate) fn resend(txn: &mut Txn<'_>, sender: &Caller<'_>, resend: &Resend, ru
     for resent in &resend.changes {
         match change(txn, sender, &mut grant, resent, run) {
             Ok(()) => done += 1,
+            Err(full @ Stop::Fs(FsError::Quota)) if done == 0 && is_checked(txn, grant.number)? => {
+                return Err(full);
+            }
             Err(Stop::Fs(_)) => break,
             Err(unreadable) => return Err(unreadable),
         }

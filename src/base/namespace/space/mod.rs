@@ -25,7 +25,7 @@ mod trash;
 mod verify;
 
 pub use answers::{Outlook, answer, outlook};
-pub(super) use quotas::{is_overdrawn, session_ended};
+pub(super) use quotas::session_ended;
 pub(super) use records::{TAGS, is_governed, is_in_trash, survives_restore};
 pub(super) use trash::{Candidate, candidates, closed_in_trash};
 pub(super) use verify::verify;
@@ -45,6 +45,8 @@ pub(super) enum Author<'a> {
     Waiting(&'a Caller<'a>, &'a Update),
     /// A caller whose call has returned: the update comes from an owner's log.
     Returned(&'a Caller<'a>, &'a Update),
+    /// The same for a checked grant: a quota refuses what the caller cannot have paid for.
+    Checked(&'a Caller<'a>, &'a Update),
 }
 
 /// Calls `run`, which makes one change, and does the accounting for it.
@@ -65,10 +67,17 @@ pub(super) fn accounted(
     if state.has_sums() {
         let (moves, followed) = txn.noting_writes(|txn| sums::Moves::of(txn, &before, &state));
         let moves = moves?;
-        if let Author::Waiting(caller, update) = author
-            && state.has_limits()
-            && let Some(refusal) = quotas::refusal(&txn.records, &moves, caller, update)?
-        {
+        let refusal = match author {
+            Author::Waiting(caller, update) if state.has_limits() => {
+                quotas::refusal(&txn.records, &moves, caller, update)?
+            }
+            Author::Checked(caller, _) if state.has_limits() => {
+                let fits = quotas::admit_step(&txn.records, &moves, caller.session, superblock.newest)?;
+                (!fits).then_some(Err(FsError::Quota))
+            }
+            _ => None,
+        };
+        if let Some(refusal) = refusal {
             txn.take_back(followed, superblock.clone())?;
             txn.take_back(before, superblock)?;
             return Ok(refusal?);
@@ -78,7 +87,9 @@ pub(super) fn accounted(
         }
         moves.store(&txn.records)?;
     }
-    if let Author::Waiting(caller, update) | Author::Returned(caller, update) = author
+    if let Author::Waiting(caller, update)
+    | Author::Returned(caller, update)
+    | Author::Checked(caller, update) = author
         && state.has_trash()
     {
         trash::follow(txn, &before, caller, update)?;

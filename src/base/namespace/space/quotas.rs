@@ -10,12 +10,12 @@ use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
 use super::super::{Txn, View, ViewError};
 use super::records::{
-    self, LENT, LIMIT, LOAN, Lent, Loan, Overdraft, State, account_key, key, loan_key, overdraft_key,
+    self, LENT, LIMIT, LOAN, Lent, Loan, Overdraft, State, Sums, account_key, key, loan_key, overdraft_key,
 };
 use super::sums::{self, Moves};
 use super::{charges, guests};
 use crate::types::space::{Account, Amount, Limit, Payer, SpaceUpdate};
-use crate::types::{FsError, InodeId, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
+use crate::types::{FsError, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
 
 /// A loan takes this part of the free room, so that other mounts find room too.
 const LOAN_PARTS: u64 = 8;
@@ -30,6 +30,8 @@ const WANTED_MS: u64 = 1_000;
 /// The size of an overdraft: some seconds of the fastest writer. Its bounds keep a client with a bound key
 /// from calling all its bytes accepted.
 const OVERDRAFT_BYTES: u64 = 16 << 30;
+/// An inode beyond a limit takes this much of an overdraft, which so covers four of the largest loans.
+const OVERDRAFT_INODE_BYTES: u64 = OVERDRAFT_BYTES / LOAN_MAX.inodes / 4;
 /// For how long an overdraft lasts. The data servers may be away while a mount has accepted bytes.
 const OVERDRAFT_MS: u64 = 3_600_000;
 
@@ -71,27 +73,38 @@ pub(super) fn allow_overdraft(txn: &mut Txn<'_>, account: Account) -> Result<(),
     txn.records.put(&overdraft_key(account), &Overdraft { until, bytes: OVERDRAFT_BYTES })
 }
 
-/// True if a directory above an inode exceeds its quota by more than a loan, and has no overdraft. No client
-/// that pays for its changes still has one for that inode in its log.
-pub(in crate::namespace) fn is_overdrawn(view: &dyn View, id: InodeId) -> Step<bool> {
-    if !State::of(view)?.has_limits() {
-        return Ok(false);
-    }
-    let txn = &mut Txn::new(view);
-    let (inode, now) = (txn.inode(id)?, txn.founded()?.newest);
-    let dir = if inode.is_dir() { Some(id) } else { charges::place(id, &inode) };
-    for account in charges::limited(txn, dir)?.into_iter().map(Account::Dir) {
-        let limit: Limit = records::of(view, LIMIT, account)?;
-        let usage = records::total(view, account)?.usage();
-        let exceeds = |max: Option<u64>, used: u64, by| max.is_some_and(|max| used.saturating_sub(max) > by);
-        if (exceeds(limit.bytes, usage.used, LOAN_MAX.bytes)
-            || exceeds(limit.inodes, usage.inodes(), LOAN_MAX.inodes))
-            && read::<Overdraft>(view, &overdraft_key(account))?.is_none_or(|open| open.until <= now)
+/// True if `total` and `lent` together are beyond a limit towards which the account has grown.
+fn is_beyond(limit: Limit, total: Sums, growth: Sums, lent: Amount) -> bool {
+    let total = total.usage();
+    let is_over = |max: Option<u64>, used: u64, lent| max.is_some_and(|max| used.saturating_add(lent) > max);
+    (growth.used > 0 && is_over(limit.bytes, total.used, lent.bytes))
+        || (growth.inodes() > 0 && is_over(limit.inodes, total.inodes(), lent.inodes))
+}
+
+/// True if a step of a checked grant fits. Only a borrower gets lent room, and overdrafts pay for the rest.
+pub(super) fn admit_step(
+    records: &Overlay<'_>,
+    moves: &Moves,
+    session: SessionId,
+    now: Timestamp,
+) -> Result<bool, ViewError> {
+    let mut overdrafts = Vec::new();
+    for (account, growth) in moves.growth() {
+        let Some(limit) = read::<Limit>(records, &account_key(LIMIT, account))? else { continue };
+        let total = moves.total(records, account)?;
+        let exceeds = |lent| is_beyond(limit, total, growth, lent);
+        if !exceeds(records::of::<Lent>(records, LENT, account)?.amount)
+            || (!exceeds(Amount::default()) && has_loan(records, session, account)?)
         {
-            return Ok(true);
+            continue;
         }
+        let (key, more) = (overdraft_key(account), growth.usage());
+        let cost = more.inodes().saturating_mul(OVERDRAFT_INODE_BYTES).saturating_add(more.used);
+        let open = read::<Overdraft>(records, &key)?.filter(|open| now < open.until && cost <= open.bytes);
+        let Some(open) = open else { return Ok(false) };
+        overdrafts.push((key, Overdraft { bytes: open.bytes - cost, ..open }));
     }
-    Ok(false)
+    overdrafts.iter().try_for_each(|(key, rest)| records.put(key, rest)).map(|()| true)
 }
 
 /// What is left of an account's overdraft after `update`, if it covers the update.
@@ -126,13 +139,8 @@ pub(super) fn refusal(
             overdrafts.push((overdraft_key(account), rest));
             continue;
         }
-        let total = moves.total(records, account)?.usage();
-        let exceeds = |lent: Amount| {
-            let is_over =
-                |max: Option<u64>, used: u64, lent| max.is_some_and(|max| used.saturating_add(lent) > max);
-            (growth.used > 0 && is_over(limit.bytes, total.used, lent.bytes))
-                || (growth.inodes() > 0 && is_over(limit.inodes, total.inodes(), lent.inodes))
-        };
+        let total = moves.total(records, account)?;
+        let exceeds = |lent| is_beyond(limit, total, growth, lent);
         if exceeds(Amount::default()) {
             return Ok(Some(Err(FsError::Quota)));
         }
@@ -162,8 +170,11 @@ fn is_paid(
     let (Update::Publish(publish) | Update::Space(SpaceUpdate::PublishAccepted(publish))) = update else {
         return Ok(false);
     };
-    Ok(publish.mtime.is_some()
-        && loans(view, caller.session)?.iter().any(|(_, loan)| loan.accounts.contains(&account)))
+    Ok(publish.mtime.is_some() && has_loan(view, caller.session, account)?)
+}
+
+fn has_loan(view: &dyn View, session: SessionId, account: Account) -> Result<bool, ViewError> {
+    Ok(loans(view, session)?.iter().any(|(_, loan)| loan.accounts.contains(&account)))
 }
 
 fn loans(view: &dyn View, session: SessionId) -> Result<Vec<(Vec<u8>, Loan)>, ViewError> {

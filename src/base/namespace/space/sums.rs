@@ -81,7 +81,13 @@ impl Moves {
                     moves.follow_links(txn, before, (id, now), [lost, gained], named)?;
                 }
                 if old.nlink > 0 || now.claims().next().is_some() {
-                    moves.note_entered(txn, before, lost, gained)?;
+                    // A file without a name lies under its quotas even while it adds nothing to them.
+                    let idle = was_loose.map(|loose| Charge {
+                        dir: loose.dir,
+                        owner: (old.uid, old.gid),
+                        sums: Sums::default(),
+                    });
+                    moves.note_entered(txn, before, lost.or(idle), gained)?;
                 }
                 moves.excuse_attributes(txn, id, gained, counted.older)?;
             }

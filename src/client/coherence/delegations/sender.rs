@@ -164,14 +164,7 @@ impl Sender {
         let create = entries.last().and_then(|entry| entry.create.as_deref());
         let sent =
             self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }, create).await;
-        let sent = match sent {
-            Err(error) if self.is_cut_off(&error) => {
-                logs::warn!(%error, "the bounds of the key refuse a batch: its changes are sent in a new session");
-                self.connection.give_up(&session).await;
-                Err(ClientError::SessionExpired { session: session.id(), applied: Applied::Maybe })
-            }
-            other => other,
-        };
+        let sent = self.give_up_if_refused(&session, sent).await;
         if let Err(ClientError::SessionExpired { applied, .. }) = sent {
             if let Some(create) = create {
                 create.answer(Err(ClientError::SessionExpired { session: session.id(), applied }));
@@ -205,12 +198,29 @@ impl Sender {
         Ok(())
     }
 
-    /// True if a directory has left the bounds of the key without a recall, or its quota refuses the log.
-    /// `resend` then finds a place or waits for room.
+    /// Ends the session if a quota refuses the log, or a directory has left the bounds of the key without a
+    /// recall. `resend` then waits for room or finds a place, and keeps no other client waiting.
+    async fn give_up_if_refused(
+        &self,
+        session: &Session,
+        sent: Result<UpdateReply, ClientError>,
+    ) -> Result<UpdateReply, ClientError> {
+        let (error, applied) = match sent {
+            Ok(UpdateReply::Resent { done, .. }) => {
+                self.owner.state.write().log.remove(done.into());
+                (FsError::Quota.into(), Applied::No)
+            }
+            Err(error) if self.is_cut_off(&error) => (error, Applied::Maybe),
+            other => return other,
+        };
+        logs::warn!(%error, "a batch is refused: its changes are sent in a new session");
+        self.connection.give_up(session).await;
+        Err(ClientError::SessionExpired { session: session.id(), applied })
+    }
+
     fn is_cut_off(&self, error: &ClientError) -> bool {
         let is_refused = self.connection.is_out_of_bounds(error)
-            || (self.connection.tokens.is_confined()
-                && matches!(error.fs(), Some(FsError::Denied | FsError::Quota)));
+            || (self.connection.tokens.is_confined() && error.fs() == Some(FsError::Denied));
         is_refused && self.owner.state.read().log.change_count() > 0
     }
 
@@ -275,6 +285,7 @@ impl Sender {
                     self.with_grant(|grant| grant.set_clock(at, sent));
                     return Ok(reply);
                 }
+                Ok(partly @ UpdateReply::Resent { .. }) => return Ok(partly),
                 Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))) => return Err(error.into()),
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to an owner"))),
                 // The update had no effect, so it may be sent again under another request id.
@@ -326,7 +337,8 @@ impl Sender {
             if placement::choose(&self.connection.map(), ROOM_MIN, 0, &[]).is_none() {
                 habits.stop_packing(runtime::now());
             }
-            *last_number += 1;
+            let first = if self.connection.tokens.is_confined() { OwnerUpdate::CHECKED_MIN } else { 1 };
+            *last_number = first.max(*last_number + 1);
             Grant::new(session, *last_number)
         });
         self.claims.listen();

@@ -33,7 +33,8 @@ use crate::connection::metadata::session::Session;
 use crate::namespace::Touched;
 use crate::runtime::{self, Failures, Instant};
 use crate::types::{
-    Attr, Cred, Expected, FsError, InodeId, Query, QueryReply, Resend, Resent, Update, UpdateReply, codec,
+    Attr, Cred, Expected, FsError, InodeId, OwnerUpdate, Query, QueryReply, Resend, Resent, Update,
+    UpdateReply, codec,
 };
 use crate::wire::Applied;
 
@@ -170,7 +171,9 @@ impl<'c> Resender<'c> {
         }
         let Some(done) = sent? else { return Ok(()) };
         self.finish(done.min(count));
-        if done < count { self.resolve_conflict().await } else { Ok(()) }
+        // Only the first change of a request tells a conflict from a lack of room.
+        let may_lack_room = done > 0 && self.ended.1 >= OwnerUpdate::CHECKED_MIN;
+        if done < count && !may_lack_room { self.resolve_conflict().await } else { Ok(()) }
     }
 
     /// The change as it is sent. `None` if it must not be sent as it is.

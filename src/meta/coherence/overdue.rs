@@ -1,0 +1,41 @@
+//! For how long others have waited for checked grants.
+//!
+//! `claims` notes each look at a recalled grant. The leader confirms no keep-alive of an owner that is
+//! overdue, so its session expires as if it were cut off. Holds: no tenant blocks a directory for good.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::runtime::Instant;
+use crate::types::{Claim, InodeId, OwnerUpdate, SessionId};
+
+/// An owner has this long for a recall: several times what its log takes, also on a slow link.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// A wait that pauses for this long begins anew: the owner may have released the inode, and taken it again.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// An overdue grant is remembered for this long, which no session survives without a keep-alive.
+const KEPT_FOR: Duration = Duration::from_secs(660);
+
+/// When each wait began, and when it was last seen.
+#[derive(Default)]
+pub(super) struct Overdue(BTreeMap<Claim, (Instant, Instant)>);
+
+impl Overdue {
+    /// Notes that of the claims `wanted`, those in `standing` are left.
+    pub(super) fn note(&mut self, wanted: &[Claim], standing: &[Claim], now: Instant) {
+        self.0.retain(|_, (began, seen)| {
+            now < *seen + if *seen < *began + PATIENCE { PAUSE_MAX } else { KEPT_FOR }
+        });
+        let earlier = BTreeMap::from_iter(wanted.iter().filter_map(|claim| self.0.remove_entry(claim)));
+        for grant in standing.iter().filter(|claim| claim.number >= Claim::GRANT + OwnerUpdate::CHECKED_MIN) {
+            self.0.insert(*grant, (earlier.get(grant).map_or(now, |(began, _)| *began), now));
+        }
+    }
+
+    /// The recalls for which a session has had its time.
+    pub(super) fn of(&self, session: SessionId) -> Vec<Claim> {
+        let bound = |n| Claim { session, number: n, inode: InodeId(n) };
+        let all = self.0.range(bound(0)..=bound(u64::MAX));
+        all.filter(|(_, (began, seen))| *seen >= *began + PATIENCE).map(|(claim, _)| *claim).collect()
+    }
+}
