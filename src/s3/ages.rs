@@ -91,3 +91,16 @@ mod fixed {
         Deserialize::deserialize(from).map(i64::from_be_bytes)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_ages() {
+        let mut ages = Ages { now: 1, ..Ages::default() };
+        ages.gaps[0] = Gap { end: 2, len: 3 };
+        let frozen = [[1_i64, 2, 3].map(i64::to_be_bytes).concat(), vec![0; 15 * 16]].concat();
+        assert_eq!(crate::types::codec::encode(&ages).unwrap(), frozen);
+    }
+}

@@ -9,18 +9,12 @@ use serde::de::DeserializeOwned;
 
 use crate::client::{Client, ClientError};
 use crate::protocol::error::{Code, Result};
+pub(crate) use crate::types::copies::seal;
 use crate::types::{Attr, Cred, FsError, XATTR_VALUE_LEN_MAX, XattrMode, codec};
-
-const VERSION: u8 = 1;
 
 pub(crate) trait Setting: Serialize + DeserializeOwned + Sync {
     /// The name of the attribute.
     const NAME: &'static str;
-}
-
-/// Bytes that tell an inode from all its copies, also from those in other clusters.
-pub(crate) fn seal(attr: &Attr) -> Vec<u8> {
-    [&[VERSION][..], &attr.inode.0.to_be_bytes(), &attr.btime.0.to_be_bytes()].concat()
 }
 
 pub(crate) async fn get<S: Setting>(client: &Client, attr: &Attr) -> Result<Option<S>> {

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use pohmelfs::client::Client;
 use pohmelfs::client::backup::{Progress, Unpacker};
 use pohmelfs::types::Timestamp;
+use pohmelfs::types::snapshots::Snapshot;
 use pohmelfs_kit::{Cluster, Shape, mounts, node, until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -130,6 +131,14 @@ async fn unreadable_files_and_bad_targets_are_named_and_stop_no_later_night() {
             let origin = (half.into(), Timestamp::from_parts(i64::from(half) * 43_200, 0));
             client.create_snapshot_of(dir, &name, Some(origin)).await.unwrap();
         }
+    }
+    // An incomplete night does not silence the alert.
+    let dir = client.mkdir("/watched", 0o755).await.unwrap().inode;
+    for (at, lower, last) in [(1_u8, Snapshot::INCOMPLETE, 0), (2, 0, 2), (3, Snapshot::INCOMPLETE, 2)] {
+        let origin = ((u128::from(at) << 64) | lower, Timestamp(at.into()));
+        client.create_snapshot_of(dir, &at.to_string(), Some(origin)).await.unwrap();
+        let all = Vec::from_iter(client.snapshots("/watched").await.unwrap().into_iter().rev());
+        assert_eq!(Snapshot::last_backups(&all)[&dir], Timestamp(last));
     }
     std::fs::set_permissions(cluster.root(), PermissionsExt::from_mode(0o755)).unwrap();
     let mut script = Command::new("bash");

@@ -69,6 +69,29 @@ for night in '644 0 f' '600 3' '600 3' '644 0 f'; do
     is "$(ls m/own-copy)" "$name"
 done
 
+echo 'an unreadable directory is left out, whatever changes in it'
+install -d -o 1000 -g 1000 m/mixed m/mixed-copy
+mkdir -p m/mixed/d/sub && echo both >m/mixed/f && ln m/mixed/f m/mixed/d/link
+for mode in 700 700 755 711 744 755; do
+    chmod "$mode" m/mixed/d
+    echo "$mode" | tee -a m/mixed/f m/mixed/d/sub/new >m/mixed/d/leaves
+    mv m/mixed/d/leaves m/mixed/
+    if [ "$mode" = 755 ]; then
+        ends 0 saved user_p backup /mixed --to "$direct/mixed-copy"
+        diff -r m/mixed m/mixed-copy
+    else
+        ends 3 '/mixed/d is not saved' user_p backup /mixed --to "$direct/mixed-copy"
+        is "$(diff -r -x '.pohmelfs-missing-*' m/mixed m/mixed-copy || true)" 'Only in m/mixed: d'
+    fi
+done
+
+echo 'what a killed night has left is pruned with the next one'
+p snapshot create /far unfinished-receive && echo half >m/far/half
+ends 0 undone-backup-1 far --keep-last 1
+is "$(kinds /far)" 'undone-backup-1 whole'
+far --keep-last 1
+is "$(kinds /far)" whole
+
 echo 'bad targets are named, and nothing changes'
 before=$(p snapshot ls | grep -o '/.*' && ls -A m disk)
 for to in '' far: far:home far:7000/home far:22:/home -oX:/home s3://bucket/x pohmelfs://far:1; do
@@ -116,8 +139,10 @@ printf damage | dd of="$stream" bs=1M seek=13 conv=notrunc status=none
 ends 1 damaged disk --compare
 ends 1 salvage p receive --unpack rest "$stream"
 ends 3 'may lack bytes' p receive --unpack --salvage rest "$stream"
-diff -r -x z -x 'partial-*' m/home rest
-is "$(find rest -name 'partial-*' -o -name z | cut -d- -f1)" rest/partial
+# Names come in the order of their hashes: the first long file is whole, and the damage lies in the second.
+is "$(diff -rq -x 'partial-*' m/home rest | grep -v '^Only in m/home' || true)" ''
+is "$(find rest -name 'partial-*' | wc -l)" 1
+[ "$(find rest -size +4M ! -name 'partial-*' -printf '%i\n' | sort -u | wc -l)" = 1 ]
 truncate -s 1M "$stream"
 ends 0 'cannot be restored' disk
 ends 0 whole p receive --verify disk/0003-*

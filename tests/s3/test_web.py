@@ -145,6 +145,43 @@ class Reading(Web):
             self.assertEqual(self.keys(), ["d/a", "e/a"])
             self.gives("AccessDenied", "d/a", "e/a", "")
 
+    def test_a_rollback_leaves_the_settings_of_the_bucket(self) -> None:
+        self.put("a")
+        self.put("pub/b")
+        self.set_all()
+        run("snapshot", "create", f"/{self.bucket}", "open")
+        self.open("pub/*")
+        self.s3.put_bucket_acl(Bucket=self.bucket, ACL="bucket-owner-full-control")
+        self.s3.delete_bucket_lifecycle(Bucket=self.bucket)
+        run("snapshot", "rollback", f"/{self.bucket}@open")
+        self.gives("AccessDenied", "a", "")
+        self.gives("200", "pub/b")
+        with self.refused("NoSuchLifecycleConfiguration"):
+            self.s3.get_bucket_lifecycle_configuration(Bucket=self.bucket)
+
+    def set_all(self) -> None:
+        self.open("*")
+        self.s3.put_bucket_acl(Bucket=self.bucket, ACL="public-read")
+        rules = [{"ID": "r", "Status": "Enabled", "Filter": {"Prefix": "t/"}, "Expiration": {"Days": 7}}]
+        lifecycle = {"Rules": rules}
+        self.s3.put_bucket_lifecycle_configuration(Bucket=self.bucket, LifecycleConfiguration=lifecycle)
+
+    @needs_mount
+    def test_stored_settings_keep_their_bytes(self) -> None:
+        """Gateways of other releases read them."""
+        self.set_all()
+        top, policy = world().mount / self.bucket, self.policy("*").encode()
+        top.chmod(0o755)
+        seal = os.getxattr(top, "trusted.pohmelfs.s3.listed")
+        self.assertEqual(seal[:-8], b"\1" + top.stat().st_ino.to_bytes(8, "big"))
+        self.s3.put_bucket_acl(Bucket=self.bucket, ACL="private")
+        for name, frozen in [
+            ("policy", bytes([len(policy)]) + policy),
+            ("lifecycle", bytes.fromhex("0000 fc8051010000 01 0172 01 02742f 01 0107 00")),
+            ("closed", bytes.fromhex("fbed01 0000")),
+        ]:
+            self.assertEqual(os.getxattr(top, f"trusted.pohmelfs.s3.{name}"), seal + frozen, name)
+
     @needs_mount
     def test_files_of_a_mount_keep_their_modes_and_get_a_type(self) -> None:
         top = world().mount / self.bucket

@@ -5,10 +5,23 @@
 //! Not here: setting the attributes. A copier makes the copy private, sets owner and group as far as it may,
 //! removes an inherited access list, and sets list and mode last.
 
-use super::FileKind;
+use super::{Attr, FileKind};
 
 /// The extended attribute with the access list of an inode.
 pub const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
+
+/// The names of the extended attributes with the policy and the rules of a bucket begin with this.
+#[doc(hidden)]
+pub const SEALED_PREFIX: &[u8] = b"trusted.pohmelfs.s3.";
+
+/// Such an attribute has an effect only if its value begins with these bytes. They tell an inode from all its
+/// copies, also from those in other clusters.
+#[doc(hidden)]
+#[must_use]
+pub fn seal(attr: &Attr) -> Vec<u8> {
+    const VERSION: u8 = 1;
+    [&[VERSION][..], &attr.inode.0.to_be_bytes(), &attr.btime.0.to_be_bytes()].concat()
+}
 
 /// The rights of the file that is copied or replaced.
 #[derive(Clone, Copy, Debug)]

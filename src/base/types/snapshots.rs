@@ -56,6 +56,9 @@ impl Snapshot {
     pub const PATH_LEN_MAX: usize = 1024;
     /// The running time of a received snapshot: this cluster has not taken it.
     pub(crate) const ELSEWHERE: u64 = u64::MAX;
+    /// The lower half of the id of a copy that lacks files.
+    #[doc(hidden)]
+    pub const INCOMPLETE: u128 = u64::from_be_bytes(*b"LACKING!") as u128;
 
     /// True if a stream has brought it, at format level 5 or later.
     #[doc(hidden)]
@@ -65,7 +68,8 @@ impl Snapshot {
     }
 
     /// The time of each directory's last backup, from snapshots with the newest first. Where streams arrive,
-    /// only they count: a copy that is sent on must not hide that they have stopped.
+    /// only they count: a copy that is sent on must not hide that they have stopped. Incomplete copies do
+    /// not count; a directory that has no others has the time 0.
     #[doc(hidden)]
     #[must_use]
     pub fn last_backups(newest_first: &[Self]) -> BTreeMap<InodeId, Timestamp> {
@@ -73,7 +77,12 @@ impl Snapshot {
         let (all, received) =
             (oldest_first().filter(|one| one.is_backup), oldest_first().filter(|one| one.is_received()));
         let mut last = BTreeMap::new();
-        last.extend(all.chain(received).map(|one| (one.dir, one.taken)));
+        for one in all.chain(received) {
+            let time = last.entry(one.dir).or_default();
+            if one.id << 64 != Self::INCOMPLETE << 64 {
+                *time = one.taken;
+            }
+        }
         last
     }
 

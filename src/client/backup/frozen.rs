@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::index::Index;
 use super::part::SnapshotPart;
 use super::step::{Attributes, Names};
 use super::stream::Origin;
@@ -42,6 +43,8 @@ pub(super) struct Frozen {
     /// The names at the top that are no part of the tree, because streams wait there.
     hidden: Vec<Name>,
     gaps: Arc<Gaps>,
+    /// If set, it tells paths and changes in place of the cluster.
+    pub(super) index: Option<Arc<Index>>,
 }
 
 /// The names that an incomplete copy of the tree lacks.
@@ -86,7 +89,7 @@ impl Frozen {
             Err(error) if error.fs().is_some() => {}
             Err(error) => return Err(error),
         }
-        Ok(Self { view, top, below, only, origin, hidden, gaps: Arc::default() })
+        Ok(Self { view, top, below, only, origin, hidden, gaps: Arc::default(), index: None })
     }
 
     /// The tree as a copy has it that lacks these files.
@@ -101,6 +104,17 @@ impl Frozen {
         }
         let gaps = Arc::new(Gaps { paths: paths.into_iter().collect(), by_dir });
         Ok(Self { origin: self.origin.incomplete(), gaps, ..self })
+    }
+
+    /// The directories that the index has found unreadable.
+    pub(super) fn closed(&self) -> Vec<InodeId> {
+        self.index.iter().flat_map(|index| index.closed.keys().copied()).collect()
+    }
+
+    /// The tree without these directories, as the source of a stream.
+    pub(super) async fn without_closed(self) -> Result<Self, ClientError> {
+        let (origin, closed) = (self.origin.clone(), self.closed());
+        Ok(Self { origin, ..self.without(&closed).await? })
     }
 
     /// The directories in which these paths end.
@@ -127,7 +141,8 @@ impl Frozen {
     }
 
     pub(super) fn hides(&self, path: &[Name]) -> bool {
-        path.first().is_some_and(|name| self.hidden.contains(name)) || self.gaps.paths.contains(path)
+        path.first().is_some_and(|name| self.hidden.contains(name))
+            || (self.has_gaps() && (1..=path.len()).any(|len| self.gaps.paths.contains(&path[..len])))
     }
 
     pub(super) const fn top(&self) -> InodeId {
@@ -156,16 +171,20 @@ impl Frozen {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text).into());
         }
         let (mut inodes, mut names) = (BTreeSet::new(), BTreeSet::new());
-        for touch in
-            Box::pin(self.client.touched_between(self.number, other.number, self.below.or(other.below)))
-                .await?
-        {
-            match touch {
-                Touch::Inode(inode) => inodes.insert(inode),
-                Touch::Name(dir, name) => names.insert((dir, name)),
-            };
+        if let Some((ours, theirs)) = self.index.as_ref().zip(other.index.as_ref()) {
+            (inodes, names) = ours.touched_until(theirs);
+        } else {
+            for touch in
+                Box::pin(self.client.touched_between(self.number, other.number, self.below.or(other.below)))
+                    .await?
+            {
+                match touch {
+                    Touch::Inode(inode) => inodes.insert(inode),
+                    Touch::Name(dir, name) => names.insert((dir, name)),
+                };
+            }
         }
-        for (dir, missing) in &self.gaps.by_dir {
+        for (dir, missing) in self.gaps.by_dir.iter().chain(&other.gaps.by_dir) {
             inodes.insert(*dir);
             names.extend(missing.iter().map(|name| (*dir, name.clone())));
         }
@@ -174,10 +193,11 @@ impl Frozen {
 
     /// The paths of each inode; none if the tree lacks it.
     pub(super) async fn paths(&self, inodes: &[InodeId]) -> Result<Vec<Vec<Names>>, ClientError> {
-        let mut all = match &self.only {
-            None => Box::pin(self.client.paths_below(self.below, self.number, inodes)).await?,
+        let mut all = match (&self.only, &self.index) {
+            (None, Some(index)) => inodes.iter().map(|inode| index.paths(*inode)).collect(),
+            (None, None) => Box::pin(self.client.paths_below(self.below, self.number, inodes)).await?,
             // Nothing below the entry is asked for: a directory there is removed or made whole.
-            Some((name, entry)) => Vec::from_iter(inodes.iter().map(|inode| match entry {
+            (Some((name, entry)), _) => Vec::from_iter(inodes.iter().map(|inode| match entry {
                 Some(entry) if entry.attr.inode == *inode => vec![vec![name.clone()]],
                 _ => Vec::from_iter((*inode == self.top).then(Names::new)),
             })),

@@ -1,4 +1,4 @@
-//! The files that a stream leaves out because the sender cannot read them (decision 0059).
+//! The files and directories that a stream leaves out because the sender cannot read them (decision 0059).
 //!
 //! ```text
 //! ... an empty write, in place of the first one that fails ... | remove those files | write their list
@@ -11,18 +11,86 @@ use std::collections::BTreeSet;
 use std::io;
 
 use bytes::Bytes;
+use futures::StreamExt;
+use futures::channel::mpsc::channel;
+use futures::future::try_join;
 
+use super::arrange::{Job, arrange};
 use super::frozen::Frozen;
-use super::plan::Written;
+use super::index::Index;
+use super::plan::{Plan, STEPS_AHEAD, Written};
 use super::ranges;
 use super::step::{Action, Attributes, Names, Step, relative};
 use super::stream::{DATA_LEN_MAX, Input, Reader, bad};
+use super::walk::{Visit, Walk};
 use crate::types::snapshots::Snapshot;
 use crate::types::{Extent, ExtentSource, FileKind, FsError, InodeId};
 use crate::{Client, ClientError};
 
 /// The cluster names at most so many paths of a file.
 const PATHS_MAX: usize = 1024;
+
+/// The plan for all that the caller can read of `new`. The receiver's copy of `old` lacks `gaps`.
+pub(super) async fn plan_readable(
+    old: Option<Frozen>,
+    gaps: &[InodeId],
+    new: Frozen,
+) -> Result<Plan, ClientError> {
+    match Box::pin(plan_if_open(old.clone(), gaps, new.clone())).await {
+        Err(error) if error.fs() == Some(FsError::Denied) => {}
+        plan => return plan,
+    }
+    let old = match old {
+        Some(old) => Some(indexed(old).await?.without(gaps).await?),
+        None => None,
+    };
+    Ok(Plan { allows_gaps: true, ..Plan::new(old, indexed(new).await?.without_closed().await?) })
+}
+
+/// Fails with [`FsError::Denied`] if the plan would meet a directory that the caller may not read.
+async fn plan_if_open(mut old: Option<Frozen>, gaps: &[InodeId], new: Frozen) -> Result<Plan, ClientError> {
+    if let Some(whole) = old.take() {
+        old = Some(whole.without(gaps).await?);
+    }
+    if !new.client.cred().is_root() {
+        let (sender, mut jobs) = channel(STEPS_AHEAD);
+        let check = async {
+            while let Some(job) = jobs.next().await {
+                if let Job::Kept(kept) = job
+                    && kept.new.attr.kind == FileKind::Dir
+                {
+                    new.may_read(&kept.new.attr).await?;
+                }
+            }
+            Ok(())
+        };
+        try_join(Box::pin(arrange(old.as_ref(), &new, sender)), check).await?;
+    }
+    Ok(Plan { allows_gaps: true, ..Plan::new(old, new) })
+}
+
+async fn indexed(mut tree: Frozen) -> Result<Frozen, ClientError> {
+    let (mut index, mut dirs) = (Index::default(), Vec::new());
+    let mut walk = Walk::new(&tree, Names::new(), tree.seen(tree.top()).await?);
+    while let Some(visit) = walk.next().await? {
+        let Visit::Entry(path, seen) = visit else { continue };
+        let inode = seen.attr.inode;
+        dirs.truncate(path.len());
+        index.names.extend(dirs.last().zip(path.last()).map(|(dir, name)| (*dir, name.clone(), inode)));
+        if seen.attr.kind == FileKind::Dir {
+            dirs.push(inode);
+            match walk.enter(path.clone(), seen.clone()).await {
+                Err(error) if error.fs() == Some(FsError::Denied) && !path.is_empty() => {
+                    index.closed.insert(inode, path.clone());
+                }
+                entered => entered?,
+            }
+        }
+        index.inodes.entry(inode).or_insert_with(|| (seen, Vec::new())).1.push(path);
+    }
+    tree.index = Some(index.into());
+    Ok(tree)
+}
 
 /// The last steps of a stream that lacks these files of `tree`.
 pub(super) async fn closing_steps(
@@ -31,8 +99,14 @@ pub(super) async fn closing_steps(
 ) -> Result<Vec<(Step, Written)>, ClientError> {
     let (files, mut steps, mut list) = (Vec::from_iter(files.iter().copied()), Vec::new(), String::new());
     let mut add = |path: &Names, action, written| steps.push((Step { path: path.clone(), action }, written));
-    let all = tree.paths(&files).await?;
-    for (file, paths) in files.iter().zip(&all) {
+    let mut all = tree.paths(&files).await?;
+    for (file, paths) in files.iter().zip(&mut all) {
+        // A directory is left out as if it were a file.
+        if let Some(path) = tree.index.as_ref().and_then(|index| index.closed.get(file)) {
+            add(path, Action::Make { kind: FileKind::File, rdev: 0, content: Bytes::new() }, None);
+            add(path, Action::Write(Vec::new()), None);
+            paths.push(path.clone());
+        }
         let first = paths.first().ok_or(FsError::Stale)?;
         if paths.len() >= PATHS_MAX {
             let error = bad("this file is unreadable, and has too many names to be left out: replace it");

@@ -19,6 +19,7 @@ mod forecast;
 mod frozen;
 mod gaps;
 mod in_use;
+mod index;
 mod inventory;
 mod local;
 #[cfg(test)]

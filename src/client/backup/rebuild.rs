@@ -30,13 +30,15 @@ const BUSY_PAUSE: Duration = Duration::from_millis(500);
 /// One receive or rollback.
 pub(super) struct Rebuilder {
     pub(super) client: Client,
+    /// The name of the snapshots that its rollbacks take, without their number.
+    pub(super) stem: &'static str,
     is_watched: AtomicBool,
 }
 
 impl Rebuilder {
     pub(super) async fn connect(like: &Client) -> Result<Self, ClientError> {
         let client = like.as_key_user().with_only_session().boxed().await?;
-        Ok(Self { client, is_watched: AtomicBool::new(true) })
+        Ok(Self { client, stem: "before-rollback", is_watched: AtomicBool::new(true) })
     }
 
     /// False once the cluster has turned out to be below format level 5.
@@ -138,7 +140,7 @@ impl Rebuilder {
     }
 
     async fn begin_rollback(&self, dir: InodeId) -> Result<Snapshot, ClientError> {
-        for name in free_names(&self.client, dir, "before-rollback").await? {
+        for name in free_names(&self.client, dir, self.stem).await? {
             match self.begin(dir, &name).await {
                 Err(error) if error.is_exists() => {}
                 begun => return begun,

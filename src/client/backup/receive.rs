@@ -112,6 +112,20 @@ impl Client {
         aborted
     }
 
+    /// Takes back the changes of an interrupted receive, and keeps its stream. The snapshot of the undone
+    /// state gets the name `stem` and a number.
+    #[doc(hidden)]
+    pub async fn undo_receive(&self, target: &Path, stem: &'static str) -> Result<(), ClientError> {
+        if unfinished(&look(self, target).await?.1).is_none() {
+            return Ok(());
+        }
+        let mut rebuilder = Rebuilder::connect(self).await?;
+        rebuilder.stem = stem;
+        let undone = recover(&rebuilder, target).boxed().await;
+        rebuilder.client.close().await;
+        undone.map(drop)
+    }
+
     /// True if a receive has begun to change `dir`, or a directory above it, and has not ended.
     #[doc(hidden)]
     pub async fn is_being_received(&self, mut dir: InodeId) -> Result<bool, ClientError> {

@@ -12,7 +12,7 @@ use futures::{StreamExt, TryStreamExt};
 use tokio::io::{AsyncWrite, AsyncWriteExt, BufWriter};
 
 use super::frozen::Frozen;
-use super::gaps::closing_steps;
+use super::gaps::{closing_steps, plan_readable};
 use super::in_use::InUse;
 use super::part::SnapshotPart;
 use super::plan::{Plan, Planned, Written};
@@ -105,9 +105,13 @@ impl Client {
         let in_use = self.use_scheduled([Some(part.snapshot()), since.map(SnapshotPart::snapshot)]).await;
         let (mut old, tree) = (None, Frozen::of(self, part).await?);
         if let Some(since) = since {
-            old = Some(Frozen::of(self, since).await?.without(gaps.unwrap_or_default()).await?);
+            old = Some(Frozen::of(self, since).await?);
         }
-        Sending::new(Plan { allows_gaps: gaps.is_some(), ..Plan::new(old, tree) }, resume, in_use).await
+        let plan = match gaps {
+            Some(gaps) => Box::pin(plan_readable(old, gaps, tree)).await?,
+            None => Plan::new(old, tree),
+        };
+        Sending::new(plan, resume, in_use).await
     }
 }
 
@@ -117,7 +121,8 @@ impl Steps {
         let first =
             list.transpose()?.map(|list| Ok((Step { path: vec![list], action: Action::Remove }, None)));
         let planned = stream::iter(first).chain(plan.steps()).fuse().boxed();
-        Ok(Self { plan, planned, gaps: BTreeSet::new(), reasons: Vec::new(), is_closing: false })
+        let gaps = BTreeSet::from_iter(plan.new.closed());
+        Ok(Self { plan, planned, gaps, reasons: Vec::new(), is_closing: false })
     }
 
     /// The closing steps come only when `all_are_read`, because each read may add a gap.

@@ -26,8 +26,6 @@ const MAGIC: &[u8; 8] = b"POHMSEND";
 const VERSION: u32 = 1;
 /// Most bytes of a file in one frame: one block.
 pub(super) const DATA_LEN_MAX: u64 = 4 << 20;
-/// The lower half of the id of a copy that lacks files.
-const INCOMPLETE: u128 = u64::from_be_bytes(*b"LACKING!") as u128;
 /// A stream with more gaps cannot be resumed. So many fit an attribute that no quota counts.
 const GAPS_MAX: usize = 400;
 
@@ -53,7 +51,7 @@ impl Origin {
     /// True for a copy that lacks files, because `pohmelfs backup` could not read them.
     #[must_use]
     pub const fn is_incomplete(&self) -> bool {
-        self.id << 64 == INCOMPLETE << 64
+        self.id << 64 == Snapshot::INCOMPLETE << 64
     }
 
     /// Such a copy has an id of its own, so that no stream takes it for the whole snapshot.
@@ -61,7 +59,7 @@ impl Origin {
     #[must_use]
     pub fn incomplete(&self) -> Self {
         let name = if self.is_incomplete() { self.name.clone() } else { format!("{}-incomplete", self.name) };
-        Self { id: (self.id >> 64 << 64) | INCOMPLETE, name, at: self.at }
+        Self { id: (self.id >> 64 << 64) | Snapshot::INCOMPLETE, name, at: self.at }
     }
 
     /// The file at the top of such a copy that names what it lacks. The snapshot itself has no file of this

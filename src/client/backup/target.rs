@@ -20,7 +20,7 @@ use super::spool::{Spool, publish};
 use super::step::{Action, Attributes, Step, private_mode, relative, temporary_dir, waves};
 use super::stream::bad;
 use crate::connection::unexpected;
-use crate::types::copies::ACCESS_LIST;
+use crate::types::copies::{ACCESS_LIST, SEALED_PREFIX, seal};
 use crate::types::objects::ObjectUpdate;
 use crate::types::space::{Cause, Remover};
 use crate::types::{
@@ -174,6 +174,7 @@ impl<'a> Target<'a> {
         };
         for name in self.client.listxattr_at(inode).await? {
             let shrinks = match set.xattrs.iter().find(|(new, _)| *new == name) {
+                _ if name.starts_with(SEALED_PREFIX) => false,
                 _ if !name.starts_with(b"user.") && !name.starts_with(b"trusted.") => false,
                 Some((_, new)) => match self.client.getxattr_at(inode, name.clone()).await {
                     Err(error) if error.fs() == Some(FsError::Denied) => true,
@@ -339,15 +340,24 @@ impl<'a> Target<'a> {
         let (uid, gid) = self.give(attr, set).await?;
         let with_list = original.mode_with_list(uid, gid);
         let is_wanted = |name: &[u8]| name != ACCESS_LIST || with_list.is_some();
+        // The settings of a bucket stay as they are: an old one might open files or expire them.
+        let (seal, mut in_effect) = (seal(attr), Vec::new());
         if !bare {
             for old in client.listxattr_at(inode).await? {
-                if !is_wanted(&old) || set.xattrs.iter().all(|(name, _)| *name != old) {
+                if old.starts_with(SEALED_PREFIX)
+                    && client.getxattr_at(inode, old.clone()).await?.starts_with(&seal)
+                {
+                    in_effect.push(old);
+                } else if !is_wanted(&old) || set.xattrs.iter().all(|(name, _)| *name != old) {
                     self.if_permitted(client.removexattr_at(inode, old).await)?;
                 }
             }
         }
         let mut mode = original.mode_of_copy(uid, gid, gid);
         for (name, value) in &set.xattrs {
+            if in_effect.contains(name) || (name.starts_with(SEALED_PREFIX) && value.starts_with(&seal)) {
+                continue;
+            }
             if !is_wanted(name) {
                 self.progress.leave_out();
                 continue;

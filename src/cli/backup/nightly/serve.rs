@@ -22,6 +22,8 @@ use crate::types::{InodeId, ROOT_INODE};
 
 /// Enough for the ids of all snapshots of a directory.
 const REQUEST_LEN_MAX: u64 = 1 << 20;
+/// The snapshots of what killed backups have left have this name and a number.
+const UNDONE: &str = "undone-backup";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Request {
@@ -112,6 +114,10 @@ async fn above(client: &Client, mut dir: InodeId) -> Result<Vec<InodeId>, Client
 async fn receive(client: &Client, dir: &Path, force: bool, input: Input<'_>) -> Result<Origin, ClientError> {
     let (if_changed, progress) =
         (if force { IfChanged::RollBack } else { IfChanged::Refuse }, Progress::default());
+    // A target without a night may be somebody else's, which a stream that does not fit must leave alone.
+    if !survey(client, dir).await?.nights.is_empty() {
+        Box::pin(client.undo_receive(dir, UNDONE)).await?;
+    }
     let received = Box::pin(client.receive_snapshot(input, dir, if_changed, &progress)).await;
     warn_of_left_out(&progress);
     let error = match received {
@@ -128,17 +134,20 @@ async fn receive(client: &Client, dir: &Path, force: bool, input: Input<'_>) -> 
     Err(error)
 }
 
-/// A night goes together with the temporary snapshots that killed receives have left right after it.
+/// A night goes together with the snapshots that killed receives have left right before it.
 async fn prune(client: &Client, dir: &Path, expired: &BTreeSet<u128>) -> Result<Vec<String>, ClientError> {
     let all = client.list_snapshots(Which::Of(client.stat(dir).await?.inode), None).await?;
     let mut removed = Vec::new();
-    for group in all.chunk_by(|_, next| !next.is_backup) {
-        let night = &group[0];
+    for group in all.chunk_by(|one, _| !one.is_backup) {
+        let night = &group[group.len() - 1];
         if !expired.contains(&night.id) || night.is_held || tag_of(&night.name).is_none() {
             continue;
         }
         let is_left = |one: &&Snapshot| {
-            let is_temporary = one.name.strip_prefix("temporary-").is_some_and(|n| n.parse::<u32>().is_ok());
+            let is_temporary = one
+                .name
+                .rsplit_once('-')
+                .is_some_and(|(stem, n)| ["temporary", UNDONE].contains(&stem) && n.parse::<u32>().is_ok());
             is_temporary && one.uid == night.uid && !one.is_held
         };
         for one in group.iter().filter(is_left).chain([night]) {
