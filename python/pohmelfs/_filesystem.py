@@ -25,6 +25,7 @@ from ._copies import ACCESS_LIST, DEFAULT_LIST, has_xattr, mode_of_copy, receive
 from ._file import open_file
 from ._moves import Moves, check_moves, is_below, moves_into
 from ._native import Connection
+from ._watch import Watch
 
 Info = dict[str, Any]
 T = TypeVar("T")
@@ -322,6 +323,15 @@ class PohmelFileSystem(AbstractFileSystem, metaclass=Cached):
         if source != target and (stringify_path(path2).endswith("/") or self.isdir(target)):
             return moves_into(target, {source})
         return [(source, target)]
+
+    def watch(self, path: str, since: str | None = None, timeout: float | None = None) -> Watch:
+        """Iterates over what any client changes below a directory, from now on or ``since`` a cursor.
+
+        The iterator raises ``TimeoutError`` after ``timeout`` seconds without a change, and stays usable.
+        """
+        if timeout is not None and not 0 < timeout <= TIMEOUT_MAX:
+            raise ValueError(f"timeout is {timeout}: give seconds, above 0 and up to {TIMEOUT_MAX}")
+        return Watch(self._connection.watch(self._strip_protocol(path), since), timeout)
 
     def touch(self, path: str, truncate: bool = True, **kwargs: Any) -> None:
         self.open(path, "wb" if truncate else "ab").close()

@@ -16,6 +16,7 @@ use pyo3::pybacked::PyBackedBytes;
 use crate::file::OpenFile;
 use crate::session::{Call, OfProcess, Session};
 use crate::transfer::{Download, Upload};
+use crate::watch::Feed;
 
 /// Modes of new files and directories, before the umask.
 const FILE_MODE: u32 = 0o666;
@@ -154,6 +155,10 @@ impl Connection {
 
     fn download(&self, path: PathBuf) -> PyResult<Download> {
         Ok(Download::start(self.0.get()?.clone(), path))
+    }
+
+    fn watch(&self, py: Python<'_>, path: PathBuf, since: Option<String>) -> PyResult<Feed> {
+        Feed::open(py, self.0.get()?.clone(), path, since)
     }
 
     /// Opens a file. `mode` is a valid mode of Python's `open`. If `private` is set, a new file gets

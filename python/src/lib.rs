@@ -6,6 +6,7 @@ mod connection;
 mod file;
 mod session;
 mod transfer;
+mod watch;
 
 use pohmelfs::types::FileKind;
 use pohmelfs::types::copies::{Original, for_any_group};
@@ -32,5 +33,6 @@ mod _native {
     #[pymodule_export]
     use super::{
         connection::Connection, file::OpenFile, rights_of_copy, transfer::Download, transfer::Upload, umask,
+        watch::Feed,
     };
 }

@@ -50,6 +50,7 @@ mod text;
 mod threads;
 mod top;
 mod trash;
+mod watch;
 mod watchdog;
 
 use std::path::PathBuf;
@@ -171,6 +172,8 @@ Examples:
     Warm(mount::WarmArgs),
     /// Work with files without a mount: ls, put, get, rm, du, df and more
     Fs(fs::FsArgs),
+    /// Print what any client changes below a directory
+    Watch(watch::WatchArgs),
     /// Keep a directory as it is now, once or on a schedule
     Snapshot(snapshot::SnapshotArgs),
     /// Keep removed files for a while, and bring them back
@@ -357,6 +360,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Stats(args) => tool(&global, mount::stats(&args)),
         Command::Warm(args) => tool(&global, mount::warm(&args)),
         Command::Fs(args) => tool(&global, fs::run(&global, &args)),
+        Command::Watch(args) => tool(&global, watch::run(&global, &args)),
         Command::Snapshot(args) => tool(&global, snapshot::run(&global, &args)),
         Command::Trash(args) => tool(&global, trash::run(&global, &args)),
         Command::Quota(args) => tool(&global, quota::run(&global, &args)),

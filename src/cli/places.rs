@@ -56,6 +56,7 @@ const IN_CLUSTER: &[(&str, &[&str])] = &[
     ("trash ls", &["path"]),
     ("trash restore", &["path", "to"]),
     ("trash set", &["path"]),
+    ("watch", &["path"]),
 ];
 
 /// The commands that a mount does for users.

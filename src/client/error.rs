@@ -212,7 +212,9 @@ impl ClientError {
     }
 
     /// True if the call may succeed once servers are back or can be reached again.
-    pub(crate) fn is_outage(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
         match self {
             // In another network, a login page or another cluster may answer at the servers' addresses.
             Self::Rpc { last, .. } => {

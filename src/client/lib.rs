@@ -65,6 +65,7 @@ use self::core::Core;
 pub use self::blocks::local_cache::LocalCache;
 pub use self::blocks::stream::{BlockReader, BlockWriter};
 pub use self::calls::trash::{RestoreOptions, RestoredTrash};
+pub use self::calls::watch::{Change, ChangedName, Watch, WatchItem};
 pub use self::coherence::claims::ClaimUse;
 #[doc(hidden)]
 pub use self::coherence::delegations::Unstored;
@@ -93,6 +94,8 @@ pub use self::names::directories::{DirStream, RemovedTree};
 pub use self::names::leases::{Lease, Leased};
 pub use self::options::{ClientOptions, OpenOptions, Spread};
 pub use crate::types::SYMLINKS_MAX;
+#[doc(inline)]
+pub use crate::types::feed::{ChangeKind, Cursor, CursorError};
 
 /// How long `close` waits for the workers to end. One of them closes the session, so this time must be longer
 /// than the timeout for that request in `workers.rs`.

@@ -1,5 +1,5 @@
 //! The background work of a client: keep-alives, fetching the newest map, settling dropped updates, probing
-//! servers.
+//! servers, reporting closes.
 //!
 //! `Client::connect` starts the workers; `close` or the last drop of the client ends them.
 //! Holds: no call waits for a worker's loop. Each loop ends at the stop signal; a comment at each select says
@@ -13,6 +13,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
 use crate::runtime::{self, Failures, StopSignal};
+use crate::types::feed::FeedUpdate;
 use crate::types::{Cred, InodeId, Query, Update, codec};
 use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading};
 
@@ -42,6 +43,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause after a worker's own exchange failed, before the next try.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Pause between two reports of closes, so that a busy writer needs few log entries for them.
+const CLOSES_PAUSE: Duration = Duration::from_millis(20);
 
 /// Starts the workers.
 pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>) {
@@ -59,6 +62,7 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     tasks.spawn("client-loans", super::core::quotas::repay(core.clone(), tasks.stopping()));
     tasks.spawn("client-probe", probe(connection.clone(), tasks.stopping()));
     tasks.spawn("client-leader", follow_leader(connection.clone(), tasks.stopping()));
+    tasks.spawn("client-closes", report_closes(core.clone(), tasks.stopping()));
 }
 
 /// Keeps the current session alive. If files are open but there is no session, opens a session. Closes the
@@ -226,6 +230,37 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
         }
     }
     ticket.answered();
+}
+
+/// Tells the cluster which watched files this client has closed.
+async fn report_closes(core: Arc<Core>, stop: StopSignal) {
+    let reporting = async {
+        loop {
+            if let Some(files) = core.connection.closes.next_due().await
+                && let Err(error) = Box::pin(report_closed(&core, files)).await
+            {
+                logs::debug!(%error, "closes are reported after the next keep-alive");
+            }
+            runtime::sleep(CLOSES_PAUSE).await;
+        }
+    };
+    // Nothing is lost at the stop signal: the end of a session closes all its files.
+    tokio::select! {
+        biased;
+        () = stop.stopped() => {}
+        () = reporting => {}
+    }
+}
+
+async fn report_closed(core: &Core, files: Vec<InodeId>) -> Result<(), ClientError> {
+    // The last bytes of the files may still be in the owner's log.
+    core.owner.follow_log().await?;
+    core.connection.closes.settle(&files);
+    let Some(session) = core.connection.live_session() else { return Ok(()) };
+    core.updates
+        .send_for_sure(&session, &Cred::root(), Update::Feed(FeedUpdate::Closed(files)))
+        .await
+        .map(drop)
 }
 
 /// Keeps the client's updates going straight to the leader.

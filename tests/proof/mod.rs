@@ -11,6 +11,7 @@ mod copies;
 mod damage;
 mod exactly_once;
 mod failover;
+mod feed;
 mod fresh_reads;
 mod histories;
 mod locks;

@@ -59,6 +59,8 @@ pub enum Feature {
     LargeFiles,
     /// Faults last until an update has completed beside them (`progress`).
     Progress,
+    /// A copy of a tree is kept by the feed of changes (`mirror`).
+    Mirror,
 }
 
 use Feature::*;
@@ -87,11 +89,12 @@ const CHANCES: &[(Feature, f64)] = &[
     (Progress, 1.0),
     (Sharers, 0.3),
     (LargeFiles, 0.4),
+    (Mirror, 0.5),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
 /// beside them. They need [`Owners`].
-const UNRECORDED: [Feature; 4] = [Quotas, Snapshots, Objects, Copies];
+const UNRECORDED: [Feature; 5] = [Quotas, Snapshots, Objects, Copies, Mirror];
 /// These need a format level that the older server does not know.
 const NEWER: [Feature; 6] = [Newcomers, Keys, Owners, Rewrites, Moves, Sharers];
 

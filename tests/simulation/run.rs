@@ -32,7 +32,7 @@ use super::progress::{self, Prober};
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{
-    borrowers, disasters, large_files, lease_stories, members, moves, owner_outage, rewrites, rights,
+    borrowers, disasters, large_files, lease_stories, members, mirror, moves, owner_outage, rewrites, rights,
     sharers, sleepers, slowness,
 };
 
@@ -425,6 +425,11 @@ impl Running {
         ));
         begin_if!(plan.has(Objects), "gateways", move || objects::run(servers(), "/bucket".into(), span));
         begin_if!(plan.has(Copies), "backup", move || copies::run(servers(), "/copies".into(), span));
+        begin_if!(
+            plan.has(Mirror),
+            "mirror",
+            move || async move { Box::pin(mirror::run(span)).await.broken }
+        );
         stories
     }
 

@@ -18,7 +18,7 @@ use super::walk_stories::{Walk, fill, walk, write};
 const HOME: &str = "/home/ann";
 
 /// A cluster with keys, an admin's client, and the directory `path` in it.
-fn with_dir(path: &'static str) -> (Stage, Client, InodeId) {
+pub fn with_dir(path: &'static str) -> (Stage, Client, InodeId) {
     let mut stage = Stage::with_keys(1);
     stage.set_round_trip(2);
     let admin = stage.client(0);
@@ -43,7 +43,7 @@ async fn rename(client: &Client, from: &str, to: &str) {
 }
 
 /// The queries and updates that all servers have got.
-fn request_count(stage: &Stage) -> u64 {
+pub fn request_count(stage: &Stage) -> u64 {
     let tallies = (0..META).flat_map(|server| stage.status(server).unwrap().traffic.unwrap().total.0);
     tallies.map(|(_, tally)| tally.count()).sum()
 }

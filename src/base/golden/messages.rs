@@ -155,6 +155,7 @@ fn golden_meta_messages() {
             super::owners::peeks(),
             super::space::requests(),
             super::snapshots::requests(),
+            super::feed::requests(),
         ]
         .concat(),
     );
@@ -217,6 +218,7 @@ fn golden_meta_messages() {
             vec![MetaReply::Peeked(Some(super::owners::WRITTEN))],
             super::space::replies(),
             super::snapshots::replies(),
+            super::feed::replies(),
         ]
         .concat(),
     );

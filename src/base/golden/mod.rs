@@ -13,6 +13,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[cfg(test)]
+mod feed;
+#[cfg(test)]
 mod messages;
 #[cfg(test)]
 pub(crate) mod objects;

@@ -167,6 +167,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend(super::snapshots::updates());
     all.extend(super::objects::updates());
     all.extend(super::owners::sharing(make(FileKind::File)));
+    all.extend(super::feed::updates());
     all
 }
 

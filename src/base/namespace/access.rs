@@ -5,6 +5,7 @@
 //! about a caller, so the kernel checks the permissions itself. The mount then *vouches* for the caller: it
 //! marks the request as already checked (decision 0023).
 
+use super::acl::Extended;
 use super::store::level_record;
 use super::store::records::Inode;
 use super::{View, ViewError};
@@ -34,14 +35,24 @@ pub(super) fn may(inode: &Inode, cred: &Cred, access: Access) -> bool {
         // set.
         return access.0 & Access::EXEC.0 == 0 || inode.is_dir() || inode.mode & ANY_EXEC != 0;
     }
+    permits((inode.mode, inode.uid, inode.gid), inode.acl.as_deref(), cred, access)
+}
+
+/// As [`may`], for a caller other than root.
+pub(super) fn permits(
+    (mode, uid, gid): (u32, u32, u32),
+    acl: Option<&Extended>,
+    cred: &Cred,
+    access: Access,
+) -> bool {
     // The first class that matches the caller decides, even if a later one would grant more.
-    let shift = match &inode.acl {
-        _ if cred.uid == inode.uid => 6,
-        Some(acl) => return acl.permits(inode.mode, inode.gid, cred, access.0 & 7),
-        None if cred.in_group(inode.gid) => 3,
+    let shift = match acl {
+        _ if cred.uid == uid => 6,
+        Some(acl) => return acl.permits(mode, gid, cred, access.0 & 7),
+        None if cred.in_group(gid) => 3,
         None => 0,
     };
-    let granted = (inode.mode >> shift) & 7;
+    let granted = (mode >> shift) & 7;
     u32::from(access.0) & !granted & 7 == 0
 }
 

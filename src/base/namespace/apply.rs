@@ -10,7 +10,7 @@ use super::command::Caller;
 use super::space::{self, Author};
 use super::txn::{Step, Stop};
 use super::{Command, Op, Reply, Txn, ViewError};
-use super::{audit, names, ops, restore, snapshots};
+use super::{audit, feed, names, ops, restore, snapshots};
 use crate::types::space::SpaceUpdate;
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
@@ -24,6 +24,7 @@ const SKEW_MAX: i64 = 60 * Timestamp::NANOS;
 /// # Errors
 /// When the view cannot be read: the node must stop.
 pub fn apply(txn: &mut Txn<'_>, command: &Command) -> Result<Reply, ViewError> {
+    txn.events.ways.clear();
     match snapshots::saving(txn, &command.op, &|txn| decide(txn, command)) {
         Ok(reply) => Ok(Ok(reply)),
         Err(Stop::Fs(e)) => Ok(Err(e)),
@@ -77,10 +78,16 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
 
 fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<UpdateReply> {
     match &command.op {
-        Op::Client { session, update, .. } => audit::checked(txn, *session, update, |txn| match update {
-            Update::OpenSession(open) => ops::session::open(txn, at, open),
-            _ => ops::session::end(txn, *session),
-        }),
+        Op::Client { session, request, update, .. } => {
+            audit::checked(txn, *session, update, |txn| match update {
+                Update::OpenSession(open) => {
+                    let reply = ops::session::open(txn, at, open)?;
+                    feed::closes::session_opened(txn, *request, &reply)?;
+                    Ok(reply)
+                }
+                _ => ops::session::end(txn, *session),
+            })
+        }
         Op::Found { .. } => Err(FsError::Exists.into()),
         Op::PutMeta(meta) => ops::nodes::put_meta(txn, meta),
         Op::RemoveMeta(node) => ops::nodes::remove_meta(txn, *node),
@@ -125,11 +132,15 @@ fn sent_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<
         // Each of their steps is accounted by itself.
         return client_update(txn, caller, update);
     }
-    space::accounted(txn, Author::Waiting(caller, update), &mut |txn| client_update(txn, caller, update))
+    feed::observed(txn, caller.session, update, &mut |txn| {
+        space::accounted(txn, Author::Waiting(caller, update), &mut |txn| client_update(txn, caller, update))
+    })
 }
 
 fn logged_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
-    space::accounted(txn, Author::Returned(caller, update), &mut |txn| client_update(txn, caller, update))
+    feed::observed(txn, caller.session, update, &mut |txn| {
+        space::accounted(txn, Author::Returned(caller, update), &mut |txn| client_update(txn, caller, update))
+    })
 }
 
 fn checked_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
@@ -188,6 +199,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Space(update) => space::update(txn, caller, update),
         Update::Snapshot(update) => snapshots::update(txn, caller, update),
         Update::SetLabel(set) => ops::label::set(txn, caller, set),
+        Update::Feed(update) => feed::update(txn, caller, update),
         // `decide` handles both before it looks at a session.
         Update::OpenSession(_) | Update::CloseSession => Err(FsError::Invalid.into()),
     };

@@ -14,7 +14,10 @@ mod burdens;
 mod check;
 mod command;
 mod dentry;
+mod events;
 mod extents;
+#[doc(hidden)]
+pub mod feed;
 #[cfg(test)]
 mod golden;
 mod grants;

@@ -18,6 +18,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::dentry::{self, HashRule};
+use super::events::{Event, Events};
 use super::store::keys;
 use super::store::records::{Entry, Inode, Record, Superblock};
 use super::store::view::{corrupt, scan};
@@ -237,6 +238,7 @@ pub struct Txn<'v> {
     inodes: BTreeMap<InodeId, CachedInode>,
     superblock: Option<CachedSuperblock>,
     pub(super) memo: Memo,
+    pub(super) events: Events,
 }
 
 impl<'v> Txn<'v> {
@@ -258,7 +260,14 @@ impl<'v> Txn<'v> {
             inodes: BTreeMap::new(),
             superblock: None,
             memo,
+            events: Events::default(),
         }
+    }
+
+    /// The events of the commands since the last call.
+    #[doc(hidden)]
+    pub fn take_events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.events.made)
     }
 
     /// All changes of the run; each carries the old value of its record.

@@ -7,6 +7,7 @@
 
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
+use super::feed::FeedUpdate;
 use super::objects::{AccessKey, Body, ObjectUpdate, Put};
 use super::snapshots::SnapshotUpdate;
 use super::space::SpaceUpdate;
@@ -171,6 +172,10 @@ impl Update {
             },
             Self::Object(update) => return of_object(update),
             Self::AccessKey(_) => (4, Stays, Admin, Sent, NOTHING, Plain(AccessKey::LEN_MAX)),
+            Self::Feed(FeedUpdate::Mark(dir)) => (5, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
+            Self::Feed(FeedUpdate::Closed(files)) => {
+                (5, Stays, Read, Sent, NOTHING, Plain(size_of_val(files.as_slice())))
+            }
         };
         Description { level: Level(level), space, need, delivery, reach, payload }
     }
@@ -202,7 +207,9 @@ impl Update {
     }
 
     /// True if the update may change the contents of its subject, or claims them.
-    pub(crate) const fn writes(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn writes(&self) -> bool {
         matches!(self.describe().reach.subject, Some((_, Use::Write)))
     }
 

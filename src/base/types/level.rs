@@ -78,6 +78,9 @@ impl Level {
     /// From this level on, several sessions may claim ranges of one file, and a create may carry a batch.
     #[doc(hidden)]
     pub const SHARING: Self = Self(5);
+    /// From this level on, directories can be watched.
+    #[doc(hidden)]
+    pub const FEED: Self = Self(5);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(5);
 }

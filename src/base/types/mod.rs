@@ -18,6 +18,8 @@ mod description;
 mod dump;
 mod error;
 mod extent;
+#[doc(hidden)]
+pub mod feed;
 mod grant;
 mod ids;
 mod key;

@@ -101,6 +101,9 @@ pub enum Update {
     /// grant. The batch takes effect even if no file is made.
     #[doc(hidden)]
     MakeOwned { batch: Box<super::OwnerUpdate>, make: MakeNode, number: u64 },
+    /// Watch a directory, or tell its watchers of closed files.
+    #[doc(hidden)]
+    Feed(super::feed::FeedUpdate),
 }
 
 impl Update {

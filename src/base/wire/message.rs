@@ -222,6 +222,9 @@ pub enum MetaRequest {
     /// The format level, as far as the asked server has applied the log.
     #[doc(hidden)]
     Level,
+    /// The changes below a watched directory; any server answers.
+    #[doc(hidden)]
+    Feed(crate::types::feed::FeedQuery),
 }
 
 /// Maximum number of troubles in one report of a data server.
@@ -544,6 +547,12 @@ pub enum MetaReply {
     /// To `Level`.
     #[doc(hidden)]
     Level(Level),
+    /// To `Feed`.
+    #[doc(hidden)]
+    Feed(FsResult<crate::types::feed::FeedAnswer>),
+    /// The encoded reply to an update or a keep-alive, with watched files whose close the session owes.
+    #[doc(hidden)]
+    Unclosed { files: Vec<InodeId>, reply: bytes::Bytes },
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -74,7 +74,7 @@ impl Need {
             | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
             MetaRequest::Claims(ClaimsRequest::End(_)) | MetaRequest::Abandon(_) => Self::Write,
-            MetaRequest::Past { .. } => Self::Read,
+            MetaRequest::Past { .. } | MetaRequest::Feed(_) => Self::Read,
             MetaRequest::Flush(_) => Self::Write,
             MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
             MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
@@ -220,6 +220,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Policy(_)
         | MetaRequest::Show(_)
         | MetaRequest::Past { .. }
+        | MetaRequest::Feed(_)
         | MetaRequest::Flush(_)
         | MetaRequest::Space { .. }
         | MetaRequest::Page(_)
@@ -264,7 +265,9 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
         MetaRequest::Peek(Peek::Ask(claim)) => Some(vec![(claim.inode, Use::Checked)]),
         // Every key may look at the root. The answer itself keeps to the key's bounds.
-        MetaRequest::Past { .. } | MetaRequest::Flush(_) => Some(vec![(ROOT_INODE, Use::Walk(&[]))]),
+        MetaRequest::Past { .. } | MetaRequest::Flush(_) | MetaRequest::Feed(_) => {
+            Some(vec![(ROOT_INODE, Use::Walk(&[]))])
+        }
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
             // An answer may name grants on inodes that the key cannot use, such as the directories above the
             // key's own directory. So grants are not checked: the recall of a grant only makes its owner send

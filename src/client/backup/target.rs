@@ -3,7 +3,7 @@
 //! Holds: paths are resolved name by name from the top, and no symlink is followed. No byte of a block is
 //! copied. When a call returns, none of its updates is still being sent, unless the cluster does not answer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use futures::StreamExt;
@@ -19,6 +19,7 @@ use super::room::{Room, is_refusal};
 use super::spool::{Spool, publish};
 use super::step::{Action, Attributes, Step, private_mode, relative, temporary_dir, waves};
 use super::stream::bad;
+use crate::connection::metadata::closes::Writing;
 use crate::connection::unexpected;
 use crate::types::copies::{ACCESS_LIST, SEALED_PREFIX, seal};
 use crate::types::objects::ObjectUpdate;
@@ -55,6 +56,8 @@ pub(super) struct Target<'a> {
     is_preparing: bool,
     flat: Option<Mutex<Flat>>,
     known: Mutex<PathMap<Option<Seen>>>,
+    /// The files that steps have begun to fill. They count as closed when they have their attributes.
+    writing: Mutex<BTreeMap<InodeId, Writing>>,
     /// The inodes that steps have made, or had in their paths. `None` unless the target collects inodes.
     reached: Option<Mutex<BTreeSet<InodeId>>>,
 }
@@ -70,6 +73,7 @@ impl<'a> Target<'a> {
             is_preparing: false,
             flat: None,
             known: Mutex::default(),
+            writing: Mutex::default(),
             reached: None,
         }
     }
@@ -102,6 +106,21 @@ impl<'a> Target<'a> {
             reached.lock().insert(seen.attr.inode);
         }
         *self.known.lock().entry(path) = Some(seen);
+    }
+
+    fn fills(&self, file: InodeId) -> InodeId {
+        let mut writing = self.writing.lock();
+        if writing.len() < KNOWN_MAX {
+            writing.entry(file).or_insert_with(|| self.client.core.connection.closes.writing(file));
+        }
+        file
+    }
+
+    async fn make(&self, make: MakeNode) -> Result<Attr, ClientError> {
+        let _creating = self.client.core.connection.closes.creating();
+        let (attr, _) = self.client.make(make).await?;
+        self.fills(attr.inode);
+        Ok(attr)
     }
 
     pub(super) async fn run(&self, mut steps: Vec<(Step, Source<'_>)>) -> Result<(), ClientError> {
@@ -208,7 +227,7 @@ impl<'a> Target<'a> {
                 let (parent, kind, rdev, content) = (dir.attr.inode, *kind, *rdev, content.clone());
                 let mode = private_mode(kind);
                 let make = MakeNode { parent, name, kind, mode, umask: 0, rdev, content, exclusive: true };
-                let (mut attr, _) = client.make(make).await?;
+                let mut attr = self.make(make).await?;
                 // The quota of a setgid directory's group must not count what another group will get.
                 if self.caller.is_root() && attr.gid != self.caller.gid {
                     let set = SetAttr { gid: Some(self.caller.gid), ..SetAttr::default() };
@@ -337,6 +356,7 @@ impl<'a> Target<'a> {
     /// The owner comes first, because a new owner costs the file its capabilities and its setuid bit.
     async fn set(&self, Seen { attr, bare, .. }: &Seen, set: &Attributes) -> Result<(), ClientError> {
         let (client, inode, original) = (self.client, attr.inode, set.original(attr.kind));
+        let _closed_on_return = self.writing.lock().remove(&inode);
         let (uid, gid) = self.give(attr, set).await?;
         let with_list = original.mode_with_list(uid, gid);
         let is_wanted = |name: &[u8]| name != ACCESS_LIST || with_list.is_some();
@@ -403,7 +423,7 @@ impl<'a> Target<'a> {
         if !self.caller.is_root() && attr.uid != self.caller.uid {
             self.client.access(attr.inode, Access::WRITE).await?;
         }
-        Ok(attr.inode)
+        Ok(self.fills(attr.inode))
     }
 
     /// The directory of the last name of a path, and that name.

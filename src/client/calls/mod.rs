@@ -5,4 +5,5 @@ pub(crate) mod rights;
 pub(crate) mod shortcuts;
 pub(crate) mod snapshots;
 pub(crate) mod trash;
+pub(crate) mod watch;
 pub(crate) mod write_back;

@@ -18,6 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use crate::runtime::{self, Handle, Instant, Tasks};
+use crate::types::feed::REPORTS_CLOSES;
 use crate::types::{
     BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, OpenSession, Query, QueryReply, RequestId,
     SessionId, Token, Update, UpdateReply, codec,
@@ -65,6 +66,7 @@ pub(super) struct Connection {
     pub(super) uplink: link::Uplink,
     majority_reads: MajorityReads,
     pub(super) tokens: Arc<Tokens>,
+    pub(super) closes: Arc<metadata::closes::Closes>,
     observers: Vec<Arc<dyn Observer>>,
     pub(super) tasks: Tasks,
     /// Wakes the worker that fetches the map: an answer showed a newer epoch.
@@ -99,6 +101,7 @@ impl Watch for Plain<'_> {
             MetaRequest::Query { query: Query::LockWaits { .. }, .. }
                 | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
                 | MetaRequest::Flush(_)
+                | MetaRequest::Feed(_)
                 | MetaRequest::Peek(Peek::Ask(_))
         )
     }
@@ -115,6 +118,7 @@ impl Connection {
             options,
             home: Handle::current(),
             tokens: servers.tokens.clone(),
+            closes: Arc::default(),
             servers,
             uplink: link::Uplink::default(),
             majority_reads: MajorityReads::default(),
@@ -207,7 +211,17 @@ impl Connection {
         patience: Patience,
         watch: &mut impl Watch,
     ) -> Result<MetaReply, super::connection::metadata::retry::Failure> {
-        Box::pin(exchange(&self.servers, deadline, patience, || self.probe_wanted.notify_one(), watch)).await
+        let reply =
+            Box::pin(exchange(&self.servers, deadline, patience, || self.probe_wanted.notify_one(), watch))
+                .await?;
+        // A wrapper that cannot be opened stays, and the caller reports it as unexpected.
+        if let MetaReply::Unclosed { files, reply } = &reply
+            && let Ok(reply) = codec::decode(reply)
+        {
+            self.closes.owe(files);
+            return Ok(reply);
+        }
+        Ok(reply)
     }
 
     /// Sends a query to the servers. The answer includes the updates up to the log index `since`, or all
@@ -280,7 +294,7 @@ impl Connection {
             // first one gets no keep-alives and expires.
             let request = MetaRequest::Update(UpdateRequest {
                 session: SessionId(0),
-                request: RequestId(0),
+                request: REPORTS_CLOSES,
                 lowest_unanswered: RequestId(0),
                 cred: Cred::root(),
                 update: Update::OpenSession(open),

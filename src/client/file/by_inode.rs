@@ -108,7 +108,7 @@ impl Client {
 
     async fn open_existing(&self, inode: InodeId, options: OpenOptions) -> Result<(File, Attr), ClientError> {
         let access = options.access();
-        let (handle, mut attr) = self.hold_and(inode, Query::Access { inode, access }).await?;
+        let (mut handle, mut attr) = self.hold_and(inode, Query::Access { inode, access }).await?;
         match attr.kind {
             FileKind::File => {}
             FileKind::Dir => return Err(FsError::IsDir.into()),
@@ -116,6 +116,7 @@ impl Client {
             _ => return Err(FsError::Invalid.into()),
         }
         if options.truncate && options.write {
+            handle.writing = Some(self.core.connection.closes.writing(inode));
             // An empty file is truncated too, because `open(2)` changes its timestamps.
             let set = SetAttr { size: Some(0), ..SetAttr::default() };
             attr = self.setattr_at(inode, set, true).await?;
@@ -183,6 +184,8 @@ impl Client {
     /// the cluster cannot free the inode before the handle exists. The returned flag is false if the inode
     /// existed already.
     pub(super) async fn make_held(&self, make: Update) -> Result<(Attr, bool, Handle), ClientError> {
+        let closes = &self.core.connection.closes;
+        let _creating = closes.creating();
         let deadline = self.core.deadline();
         loop {
             let session = self.core.connection.session(deadline).await?;
@@ -191,7 +194,8 @@ impl Client {
             let making = session.making();
             match self.core.update_in(&session, &self.cred, make.clone(), deadline).await {
                 Ok(UpdateReply::Made { attr, created }) => {
-                    let handle = session.hold(attr.inode);
+                    let mut handle = session.hold(attr.inode);
+                    handle.writing = created.then(|| closes.writing(attr.inode));
                     drop(making);
                     return Ok((attr, created, handle));
                 }

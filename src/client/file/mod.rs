@@ -50,6 +50,7 @@ pub(super) mod truncate_in_steps;
 mod unknown_outcome;
 mod unpublished;
 mod write_buffer;
+mod writing;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -366,6 +367,7 @@ impl File {
         if state.is_freed {
             return Err(FsError::Stale.into());
         }
+        self.begin_writing();
         self.alive(state).await
     }
 
@@ -502,6 +504,7 @@ impl File {
         state.writer = None;
         state.loans.clear();
         *self.0.overlay.lock() = Overlay::default();
+        self.finish_closing();
     }
 
     /// Waits for the answer to an earlier update. A failure of that update is not returned: the update's own
@@ -550,6 +553,9 @@ impl File {
     /// may still show that the session has ended. In that case the update is sent again in a new session, if
     /// [`File::may_begin_anew`] allows it.
     async fn send_alive(&self, state: &mut State, update: Update) -> Result<UpdateReply, ClientError> {
+        if update.writes() {
+            self.begin_writing();
+        }
         self.alive(state).await?;
         match self.send(state, update.clone(), 0).await {
             Err(e) if self.may_begin_anew(&e) => {
@@ -665,6 +671,6 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`]. Bytes that could not be flushed are lost when the last clone is dropped.
     pub async fn close(self) -> Result<(), ClientError> {
-        self.flush().await
+        self.flush().await.inspect(|()| self.closed_by_writer())
     }
 }

@@ -61,7 +61,9 @@ impl File {
         }
         state.in_doubt = 0;
         state.leave_session(&core.transfers.failed);
-        *self.0.handle.lock() = new.hold(self.inode());
+        let mut handle = self.0.handle.lock();
+        let mut old = std::mem::replace(&mut *handle, new.hold(self.inode()));
+        handle.writing = old.writing.take();
         if had_locks { Err(expired) } else { Ok(()) }
     }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Service, encode, level_of, space};
+use super::{Service, encode, feed, level_of, space};
 use crate::admission;
 use crate::net::{PeerInfo, Proof, Reply};
 use crate::rights::guard::{Admitted, Pass};
@@ -36,8 +36,13 @@ impl Service {
         // Check the format level here, even if the request will be forwarded: the leader may run an older
         // program that does not know the command.
         self.membership.allow(level_of(&request), deadline).await?;
-        let reply = space::as_known_to(caller, self.answer(caller, request, bytes, deadline).await?);
-        self.signed(pass, reply, deadline).await
+        let reply = self.answer(caller, request, bytes, deadline).await?;
+        let (reply, unclosed) = feed::unwrapped(reply)?;
+        let mut frame = self.signed(pass, space::as_known_to(caller, reply), deadline).await?;
+        if let Some(files) = unclosed.filter(|_| caller.program.levels.has(Level::FEED)) {
+            frame.meta = encode(&MetaReply::Unclosed { files, reply: frame.meta })?.into();
+        }
+        Ok(frame)
     }
 
     /// The frame of an answer; for a confined key, as the guard lets it pass.

@@ -11,6 +11,7 @@
 mod blocks;
 mod divided;
 mod dumps;
+mod feed;
 mod guarded;
 mod queries;
 mod space;
@@ -303,6 +304,7 @@ impl Service {
             MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
             MetaRequest::Past { cred, query } => Box::pin(self.past(caller, &cred, &query, deadline)).await,
             MetaRequest::Policy(inode) => self.policy(inode, deadline).await,
+            MetaRequest::Feed(query) => Box::pin(self.feed(caller, query, deadline)).await,
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
             | MetaRequest::Register { .. }
@@ -458,7 +460,8 @@ impl Service {
         if self.cluster().is_none() {
             return Err(RpcError::NotReady { reason: "the cluster is being founded".into() });
         }
-        match request {
+        let reminder = feed::Reminder::of(&request);
+        let reply = match request {
             MetaRequest::Update(update) => {
                 let (result, epoch) = self.update(&leader, update, None).await?;
                 Ok(MetaReply::Updated { result, epoch })
@@ -475,7 +478,8 @@ impl Service {
                 self.recalls.watch(holder, Duration::from_millis(wait_ms.into()), prolongs).await
             }
             other => Box::pin(self.lead_rare(&leader, other)).await,
-        }
+        };
+        self.remind(reminder, reply?)
     }
 
     /// The rest of [`Service::lead`]. Its large future would otherwise be copied with every update.
@@ -595,6 +599,7 @@ fn level_of(request: &MetaRequest) -> Level {
         MetaRequest::Rights(request) if request.changes() => Level::RIGHTS,
         MetaRequest::Order(order) => Upkeep::level_of(*order),
         MetaRequest::Flush(_) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
+        MetaRequest::Feed(_) => Level::FEED,
         _ => Level::FIRST,
     }
 }

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::super::{Position, Room, SnapshotFile, StoreError};
 use super::copy::{self, Contents, Failure};
@@ -34,6 +34,7 @@ use super::snapshot::{RECORD_HEAD_LEN, SnapshotWriter, verify};
 use super::snapshots::Snapshots;
 use super::writer::{self, Ended, Queue};
 use super::{StateConfig, aside};
+use crate::namespace::feed::Backlog;
 use crate::namespace::rewrite::Changed;
 use crate::namespace::{ChangeSet, Memo, Published};
 use crate::runtime;
@@ -59,6 +60,8 @@ pub(super) struct Core {
     pub changed: Mutex<Option<Changed>>,
     /// The blocks that were published lately. Never behind `memory`, except after a snapshot.
     pub published: Mutex<Published>,
+    /// The events below watched directories. Never ahead of `memory`.
+    pub backlog: watch::Sender<Backlog>,
     pub queue: Queue,
     pub manifest: Mutex<Manifest>,
     /// Why nothing more can be applied.
@@ -96,6 +99,7 @@ impl Core {
             snapshots,
             snapshot_work: Mutex::default(),
             applier: Mutex::default(),
+            backlog: watch::Sender::new(Backlog::after(stamp.position.index)),
             disk: Mutex::new(stamp),
             memory: RwLock::new(memory),
             locks: LockWatch::default(),
@@ -388,9 +392,11 @@ impl Core {
         *self.manifest.lock() = manifest.clone();
         self.queue.clear();
         disk.clone_from(&stamp);
+        let backlog = Backlog::after(stamp.position.index);
         let old = std::mem::replace(&mut *self.memory.write(), Memory::new(engine, stamp));
         drop(disk);
         drop(old);
+        self.backlog.send_replace(backlog);
         self.locks.all_changed();
         if let Some(changed) = &mut *self.changed.lock() {
             // The snapshot may have changed any file and any policy.

@@ -296,6 +296,11 @@ impl State {
         self.core().published.lock()
     }
 
+    /// The events below watched directories. Apply waits while they are borrowed.
+    pub(super) fn backlog(&self) -> tokio::sync::watch::Receiver<namespace::feed::Backlog> {
+        self.core().backlog.subscribe()
+    }
+
     /// Hash of the state in memory, and its log index.
     pub fn hash(&self) -> (LogIndex, StateHash) {
         let memory = self.core().memory.read();
@@ -415,7 +420,8 @@ impl Machine for State {
     fn apply(&self, entries: &[Entry]) -> Result<Vec<Vec<Reply>>, StoreError> {
         let Some(last) = entries.last() else { return Ok(Vec::new()) };
         let unreadable = |e: ViewError| StoreError::new("applying entries", e);
-        self.core().apply(last.position.clone(), |view, memo| {
+        let mut events = Vec::with_capacity(entries.len());
+        let replies = self.core().apply(last.position.clone(), |view, memo| {
             let mut txn = Txn::knowing(view, memo);
             let mut replies = Vec::with_capacity(entries.len());
             for entry in entries {
@@ -427,10 +433,17 @@ impl Machine for State {
                 };
                 let run = commands.iter().map(|command| namespace::apply(&mut txn, command));
                 replies.push(run.collect::<Result<_, _>>().map_err(unreadable)?);
+                events.push((entry.position.index, txn.take_events()));
             }
             let (changes, memo) = txn.finish_knowing();
             Ok((replies, changes, memo))
-        })
+        })?;
+        self.core().backlog.send_if_modified(|backlog| {
+            let has_news = events.iter().any(|(_, events)| !events.is_empty());
+            events.into_iter().for_each(|(index, events)| backlog.add(index, events));
+            has_news
+        });
+        Ok(replies)
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFile, StoreError> {

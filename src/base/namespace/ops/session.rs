@@ -62,6 +62,7 @@ pub(crate) fn end(txn: &mut Txn<'_>, session: SessionId) -> Step<UpdateReply> {
     if txn.records.get(&keys::session(session))?.is_some() {
         super::lock::session_ended(txn, session)?;
         super::super::space::session_ended(txn, session)?;
+        super::super::feed::closes::session_ended(txn, session)?;
         txn.records.delete(&keys::session(session))?;
         super::resend::keep_grant(txn, session)?;
         txn.records.delete(&keys::grant(session))?;

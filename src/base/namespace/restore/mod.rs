@@ -11,7 +11,7 @@
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
 //! dropped       sessions, grants, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
-//!               the running time
+//!               the running time, marks of watched directories
 //! computed      the list of groups whose members are all up
 //! ```
 
@@ -220,6 +220,7 @@ impl Fate {
                 | keys::GRANT
                 | keys::ENDED_GRANT
                 | keys::WRITER
+                | keys::FEED
                 | keys::REPLY
                 | keys::META_NODE
                 | keys::RECLAIMED

@@ -42,6 +42,7 @@
 //! 30 to 37                          sums, quotas and the trash (`space/records`)
 //! 38 dir:8 name                     name in a large directory, in the order of S3
 //! 39 name                           access key of S3
+//! 3c                                marks and unclosed files (`feed`)
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -382,6 +383,7 @@ pub(in crate::namespace) fn of_inode(id: InodeId) -> [Range; 4] {
 
 pub(in crate::namespace) const SORTED: u8 = 56;
 pub(in crate::namespace) const ACCESS_KEY: u8 = 57;
+pub(in crate::namespace) const FEED: u8 = 60;
 
 pub(in crate::namespace) fn sorted(dir: InodeId, name: &[u8]) -> Vec<u8> {
     [&one(SORTED, dir.0), name].concat()

@@ -178,6 +178,12 @@ impl Ownership {
         self.wait_for_log(|log| log.has_passed(end), deadline).await
     }
 
+    /// As [`Ownership::flush_log`], but the steps leave at their usual time.
+    pub(crate) async fn follow_log(&self) -> Result<(), ClientError> {
+        let end = self.state.read().log.end();
+        self.wait_for_log(|log| log.has_passed(end), None).await
+    }
+
     async fn wait_for_log(
         &self,
         is_ready: impl Fn(&Log) -> bool,

@@ -134,8 +134,13 @@ impl Log {
     /// Marks all steps in the log as urgent, so that they are sent without delay. Returns the position after
     /// the last step.
     pub(super) fn hurry(&mut self) -> u64 {
-        self.wanted = self.left + self.entries.len() as u64;
+        self.wanted = self.end();
         self.wanted
+    }
+
+    /// The position after the last step.
+    pub(super) fn end(&self) -> u64 {
+        self.left + self.entries.len() as u64
     }
 
     /// True if all steps before this position have left the log.

@@ -2,9 +2,10 @@
 //! which updates are sent.
 //!
 //! `connection` sends everything through here. Reading order: `servers`, `liveness`, `retry`,
-//! `majority_read`, `lockers`, `session`, `sources`.
+//! `majority_read`, `lockers`, `closes`, `session`, `sources`.
 //! Not here: what a request means (`names`, `file`).
 
+pub(crate) mod closes;
 pub(crate) mod liveness;
 pub(crate) mod lockers;
 pub(crate) mod majority_read;

@@ -21,6 +21,7 @@ use crate::runtime::{self, Instant};
 use crate::types::{BlockId, InodeId, RequestId, SessionId};
 use crate::wire::Applied;
 
+use super::closes::Writing;
 use super::lockers::{HeldRanges, Lockers};
 use crate::error::ClientError;
 
@@ -215,7 +216,7 @@ impl Session {
         // The cluster does not ask this session about such an inode, and may free it.
         let late = *count == 1 && (self.renewed || handles.denied.inodes.contains(&inode));
         drop(handles);
-        Handle { session: self.clone(), inode, late }
+        Handle { session: self.clone(), inode, late, writing: None }
     }
 
     /// Notes that a create is on its way. The caller drops the returned guard once it has a handle on the new
@@ -400,6 +401,8 @@ pub(crate) struct Handle {
     session: Arc<Session>,
     inode: InodeId,
     late: bool,
+    /// Set while the file is written through this handle.
+    pub(crate) writing: Option<Writing>,
 }
 
 impl Handle {

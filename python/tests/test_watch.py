@@ -1,0 +1,26 @@
+"""Tests of the feed of changes."""
+
+import pytest
+
+
+def test_a_watch_reports_changes_and_continues_after_a_cursor(fs, home):
+    watch = fs.watch(home, timeout=60)
+    with fs.open(f"{home}/a", "wb") as file:
+        file.write(b"bytes")
+    assert [next(watch).event for _ in range(3)] == ["created", "modified", "written"]
+    fs.mv(f"{home}/a", f"{home}/b\n")
+    change = next(fs.watch(home, since=watch.cursor, timeout=60))
+    assert (change.event, change.source, change.path) == ("renamed", f"{home}/a", f"{home}/b\n")
+    assert next(watch) == change
+
+
+def test_silence_gaps_and_bad_arguments(fs, home):
+    with pytest.raises(TimeoutError):
+        next(fs.watch(home, timeout=0.1))
+    assert next(fs.watch(home, since="1-2-3", timeout=60)).event == "gap"
+    with pytest.raises(ValueError, match="not a cursor"):
+        fs.watch(home, since="yesterday")
+    with pytest.raises(ValueError, match="give seconds"):
+        fs.watch(home, timeout=0)
+    with pytest.raises(FileNotFoundError):
+        fs.watch(f"{home}/missing")

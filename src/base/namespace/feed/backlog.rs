@@ -1,0 +1,93 @@
+//! The newest events, in the memory of one metadata server.
+//!
+//! Holds: it has all events from `first` up to the log index `applied`. It knows no readers, so none can hold
+//! it up.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use super::super::events::{Ancestor, Event};
+use crate::types::feed::Position;
+use crate::types::{LogIndex, Name};
+
+/// About 300,000 events: a reader may pause while a source tree of Linux is unpacked.
+const LEN_MAX: usize = 64 << 20;
+/// The most events of one look. `apply` waits for it.
+const LOOK_MAX: usize = 4096;
+/// What the allocator adds to an allocation, about.
+const OVERHEAD: usize = 16;
+
+/// An event, with its position and its bytes of memory.
+type Kept = (Position, Arc<Event>, usize);
+
+/// The newest events.
+#[derive(Debug, Default)]
+pub struct Backlog {
+    events: VecDeque<Kept>,
+    len: usize,
+    first: Position,
+    applied: LogIndex,
+}
+
+/// Events without a gap, and the position after them.
+pub struct Stretch {
+    pub(super) events: Vec<Kept>,
+    pub(super) end: Position,
+    pub(super) has_more: bool,
+}
+
+fn weight_of_name(name: &Name) -> usize {
+    OVERHEAD + name.as_bytes().len()
+}
+
+fn weight_of_ancestor(dir: &Ancestor) -> usize {
+    let acl = dir.acl.as_deref().map_or(0, |acl| {
+        3 * OVERHEAD + size_of_val(acl) + size_of_val(&acl.users[..]) + size_of_val(&acl.groups[..])
+    });
+    size_of::<Ancestor>() + dir.name.as_ref().map_or(2 * OVERHEAD, weight_of_name) + acl
+}
+
+impl Backlog {
+    /// The backlog of a state that has reached `applied` without this process applying the log.
+    #[must_use]
+    pub fn after(applied: LogIndex) -> Self {
+        Self { first: (applied.0 + 1, 0), applied, ..Self::default() }
+    }
+
+    /// Takes the events of the next log entry.
+    pub fn add(&mut self, index: LogIndex, events: Vec<Event>) {
+        self.applied = index;
+        for (number, mut event) in (0..).zip(events) {
+            let last = self.events.back().and_then(|(_, last, _)| last.at.as_ref());
+            // Half of the queue may be spare room.
+            let mut len = 2 * size_of::<Kept>() + size_of::<Event>() + OVERHEAD;
+            for (way, name) in event.at.iter_mut().chain(&mut event.from) {
+                len += weight_of_name(name);
+                match last {
+                    Some((shared, _)) if *shared == *way => *way = shared.clone(),
+                    _ => len += way.iter().map(weight_of_ancestor).sum::<usize>(),
+                }
+            }
+            self.events.push_back(((index.0, number), Arc::new(event), len));
+            self.len += len;
+            while self.len > LEN_MAX
+                && let Some(((index, number), _, len)) = self.events.pop_front()
+            {
+                (self.first, self.len) = ((index, number + 1), self.len - len);
+            }
+        }
+    }
+
+    /// The next events from `from` on, up to the log index `until`. `None` if some may be missing.
+    #[must_use]
+    pub fn read(&self, from: Position, until: LogIndex) -> Option<Stretch> {
+        (from >= self.first).then(|| {
+            let end = from.max((until.min(self.applied).0 + 1, 0));
+            let [start, stop] = [from, end].map(|edge| self.events.partition_point(|kept| kept.0 < edge));
+            let mut rest = self.events.range(start..stop);
+            let events = rest.by_ref().take(LOOK_MAX).cloned().collect();
+            let more = rest.next().map(|kept| kept.0);
+            Stretch { events, end: more.unwrap_or(end), has_more: more.is_some() }
+        })
+    }
+}

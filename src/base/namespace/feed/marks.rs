@@ -1,0 +1,78 @@
+//! Marks of watched directories. All readers of a directory share its mark.
+//!
+//! A mark ends by the time of the commands, so its end needs no command. Later marks delete its record.
+
+use serde::{Deserialize, Serialize};
+
+use super::super::command::Caller;
+use super::super::store::keys::{self, FEED, Range};
+use super::super::store::records::{Record, read};
+use super::super::store::view::page;
+use super::super::txn::Step;
+use super::super::{Txn, View, ViewError, access, names};
+use crate::types::feed::MARK_MS;
+use crate::types::{Access, FsError, InodeId, Timestamp};
+
+const SUMMARY: [u8; 2] = [FEED, 0];
+const MARKS: [u8; 2] = [FEED, 1];
+/// Each mark looks at so many others, so ended marks go faster than new ones come.
+const SWEPT: usize = 16;
+
+/// What a reader needs of a directory to hear of the names in it.
+pub(super) const LIST: Access = Access::READ.and(Access::EXEC);
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::namespace) struct Summary {
+    pub(in crate::namespace) until: Timestamp,
+    /// The next sweep begins after this directory.
+    pub(in crate::namespace) swept: InodeId,
+}
+
+impl Record for Summary {
+    const NAME: &'static str = "summary of marks";
+}
+
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::namespace) struct Mark {
+    /// No two commands have the same time, so this identifies the mark.
+    pub(in crate::namespace) since: Timestamp,
+    pub(in crate::namespace) until: Timestamp,
+}
+
+impl Record for Mark {
+    const NAME: &'static str = "mark";
+}
+
+fn key(dir: InodeId) -> Vec<u8> {
+    [&MARKS[..], &dir.0.to_be_bytes()].concat()
+}
+
+/// When the last mark ends. `None` if nobody has ever watched.
+pub(super) fn last_until(view: &dyn View) -> Result<Option<Timestamp>, ViewError> {
+    Ok(read::<Summary>(view, &SUMMARY)?.map(|summary| summary.until))
+}
+
+/// The mark of a directory, unless it has ended.
+pub(super) fn of(view: &dyn View, dir: InodeId, now: Timestamp) -> Result<Option<Mark>, ViewError> {
+    Ok(read::<Mark>(view, &key(dir))?.filter(|mark| now < mark.until))
+}
+
+/// Fails with `Busy` while the crawl of names runs: without it, files have no paths.
+pub(super) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId) -> Step<()> {
+    access::require(&txn.dir(dir)?, caller.rights, LIST)?;
+    let (records, now, until) = (&txn.records, caller.at, caller.at.plus_millis(MARK_MS));
+    if !names::are_known(records)? {
+        return Err(FsError::Busy.into());
+    }
+    let since = of(records, dir, now)?.map_or(now, |mark| mark.since);
+    records.put(&key(dir), &Mark { since, until })?;
+    let after = read::<Summary>(records, &SUMMARY)?.unwrap_or_default().swept;
+    let others = page(records, &Range::prefix(&MARKS).behind(&key(after)), SWEPT)?;
+    for (key, mark) in &others {
+        if Mark::decode(mark)?.until <= now {
+            records.delete(key)?;
+        }
+    }
+    let swept = others.get(SWEPT - 1).and_then(|(key, _)| keys::first(&key[1..]));
+    Ok(records.put(&SUMMARY, &Summary { until, swept: InodeId(swept.unwrap_or_default()) })?)
+}

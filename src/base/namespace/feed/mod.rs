@@ -1,0 +1,40 @@
+//! The feed of changes (decision 0063).
+//!
+//! No operation knows of it: `apply` runs each update through [`observed`]. Holds: all servers make the same
+//! events from the same log; while nobody watches, an update pays one cached read.
+//!
+//! ```text
+//! 3c 00                      when the last mark ends
+//! 3c 01 dir:8                mark of a watched directory
+//! 3c 02 session:8            session that reports its closes
+//! 3c 03 session:8 inode:8    watched file that this session has written and not closed
+//! ```
+//!
+//! Reading order: `marks`, `ways`, `closes`, `observe`; for readers `backlog` and `sight`.
+
+mod backlog;
+pub(super) mod closes;
+pub(super) mod marks;
+mod observe;
+mod sight;
+mod ways;
+
+pub use backlog::Backlog;
+pub use closes::unclosed;
+pub(super) use observe::observed;
+pub use sight::Sight;
+
+use super::Txn;
+use super::command::Caller;
+use super::txn::Step;
+use crate::types::feed::{CLOSED_MAX, FeedUpdate};
+use crate::types::{FsError, UpdateReply};
+
+pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &FeedUpdate) -> Step<UpdateReply> {
+    match update {
+        FeedUpdate::Mark(dir) => marks::set(txn, caller, *dir)?,
+        FeedUpdate::Closed(files) if files.len() > CLOSED_MAX => return Err(FsError::Invalid.into()),
+        FeedUpdate::Closed(files) => closes::close(txn, caller.session, files)?,
+    }
+    Ok(UpdateReply::Done)
+}

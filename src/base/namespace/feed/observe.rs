@@ -1,0 +1,166 @@
+//! Makes the events of an update, by looking at what it declares before and after it runs.
+//!
+//! `audit` proves that an update changes nothing else. So one that fails or is taken back has no events.
+
+use std::collections::BTreeSet;
+
+use super::super::events::{Event, Site};
+use super::super::txn::{Step, Stop};
+use super::super::{Touched, Txn, ViewError};
+use super::{closes, marks, ways};
+use crate::types::feed::ChangeKind::{
+    self, Changed, Created, Exchanged, Modified, Removed, Renamed, Written,
+};
+use crate::types::{FileKind, InodeId, Name, Payload, RenameMode, SessionId, Update, UpdateReply};
+
+type Target = Option<(InodeId, FileKind)>;
+
+/// A name as it was before the update.
+struct Earlier {
+    dir: InodeId,
+    name: Name,
+    site: Option<Site>,
+    target: Target,
+}
+
+struct Observer<'a, 'v> {
+    txn: &'a mut Txn<'v>,
+    session: SessionId,
+    update: &'a Update,
+}
+
+/// Calls `run`, which carries out `update`.
+pub(crate) fn observed(
+    txn: &mut Txn<'_>,
+    session: SessionId,
+    update: &Update,
+    run: &mut dyn FnMut(&mut Txn<'_>) -> Step<UpdateReply>,
+) -> Step<UpdateReply> {
+    if marks::last_until(&txn.records)? <= Some(txn.founded()?.newest) {
+        return run(txn);
+    }
+    let mut observer = Observer { txn, session, update };
+    let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
+    for (dir, name) in Touched::by(update).names.into_iter().filter(|name| seen.insert(name.clone())) {
+        names.push(observer.look(dir, name)?);
+    }
+    let subject = match update.subject().filter(|_| names.is_empty()) {
+        Some(id) => observer.txn.any_inode(id)?.map(|inode| (id, inode.version)),
+        None => None,
+    };
+    let reply = run(observer.txn);
+    if matches!(reply, Err(Stop::View(_))) {
+        return reply;
+    }
+    observer.follow_names(names)?;
+    if let Some((id, version)) = subject
+        && observer.txn.any_inode(id)?.is_some_and(|inode| inode.version != version)
+    {
+        observer.follow_subject(id)?;
+    }
+    reply
+}
+
+impl Observer<'_, '_> {
+    fn target(&mut self, dir: InodeId, name: &Name) -> Result<Target, ViewError> {
+        Ok(self.txn.child(dir, name)?.map(|(_, entry)| (entry.inode, entry.kind)))
+    }
+
+    fn look(&mut self, dir: InodeId, name: Name) -> Result<Earlier, ViewError> {
+        let site = ways::to(self.txn, dir)?.map(|way| (way, name.clone()));
+        Ok(Earlier { dir, site, target: self.target(dir, &name)?, name })
+    }
+
+    fn tell(
+        &mut self,
+        kind: ChangeKind,
+        file: (InodeId, FileKind),
+        [at, from]: [Option<Site>; 2],
+        replaced: Target,
+    ) -> Result<(), ViewError> {
+        if at.is_some() || from.is_some() {
+            let lives_on = match replaced.or((kind == Removed).then_some(file)) {
+                Some((loser, _)) => self.txn.any_inode(loser)?.is_some_and(|inode| inode.nlink > 0),
+                None => false,
+            };
+            self.txn.events.made.push(Event {
+                kind,
+                session: self.session,
+                file,
+                at,
+                from,
+                replaced,
+                lives_on,
+            });
+        }
+        Ok(())
+    }
+
+    fn follow_names(&mut self, mut names: Vec<Earlier>) -> Result<(), ViewError> {
+        if names.iter().any(|name| matches!(name.target, Some((_, FileKind::Dir)))) {
+            self.txn.events.ways.clear();
+        }
+        if let Update::Rename(rename) | Update::RenameWithWhiteout(rename) = self.update
+            && let [from, to] = &mut names[..]
+            && let Some(file) = from.target
+            && self.target(to.dir, &to.name)? != to.target
+        {
+            let kind = if rename.mode == RenameMode::Exchange { Exchanged } else { Renamed };
+            self.tell(kind, file, [to.site.clone(), from.site.clone()], to.target)?;
+            // Only a whiteout is left to tell.
+            (from.target, to.target) = (to.target.filter(|_| kind == Exchanged), Some(file));
+        }
+        for name in names {
+            let mut made = self.follow_name(name)?;
+            // A put also makes names in its new directories.
+            let Payload::Object(put) = self.update.describe().payload else { continue };
+            for name in &put.below {
+                let Some(dir) = made else { break };
+                let below = Earlier { target: None, ..self.look(dir, name.clone())? };
+                made = self.follow_name(below)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the inode that a watched name has got.
+    fn follow_name(
+        &mut self,
+        Earlier { dir, name, site, target }: Earlier,
+    ) -> Result<Option<InodeId>, ViewError> {
+        if site.is_none() {
+            return Ok(None);
+        }
+        let file = match (target, self.target(dir, &name)?) {
+            (Some(old), None) => return self.tell(Removed, old, [site, None], None).map(|()| None),
+            (old, Some(new)) if old != Some(new) => new,
+            _ => return Ok(None),
+        };
+        self.tell(Created, file, [site.clone(), None], target)?;
+        let inode = self.txn.named(file.0)?;
+        if inode.kind == FileKind::File && inode.nlink == 1 {
+            if inode.size == 0 && matches!(self.update, Update::Make(_) | Update::MakeClaimed { .. }) {
+                closes::expect(self.txn, self.session, file.0)?;
+            } else {
+                self.tell(Written, file, [site, None], None)?;
+            }
+        }
+        Ok(Some(file.0))
+    }
+
+    fn follow_subject(&mut self, id: InodeId) -> Result<(), ViewError> {
+        if self.txn.any_inode(id)?.is_some_and(|inode| inode.is_dir()) {
+            self.txn.events.ways.clear();
+        }
+        let mut events = ways::events_of(self.txn, self.session, id, Changed)?;
+        if self.update.writes() && !events.is_empty() {
+            // Even a client that reports no closes will probably write after a truncate.
+            let goes_on = !matches!(self.update, Update::Replace(_))
+                && (closes::expect(self.txn, self.session, id)?
+                    || matches!(self.update, Update::SetAttrs(_)));
+            events.iter_mut().for_each(|event| event.kind = if goes_on { Modified } else { Written });
+        }
+        self.txn.events.made.extend(events);
+        Ok(())
+    }
+}

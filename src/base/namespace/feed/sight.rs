@@ -1,0 +1,121 @@
+//! What one reader sees of the events.
+//!
+//! Holds: the reader may list the watched directory now. It hears of a name only if, at the time of the
+//! event, it could list each directory from the watched one down to that name.
+
+use super::super::events::{Ancestor, Event, Site};
+use super::super::txn::{Step, Stop};
+use super::super::{Verdict, View, ViewError, access, judge, lookup};
+use super::backlog::Stretch;
+use super::marks::{self, LIST};
+use crate::types::feed::{ChangeKind, Cursor, FeedAnswer, FeedQuery, Position, Reported, ReportedName};
+use crate::types::{Cred, FsError, FsResult, InodeId, KeyInfo, LogIndex, Use};
+
+/// An answer ends after about so many bytes: a second on the slowest link.
+const PAGE_LEN: usize = 128 << 10;
+/// The bytes of a change besides its names, about.
+const CHANGE_LEN: usize = 40;
+
+/// A reader, as judged in the state at one log index.
+pub struct Sight {
+    dir: InodeId,
+    rights: Cred,
+    at: LogIndex,
+    /// `None` if the directory has no mark, or the reader's cursor belongs to another one.
+    since: Option<Cursor>,
+    is_removed: bool,
+}
+
+impl Sight {
+    /// Judges a question in `view`, the state at the index `at`.
+    ///
+    /// # Errors
+    /// When the view cannot be read.
+    pub fn of(
+        view: &dyn View,
+        at: LogIndex,
+        key: Option<&KeyInfo>,
+        query: &FeedQuery,
+    ) -> Result<FsResult<Self>, ViewError> {
+        match Self::judge(view, at, key.filter(|key| key.is_confined()), query) {
+            Ok(sight) => Ok(Ok(sight)),
+            Err(Stop::Fs(error)) => Ok(Err(error)),
+            Err(Stop::View(error)) => Err(error),
+        }
+    }
+
+    fn judge(view: &dyn View, at: LogIndex, key: Option<&KeyInfo>, query: &FeedQuery) -> Step<Self> {
+        let FeedQuery { ref cred, dir, since, .. } = *query;
+        if cred.groups.len() > Cred::GROUPS_MAX {
+            return Err(FsError::Invalid.into());
+        }
+        match key.map(|key| judge(view, key, &[(dir, Use::Read)], &[].into())).transpose()? {
+            None | Some(Verdict::Allowed) => {}
+            Some(Verdict::Gone | Verdict::NoDirectory) => return Err(FsError::NotFound.into()),
+            Some(Verdict::Outside | Verdict::NoPermission) => return Err(FsError::Denied.into()),
+        }
+        let cred = key.map_or_else(|| cred.clone(), |key| key.users.map(cred));
+        let (rights, inode) = (access::rights_of(view, &cred)?.clone(), lookup::inode_of(view, dir)?);
+        inode.iter().try_for_each(|inode| access::require(inode, &rights, LIST))?;
+        let since = marks::of(view, dir, lookup::superblock(view)?.newest)?.and_then(|mark| {
+            let now = Cursor { mark: mark.since.0.cast_unsigned(), next: (at.0 + 1, 0) };
+            Some(since.unwrap_or(now)).filter(|since| since.mark == now.mark && since.next <= now.next)
+        });
+        Ok(Self { dir, rights, at, since, is_removed: inode.is_none_or(|inode| inode.nlink == 0) })
+    }
+
+    /// Answers from the events that `read` takes out of the backlog.
+    ///
+    /// # Errors
+    /// `NotFound` once the reader has all changes of a directory that was removed.
+    pub fn answer(&self, read: impl FnOnce(Position, LogIndex) -> Option<Stretch>) -> FsResult<FeedAnswer> {
+        let Some(since) = self.since else { return Ok(FeedAnswer::Unmarked) };
+        let Some(Stretch { events, mut end, mut has_more }) = read(since.next, self.at) else {
+            return Ok(FeedAnswer::Forgotten);
+        };
+        let (mut changes, mut len) = (Vec::new(), 0);
+        for ((index, number), event, _) in events {
+            if len >= PAGE_LEN {
+                (end, has_more) = ((index, number), true);
+                break;
+            }
+            let Some(change) = self.show(&event, Cursor { next: (index, number + 1), ..since }) else {
+                continue;
+            };
+            let names =
+                change.from.iter().chain([&change.at]).flat_map(|at| at.dirs.iter().chain([&at.name]));
+            len += CHANGE_LEN + names.map(|name| 1 + name.as_bytes().len()).sum::<usize>();
+            changes.push(change);
+        }
+        if self.is_removed && changes.is_empty() && end.0 > self.at.0 {
+            return Err(FsError::NotFound);
+        }
+        Ok(FeedAnswer::Page { changes, next: Cursor { next: end, ..since }, has_more })
+    }
+
+    fn name(&self, site: Option<&Site>) -> Option<ReportedName> {
+        let (way, name) = site?;
+        let way = &way[way.iter().position(|dir| dir.id == self.dir)?..];
+        let may_list = |dir: &Ancestor| access::permits(dir.rights, dir.acl.as_deref(), &self.rights, LIST);
+        (self.rights.is_root() || way.iter().all(may_list)).then_some(())?;
+        let dirs = way[1..].iter().map(|dir| dir.name.clone()).collect::<Option<_>>()?;
+        Some(ReportedName { dirs, parent: way.last()?.id, name: name.clone() })
+    }
+
+    /// For a reader that sees only one end of a rename, a name comes or goes.
+    fn show(&self, event: &Event, cursor: Cursor) -> Option<Reported> {
+        use ChangeKind::{Created, Exchanged, Removed, Renamed};
+        let Event { kind, session, file, replaced, lives_on, .. } = *event;
+        let whole =
+            |at, from| Reported { kind, file, at, from, replaced, lives_on, moved: false, session, cursor };
+        let half = |kind, at| Reported { kind, moved: true, ..whole(at, None) };
+        Some(match (kind, self.name(event.at.as_ref()), self.name(event.from.as_ref())) {
+            (Renamed | Exchanged, Some(at), None) => half(Created, at),
+            (Renamed, None, Some(from)) => Reported { replaced: None, lives_on: true, ..half(Removed, from) },
+            (Exchanged, None, Some(from)) => {
+                Reported { file: replaced?, replaced: Some(file), ..half(Created, from) }
+            }
+            (_, at, from) => whole(at?, from),
+        })
+    }
+}

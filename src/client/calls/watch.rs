@@ -1,0 +1,275 @@
+//! Follows the changes below a directory (decision 0063).
+//!
+//! Holds: each change comes once, in the order of the log, or else a gap comes. A watch has no task, and
+//! keeps one page of changes at most.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt};
+
+use crate::connection::metadata::retry::{ATTEMPT_TIMEOUT, Patience};
+use crate::connection::unexpected;
+use crate::error::At;
+use crate::runtime::{self, Instant};
+use crate::types::feed::{
+    ChangeKind, Cursor, FeedAnswer, FeedQuery, FeedUpdate, RENEW_MS, Reported, ReportedName,
+};
+use crate::types::{FileKind, FsError, InodeId, Name, SessionId, Update, codec};
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::{Client, ClientError};
+
+/// The least time between two questions, so that the changes of a busy tree come in pages.
+const PACE: Duration = Duration::from_millis(25);
+/// How long a server that may have the missing changes can stay silent, before the watch reports a gap.
+const SEARCH_MAX: Duration = Duration::from_secs(5);
+/// The pause between two rounds of that search.
+const SEARCH_PAUSE: Duration = Duration::from_millis(200);
+
+/// What a [`Watch`] reports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum WatchItem {
+    /// The next change.
+    Change(Change),
+    /// Changes may be missing, so list the tree again. The watch goes on from this cursor.
+    Gap(Cursor),
+}
+
+/// One change below a watched directory.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Change {
+    /// What has happened.
+    pub kind: ChangeKind,
+    /// The inode to which it has happened.
+    pub inode: InodeId,
+    /// The kind of that inode.
+    pub file_kind: FileKind,
+    /// Its name; after a rename or an exchange, the new one.
+    pub at: ChangedName,
+    /// Its name before a rename or an exchange.
+    pub from: Option<ChangedName>,
+    /// The inode that had the name `at` before. It gets no change of its own.
+    pub replaced: Option<(InodeId, FileKind)>,
+    /// True if the removed or replaced inode still has a name somewhere.
+    pub lives_on: bool,
+    /// True if a rename has brought the name into sight, or out of it. The contents of a directory move
+    /// along, and get no changes of their own.
+    pub moved: bool,
+    /// True if the watching client has made the change.
+    pub is_own: bool,
+    /// A watch from this cursor begins after this change.
+    pub cursor: Cursor,
+}
+
+/// A name at the time of a [`Change`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ChangedName {
+    /// The directory that has the name.
+    pub parent: InodeId,
+    /// The name.
+    pub name: Name,
+    /// The path from the watched directory, with the name.
+    pub path: PathBuf,
+}
+
+impl ChangedName {
+    fn of(ReportedName { dirs, parent, name }: ReportedName) -> Self {
+        let path = dirs.iter().chain([&name]).map(|name| OsStr::from_bytes(name.as_bytes())).collect();
+        Self { parent, name, path }
+    }
+}
+
+/// The changes below a directory, from [`Client::watch`].
+#[derive(Debug)]
+pub struct Watch {
+    client: Client,
+    dir: InodeId,
+    page: VecDeque<Reported>,
+    /// The cursor after the last change that was handed out, and that after `page`.
+    handed: Cursor,
+    fetched: Cursor,
+    /// The sessions that the client has had while it watched.
+    own: BTreeSet<SessionId>,
+    marked: Instant,
+    next_question: Instant,
+    /// Since when no server that answers has the next changes.
+    searching: Option<Instant>,
+}
+
+impl Client {
+    /// Reports what any client changes below the directory `path`, from now on or `since` a cursor of an
+    /// earlier watch. It leaves out names that this client may not list.
+    ///
+    /// # Errors
+    /// Those of listing the directory; if the cluster is below format level 5.
+    pub async fn watch(&self, path: impl AsRef<Path>, since: Option<Cursor>) -> Result<Watch, ClientError> {
+        let path = path.as_ref();
+        self.watch_inode(self.stat(path).await?.inode, since).await.at(path)
+    }
+
+    /// Like [`Client::watch`], for a directory by its inode.
+    ///
+    /// # Errors
+    /// Those of [`Client::watch`].
+    pub async fn watch_inode(&self, dir: InodeId, since: Option<Cursor>) -> Result<Watch, ClientError> {
+        let began = runtime::now();
+        let present = Box::pin(self.present_cursor(dir)).await?;
+        let cursor = since.unwrap_or(present);
+        Ok(Watch {
+            client: self.clone(),
+            dir,
+            page: VecDeque::new(),
+            handed: cursor,
+            fetched: cursor,
+            own: BTreeSet::from_iter(self.session_id()),
+            marked: began,
+            next_question: began,
+            searching: None,
+        })
+    }
+
+    async fn mark_watched(&self, dir: InodeId) -> Result<(), ClientError> {
+        match self.core.update(&self.cred, Update::Feed(FeedUpdate::Mark(dir))).await {
+            Err(ClientError::Fs(FsError::Stale)) => Err(FsError::NotFound.into()),
+            Err(ClientError::Fs(FsError::Busy)) => {
+                let text = "the cluster still indexes its names after an upgrade: try again later";
+                Err(io::Error::new(io::ErrorKind::ResourceBusy, text).into())
+            }
+            Err(error) if error.is_unknown_to_servers() => Err(ClientError::Partial {
+                left: "watching needs format level 5: see `pohmelfs cluster upgrade`".into(),
+                source: Box::new(error),
+            }),
+            other => other.map(drop),
+        }
+    }
+
+    async fn present_cursor(&self, dir: InodeId) -> Result<Cursor, ClientError> {
+        loop {
+            self.mark_watched(dir).await?;
+            // A jump of the leader's clock may have ended the mark already.
+            if let FeedAnswer::Page { next, .. } = self.ask_feed(dir, None).await? {
+                return Ok(next);
+            }
+            runtime::sleep(SEARCH_PAUSE).await;
+        }
+    }
+
+    async fn ask_feed(&self, dir: InodeId, since: Option<Cursor>) -> Result<FeedAnswer, ClientError> {
+        let request =
+            MetaRequest::Feed(FeedQuery { cred: self.cred().clone(), dir, since, waits: since.is_some() });
+        match self.core.connection.request(&request, Patience::Short, self.core.deadline()).await? {
+            MetaReply::Feed(answer) => Ok(answer?),
+            other => Err(unexpected(&other)),
+        }
+    }
+}
+
+impl Watch {
+    /// Waits for the next change, without a time limit. Nothing is lost if the call is dropped or fails.
+    ///
+    /// # Errors
+    /// ENOENT when the directory was removed; EACCES when it may no longer be listed; ETIMEDOUT while no
+    /// server answers.
+    pub async fn next(&mut self) -> Result<WatchItem, ClientError> {
+        loop {
+            if let Some(item) = self.next_ready() {
+                return Ok(item);
+            }
+            if let Some(gap) = Box::pin(self.fetch()).await? {
+                return Ok(gap);
+            }
+        }
+    }
+
+    /// The next change, if it has arrived already.
+    pub fn next_ready(&mut self) -> Option<WatchItem> {
+        let Reported { kind, file, at, from, replaced, lives_on, moved, session, cursor } =
+            self.page.pop_front()?;
+        let ((inode, file_kind), is_own) = (file, self.own.contains(&session));
+        let (at, from) = (ChangedName::of(at), from.map(ChangedName::of));
+        self.handed = cursor;
+        let change = Change { kind, inode, file_kind, at, from, replaced, lives_on, moved, is_own, cursor };
+        Some(WatchItem::Change(change))
+    }
+
+    /// A watch from this cursor begins with what [`Watch::next`] would return.
+    #[must_use]
+    pub fn cursor(&self) -> Cursor {
+        if self.page.is_empty() { self.fetched } else { self.handed }
+    }
+
+    /// The results of [`Watch::next`] as a `Stream`. It ends after an error, unless that is an outage.
+    #[must_use]
+    pub fn into_stream(self) -> BoxStream<'static, Result<WatchItem, ClientError>> {
+        Box::pin(stream::unfold(Some(self), |watch| async move {
+            let mut watch = watch?;
+            let item = watch.next().await;
+            let goes_on = item.as_ref().err().is_none_or(ClientError::is_outage);
+            Some((item, goes_on.then_some(watch)))
+        }))
+    }
+
+    /// Fetches the next page, or returns a gap.
+    async fn fetch(&mut self) -> Result<Option<WatchItem>, ClientError> {
+        runtime::sleep_until(self.next_question).await;
+        let began = runtime::now();
+        self.next_question = began + PACE;
+        if self.marked.elapsed() >= Duration::from_millis(RENEW_MS) {
+            match self.client.mark_watched(self.dir).await {
+                Err(ClientError::SessionExpired { .. }) => return Ok(None),
+                Err(error) if !error.is_not_found() => return Err(error),
+                // The last changes of a removed directory come before the error.
+                _ => self.marked = began,
+            }
+        }
+        let answer = match self.client.ask_feed(self.dir, Some(self.fetched)).await? {
+            FeedAnswer::Forgotten => self.search().await?,
+            answer => answer,
+        };
+        self.own.extend(self.client.session_id());
+        let FeedAnswer::Page { changes, next, has_more } = answer else {
+            (self.fetched, self.searching) = (self.client.present_cursor(self.dir).await?, None);
+            return Ok(Some(WatchItem::Gap(self.fetched)));
+        };
+        (self.page, self.handed, self.fetched, self.searching) = (changes.into(), self.fetched, next, None);
+        if has_more {
+            self.next_question = began;
+        }
+        Ok(None)
+    }
+
+    /// Asks all servers for changes that one of them lacks, for example after its restart.
+    async fn search(&mut self) -> Result<FeedAnswer, ClientError> {
+        let (cred, connection) = (self.client.cred().clone(), &self.client.core.connection);
+        let request =
+            MetaRequest::Feed(FeedQuery { cred, dir: self.dir, since: Some(self.fetched), waits: false });
+        let request = codec::encode(&request).map_err(|e| ClientError::Protocol(e.to_string()))?;
+        let began = *self.searching.get_or_insert_with(runtime::now);
+        loop {
+            let (servers, mut is_certain) = (connection.servers.list(), true);
+            let mut replies = FuturesUnordered::new();
+            for server in servers.iter() {
+                replies.push(server.call(request.clone(), ATTEMPT_TIMEOUT, connection.deadline()));
+            }
+            while let Some(reply) = replies.next().await {
+                match reply.map(|reply| codec::decode(&reply.meta)) {
+                    Ok(Ok(MetaReply::Feed(Ok(FeedAnswer::Forgotten)))) => {}
+                    Ok(Ok(MetaReply::Feed(answer))) => return Ok(answer?),
+                    Ok(other) => return Err(unexpected(&other)),
+                    Err(_) => is_certain = false,
+                }
+            }
+            if is_certain || began.elapsed() >= SEARCH_MAX {
+                return Ok(FeedAnswer::Forgotten);
+            }
+            runtime::sleep(SEARCH_PAUSE).await;
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! From its first change until its close, a file counts as being written, for the feed of changes.
+
+use super::File;
+
+impl File {
+    pub(super) fn begin_writing(&self) {
+        let closes = &self.core().connection.closes;
+        self.0.handle.lock().writing.get_or_insert_with(|| closes.writing(self.inode()));
+    }
+
+    /// Says that a writer has closed the file, although clones of it may stay. Watchers hear of that once the
+    /// bytes are published.
+    #[doc(hidden)]
+    pub fn closed_by_writer(&self) {
+        if let Some(writing) = &mut self.0.handle.lock().writing {
+            writing.is_closing = true;
+        }
+        if self.overlay().is_empty() {
+            self.finish_closing();
+        }
+    }
+
+    /// Call this when all writes are published.
+    pub(super) fn finish_closing(&self) {
+        self.0.handle.lock().writing.take_if(|writing| writing.is_closing);
+    }
+}
