@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 
 use io_uring::squeue::Entry128;
 use io_uring::{IoUring, cqueue, opcode, types};
-use rustix::event::EventfdFlags;
+use rustix::event::{EventfdFlags, PollFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use zerocopy::IntoBytes;
@@ -103,7 +103,17 @@ impl Ring {
         self.ring.submitter().register_eventfd(signal.as_raw_fd())?;
         // SAFETY: `AsyncFd` owns the descriptor, and removes it from the runtime before closing it.
         self.signal = Some(unsafe { AsyncFd::register_with_interest(signal, Interest::READABLE)? });
-        Ok(())
+        self.end_with_thread()
+    }
+
+    /// Makes the kernel cancel the entries when this thread ends. Otherwise they keep the device open while
+    /// the ring is mapped, and a killed program whose last thread waits for its own mount would never end.
+    /// The kernel does so only for a thread that waits for another ring (`io_uring_cancel_generic`).
+    fn end_with_thread(&mut self) -> io::Result<()> {
+        let silent = IoUring::new(1)?;
+        let wait = opcode::PollAdd::new(types::Fd(silent.as_raw_fd()), PollFlags::IN.bits().into());
+        self.push(&wait.build().user_data(u64::MAX).into())?;
+        self.submit()
     }
 
     /// Wakes the task of `cx` when the kernel next signals a completion. Completions that arrived earlier
