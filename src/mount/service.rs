@@ -9,6 +9,7 @@
 pub mod handover;
 #[doc(hidden)]
 pub mod inner;
+mod notify;
 #[doc(hidden)]
 pub mod revival;
 
@@ -20,7 +21,7 @@ use std::time::Duration;
 use self::revival::Served;
 use super::caches::{self, Caches};
 use super::ending::{self, Ending, NotStored};
-use super::fs::{Atime, FsOptions, MountFs};
+use super::fs::{Atime, Echoes, FsOptions, MountFs};
 use super::fuse::{self, Mount, MountError, Notifier, Stats};
 use super::link::Link;
 pub use super::options::MountOptions;
@@ -85,6 +86,8 @@ pub struct Extras {
     pub snapshot: Option<String>,
     /// See [`Client::read_from`].
     pub read_from: Option<String>,
+    /// The directories of `-o notify`, relative to the root of the mount.
+    pub notify: Vec<PathBuf>,
 }
 
 /// A mount.
@@ -147,10 +150,13 @@ impl Service {
             logs::warn!(%error, "the mount reads from all servers");
         }
         let mut started = match extras.predecessor {
-            Predecessor::None => Self::mount(&client, dir, &options, snapshot, false).await,
+            Predecessor::None => {
+                let notify = notify::paths(&options.subdir, &extras.notify);
+                Self::mount(&client, dir, &options, snapshot, &notify, false).await
+            }
             Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
             Predecessor::Dead(dead, link) => {
-                Box::pin(Self::revive(&client, &options, snapshot, &dead, link)).await
+                Box::pin(Self::revive(&client, &options, snapshot, (dir, &extras.notify), &dead, link)).await
             }
         };
         if let (Some(_), Ok(Self { behind: Behind::Other(joined), warnings, .. })) =
@@ -182,6 +188,7 @@ impl Service {
         dir: &Path,
         options: &MountOptions,
         snapshot: Option<&str>,
+        notify: &[PathBuf],
         is_dead: bool,
     ) -> Result<Self, StartError> {
         if let Some(name) = snapshot {
@@ -203,7 +210,7 @@ impl Service {
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Keep other mounts from starting until they can find this one.
         let _turn = if may_share { Turn::wait().await } else { None };
-        let others = Others::find(client, options).await;
+        let others = Others::find(client, options, notify).await;
         if is_dead {
             // As late as possible, because programs could write into the bare directory.
             revival::detach(dir).await?;
@@ -221,7 +228,8 @@ impl Service {
             logs::info!(dir = %dir.display(), %with, pid, "mounted: joined the filesystem of another mount, whose program serves both");
             Behind::Other(joined)
         } else {
-            Behind::Own(Box::new(Server::start(client, dir, options, root.inode).await?))
+            let starting = Server::start_notifying(client, dir, options, root.inode, notify, is_dead);
+            Behind::Own(Box::new(Box::pin(starting).await?))
         };
         warnings.iter().for_each(|warning| logs::warn!("{warning}"));
         let spare = matches!(behind, Behind::Other(_)).then(|| client.clone());
@@ -387,6 +395,7 @@ struct Server {
     fs: MountFs,
     options: MountOptions,
     joiners: Joiners,
+    echoes: Echoes,
     tasks: Tasks,
     ending: Arc<Ending>,
     /// Answers unmounts. It outlives `tasks` and the session, so that an unmount can wait for their end.
@@ -460,6 +469,7 @@ impl Server {
             fs,
             options: options.clone(),
             joiners: Joiners::default(),
+            echoes: Echoes::default(),
             tasks,
             last_task: Tasks::new(),
         };
@@ -538,6 +548,7 @@ impl Server {
     }
 
     async fn stop(self) -> Result<(), MountError> {
+        let _paused = self.echoes.pause().await;
         // Store first: an unmount by force drops what the kernel has in mapped pages.
         let before = self.ending.store().await;
         let unmounted = self.mount.unmount().await;
@@ -584,6 +595,7 @@ impl Status {
         let (records, claims) = (client.record_use(), client.claim_use());
         let written = client.write_back_use();
         let limit = (caches::MEMORY_LIMIT.to_owned(), client.cache_max().to_string());
+        let notify = sharing::notify_setting(self.fs.notified_dirs());
         let micros = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
         let op = |op: &fuse::OpSnapshot| OpStatus {
             name: op.name.to_owned(),
@@ -606,7 +618,7 @@ impl Status {
             cluster_id: client.map().cluster.to_string(),
             root: self.root.clone(),
             shares: self.shares,
-            settings: self.settings.clone().into_iter().chain([limit]).collect(),
+            settings: self.settings.clone().into_iter().chain([limit]).chain(notify).collect(),
             session: client.session_id().map_or(0, |s| s.0),
             uptime_s: self.since.elapsed().as_secs(),
             transport: stats.negotiated.map_or_else(String::new, |n| n.transport.name().to_owned()),

@@ -148,12 +148,22 @@ pub(super) fn key_serial(client: &Client) -> Option<String> {
     client.key().map(|key| key.info().serial.to_string())
 }
 
+/// The entry in the `settings` that lists the directories of `-o notify`, separated by newlines.
+const NOTIFY: &str = "notify";
+
+pub(super) fn notify_setting(dirs: &[PathBuf]) -> Option<(String, String)> {
+    let dirs: Vec<_> = dirs.iter().map(|dir| dir.to_string_lossy()).collect();
+    (!dirs.is_empty()).then(|| (NOTIFY.to_owned(), dirs.join("\n")))
+}
+
 /// A filesystem on this machine that shows the same cluster.
 struct Other {
     /// Its mounts, the oldest first; never empty.
     entries: Vec<MountEntry>,
     status: MountStatus,
     has_same_key: bool,
+    /// True if its `-o notify` covers the directories that the new mount names.
+    notifies: bool,
 }
 
 /// All filesystems of the same cluster that this process can see.
@@ -165,7 +175,7 @@ pub(super) const SNAPSHOT: &str = "snapshot";
 impl Others {
     /// Asks all mounts for their cluster. A mount whose program has ended is ignored, because it shows no
     /// files.
-    pub(super) async fn find(client: &Client, options: &MountOptions) -> Self {
+    pub(super) async fn find(client: &Client, options: &MountOptions, notify: &[PathBuf]) -> Self {
         let (cluster, key) = (client.map().cluster, key_serial(client));
         let mut filesystems: BTreeMap<String, Vec<MountEntry>> = BTreeMap::new();
         for entry in super::table::all() {
@@ -175,7 +185,9 @@ impl Others {
             let status = status::ask(entries.first()?).await;
             let status =
                 status.inspect_err(|reason| logs::info!(%reason, "cannot get the status of another mount: that mount is ignored")).ok()?;
-            Some(Other { has_same_key: status.settings.get(KEY) == key.as_ref(), entries, status })
+            let theirs = status.settings.get(NOTIFY).map_or("", String::as_str);
+            let notifies = notify.iter().all(|dir| theirs.lines().any(|top| dir.starts_with(top)));
+            Some(Other { has_same_key: status.settings.get(KEY) == key.as_ref(), notifies, entries, status })
         });
         let found = join_all(asked).await.into_iter().flatten();
         Self(found.filter(|other| other.is_of(cluster, options)).collect())
@@ -271,6 +283,9 @@ impl Other {
         if !options.keeps_pages() && self.status.settings.get("pagecache").is_some_and(|value| value == "yes")
         {
             return Some(format!("{other} has pagecache=yes, not no"));
+        }
+        if !self.notifies {
+            return Some(format!("{other} was not mounted with -o notify for these directories"));
         }
         let ours = settings(options);
         let differs = options.asked.iter().find(|name| ours.get(**name) != self.status.settings.get(**name));

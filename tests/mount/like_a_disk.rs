@@ -145,6 +145,7 @@ impl Round {
 struct World {
     cluster: Cluster,
     mounts: [Mount; 2],
+    flags: &'static [&'static str],
     /// Two totals over all mounts: the changes in their logs, and the inodes that were recalled from them.
     counts: [u64; 2],
 }
@@ -168,7 +169,7 @@ impl World {
                 self.count(side);
                 self.mounts[side].kill();
                 self.mounts[side] =
-                    Mount::start(&self.cluster, &format!("{:x}", dice.random::<u32>()), WRITE_BACK).await;
+                    Mount::start(&self.cluster, &format!("{:x}", dice.random::<u32>()), self.flags).await;
                 round.roots[side] = self.mounts[side].path(round.roots[2].file_name().unwrap());
             }
             Fault::StopMount => {
@@ -207,14 +208,22 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_mounts_equal_a_local_directory_while_servers_and_mounts_die() {
+    run(WRITE_BACK).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_mounts_with_notify_equal_a_local_directory() {
+    run(super::notify::NOTIFY).await;
+}
+
+async fn run(flags: &'static [&'static str]) {
     if !possible() {
         return;
     }
     let cluster = Cluster::start(3, 3).await;
     cluster.at_newest_level().await;
-    let mounts =
-        [Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", WRITE_BACK).await];
-    let mut world = World { cluster, mounts, counts: [0; 2] };
+    let mounts = [Mount::start(&cluster, "a", flags).await, Mount::start(&cluster, "b", flags).await];
+    let mut world = World { cluster, mounts, flags, counts: [0; 2] };
     let (local, mut dice) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(seed()));
     let rounds = steps().div_ceil(CALLS_OF_A_ROUND);
     let period = (rounds / 8).clamp(1, ROUNDS_OF_A_FAULT);

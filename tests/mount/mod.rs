@@ -28,6 +28,7 @@ mod lock_crowd;
 mod lock_model;
 mod locks;
 mod mappings;
+mod notify;
 mod one_filesystem;
 mod outage;
 mod overlay;

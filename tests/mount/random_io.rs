@@ -185,10 +185,19 @@ fn work([a, b, disk]: [&Path; 3], name: &str, share: Option<Range<usize>>, seed:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn threads_read_and_write_on_two_mounts_as_on_a_local_disk() {
+    run(super::write_back::WRITE_BACK).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn notify_changes_no_read_and_no_mapping() {
+    run(super::notify::NOTIFY).await;
+}
+
+async fn run(flags: &[&str]) {
     if !possible() {
         return;
     }
-    let (cluster, a, b) = two_machines(super::write_back::WRITE_BACK).await;
+    let (cluster, a, b) = two_machines(flags).await;
     let (dirs, seed) = ([a.dir.clone(), b.dir.clone(), cluster.root().join("disk")], seed());
     blocking(move || {
         let dirs = dirs.each_ref().map(PathBuf::as_path);

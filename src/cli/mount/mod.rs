@@ -48,14 +48,14 @@ In fstab, for a client that starts together with its servers:\n  \
 If root mounts a cluster on several directories, they are one filesystem, served by the program of the first mount until \
 the last one is unmounted. So programs can tell that two paths lead to the same file: otherwise `cp` or `mv` of a file onto \
 itself would destroy it. A mount is a filesystem of its own with -o separate, with another key, with other values of the \
-shared options (sync, transport, memory, timeout, writeback, long_cookies, direct_io, pagecache), and for users other than root; a \
+shared options (sync, transport, memory, timeout, writeback, long_cookies, direct_io, pagecache, notify), and for users other than root; a \
 warning says so.")]
 pub(crate) struct MountArgs {
     /// The directory to mount on
     #[arg(value_name = "DIR", required_unless_present = "replace")]
     dir: Option<PathBuf>,
     /// Let this program take over the running mount on DIR, or all mounts. Open files, locks and options stay
-    #[arg(long, conflicts_with_all = ["foreground", "options", "transport", "memory", "timeout", "log_file", "snapshot"])]
+    #[arg(long, conflicts_with_all = ["foreground", "options", "transport", "memory", "timeout", "log_file", "snapshot", "notify"])]
     replace: bool,
     /// Stay in the foreground and log to standard error
     #[arg(long, short = 'f')]
@@ -65,7 +65,7 @@ pub(crate) struct MountArgs {
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its own),
     /// cache=DIR and cache_size=SIZE (keep what was read on a local disk; default 10G), pagecache (read
     /// through the kernel's cache: faster, and exact at each open),
-    /// nosupervisor (do not mount anew after a crash),
+    /// notify or notify=DIR (see --notify), nosupervisor (do not mount anew after a crash),
     /// writeback (changes are durable after fsync, or else within a second), nowriteback, long_cookies,
     /// direct_io (exact reads, but no shared mappings before Linux 6.6; the default from 6.6 on),
     /// nodirect_io, noatime, nodiratime, key=FILE, read_from=SERVER (the metadata server to ask for names and
@@ -75,6 +75,10 @@ pub(crate) struct MountArgs {
     /// Mount a snapshot: read-only, as its own device, with the original inode numbers. Also -o snapshot=
     #[arg(long, value_name = "DIR@NAME", value_parser = SnapshotPath::parser())]
     snapshot: Option<SnapshotPath>,
+    /// Let inotify report the changes of other machines too: in the whole mount, or below DIR, a path from
+    /// the root of the mount. May be repeated; needs root. Also -o notify
+    #[arg(long, value_name = "DIR", num_args = 0..=1, require_equals = true, default_missing_value = "/", value_parser = options::inner_dir)]
+    notify: Vec<PathBuf>,
     /// How requests come from the kernel: auto, uring, dev
     #[arg(long, value_name = "TRANSPORT")]
     transport: Option<Transport>,
@@ -140,6 +144,7 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
     }
     let (atime, caches) = (given.atime(), given.caches(dir, args.memory).map_err(Failure::usage)?);
     let (subdir, snapshot) = what_to_show(args, &given)?;
+    let notify = dirs_to_notify(args, &given, snapshot.is_some())?;
     let log_file = args.log_file.clone().or_else(|| given.log_file.clone());
     let cluster = launch.servers(global.servers())?;
     if args.fake {
@@ -195,7 +200,7 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         .map_err(Failure::usage)?;
     logging::raise_file_limit();
     let manner = Manner { launch, tell: args.tell, is_supervised: args.tell && !given.no_supervisor };
-    let extras = Extras { predecessor: manner.predecessor()?, snapshot, read_from: given.read_from };
+    let extras = Extras { predecessor: manner.predecessor()?, snapshot, read_from: given.read_from, notify };
     // A program that another one has started is in the namespace already.
     let ended = helper::enter(args.namespace.as_deref().filter(|_| launch.role.is_none()))
         .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, manner, options, extras, caches))));
@@ -218,6 +223,21 @@ fn what_to_show(args: &MountArgs, given: &options::Given) -> Result<(PathBuf, Op
         Some(_) => {
             Err(Failure::usage("leave out the subdirectory, and name it with the snapshot: DIR/SUBDIR@NAME"))
         }
+    }
+}
+
+fn dirs_to_notify(
+    args: &MountArgs,
+    given: &options::Given,
+    is_snapshot: bool,
+) -> Result<Vec<PathBuf>, Failure> {
+    match [&args.notify[..], &given.notify[..]].concat() {
+        dirs if dirs.is_empty() => Ok(dirs),
+        _ if is_snapshot => Err(Failure::usage("a snapshot never changes: leave out notify")),
+        _ if !rustix::process::geteuid().is_root() => {
+            Err(Failure::usage("notify needs root: mount as root, or follow changes with `pohmelfs watch`"))
+        }
+        dirs => Ok(dirs),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Parses mount options, as mount(8) and fstab pass them, and the values of flags.
 
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use super::super::backup::SnapshotPath;
@@ -41,6 +41,8 @@ pub(super) struct Given {
     cache: Option<PathBuf>,
     cache_size: Option<usize>,
     pub(super) page_cache: bool,
+    /// The directories of `notify`, relative to the root of the mount.
+    pub(super) notify: Vec<PathBuf>,
     pub(super) timeout: Option<Duration>,
     /// True if `list_ttl` or `call_window` was given. These options had an effect only in release 0.1.
     pub(super) has_old_times: bool,
@@ -183,6 +185,9 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!("-o {name} takes no value: use {on} or no{on}"));
             }
             "direct_io" | "nodirect_io" => given.fuse.direct_io = Some(name == "direct_io"),
+            "notify" if option == name => given.notify.push(PathBuf::new()),
+            "notify" => given.notify.push(inner_dir(value("a directory of the mount")?).map_err(named)?),
+            "nonotify" => given.notify.clear(),
             "long_cookies" => given.long_cookies = true,
             "cache" => given.cache = Some(PathBuf::from(value("a directory")?)),
             "cache_size" => given.cache_size = Some(size(value("a size")?).map_err(named)?),
@@ -198,7 +203,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!(
                     "unknown option -o {name}: use ro, suid, dev, noexec, sync, allow_other, separate, subdir=PATH, \
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
-                     cache=DIR, cache_size=SIZE, pagecache, nosupervisor, \
+                     cache=DIR, cache_size=SIZE, pagecache, notify, notify=DIR, nosupervisor, \
                      writeback, nowriteback, noatime, long_cookies, direct_io, nodirect_io, \
                      key=FILE, log=FILE, fsname=NAME, read_from=SERVER, and those of mount(8)"
                 ));
@@ -206,6 +211,18 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
         }
     }
     Ok(given)
+}
+
+/// Parses a path below the root of the mount, with or without a slash at its beginning.
+///
+/// # Errors
+/// If the path could lead out of the mount.
+pub(super) fn inner_dir(text: &str) -> Result<PathBuf, String> {
+    let dir = PathBuf::from(text.trim_start_matches('/'));
+    if dir.components().any(|part| part == Component::ParentDir) {
+        return Err(format!("{text:?}: give a path from the root of the mount, without `..`"));
+    }
+    Ok(dir)
 }
 
 /// Parses a size in bytes, such as `256M`.

@@ -5,7 +5,8 @@
 //! `dirs` (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh;
 //! `read_targets` serves reads into them; `sizes`, `rollback` and `size_limit` keep the kernel's size of a
 //! file from deciding anything;
-//! `kernel` follows what the kernel caches; `background_flush` and `access_times` run in the background.
+//! `kernel` follows what the kernel caches; `background_flush`, `access_times` and `echoes` run in the
+//! background.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
 //! that the client keeps under leases. The kernel keeps such an answer for some milliseconds. During that
@@ -24,6 +25,7 @@ mod convert;
 mod data;
 mod dirs;
 mod dropped;
+mod echoes;
 mod errands;
 mod growth;
 pub(crate) mod handover;
@@ -67,6 +69,7 @@ use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
 use self::askers::Askers;
 use self::dirs::OpenDir;
+pub(crate) use self::echoes::{Echoes, Feed, Paused, Position};
 use self::kernel::{Arrival, KernelCache};
 use self::known::Known;
 use self::locks::owners::Owners;
@@ -153,6 +156,7 @@ struct Shared {
     accesses: AccessTimes,
     space: LastSpace,
     removers: removers::Removers,
+    stage: echoes::Stage,
 }
 
 impl MountFs {
@@ -182,6 +186,7 @@ impl MountFs {
             accesses: AccessTimes::default(),
             space: LastSpace::default(),
             removers: removers::Removers::default(),
+            stage: echoes::Stage::default(),
             inodes: OpenInodes::default(),
             files: Handles::default(),
             owners: Owners::default(),
@@ -436,10 +441,9 @@ impl MountFs {
         }
         runtime::timeout(UNMOUNT_GRACE, running).await.unwrap_or(Err(Errno::TIMEDOUT))
     }
-}
 
-impl Filesystem for MountFs {
-    async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+    /// Answers a request, and notes what the kernel learns from the answer.
+    async fn serve(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
         if by_handle::is_asked(&request)
             && !Box::pin(self.shared.file_servers.admit(request.caller.pid)).await
         {
@@ -498,6 +502,15 @@ impl Filesystem for MountFs {
         }
         self.forget_dirs(dirs);
         answer
+    }
+}
+
+impl Filesystem for MountFs {
+    async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        if self.shared.stage.is_on() {
+            return Box::pin(self.serve_with_echoes(request, interrupt)).await;
+        }
+        self.serve(request, interrupt).await
     }
 
     fn agreed(&self, negotiated: Negotiated) {

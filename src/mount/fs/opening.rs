@@ -283,6 +283,9 @@ impl MountFs {
     pub(super) async fn release(&self, handle: u64, flock_owner: Option<u64>) -> Result<Answer, Errno> {
         let Some(open) = self.shared.files.remove(handle) else { return Ok(Answer::Done) };
         let inode = open.file.inode();
+        if open.writable {
+            open.file.closed_by_writer();
+        }
         if open.pages.any() {
             self.shared.page_cache.closed(handle, &open);
         }

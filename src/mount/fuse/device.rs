@@ -115,6 +115,13 @@ impl Device {
         self.write(0, notify::STORE, [head.as_bytes(), &[byte]].into_iter())
     }
 
+    /// Drops the names of an inode that nothing uses (Linux 6.18).
+    pub(crate) fn prune(&self, inode: u64) -> Result<(), Errno> {
+        // `fuse_notify_prune_out`: the number of inodes, and twelve spare bytes.
+        let head: [u32; 4] = [1, 0, 0, 0];
+        self.write(0, notify::PRUNE, [head.as_bytes(), inode.as_bytes()].into_iter())
+    }
+
     fn write<'a>(
         &self,
         unique: u64,

@@ -111,6 +111,10 @@ impl Mount {
         self.device.shared()
     }
 
+    pub(crate) fn own_device(&self) -> Device {
+        self.device.clone()
+    }
+
     /// Tells the kernel what to drop from its cache.
     #[must_use]
     pub fn notifier(&self) -> Notifier {

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 use rustix::ioctl::{Opcode, Setter, ioctl, opcode};
 use rustix::thread::{Pid, UnshareFlags, unshare_unsafe};
@@ -34,10 +34,43 @@ pub fn own_mounts() -> Result<(), Errno> {
 /// Gives this thread its own, empty table of descriptors (Linux 5.9). From then on, the thread must use and
 /// drop nothing that has a descriptor from before, such as the log or a waker.
 pub(super) fn leave_descriptors() -> Result<(), Errno> {
-    // SAFETY: the descriptors stay open for all other threads, and the only caller touches none of them.
-    match unsafe { libc::syscall(libc::SYS_close_range, 0, u32::MAX, libc::CLOSE_RANGE_UNSHARE) } {
+    leave_range(0, u32::MAX)
+}
+
+/// Like [`leave_descriptors`], but the thread keeps one.
+pub(super) fn keep_only(kept: BorrowedFd<'_>) -> Result<(), Errno> {
+    let kept = kept.as_raw_fd().cast_unsigned();
+    leave_range(kept + 1, u32::MAX)?;
+    kept.checked_sub(1).map_or(Ok(()), |last| leave_range(0, last))
+}
+
+fn leave_range(first: u32, last: u32) -> Result<(), Errno> {
+    // SAFETY: the descriptors stay open for all other threads, and the callers touch none of them.
+    match unsafe { libc::syscall(libc::SYS_close_range, first, last, libc::CLOSE_RANGE_UNSHARE) } {
         0 => Ok(()),
         _ => Err(Errno::NOSYS),
+    }
+}
+
+/// Gives this thread its own working directory.
+pub(super) fn own_directory() -> Result<(), Errno> {
+    // SAFETY: the threads continue to share all descriptors.
+    unsafe { unshare_unsafe(UnshareFlags::FS) }
+}
+
+/// Opens a node of the FUSE filesystem that has the working directory, with `O_PATH`.
+pub(super) fn open_node(node: u64) -> Result<OwnedFd, Errno> {
+    let [high, low] = [node >> 32, node & 0xffff_ffff].map(|half| u32::try_from(half).unwrap_or(0));
+    // `struct file_handle`: length and type, then the node and its generation (`fuse_encode_fh`).
+    let handle: [u32; 5] = [12, 0x81, high, low, 0];
+    let flags = libc::O_PATH | libc::O_CLOEXEC;
+    // SAFETY: the kernel reads as many bytes as the handle says, and does not keep the pointer.
+    let opened =
+        unsafe { libc::syscall(libc::SYS_open_by_handle_at, libc::AT_FDCWD, handle.as_ptr(), flags) };
+    match i32::try_from(opened) {
+        // SAFETY: the descriptor is new, so nothing else owns it.
+        Ok(fd @ 0..) => Ok(unsafe { OwnedFd::from_raw_fd(fd) }),
+        _ => Err(Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO)),
     }
 }
 

@@ -22,7 +22,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::super::fs::handover::HandedFs;
-use super::super::fs::{Atime, MountFs};
+use super::super::fs::{Atime, Feed, MountFs, Paused, Position};
 use super::super::fuse::{HandedTransport, HeldCall, Inherited, MountError, Notifier, Origin};
 use super::super::link::Link;
 use super::super::sharing::{self, Turn};
@@ -64,6 +64,8 @@ struct Outline {
 struct State {
     client: HandedClient,
     fs: HandedFs,
+    #[serde(default)]
+    feeds: Vec<Position>,
 }
 
 /// A mount whose next program waits for the last step.
@@ -71,6 +73,7 @@ struct State {
 pub struct Offered {
     frozen: Frozen,
     calls: Vec<HeldCall>,
+    paused: Paused,
     _turn: Option<Turn>,
 }
 
@@ -78,6 +81,8 @@ impl Offered {
     /// Gives the mount away. Whatever the result, this process must then end without dropping the service,
     /// which would unmount.
     pub async fn complete(self, link: &Link) -> io::Result<()> {
+        // The next program would take an echo of this one for a real change.
+        std::mem::forget(self.paused);
         link.set_patience(Some(LAST_STEP_TIMEOUT))?;
         self.frozen.leave().await;
         let heads: Vec<_> = self.calls.iter().map(|call| (call.origin, call.is_interrupted)).collect();
@@ -110,7 +115,9 @@ impl Service {
         } else {
             None
         };
-        let (frozen, state) = Box::pin(server.come_to_rest()).await?;
+        let paused = server.echoes.pause().await;
+        let (frozen, mut state) = Box::pin(server.come_to_rest()).await?;
+        state.feeds = paused.positions();
         if server.fs.client().write_back_use().lost > 0 {
             return Err(io::Error::other(
                 "it has lost changes, which programs must learn of: see its log, unmount, and mount again",
@@ -120,7 +127,7 @@ impl Service {
         let joiners = server.joiners.lock().clone();
         link.send_descriptors(joiners).await?;
         link.receive::<()>().await?;
-        Ok(Offered { frozen, calls: server.mount.held_calls().await?, _turn: turn })
+        Ok(Offered { frozen, calls: server.mount.held_calls().await?, paused, _turn: turn })
     }
 
     /// Serves requests again after a failed offer.
@@ -200,7 +207,10 @@ impl Server {
             runtime::sleep(LOOK_PERIOD).await;
         }
         let frozen = self.fs.client().freeze().await.map_err(io::Error::other)?;
-        Ok(frozen.handed().zip(self.fs.handed()).map(|(client, fs)| (frozen, State { client, fs })))
+        Ok(frozen
+            .handed()
+            .zip(self.fs.handed())
+            .map(|(client, fs)| (frozen, State { client, fs, feeds: Vec::new() })))
     }
 
     async fn take_over(client: &Client, mut options: MountOptions, link: &Link) -> io::Result<Self> {
@@ -240,6 +250,8 @@ impl Server {
         mount.adopt(calls, regions).await?;
         let server = Self::around(mount, fs, &options);
         server.joiners.lock().extend(joiners.into_iter().map(Arc::new));
+        let feeds = state.feeds.into_iter().map(Feed::at).collect();
+        server.echoes.start(&server.fs, server.mount.own_device(), feeds, &server.tasks).await;
         server.mount.reopen().await;
         Ok(server)
     }

@@ -261,6 +261,7 @@ impl Service {
         client: &Client,
         options: &MountOptions,
         snapshot: Option<&str>,
+        (own_dir, notify): (&Path, &[PathBuf]),
         dead: &Served,
         supervisor: Option<Link>,
     ) -> Result<Self, StartError> {
@@ -286,11 +287,16 @@ impl Service {
         }
         // With a confined key, other mounts can join only below the first one.
         places.sort_by_key(|(options, _)| (options.subdir.components().count(), options.fuse.read_only));
+        // The mounted directory may have another path in the cluster by now.
+        let own = places.iter().find(|(_, dir)| dir == own_dir).map_or(options, |(options, _)| options);
+        let notify = super::notify::paths(&own.subdir, notify);
         let mut service: Option<Self> = None;
         for (options, dir) in places {
             let revived = match &service {
                 Some(first) => first.revive_also(client, &dir, options).await,
-                None => Self::mount(client, &dir, &options, snapshot, true).await.map(|s| service = Some(s)),
+                None => Self::mount(client, &dir, &options, snapshot, &notify, true)
+                    .await
+                    .map(|s| service = Some(s)),
             };
             revived.unwrap_or_else(|error| fail(&dir, error));
         }
@@ -309,7 +315,7 @@ impl Service {
             return Err(StartError::NotDirectory(options.subdir));
         }
         let Behind::Own(server) = &self.behind else {
-            let others = Others::find(client, &options).await;
+            let others = Others::find(client, &options, &[]).await;
             detach(dir).await?;
             let (joined, warnings) = others.join(dir, &options).await;
             return joined.map(drop).ok_or_else(|| MountError::Protocol(warnings.join("; ")).into());

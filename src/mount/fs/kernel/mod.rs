@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use rustix::fs::RenameFlags;
 use tokio::sync::Notify;
 
-use super::super::fuse::{Answer, Entry, Errno, Notifier, Op, Request};
+use super::super::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
 use super::attrs::{ACCESS_LIST, DEFAULT_LIST};
 use super::caller;
 use super::known::Owner;
@@ -36,8 +36,8 @@ use crate::types::{FileKind, InodeId, Name};
 pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
 use self::lasting::{LIFE, Lasting};
-use self::nodes::{Dentry, Nodes};
-pub(super) use self::nodes::{HandedNodes, number_of};
+use self::nodes::Nodes;
+pub(super) use self::nodes::{Dentry, HandedNodes, number_of};
 use self::traffic::{Running, Traffic};
 
 /// A directory is quiet after this time without a request.
@@ -46,6 +46,8 @@ const QUIET: Duration = Duration::from_millis(20);
 const NEXT_STEP_MAX: Duration = Duration::from_millis(200);
 /// A lease counts as ending this early, so that a late timer still comes before its end.
 const LEASE_MARGIN: Duration = Duration::from_millis(50);
+/// Longer than a mount takes for a full queue of echoes.
+const LATELY: Duration = Duration::from_secs(300);
 
 #[derive(Debug)]
 pub(super) struct KernelCache {
@@ -274,6 +276,45 @@ impl KernelCache {
     /// True if the mount holds an inode for the kernel.
     pub(super) fn has(&self, inode: InodeId) -> bool {
         self.state.lock().nodes.has(self.number(inode))
+    }
+
+    /// The nodes that the kernel may have of the inode with this `st_ino`.
+    pub(super) fn possible_nodes(&self, number: u64) -> Vec<u64> {
+        self.state.lock().nodes.possible(number)
+    }
+
+    /// The `st_ino` of all noted inodes.
+    pub(super) fn numbers(&self) -> BTreeSet<u64> {
+        self.state.lock().nodes.numbers()
+    }
+
+    /// The node that the kernel may have under a name.
+    pub(super) fn named(&self, name: &Dentry) -> Option<u64> {
+        self.state.lock().nodes.named(name)
+    }
+
+    /// See [`Nodes::is_at`].
+    pub(super) fn is_at(&self, node: u64, name: &Dentry) -> Option<bool> {
+        self.state.lock().nodes.is_at(node, name)
+    }
+
+    pub(super) fn last_attr(&self, node: u64) -> Option<Attr> {
+        self.state.lock().nodes.last_attr(node)
+    }
+
+    /// Notes a reference that the kernel gets without [`Call::end`].
+    pub(super) fn count(&self, node: u64, attr: &Attr) {
+        self.state.lock().nodes.count(node, attr, runtime::now());
+    }
+
+    /// True if the kernel may have nodes and names that are no longer noted.
+    pub(super) fn has_evicted(&self) -> bool {
+        self.state.lock().nodes.has_evicted()
+    }
+
+    /// True if that may hold even for a name that was made a few minutes ago.
+    pub(super) fn has_evicted_lately(&self) -> bool {
+        self.state.lock().nodes.evicted_at().is_some_and(|at| at.elapsed() < LATELY)
     }
 
     /// True if some thread may not have taken an answer about `node` yet.

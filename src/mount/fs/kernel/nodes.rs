@@ -32,7 +32,7 @@ const DROP_PATIENCE: Duration = Duration::from_secs(4);
 const HELD_MAX: usize = 1024;
 
 /// The node of a directory, and a name in it.
-pub(super) type Dentry = (u64, Arc<[u8]>);
+pub(in super::super) type Dentry = (u64, Arc<[u8]>);
 
 /// The `st_ino` of a node.
 pub(in super::super) const fn number_of(node: u64) -> u64 {
@@ -92,8 +92,9 @@ pub(super) struct Nodes {
     /// Names that were not found in directories without a name, at most [`HELD_MAX`]. The kernel remembers
     /// such a miss, and keeps the directory for it.
     misses: BTreeSet<Dentry>,
-    /// The highest number of a file that was forgotten for lack of room.
+    /// The highest number of a file that was forgotten for lack of room; at least 1 after any eviction.
     evicted_max: u64,
+    evicted_at: Option<Instant>,
     /// True if a node was forgotten although the kernel may have an access list of it.
     has_lost_lists: bool,
     /// False if no directory has ever had a second node. That saves each answer two searches.
@@ -157,6 +158,7 @@ impl Nodes {
     pub(super) fn count(&mut self, id: u64, attr: &Attr, now: Instant) {
         if self.nodes.len().max(self.names.len()) >= NODES_MAX {
             self.evict();
+            self.evicted_at = Some(now);
         }
         let is_file = attr.kind == FileKind::File;
         // The kernel may have other names of a forgotten file, which the mount could not make it drop.
@@ -187,7 +189,7 @@ impl Nodes {
         let half = ranks.len() / 2;
         ranks.select_nth_unstable(half);
         for &(_, is_other, _, id) in &ranks[..=half] {
-            self.evicted_max = self.evicted_max.max(if is_other { 0 } else { id });
+            self.evicted_max = self.evicted_max.max(if is_other { 1 } else { id });
             self.has_lost_lists |= self.nodes.get(&key(id)).is_some_and(|node| !node.more.lacks_lists);
             self.forget(id, u64::MAX);
         }
@@ -325,6 +327,32 @@ impl Nodes {
         self.names.get(name).map(|(id, _)| *id)
     }
 
+    /// Whether the kernel still has a node under a name that was noted. A directory leaves its name when it
+    /// is found under another one. `None` if that move may have failed.
+    pub(super) fn is_at(&self, id: u64, name: &Dentry) -> Option<bool> {
+        let node = self.nodes.get(&key(id))?;
+        let latest = node.names.iter().max_by_key(|name| self.names.get(*name).map(|(_, since)| *since))?;
+        if node.is_file { Some(true) } else { (node.parent == Some(latest.0)).then_some(latest == name) }
+    }
+
+    /// The nodes that the kernel may have of an inode.
+    pub(super) fn possible(&self, number: u64) -> Vec<u64> {
+        let noted: Vec<u64> = self.all_of(number).map(|(id, _)| id).collect();
+        if noted.is_empty() && (self.has_evicted() || number == Request::ROOT) { vec![number] } else { noted }
+    }
+
+    pub(super) fn numbers(&self) -> BTreeSet<u64> {
+        self.nodes.keys().map(|key| key >> 8).collect()
+    }
+
+    pub(super) const fn has_evicted(&self) -> bool {
+        self.evicted_max > 0
+    }
+
+    pub(super) const fn evicted_at(&self) -> Option<Instant> {
+        self.evicted_at
+    }
+
     /// Notes that a lookup did not find a name.
     pub(super) fn miss(&mut self, name: Dentry, at: Instant) {
         self.name(name.clone(), None, at);
@@ -422,6 +450,7 @@ impl Nodes {
 
     pub(super) fn inherit(handed: HandedNodes, now: Instant) -> Self {
         let mut all = Self { misses: handed.misses, evicted_max: handed.evicted_max, ..Self::default() };
+        all.evicted_at = all.has_evicted().then_some(now);
         all.has_lost_lists = handed.has_lost_lists.unwrap_or(handed.evicted_max > 0);
         for HandedNode { id, reference_count, is_file, rights, more, parent, names } in handed.nodes {
             all.names.extend(names.iter().map(|name| (name.clone(), (id, now))));

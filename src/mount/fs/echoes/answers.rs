@@ -1,0 +1,284 @@
+//! Answers the requests of an echo, and keeps other callers from noticing one.
+//!
+//! Holds: of an echo's requests, only those that read are passed on. A name is taken from the kernel only
+//! after the cluster has said that it is wrong.
+
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::Duration;
+
+use super::super::super::fuse::{
+    Answer, Attr, Entry, Errno, Interrupt, Op, OpenFlags, Opened, Request, Statfs,
+};
+use super::super::convert::errno;
+use super::super::kernel::{Dentry, number_of};
+use super::super::opening::flag;
+use super::super::{MountFs, TTL};
+use super::cue::{REFUSED, Role};
+use super::ghosts;
+use crate::runtime;
+use crate::types::FileKind;
+
+/// Longest wait for the cluster: enough for an election. An echo may hold the lock of a directory meanwhile.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// Longest wait of another caller for an echo, which may in turn wait for a lock of that caller.
+const WITHHELD_MAX: Duration = Duration::from_secs(5);
+/// How long the kernel may take to report that it has dropped a node.
+const FORGET_PATIENCE: Duration = Duration::from_millis(20);
+/// Pause between two looks at a flag.
+const LOOK_PERIOD: Duration = Duration::from_millis(1);
+/// The handle of a file that an echo has opened. No real file gets it.
+const NO_HANDLE: u64 = u64::MAX;
+
+/// Waits for at most `patience` while a condition holds. False if it did not hold at first.
+async fn wait_while(patience: Duration, holds: impl Fn() -> bool) -> bool {
+    let (deadline, mut has_waited) = (runtime::now() + patience, false);
+    while holds() && runtime::now() < deadline {
+        runtime::sleep(LOOK_PERIOD).await;
+        has_waited = true;
+    }
+    has_waited
+}
+
+async fn wait_for(flag: &AtomicU64, number: u64) -> bool {
+    wait_while(WITHHELD_MAX, || flag.load(SeqCst) == number).await
+}
+
+impl MountFs {
+    /// Answers any request of a mount with `-o notify`.
+    pub(in super::super) async fn serve_with_echoes(
+        &self,
+        request: Request,
+        interrupt: Interrupt,
+    ) -> Result<Answer, Errno> {
+        let stage = &self.shared.stage;
+        // The kernel may send these for other programs from any thread.
+        let is_foreign = matches!(
+            request.op,
+            Op::Write { from_cache: true, .. } | Op::Release { .. } | Op::Releasedir { .. }
+        );
+        if is_foreign || !stage.is_echo(request.caller.pid) {
+            return self.serve_beside_echoes(request, interrupt).await;
+        }
+        let is_named = matches!(&request.op, Op::Lookup { name } if name != ".");
+        match runtime::timeout(PATIENCE, Box::pin(self.serve_echo(request, interrupt))).await {
+            Err(_) | Ok(Err(Errno::TIMEDOUT)) => {
+                stage.has_stalled.store(true, SeqCst);
+                Err(REFUSED)
+            }
+            Ok(Err(error)) if is_named && error != Errno::NOENT => Err(REFUSED),
+            Ok(answer) => answer,
+        }
+    }
+
+    async fn serve_beside_echoes(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        let stage = &self.shared.stage;
+        let (node, rename_count) = (request.inode, stage.rename_count.load(SeqCst));
+        let runs = matches!(request.op, Op::Open { flags, .. } if flags & flag::TO_RUN != 0);
+        if let Op::Release { handle, .. } = request.op {
+            stage.programs.lock().remove(&handle);
+        }
+        let scans = matches!(request.op, Op::Lookup { .. } | Op::Getattr { .. } | Op::Readdir { .. });
+        stage.scan_counts[0].fetch_add(scans.into(), SeqCst);
+        let answer = self.serve(request, interrupt).await;
+        stage.scan_counts[1].fetch_add(scans.into(), SeqCst);
+        let mut answer = answer?;
+        match &mut answer {
+            // A file that is open for writing cannot be run.
+            Answer::Open(opened) if runs => {
+                stage.programs.lock().insert(opened.handle, node);
+                wait_for(&stage.writing, node).await;
+            }
+            Answer::Attr { attr, ttl } => {
+                *ttl = if wait_for(&stage.withheld, attr.inode).await { TTL } else { *ttl };
+            }
+            Answer::Entry(entry) => {
+                let is_late = wait_for(&stage.withheld, entry.attr.inode).await;
+                // A rename would carry the time to live to another name.
+                if is_late || stage.rename_count.load(SeqCst) != rename_count & !1 {
+                    (entry.entry_ttl, entry.attr_ttl) = (TTL, TTL);
+                }
+            }
+            _ => {}
+        }
+        Ok(answer)
+    }
+
+    async fn serve_echo(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        let (node, is_ghost) = (request.inode, ghosts::is_ghost(request.inode));
+        match &request.op {
+            Op::Statfs => Ok(self.hear_knock().await),
+            Op::Lookup { name } => self.look_up_for_echo((node, name[..].into()), request, interrupt).await,
+            Op::Getattr { .. } | Op::Setattr(_) if is_ghost => Ok(ghosts::attributes(node)),
+            Op::GetXattr { .. } if is_ghost => Err(Errno::NODATA),
+            Op::Getattr { .. } => {
+                self.true_attr(node, request, interrupt).await.map(|(attr, ttl)| Answer::Attr { attr, ttl })
+            }
+            Op::Setattr(_) => {
+                // The kernel takes this answer however late it is. So others wait until the echo has asked
+                // once more.
+                self.shared.stage.withheld.store(number_of(node), SeqCst);
+                let (attr, _) = self.true_attr(node, request, interrupt).await?;
+                if let Some(pages) = self.shared.inodes.open_pages(self.inode(node)) {
+                    pages.mask();
+                    pages.sizes.set(attr.size);
+                }
+                Ok(Answer::Attr { attr, ttl: TTL })
+            }
+            // The kernel lists a directory to find the name of a subdirectory that it has without one.
+            Op::Opendir { flags } => {
+                let op = Op::Opendir { flags: flags | flag::NO_ATIME };
+                self.serve(Request { op, ..request }, interrupt).await
+            }
+            Op::Readdir { .. } | Op::GetXattr { .. } => self.serve(request, interrupt).await,
+            _ => self.pretend(&request),
+        }
+    }
+
+    /// Answers a request for a change without making it.
+    fn pretend(&self, request: &Request) -> Result<Answer, Errno> {
+        let (call, cue) = (self.shared.kernel.begin(request), self.shared.stage.cue.lock());
+        let is_granted = !cue.names.is_empty() && cue.granted.len() == cue.names.len();
+        match request.op {
+            Op::Mknod { .. } | Op::Mkdir { .. } if is_granted => Ok(ghosts::entry(cue.ghost)),
+            Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } if is_granted => {
+                call.end(&mut Ok(Answer::Done));
+                Ok(Answer::Done)
+            }
+            Op::Open { .. } => {
+                let flags =
+                    OpenFlags { direct_io: true, keep_cache: true, no_flush: true, ..OpenFlags::default() };
+                Ok(Answer::Open(Opened { handle: NO_HANDLE, flags }))
+            }
+            Op::RemoveXattr { .. } | Op::Fallocate { .. } | Op::Flush { .. } => Ok(Answer::Done),
+            _ => Err(REFUSED),
+        }
+    }
+
+    async fn hear_knock(&self) -> Answer {
+        let prunes = self.shared.stage.cue.lock().prunes.take();
+        // Older kernels refuse this.
+        if let Some((device, node)) = prunes
+            && runtime::blocking("mount-prune", move || device.prune(node)).await.is_ok()
+        {
+            wait_while(FORGET_PATIENCE, || self.shared.kernel.has(self.inode(node))).await;
+        }
+        self.shared.stage.cue.lock().is_heard = true;
+        Answer::Statfs(Statfs::default())
+    }
+
+    /// The attributes that any caller would get. An inode that is gone has its last ones, without links.
+    async fn true_attr(
+        &self,
+        node: u64,
+        request: Request,
+        interrupt: Interrupt,
+    ) -> Result<(Attr, Duration), Errno> {
+        let request = Request { inode: node, op: Op::Getattr { handle: None }, ..request };
+        match self.serve(request, interrupt).await {
+            Ok(Answer::Attr { attr, ttl }) => Ok((attr, ttl)),
+            Err(Errno::STALE | Errno::NOENT) => {
+                Ok((Attr { nlink: 0, ..self.shared.kernel.last_attr(node).ok_or(REFUSED)? }, TTL))
+            }
+            other => Err(other.err().unwrap_or(REFUSED)),
+        }
+    }
+
+    /// The `st_ino` of the inode that has a name now, and whether that is a file with several names.
+    async fn true_child(&self, (dir, name): &Dentry) -> Result<Option<(u64, bool)>, Errno> {
+        if ghosts::is_ghost(*dir) {
+            return Ok(None);
+        }
+        let found = Box::pin(self.client().shown_child_at(self.inode(*dir), super::super::name(name)?)).await;
+        match found.map_err(|e| errno(&e)) {
+            Ok((attr, _)) => {
+                Ok(Some((self.number(attr.inode), attr.kind == FileKind::File && attr.nlink > 1)))
+            }
+            Err(Errno::NOENT | Errno::STALE) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn look_up_for_echo(
+        &self,
+        name: Dentry,
+        request: Request,
+        interrupt: Interrupt,
+    ) -> Result<Answer, Errno> {
+        let (stage, kernel) = (&self.shared.stage, &self.shared.kernel);
+        let (role, number, ghost, fetches) = {
+            let mut cue = stage.cue.lock();
+            cue.granted.retain(|other| *other != name);
+            let role = cue.names.iter().find(|(other, _)| *other == name).map(|(_, role)| *role);
+            (role, cue.number, cue.ghost, cue.fetches)
+        };
+        let role = match role {
+            // Nobody watches an inode that the kernel does not have.
+            None if *name.1 == *b"." && !fetches => return Err(Errno::STALE),
+            None => return self.serve(request, interrupt).await,
+            // The kernel may have the snapshots under this name.
+            Some(_) if self.shared.past.concerns(&request) => return Err(REFUSED),
+            Some(role) => role,
+        };
+        let call = kernel.begin(&request);
+        // After an eviction, the kernel may have names that are not noted.
+        let (held, is_unsure) = (kernel.named(&name), kernel.has_evicted());
+        let now = if held.is_some() || is_unsure || role == Role::Real {
+            self.true_child(&name).await?
+        } else {
+            None
+        };
+        match (role, held, now) {
+            (Role::Real, _, Some((now, _))) if now == number => return self.serve(request, interrupt).await,
+            (Role::Real, ..) | (Role::Ghost, Some(_), _) => return Err(REFUSED),
+            (Role::Ghost, None, _) => {
+                let is_free = now.is_none_or(|(now, _)| now == number) && !kernel.has(self.inode(number));
+                return if is_free { Ok(ghosts::entry(ghost)) } else { Err(REFUSED) };
+            }
+            (_, Some(held), Some((now, _))) if number_of(held) == now => return Err(REFUSED),
+            // A name this new would still be noted.
+            (Role::Target, None, Some((_, false))) if !kernel.has_evicted_lately() => {}
+            // The true answer fails the call, and notes the name for the echoes that follow.
+            (_, None, Some(_)) => return self.serve(request, interrupt).await,
+            (Role::Mover, Some(held), _)
+                if number_of(held) == number && kernel.is_at(held, &name) == Some(true) =>
+            {
+                let (attr, _) = self.true_attr(held, request, interrupt).await?;
+                kernel.count(held, &attr);
+                let mut cue = stage.cue.lock();
+                cue.granted.push(name);
+                cue.is_real = true;
+                return Ok(Answer::Entry(Entry {
+                    inode: held,
+                    generation: 0,
+                    attr,
+                    entry_ttl: TTL,
+                    attr_ttl: TTL,
+                }));
+            }
+            (_, Some(held), _) => self.check_unneeded(held, &name).await?,
+            (_, None, None) => {}
+        }
+        call.end(&mut Err(Errno::NOENT));
+        stage.cue.lock().granted.push(name);
+        if role == Role::Target { Err(Errno::NOENT) } else { Ok(ghosts::entry(ghost)) }
+    }
+
+    /// Fails if a program may depend on a wrong name: a directory or an open file that has only moved would
+    /// read as deleted, and mounts inside would be detached.
+    async fn check_unneeded(&self, node: u64, name: &Dentry) -> Result<(), Errno> {
+        let (kernel, inode) = (&self.shared.kernel, self.inode(node));
+        let is_unneeded = if kernel.last_attr(node).is_some_and(|attr| attr.kind != FileKind::Dir) {
+            !self.shared.inodes.is_open(inode) || self.shared.stage.cue.lock().loser == Some(node)
+        } else {
+            kernel.is_at(node, name) == Some(false)
+        };
+        if is_unneeded {
+            return Ok(());
+        }
+        match Box::pin(self.client().getattr(inode)).await.map_err(|e| errno(&e)) {
+            Ok(attr) if attr.nlink > 0 => Err(REFUSED),
+            Ok(_) | Err(Errno::STALE | Errno::NOENT) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+}

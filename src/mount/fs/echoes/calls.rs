@@ -1,0 +1,371 @@
+//! The system calls that raise the events of an echo, and the weaker calls for when `answers` refuses them.
+//!
+//! Holds: each call names a descriptor of the private mount and at most one name, and follows no symlink. No
+//! call is made before this program has recognised a request of the thread.
+
+use std::cell::Cell;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use rustix::fs::{
+    self as sys, AtFlags, CWD, FallocateFlags, FileType, Mode, OFlags, StatxFlags, Timespec, Timestamps,
+};
+
+use super::super::super::fuse::{Device, Errno, Inside, PrivateMount, Request};
+use super::super::MountFs;
+use super::super::kernel::Dentry;
+use super::cue::{Cue, REFUSED, Role, Stage};
+use super::echo::{Echo, Place, Step, Touch};
+use super::ghosts;
+use crate::runtime::{self, Instant};
+use crate::types::FileKind;
+
+/// Removing an extended attribute raises ATTRIB, and tells the kernel nothing about the inode.
+const XATTR: &str = "trusted.pohmelfs.echo";
+/// A watcher has scanned a new directory when it has asked nothing for this long.
+const SCANNED: Duration = Duration::from_millis(25);
+
+/// A name, and its open directory.
+struct Spot {
+    dir: OwnedFd,
+    name: Dentry,
+}
+
+/// The echoing thread.
+pub(super) struct Echoer<'e> {
+    fs: &'e MountFs,
+    stage: &'e Stage,
+    device: &'e Device,
+    inside: Inside<'e>,
+    /// The last error that no race with other changes explains.
+    failure: Cell<Option<Errno>>,
+}
+
+/// While this value lives, the requests of its thread count as echoes.
+struct Known<'s>(&'s Stage);
+
+impl Drop for Known<'_> {
+    fn drop(&mut self) {
+        self.0.thread.store(0, SeqCst);
+    }
+}
+
+/// A path to an open file, for calls that take no `O_PATH` descriptor.
+fn path_of(file: &OwnedFd) -> String {
+    format!("/proc/thread-self/fd/{}", file.as_raw_fd())
+}
+
+fn refresh(file: &OwnedFd) -> Result<(), Errno> {
+    sys::statx(file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_FORCE_SYNC, StatxFlags::BASIC_STATS).map(drop)
+}
+
+impl Echoer<'_> {
+    /// Runs `work` as in [`PrivateMount::with`]. Only one such thread may run at a time.
+    pub(super) fn with(
+        fs: &MountFs,
+        device: &Device,
+        work: impl FnOnce(&Echoer<'_>) -> Result<(), Errno> + Send,
+    ) -> Result<(), Errno> {
+        PrivateMount::with(device, |mount| {
+            let stage = &fs.shared.stage;
+            *stage.cue.lock() = Cue::default();
+            stage.has_stalled.store(false, SeqCst);
+            stage.thread.store(rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned(), SeqCst);
+            let _known = Known(stage);
+            mount.knock()?;
+            // Requests carry the thread's id in the PID namespace in which the filesystem was first mounted.
+            if !stage.cue.lock().is_heard {
+                return Err(Errno::SRCH);
+            }
+            let echoer = Echoer { fs, stage, device, inside: mount.enter()?, failure: Cell::new(None) };
+            work(&echoer)?;
+            echoer.failure.get().map_or(Ok(()), Err)
+        })
+    }
+
+    /// Prepares a new filesystem, and fails if echoes cannot work on this machine.
+    pub(super) fn prepare(&self) -> Result<(), Errno> {
+        if self.inside.mount.knock()? {
+            self.inside.mount.make_writable()?;
+        }
+        sys::removexattr(path_of(&self.inside.open(Request::ROOT)?), XATTR)
+    }
+
+    /// Gives a watcher the time to watch a new directory.
+    pub(super) fn wait_for_watcher(&self, deadline: Instant) {
+        let mut before = None;
+        while runtime::now() < deadline {
+            let [begun, ended] = self.stage.scan_counts.each_ref().map(|count| count.load(SeqCst));
+            if before.replace(ended) == Some(begun) {
+                return;
+            }
+            self.inside.sleep(SCANNED);
+        }
+    }
+
+    /// Raises the events of an echo. False if it must be repeated, because the cluster does not answer.
+    pub(super) fn raise(&self, echo: &Echo) -> bool {
+        // The kernel raises DELETE_SELF when it drops the last name of an inode that it knows to have no
+        // links. It can open a directory only before that.
+        if let Some((dir, FileKind::Dir)) = echo.loser {
+            for dir in self.open_all(dir) {
+                self.call(|| refresh(&dir));
+            }
+        }
+        match &echo.step {
+            Step::Create(at) => self.arrive(echo, at, |spot| self.create(echo, spot)),
+            Step::Remove(at) => self.leave(echo, at, |spot| self.remove(echo, spot)),
+            Step::Rename(from, to) => self.rename(echo, from.as_ref(), to.as_ref()),
+            Step::Touch(at, touch) => self.touch(echo, at, *touch),
+            Step::Nudge => self.nudge(echo.number),
+        }
+        if let Some((file, _)) = echo.loser.filter(|(_, kind)| *kind != FileKind::Dir) {
+            for file in self.open_all(file) {
+                self.call(|| refresh(&file).and_then(|()| sys::removexattr(path_of(&file), XATTR)));
+            }
+        }
+        !self.stage.has_stalled.load(SeqCst)
+    }
+
+    /// Makes a system call, unless the cluster is away.
+    fn call<T>(&self, call: impl FnOnce() -> Result<T, Errno>) -> Option<T> {
+        const RACES: [Errno; 11] = [
+            REFUSED,
+            Errno::STALE,
+            Errno::NOENT,
+            Errno::EXIST,
+            Errno::BUSY,
+            Errno::INVAL,
+            Errno::NOTEMPTY,
+            Errno::ISDIR,
+            Errno::NOTDIR,
+            Errno::TXTBSY,
+            Errno::AGAIN,
+        ];
+        if self.stage.has_stalled.load(SeqCst) {
+            return None;
+        }
+        let done = call();
+        if let Err(error) = done
+            && !RACES.contains(&error)
+        {
+            self.failure.set(Some(error));
+        }
+        done.ok()
+    }
+
+    /// Makes a system call with a cue, and returns the cue as the answers have left it.
+    fn cued<T>(&self, cue: Cue, call: impl FnOnce() -> Result<T, Errno>) -> Option<(T, Cue)> {
+        *self.stage.cue.lock() = cue;
+        let done = self.call(call);
+        done.zip(Some(std::mem::take(&mut *self.stage.cue.lock())))
+    }
+
+    fn cue(echo: &Echo, names: &[(&Spot, Role)]) -> Cue {
+        Cue {
+            number: echo.number,
+            loser: echo.loser.map(|loser| loser.0),
+            ghost: ghosts::new(echo.kind),
+            names: names.iter().map(|(spot, role)| (spot.name.clone(), *role)).collect(),
+            ..Cue::default()
+        }
+    }
+
+    /// Opens the nodes that the kernel has of an inode. Only a directory can have several.
+    fn open_all(&self, number: u64) -> Vec<OwnedFd> {
+        let nodes = self.fs.shared.kernel.possible_nodes(number);
+        nodes.into_iter().filter_map(|node| self.call(|| self.inside.open(node))).collect()
+    }
+
+    fn spots(&self, (dir, name): &Place) -> Vec<Spot> {
+        let spot =
+            |node| Some(Spot { dir: self.call(|| self.inside.open(node))?, name: (node, name.clone()) });
+        self.fs.shared.kernel.possible_nodes(*dir).into_iter().filter_map(spot).collect()
+    }
+
+    fn open_name(&self, spot: &Spot, cue: Cue) -> Option<OwnedFd> {
+        let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        self.cued(cue, || sys::openat(&spot.dir, &*spot.name.1, flags, Mode::empty())).map(|(file, _)| file)
+    }
+
+    /// A name in a ghost directory. A rename from or to there raises only one of its two events.
+    fn outside(&self) -> Option<Spot> {
+        let ghost = ghosts::new(FileKind::Dir);
+        let name = format!(".pohmelfs-{ghost:x}").into_bytes().into();
+        let spot = self.spots(&(Request::ROOT, name)).pop()?;
+        let cue = Cue { ghost, names: vec![(spot.name.clone(), Role::Ghost)], ..Cue::default() };
+        Some(Spot { dir: self.open_name(&spot, cue)?, name: (ghost, spot.name.1) })
+    }
+
+    /// Makes the kernel drop a name that a program has looked at, but does not use. True if it has done so.
+    fn prune(&self, spot: &Spot) -> bool {
+        let shared = &self.fs.shared;
+        let held =
+            shared.kernel.named(&spot.name).filter(|node| !shared.inodes.is_open(self.fs.inode(*node)));
+        held.is_some_and(|node| {
+            let cue = Cue { prunes: Some((self.device.clone(), node)), ..Cue::default() };
+            self.cued(cue, || self.inside.mount.knock());
+            shared.kernel.named(&spot.name).is_none()
+        })
+    }
+
+    /// Reports a new name with `exact`, or else as a change of the inode.
+    fn arrive(&self, echo: &Echo, at: &Place, exact: impl Fn(&Spot) -> bool) {
+        let is_told = |spot: &Spot| exact(spot) || (self.prune(spot) && exact(spot));
+        if self.spots(at).iter().filter(|spot| !is_told(spot)).count() > 0 {
+            self.touch(echo, at, Touch::Attrib);
+            // A program that waits for complete files waits for MOVED_TO or CLOSE_WRITE.
+            if echo.kind == FileKind::File && matches!(echo.step, Step::Rename(..)) {
+                self.touch(echo, at, Touch::Write);
+            }
+        }
+    }
+
+    /// Reports the end of a name with `exact`, or else as a change of what the kernel has under that name.
+    fn leave(&self, echo: &Echo, at: &Place, exact: impl Fn(&Spot) -> bool) {
+        for spot in self.spots(at).iter().filter(|spot| !exact(spot)) {
+            self.nudge(self.fs.shared.kernel.named(&spot.name).unwrap_or(echo.number));
+        }
+    }
+
+    fn create(&self, echo: &Echo, spot: &Spot) -> bool {
+        let made = self.cued(Self::cue(echo, &[(spot, Role::Target)]), || match echo.kind {
+            FileKind::Dir => sys::mkdirat(&spot.dir, &*spot.name.1, Mode::empty()),
+            _ => sys::mknodat(&spot.dir, &*spot.name.1, FileType::RegularFile, Mode::empty(), 0),
+        });
+        made.is_some()
+    }
+
+    /// Removes a ghost. With the real inode, the kernel would end its watches even if it has other names.
+    fn remove(&self, echo: &Echo, spot: &Spot) -> bool {
+        let flags = if echo.kind == FileKind::Dir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
+        let cue = Self::cue(echo, &[(spot, Role::Source)]);
+        self.cued(cue, || sys::unlinkat(&spot.dir, &*spot.name.1, flags)).is_some()
+    }
+
+    fn rename(&self, echo: &Echo, from: Option<&Place>, to: Option<&Place>) {
+        let is_real = from.zip(to).and_then(|(from, to)| self.rename_whole(echo, from, to));
+        if is_real.is_none() {
+            let half = |from: &Spot, to: &Spot| self.move_name(echo, (from, Role::Source), to).is_some();
+            if let Some(from) = from {
+                self.leave(echo, from, |spot| self.outside().is_some_and(|outside| half(spot, &outside)));
+            }
+            if let Some(to) = to {
+                self.arrive(echo, to, |spot| self.outside().is_some_and(|outside| half(&outside, spot)));
+            }
+        }
+        // In place of MOVE_SELF. A file that the kernel has under its new name has had a weaker event, or
+        // was found there just now.
+        let is_found = || to.is_some_and(|to| self.fs.shared.kernel.named(to) == Some(echo.number));
+        if is_real != Some(true) && echo.kind != FileKind::Dir && !is_found() {
+            self.nudge(echo.number);
+        }
+    }
+
+    /// Raises both events with one call. Returns whether the real inode was moved.
+    fn rename_whole(&self, echo: &Echo, from: &Place, to: &Place) -> Option<bool> {
+        let [source] = <[Spot; 1]>::try_from(self.spots(from)).ok()?;
+        let mut targets = self.spots(to);
+        if targets.is_empty() && self.fs.shared.kernel.named(&source.name).is_some() {
+            let (dir, _) = self.cued(Cue { fetches: true, ..Cue::default() }, || self.inside.open(to.0))?;
+            targets.push(Spot { dir, name: to.clone() });
+        }
+        let [target] = <[Spot; 1]>::try_from(targets).ok()?;
+        let attempt = || self.move_name(echo, (&source, Role::Mover), &target);
+        attempt().or_else(|| self.prune(&target).then(attempt)?)
+    }
+
+    fn move_name(&self, echo: &Echo, (from, role): (&Spot, Role), to: &Spot) -> Option<bool> {
+        let cue = Self::cue(echo, &[(from, role), (to, Role::Target)]);
+        self.stage.rename_count.fetch_add(1, SeqCst);
+        let moved = self.cued(cue, || sys::renameat(&from.dir, &*from.name.1, &to.dir, &*to.name.1));
+        self.stage.rename_count.fetch_add(1, SeqCst);
+        // A rename between two names of one inode succeeds without a request.
+        moved.filter(|(_, cue)| cue.granted.len() == 2).map(|(_, cue)| cue.is_real)
+    }
+
+    fn nudge(&self, number: u64) {
+        for file in self.open_all(number) {
+            self.touch_file(&file, Touch::Attrib);
+        }
+    }
+
+    /// Touches the real inode if the kernel has it, because it may have watchers of its own.
+    fn touch(&self, echo: &Echo, at: &Place, touch: Touch) {
+        let mut spots = self.spots(at);
+        if self.open_all(echo.number).is_empty() && !spots.is_empty() {
+            spots.retain(|spot| !self.touch_ghost(echo, spot, touch));
+            if spots.is_empty() {
+                return;
+            }
+        }
+        let is_meant = |file: &OwnedFd| {
+            let found = sys::statx(file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::INO);
+            found.is_ok_and(|found| found.stx_ino == echo.number)
+        };
+        let named =
+            spots.iter().filter_map(|spot| self.open_name(spot, Self::cue(echo, &[(spot, Role::Real)])));
+        let named: Vec<_> = named.filter(is_meant).collect();
+        for file in if named.is_empty() { self.open_all(echo.number) } else { named } {
+            if !self.touch_real(echo.number, &file, touch) {
+                self.touch_file(&file, Touch::Attrib);
+            }
+        }
+    }
+
+    fn touch_ghost(&self, echo: &Echo, spot: &Spot, touch: Touch) -> bool {
+        let Some(file) = self.open_name(spot, Self::cue(echo, &[(spot, Role::Ghost)])) else { return false };
+        let found = sys::statx(&file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::INO);
+        // A lookup would drop the ghost's name, and watchers with IN_EXCL_UNLINK would then hear nothing.
+        self.stage.withheld.store(echo.number, SeqCst);
+        let is_touched = found.is_ok_and(|found| ghosts::is_ghost(found.stx_ino))
+            && !self.fs.shared.kernel.has(self.fs.inode(echo.number))
+            && self.touch_file(&file, touch);
+        self.stage.withheld.store(0, SeqCst);
+        is_touched
+    }
+
+    fn touch_real(&self, number: u64, file: &OwnedFd, touch: Touch) -> bool {
+        let inode = self.fs.inode(number);
+        let is_harmless = match touch {
+            Touch::Attrib => true,
+            // This call sets the kernel's size of the file, on which a writer's appends and mappings depend.
+            Touch::Modify => {
+                self.fs.shared.files.find(|open| open.writable && open.file.inode() == inode).is_none()
+            }
+            Touch::Write => {
+                // Flag first, then look; the start of a program does both in the other order.
+                self.stage.writing.store(number, SeqCst);
+                !self.stage.programs.lock().values().any(|program| *program == number)
+            }
+        };
+        let is_touched = is_harmless && self.touch_file(file, touch);
+        self.stage.writing.store(0, SeqCst);
+        if self.stage.withheld.load(SeqCst) != 0 {
+            self.call(|| refresh(file));
+            self.stage.withheld.store(0, SeqCst);
+        }
+        is_touched
+    }
+
+    fn touch_file(&self, file: &OwnedFd, touch: Touch) -> bool {
+        let (path, time) = (path_of(file), |tv_nsec| Timespec { tv_sec: 0, tv_nsec });
+        let touched = self.call(|| match touch {
+            Touch::Attrib => sys::removexattr(path, XATTR),
+            Touch::Modify => {
+                let times = Timestamps {
+                    last_access: time(sys::UTIME_OMIT),
+                    last_modification: time(sys::UTIME_NOW),
+                };
+                sys::utimensat(CWD, path, &times, AtFlags::empty())
+            }
+            Touch::Write => {
+                let writer =
+                    sys::open(path, OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?;
+                sys::fallocate(writer, FallocateFlags::KEEP_SIZE, 0, 1)
+            }
+        });
+        touched.is_some()
+    }
+}

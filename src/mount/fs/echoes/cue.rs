@@ -1,0 +1,85 @@
+//! What the echoing thread and the handlers of requests tell each other.
+//!
+//! Holds: all of it is flags and plain locks, because that thread cannot wake a task.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
+
+use parking_lot::Mutex;
+
+use super::super::super::fuse::{Device, Errno};
+use super::super::kernel::Dentry;
+
+/// Ends an echo. After any other error of a lookup, some kernels drop the name (`fuse_dentry_revalidate`).
+pub(super) const REFUSED: Errno = Errno::NOMEM;
+
+#[derive(Debug, Default)]
+pub(in super::super) struct Stage {
+    /// The directories of `-o notify`, as paths in the cluster.
+    pub(super) dirs: OnceLock<Vec<PathBuf>>,
+    /// The id of the echoing thread, or 0.
+    pub(super) thread: AtomicU32,
+    pub(super) cue: Mutex<Cue>,
+    /// Set when the cluster has not answered in time. The echo is then repeated later.
+    pub(super) has_stalled: AtomicBool,
+    /// How many requests for names and attributes other callers have begun, and how many have ended.
+    pub(super) scan_counts: [AtomicU64; 2],
+    /// Odd while an echo renames.
+    pub(super) rename_count: AtomicU64,
+    /// The inode about which other callers get no answer now, or 0.
+    pub(super) withheld: AtomicU64,
+    /// The file that an echo has open for writing, or 0.
+    pub(super) writing: AtomicU64,
+    /// The files that the kernel has opened to run them, by handle.
+    pub(super) programs: Mutex<HashMap<u64, u64>>,
+}
+
+impl Stage {
+    pub(in super::super) fn is_on(&self) -> bool {
+        self.dirs.get().is_some()
+    }
+
+    pub(super) fn is_echo(&self, thread: u32) -> bool {
+        thread != 0 && thread == self.thread.load(SeqCst)
+    }
+}
+
+/// How to answer the system call that the thread is making.
+#[derive(Debug, Default)]
+pub(super) struct Cue {
+    /// The `st_ino` of the changed inode, and of the one that has lost its name.
+    pub(super) number: u64,
+    pub(super) loser: Option<u64>,
+    /// The node that stands in for the changed inode.
+    pub(super) ghost: u64,
+    pub(super) names: Vec<(Dentry, Role)>,
+    /// The kernel may get a node that it does not have.
+    pub(super) fetches: bool,
+    /// STATFS makes the kernel drop this node, unless it is in use.
+    pub(super) prunes: Option<(Device, u64)>,
+
+    /// Set by the answer to STATFS.
+    pub(super) is_heard: bool,
+    /// The names whose last lookup was answered as their role asks. The kernel does not look up a name that
+    /// it has cached, and the call must then fail.
+    pub(super) granted: Vec<Dentry>,
+    /// True if the kernel renames the real inode.
+    pub(super) is_real: bool,
+}
+
+/// What the lookup of a name is to find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    /// Nothing, so that the name can be made.
+    Target,
+    /// The ghost, so that the name can be removed.
+    Source,
+    /// The changed inode if the kernel still has it under this name, and otherwise the ghost.
+    Mover,
+    /// The ghost. The call does not lock the directory, so it must displace nothing.
+    Ghost,
+    /// The changed inode, if it still has this name.
+    Real,
+}

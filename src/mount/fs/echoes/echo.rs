@@ -1,0 +1,116 @@
+//! What the kernel is to hear of one change.
+
+use std::sync::Arc;
+
+use super::super::MountFs;
+use crate::client::{Change, ChangeKind, ChangedName, ClientError};
+use crate::types::{Cookie, FileKind, InodeId, Query};
+
+/// The `st_ino` of a directory, and a name in it.
+pub(super) type Place = (u64, Arc<[u8]>);
+
+#[derive(Clone, Debug)]
+pub(super) struct Echo {
+    /// The `st_ino` of the changed inode.
+    pub(super) number: u64,
+    pub(super) kind: FileKind,
+    pub(super) step: Step,
+    /// The inode whose name was removed or replaced.
+    pub(super) loser: Option<(u64, FileKind)>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum Step {
+    Create(Place),
+    Remove(Place),
+    /// From and to. `None` is a place outside the watched directory.
+    Rename(Option<Place>, Option<Place>),
+    Touch(Place, Touch),
+    /// ATTRIB, under the name that the kernel has.
+    Nudge,
+}
+
+/// Events that change no name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Touch {
+    Attrib,
+    Modify,
+    /// MODIFY and CLOSE_WRITE.
+    Write,
+}
+
+impl Echo {
+    pub(super) const fn nudge(number: u64) -> Self {
+        Self { number, kind: FileKind::File, step: Step::Nudge, loser: None }
+    }
+
+    /// The inodes whose watchers hear this echo.
+    pub(super) fn audience(&self) -> impl Iterator<Item = u64> {
+        let places = match &self.step {
+            Step::Create(at) | Step::Remove(at) | Step::Touch(at, _) => [Some(at), None],
+            Step::Rename(from, to) => [from.as_ref(), to.as_ref()],
+            Step::Nudge => [None, None],
+        };
+        places
+            .into_iter()
+            .flatten()
+            .map(|at| at.0)
+            .chain([self.number])
+            .chain(self.loser.map(|loser| loser.0))
+    }
+}
+
+impl MountFs {
+    /// The echoes of a change by another client.
+    pub(super) async fn echoes_of(&self, change: &Change) -> Vec<Echo> {
+        let place = |at: &ChangedName| -> Place { (self.number(at.parent), at.name.as_bytes().into()) };
+        let (number, kind) = (self.number(change.inode), change.file_kind);
+        let (at, from) = (place(&change.at), change.from.as_ref().map(place));
+        let mut loser = change.replaced.map(|(inode, kind)| (self.number(inode), kind));
+        let step = match change.kind {
+            ChangeKind::Created if change.moved => Step::Rename(None, Some(at)),
+            ChangeKind::Created => Step::Create(at),
+            ChangeKind::Modified => Step::Touch(at, Touch::Modify),
+            ChangeKind::Written => Step::Touch(at, Touch::Write),
+            ChangeKind::Renamed => Step::Rename(from, Some(at)),
+            ChangeKind::Exchanged => {
+                let arrivals = [Some(((number, kind), at)), loser.zip(from)].into_iter().flatten();
+                let echo = |((number, kind), at)| Echo {
+                    number,
+                    kind,
+                    step: Step::Rename(None, Some(at)),
+                    loser: None,
+                };
+                return arrivals.map(echo).collect();
+            }
+            // A directory must follow, with the working directories and the mounts inside it. If its new
+            // place cannot be found, the event is a weaker one.
+            ChangeKind::Removed
+                if change.moved && kind == FileKind::Dir && self.shared.kernel.has(change.inode) =>
+            {
+                let to = Box::pin(self.place_of_dir(change.inode)).await.ok().flatten();
+                Step::Rename(Some(at), to)
+            }
+            ChangeKind::Removed if change.moved => Step::Rename(Some(at), None),
+            ChangeKind::Removed => {
+                loser = Some((number, kind));
+                Step::Remove(at)
+            }
+            _ => Step::Touch(at, Touch::Attrib),
+        };
+        vec![Echo { number, kind, step, loser }]
+    }
+
+    async fn place_of_dir(&self, dir: InodeId) -> Result<Option<Place>, ClientError> {
+        let (parent, mut after) = (self.client().parent_of(dir).await?.attr.inode, Cookie(0));
+        loop {
+            let (entries, is_end) =
+                self.client().readdir_page(parent, after, Query::READDIR_MAX, false).await?;
+            match (entries.iter().find(|entry| entry.inode == dir), entries.last()) {
+                (Some(entry), _) => return Ok(Some((self.number(parent), entry.name.as_bytes().into()))),
+                (None, Some(last)) if !is_end => after = last.cookie,
+                _ => return Ok(None),
+            }
+        }
+    }
+}

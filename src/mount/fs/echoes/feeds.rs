@@ -1,0 +1,304 @@
+//! Reads the feeds of the directories of `-o notify`, and has their changes echoed in batches.
+//!
+//! Holds: the queue is bounded; a mount that falls further behind gets a gap from the cluster. While the
+//! echoes are [paused](Echoes::pause) no thread makes calls, so no echo passes to the next program.
+
+use std::collections::{HashMap, VecDeque};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
+
+use super::super::super::fuse::{Device, Errno};
+use super::super::MountFs;
+use super::calls::Echoer;
+use super::echo::{Echo, Step, Touch};
+use crate::client::{Client, ClientError, Cursor, Watch, WatchItem};
+use crate::runtime::{self, Failures, Instant, Tasks};
+use crate::types::{FileKind, FsError, InodeId};
+
+/// Maximum number of waiting changes: 25 MiB with the longest names.
+const QUEUE_MAX: usize = 32_768;
+/// Limits of a batch. An unmounted filesystem lives on until its batch ends.
+const BATCH_MAX: (usize, Duration) = (1024, Duration::from_millis(100));
+/// Pause after a batch, because each costs a thread and a mount.
+const BATCH_PAUSE: Duration = Duration::from_millis(5);
+/// Pause after a failure.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A file raises MODIFY once in this time while it is written. That echo may make the writer publish, which
+/// is the next change.
+const MODIFY_PERIOD: Duration = Duration::from_secs(1);
+/// Echoes wait for watchers of new directories only until they are this late.
+const LATE: Duration = Duration::from_millis(500);
+/// A silent feed notes its cursor this often, so that the next program does not begin with a gap.
+const CURSOR_PERIOD: Duration = Duration::from_secs(15);
+
+/// How far the changes of a directory are echoed. The next program continues there.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Position {
+    path: OsString,
+    /// `None`: the path has led to no directory.
+    reached: Option<(InodeId, Cursor)>,
+}
+
+/// The changes below one directory.
+pub(crate) struct Feed {
+    position: Position,
+    watch: Option<Watch>,
+}
+
+impl Feed {
+    pub(crate) fn new(path: &Path) -> Self {
+        Self::at(Position { path: path.into(), reached: None })
+    }
+
+    pub(crate) const fn at(position: Position) -> Self {
+        Self { position, watch: None }
+    }
+
+    /// From now on, no change is missed.
+    pub(crate) async fn open(&mut self, client: &Client) -> Result<(), ClientError> {
+        let (dir, since) = match self.position.reached {
+            Some((dir, cursor)) => (dir, Some(cursor)),
+            None => (Box::pin(client.resolve(&self.position.path, true)).await?.found.attr.inode, None),
+        };
+        let watch = Box::pin(client.watch_inode(dir, since)).await?;
+        (self.position.reached, self.watch) = (Some((dir, watch.cursor())), Some(watch));
+        Ok(())
+    }
+
+    async fn next(&mut self, fs: &MountFs) -> Result<Vec<Echo>, ClientError> {
+        let (Some(watch), Some((_, cursor))) = (&mut self.watch, &mut self.position.reached) else {
+            let has_missed = self.position.reached.is_none();
+            self.open(fs.client()).await?;
+            return Ok(if has_missed { self.after_gap(fs) } else { Vec::new() });
+        };
+        let item = runtime::timeout(CURSOR_PERIOD, Box::pin(watch.next())).await.ok().transpose()?;
+        *cursor = watch.cursor();
+        Ok(match item {
+            Some(WatchItem::Change(change)) if !change.is_own => fs.echoes_of(&change).await,
+            Some(WatchItem::Gap(_)) => self.after_gap(fs),
+            _ => Vec::new(),
+        })
+    }
+
+    fn after_gap(&self, fs: &MountFs) -> Vec<Echo> {
+        logs::warn!(dir = ?self.position.path, "a gap in the changes for -o notify: all that the kernel has gets ATTRIB");
+        fs.shared.kernel.numbers().into_iter().map(Echo::nudge).collect()
+    }
+
+    /// Fills the queue until that is closed.
+    async fn read(mut self, index: usize, fs: MountFs, queue: mpsc::Sender<Item>) {
+        let failures = Failures::new();
+        loop {
+            let echoes = match self.next(&fs).await {
+                Ok(echoes) => echoes,
+                Err(error) => {
+                    if let Some(failures) = failures.failed(&error) {
+                        logs::warn!(dir = ?self.position.path, %error, failures, "cannot read the changes for -o notify: trying again");
+                    }
+                    runtime::sleep(RETRY_PAUSE).await;
+                    if !matches!(error.fs(), Some(FsError::NotFound | FsError::Stale)) {
+                        continue;
+                    }
+                    // Another directory may get the path.
+                    self.watch = None;
+                    Vec::from_iter(self.position.reached.take().map(|(dir, _)| Echo::nudge(fs.number(dir))))
+                }
+            };
+            let mut echoes = echoes.into_iter();
+            loop {
+                let echo = echoes.next();
+                let reaches = (echoes.len() == 0).then_some((index, self.position.reached));
+                if queue.send(Item { echo, reaches, at: runtime::now() }).await.is_err() {
+                    return;
+                }
+                if reaches.is_some() {
+                    break;
+                }
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Item {
+    echo: Option<Echo>,
+    /// The index of a feed, and its position after this item.
+    reaches: Option<(usize, Option<(InodeId, Cursor)>)>,
+    at: Instant,
+}
+
+#[derive(Debug, Default)]
+struct Progress {
+    positions: Vec<Position>,
+    batch: VecDeque<Item>,
+    /// The files that have raised MODIFY in this period, with the echo that is owed at its end.
+    modified: HashMap<u64, Option<Echo>>,
+}
+
+impl Progress {
+    fn push(&mut self, mut item: Item) {
+        if let Some(Echo { number, step, .. }) = &item.echo {
+            match (step, self.modified.get_mut(number)) {
+                (Step::Touch(_, Touch::Modify), Some(owed)) => *owed = item.echo.take(),
+                (Step::Touch(_, Touch::Modify), None) => drop(self.modified.insert(*number, None)),
+                (Step::Touch(_, Touch::Write), _) => drop(self.modified.remove(number)),
+                // The owed echo comes first, because its name may end now.
+                (_, Some(owed)) => {
+                    self.batch.push_back(Item { echo: owed.take(), reaches: None, at: item.at })
+                }
+                (_, None) => {}
+            }
+        }
+        self.batch.push_back(item);
+    }
+
+    fn end_period(&mut self) {
+        for echo in std::mem::take(&mut self.modified).into_values().flatten() {
+            self.push(Item { echo: Some(echo), reaches: None, at: runtime::now() });
+        }
+    }
+
+    fn pop(&mut self) {
+        if let Some((index, reached)) = self.batch.pop_front().and_then(|item| item.reaches) {
+            self.positions[index].reached = reached;
+        }
+    }
+
+    /// Drops items up to the first one that somebody may hear.
+    fn skip_unheard(&mut self, fs: &MountFs) {
+        let is_heard =
+            |echo: &Echo| echo.audience().any(|number| !fs.shared.kernel.possible_nodes(number).is_empty());
+        while self.batch.front().is_some_and(|item| !item.echo.as_ref().is_some_and(is_heard)) {
+            self.pop();
+        }
+    }
+
+    fn raise(&mut self, fs: &MountFs, echoer: &Echoer<'_>) {
+        let began = runtime::now();
+        while let Some(Item { echo: Some(echo), at, .. }) = self.batch.front()
+            && began.elapsed() < BATCH_MAX.1
+            && echoer.raise(echo)
+        {
+            if matches!((echo.kind, &echo.step), (FileKind::Dir, Step::Create(_))) {
+                echoer.wait_for_watcher(*at + LATE);
+            }
+            self.pop();
+            self.skip_unheard(fs);
+        }
+    }
+}
+
+/// The echoes of a mount.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Echoes(Arc<Mutex<Progress>>);
+
+/// No echo runs while this value lives.
+#[derive(Debug)]
+pub(crate) struct Paused(OwnedMutexGuard<Progress>);
+
+impl Paused {
+    pub(crate) fn positions(&self) -> Vec<Position> {
+        self.0.positions.clone()
+    }
+}
+
+impl Echoes {
+    /// Starts the tasks. Without feeds, nothing changes.
+    pub(crate) async fn start(&self, fs: &MountFs, device: Device, feeds: Vec<Feed>, tasks: &Tasks) {
+        if feeds.is_empty() {
+            return;
+        }
+        self.0.lock().await.positions = feeds.iter().map(|feed| feed.position.clone()).collect();
+        fs.shared
+            .stage
+            .dirs
+            .get_or_init(|| feeds.iter().map(|feed| PathBuf::from(&feed.position.path)).collect());
+        let (sender, receiver) = mpsc::channel(QUEUE_MAX);
+        let readers = feeds
+            .into_iter()
+            .enumerate()
+            .map(|(index, feed)| Box::pin(feed.read(index, fs.clone(), sender.clone())));
+        let (reading, stop) = (futures::future::join_all(readers), tasks.stopping());
+        let raising = self.clone().raise(fs.clone(), device, receiver);
+        tasks.spawn("mount-notify", async move {
+            // Nobody watches a mount that has stopped.
+            tokio::select! {
+                () = stop.stopped() => {}
+                _ = reading => {}
+                () = raising => {}
+            }
+        });
+    }
+
+    /// Prepares a new filesystem after [`Echoes::start`]. Fails if echoes cannot work on this machine.
+    pub(crate) async fn prepare(&self, fs: &MountFs, device: Device) -> Result<(), Errno> {
+        let (paused, fs) = (self.pause().await, fs.clone());
+        runtime::blocking("mount-echo", move || {
+            let _paused = paused;
+            Echoer::with(&fs, &device, |echoer| echoer.prepare())
+        })
+        .await
+    }
+
+    /// Waits for the end of the running batch.
+    pub(crate) async fn pause(&self) -> Paused {
+        Paused(self.0.clone().lock_owned().await)
+    }
+
+    async fn raise(self, fs: MountFs, device: Device, mut queue: mpsc::Receiver<Item>) {
+        let (failures, mut period_end, mut first) = (Failures::new(), runtime::now(), None);
+        loop {
+            let Paused(mut progress) = self.pause().await;
+            if runtime::now() >= period_end {
+                progress.end_period();
+                period_end = runtime::now() + MODIFY_PERIOD;
+            }
+            while progress.batch.len() < BATCH_MAX.0
+                && let Some(item) = first.take().or_else(|| queue.try_recv().ok())
+            {
+                progress.push(item);
+            }
+            progress.skip_unheard(&fs);
+            if progress.batch.is_empty() {
+                drop(progress);
+                if first.is_none() {
+                    first = runtime::timeout_at(period_end, queue.recv()).await.ok().flatten();
+                }
+                continue;
+            }
+            let (own, device) = (fs.clone(), device.clone());
+            // The thread keeps the lock, because it goes on if this task is stopped.
+            let (raised, has_advanced) = runtime::blocking("mount-echo", move || {
+                let len = progress.batch.len();
+                let raised = Echoer::with(&own, &device, |echoer| {
+                    progress.raise(&own, echoer);
+                    Ok(())
+                });
+                (raised, progress.batch.len() < len)
+            })
+            .await;
+            // ENOTCONN: the filesystem is unmounted.
+            if let Err(error) = raised
+                && error != Errno::NOTCONN
+                && !fs.shared.stage.has_stalled.load(SeqCst)
+                && let Some(failures) = failures.failed(&error)
+            {
+                logs::warn!(%error, failures, "cannot raise all events for -o notify");
+            }
+            runtime::sleep(if has_advanced { BATCH_PAUSE } else { RETRY_PAUSE }).await;
+        }
+    }
+}
+
+impl MountFs {
+    /// The directories of `-o notify`, as paths in the cluster.
+    pub(crate) fn notified_dirs(&self) -> &[PathBuf] {
+        self.shared.stage.dirs.get().map_or(&[], Vec::as_slice)
+    }
+}

@@ -1,0 +1,22 @@
+//! Raises inotify events for the changes of other clients (`-o notify`, decision 0064).
+//!
+//! The kernel raises events only for system calls. So a thread repeats each change as a call on this
+//! filesystem, an *echo*, and the mount answers that call without changing anything.
+//!
+//! ```text
+//! cluster ──> feeds ── Echo ──> calls ── system call ──> kernel ──> answers
+//!                                 └──────────────── cue ───────────────┘
+//! ```
+//!
+//! Holds: an echo sends no update. The kernel gets only true attributes of real inodes, and keeps every name
+//! that is still right. Where the exact event would break that, a weaker one is raised.
+
+mod answers;
+mod calls;
+mod cue;
+mod echo;
+mod feeds;
+mod ghosts;
+
+pub(super) use self::cue::Stage;
+pub(crate) use self::feeds::{Echoes, Feed, Paused, Position};

@@ -1,0 +1,57 @@
+//! Starts a mount with `-o notify`.
+//!
+//! Holds: a new mount reports every change from the moment at which it appears, or it fails and says why.
+
+use std::path::{Path, PathBuf};
+
+use super::super::fs::Feed;
+use super::super::fuse::MountError;
+use super::{MountOptions, Server, StartError};
+use crate::client::Client;
+use crate::types::InodeId;
+
+/// The paths in the cluster of `dirs`, which lie below `subdir`. One inside another would report twice.
+pub(super) fn paths(subdir: &Path, dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let top = Path::new("/").join(subdir);
+    let mut paths: Vec<PathBuf> = dirs.iter().map(|dir| top.join(dir).components().collect()).collect();
+    paths.sort();
+    paths.dedup_by(|inner, outer| inner.starts_with(outer));
+    paths
+}
+
+impl Server {
+    /// Like [`Server::start`]. With `is_dead` the mount comes back after a crash, in any case.
+    pub(super) async fn start_notifying(
+        client: &Client,
+        dir: &Path,
+        options: &MountOptions,
+        root: InodeId,
+        notify: &[PathBuf],
+        is_dead: bool,
+    ) -> Result<Self, StartError> {
+        let mut feeds: Vec<_> = notify.iter().map(|path| Feed::new(path)).collect();
+        // After a crash, the bare directory shows now, so the feeds are opened in the background.
+        if !is_dead {
+            for (feed, path) in feeds.iter_mut().zip(notify) {
+                let refusal = |e| format!("-o notify: cannot watch {} of the cluster: {e}", path.display());
+                feed.open(client).await.map_err(|e| MountError::Protocol(refusal(e)))?;
+            }
+        }
+        let server = Self::start(client, dir, options, root).await?;
+        server.echoes.start(&server.fs, server.mount.own_device(), feeds, &server.tasks).await;
+        if !notify.is_empty()
+            && let Err(error) = server.echoes.prepare(&server.fs, server.mount.own_device()).await
+        {
+            let why = format!(
+                "-o notify does not work here: {error}; it needs Linux 5.15, /proc, and the root of the machine \
+                 (in a container: --cap-add SYS_ADMIN --cap-add DAC_READ_SEARCH)"
+            );
+            if !is_dead {
+                Box::pin(server.stop()).await?;
+                return Err(MountError::Protocol(why).into());
+            }
+            logs::error!("{why}");
+        }
+        Ok(server)
+    }
+}

@@ -1,0 +1,27 @@
+//! With `-o notify`, inotify reports the changes of other mounts, and nothing else changes.
+
+mod events;
+
+use super::unmounts::{script, small_cluster};
+
+pub(super) const NOTIFY: &[&str] = &["-o", "writeback,notify"];
+
+async fn run(story: &str) {
+    let Some(cluster) = small_cluster().await else { return };
+    script(&cluster, &format!(r#"python3 "$SOURCES/tests/mount/notify/stories.py" {story}"#)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replacement_in_a_storm_loses_and_repeats_no_event() {
+    run("replacements").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unmounts_and_crashes_in_a_storm_leave_no_trace() {
+    run("endings").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn named_directories_read_only_mounts_and_containers_get_events() {
+    run("options").await;
+}
