@@ -266,12 +266,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             if let Some(reason) = keeps_level(&status) {
                 return Err(Failure::new(reason));
             }
-            if status.meta.iter().filter_map(|m| m.levels).any(|known| known.last < Level::NEWEST.0) {
-                text::complain(&format!(
-                    "this program knows format level {}, but the metadata servers do not: to reach it, install this program there, start it, and repeat this command",
-                    Level::NEWEST.0
-                ));
-            }
+            tell_of_newer_level(&status);
             older_clients::tell(operator).await;
             (operator.change(&MembersRequest::RaiseLevel).await?, MembersRequest::RaiseLevel)
         }
@@ -367,6 +362,16 @@ fn keeps_level(status: &ClusterStatus) -> Option<String> {
             older.join(", ")
         )
     })
+}
+
+/// Servers that all run an older program are at their newest level, which is no error.
+fn tell_of_newer_level(status: &ClusterStatus) {
+    if status.meta.iter().filter_map(|m| m.levels).any(|known| known.last < Level::NEWEST.0) {
+        text::complain(&format!(
+            "this program knows format level {}, but the metadata servers do not: to reach it, install this program there, start it, and repeat this command",
+            Level::NEWEST.0
+        ));
+    }
 }
 
 fn checked(address: &str) -> Result<NodeAddress, Failure> {
