@@ -1,4 +1,4 @@
-//! Reads coded blocks from their shards: for clients, and to rebuild a shard (decision 0033).
+//! Reads coded blocks from their shards: for clients, and to rebuild a shard (decision 0032).
 //!
 //! ```text
 //! 1. ask the keepers of the shards that contain the wanted bytes

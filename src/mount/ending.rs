@@ -1,7 +1,7 @@
 //! What a mount stores before it ends, and the socket through which an unmount waits for that.
 //!
 //! The kernel does not let a FUSE filesystem delay or refuse `umount(2)`. So the command that unmounts asks
-//! the program of the mount, before and after that call (decision 0035):
+//! the program of the mount, before and after that call (decision 0052):
 //!
 //! ```text
 //! command ── STORE or GIVE_UP, one byte ──> program

@@ -1,4 +1,4 @@
-//! *Errands*: what a mount does in the cluster for a user who has no key (decision 0061).
+//! *Errands*: what a mount does in the cluster for a user who has no key (decision 0023).
 //!
 //! An errand travels through the kernel, as extended attributes of the mount point that no listing shows:
 //!

@@ -4,7 +4,7 @@
 //! of the file onto itself would empty or remove it. So a new mount looks for another mount of the same
 //! cluster, receives the `/dev/fuse` descriptor from the program that serves it, and mounts the same
 //! filesystem once more. That program ends with the last of these mounts. Called by `service` (decision
-//! 0025).
+//! 0052).
 //!
 //! Holds: only root receives the descriptor, because it gives access to everything that is written to the
 //! filesystem; mounts on one machine start one after the other, so two that start at the same time find each

@@ -1,4 +1,4 @@
-//! How old a file is at least, even if the cluster's clock has jumped (decision 0062).
+//! How old a file is at least, even if the cluster's clock has jumped (decision 0051).
 //!
 //! Gateways read the cluster's clock again and again, and compare its steps with their monotonic clocks. Time
 //! that no gateway has seen pass is a *gap*, and counts for no age.

@@ -1,4 +1,4 @@
-//! Settings that must have no effect in a copy: public access and lifecycle rules (decision 0062).
+//! Settings that must have no effect in a copy: public access and lifecycle rules (decision 0051).
 //!
 //! Each is an extended attribute that only root reaches: a version byte, the number and birth time of its
 //! inode, and a value in the encoding of `types::codec`.

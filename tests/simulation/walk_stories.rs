@@ -1,4 +1,4 @@
-//! Stories about programs that walk a tree which another client made (decisions 0046 and 0047). They count
+//! Stories about programs that walk a tree which another client made (decisions 0046 and 0028). They count
 //! requests, which a simulation does exactly, and check that working ahead hides no change.
 
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Storage classes: how a group keeps its blocks (decision 0033).
+//! Storage classes: how a group keeps its blocks (decision 0032).
 //!
 //! The highest byte of a group's id is its class, so every reference to a block tells how it is stored.
 //!

@@ -1,6 +1,6 @@
 //! The changes that were left in an owner's log when its session ended, as it sends them in a later session.
 //!
-//! No grant protects these changes any more, so each one says what the owner saw (decision 0036).
+//! No grant protects these changes any more, so each one says what the owner saw (decision 0031).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

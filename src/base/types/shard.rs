@@ -1,4 +1,4 @@
-//! Shards: the parts in which a coded block is stored (decision 0033).
+//! Shards: the parts in which a coded block is stored (decision 0032).
 //!
 //! ```text
 //! block, 2+1:  | piece 0 | piece 1, padded with zeros |

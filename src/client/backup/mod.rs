@@ -3,7 +3,7 @@
 //! The calls are [`send_snapshot`](crate::Client::send_snapshot),
 //! [`receive_snapshot`](crate::Client::receive_snapshot), [`clone_snapshot`](crate::Client::clone_snapshot),
 //! [`roll_back`](crate::Client::roll_back) and [`diff_snapshots`](crate::Client::diff_snapshots). [`verify`]
-//! and [`Unpacker`] need no cluster. All of them share one plan (decision 0050):
+//! and [`Unpacker`] need no cluster. All of them share one plan (decision 0059):
 //!
 //! ```text
 //! changes -> arrange -> plan -> steps -+-------------------------------> target    clone, rollback

@@ -2,7 +2,7 @@
 //!
 //! A `stat` on a mount recalls the claim like any query. If that takes a while, it also asks the writer what
 //! it has written, and the first answer counts.
-//! Holds: the result is what a `stat` by the writer showed at some moment of the call. (Decision 0047.)
+//! Holds: the result is what a `stat` by the writer showed at some moment of the call. (Decision 0028.)
 
 use std::time::Duration;
 

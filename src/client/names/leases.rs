@@ -1,5 +1,5 @@
 //! Queries whose answer has room for a lease. None is given, so the caller must not cache the answer; the
-//! client's own cache (`client/coherence/leases`) answers a repeated query instead (decision 0021).
+//! client's own cache (`client/coherence/leases`) answers a repeated query instead (decision 0026).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
 //! The leader's job that ends retentions: it hears of completed dumps, counts the running time, and releases
-//! the blocks that no dump needs any more (decision 0040).
+//! the blocks that no dump needs any more (decision 0017).
 //!
 //! `leading` runs [`Retention::job`] while this server leads; `service` reports the ends of dumps.
 //! Holds: no moment is counted twice; during the grace, no block from before the restore is freed.

@@ -1,4 +1,4 @@
-//! Finds out whether the metadata servers have the same history (decision 0039).
+//! Finds out whether the metadata servers have the same history (decision 0038).
 //!
 //! Raft assumes that a disk never goes back. After a start from an older image, a majority can commit other
 //! entries at indexes that some server has applied already, even under the same log ids. So each server

@@ -1,7 +1,7 @@
 //! States that a leader's snapshot has replaced, kept for an operator.
 //!
 //! A server gets a snapshot when the leader has purged the entries that follow its state. Then nothing shows
-//! whether the server was merely behind, or had another history (decision 0039). Holds: each folder is laid
+//! whether the server was merely behind, or had another history (decision 0038). Holds: each folder is laid
 //! out as the directory of a server, so `pohmelfs dump --directory` reads it; the server itself never does.
 
 use std::io::{self, ErrorKind};

@@ -1,4 +1,4 @@
-//! The view: the records that have left the overlay, in a store (decision 0044).
+//! The view: the records that have left the overlay, in a store (decision 0005).
 //!
 //! The keys are divided into *parts*. A part has a base layer of up to 256 KiB, and a few short layers with
 //! later changes. The *root* has the stamp, and vouches for everything else:

@@ -95,7 +95,7 @@ impl Opening<'_> {
         pages.truncates.opened(file.version());
         shared.kernel.size(file.inode()).into_iter().for_each(|size| pages.sizes.add(size));
         // Reads and writes bypass the kernel's cache, because a cached read could stop at an outdated size
-        // (decision 0008). But before Linux 6.6, only cached files can be mapped shared. An append bypasses
+        // (decision 0037). But before Linux 6.6, only cached files can be mapped shared. An append bypasses
         // the cache even there: the kernel would split it at the end of a page.
         let may_be_mapped = is_readable(flags) && flags & (flag::APPEND | flag::DIRECT) == 0;
         let is_cached = reads_pages || (may_be_mapped && shared.uses_page_cache.load(Ordering::Relaxed));

@@ -64,7 +64,7 @@ pub(crate) enum StoreError {
 
 /// True if the caller is root's umount(8), whose `statfs(2)` must fail. From an answer it would take the type
 /// `fuse`, and so miss the helper that waits for the backlog. After an error it reads the full type from the
-/// table of mounts, as it always does for other users (decision 0035).
+/// table of mounts, as it always does for other users (decision 0052).
 pub(super) fn is_umount(caller: &Caller) -> bool {
     caller.uid == 0
         && std::fs::read(format!("/proc/{}/comm", caller.pid)).is_ok_and(|name| name == b"umount\n")

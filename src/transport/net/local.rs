@@ -6,7 +6,7 @@
 //! root can write to.
 //! Holds: if the Unix socket cannot be reached, TCP is used; only root can listen and connect. So no other
 //! user can pose as a server, or send a server what TCP cannot carry, such as file descriptors. (Decision
-//! 0022.)
+//! 0014.)
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};

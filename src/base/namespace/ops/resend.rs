@@ -3,7 +3,7 @@
 //! Holds: such a change overwrites or removes only what the owner had seen. A new inode gets the id that the
 //! owner's programs know, and no id is used twice.
 //! Not here: what becomes of a change that conflicts (`client/coherence/delegations/resend`). (Decision
-//! 0036.)
+//! 0031.)
 
 use std::ops::ControlFlow;
 

@@ -1,7 +1,7 @@
 //! The trash: each removed name becomes an item, and an inode becomes an orphan only after its last item.
 //!
 //! Holds: an inode without a name is either an orphan or has items. An item remembers its directory by id, so
-//! a removed tree stays a tree. It expires only by both the wall clock and the running time (decision 0040).
+//! a removed tree stays a tree. It expires only by both the wall clock and the running time (decision 0017).
 //! From format level 5 on, a removed directory stays as long as it has items, whatever its own rule says.
 
 use std::cmp::Reverse;

@@ -8,7 +8,7 @@
 //!
 //! Holds: changes reach the cluster in the order in which they were done. Owned records are used only while
 //! the session is certainly alive. The client removes an inode from its owned records before it logs the
-//! release of that inode. The log outlives its session. (Decisions 0031 and 0036.)
+//! release of that inode. The log outlives its session. (Decision 0031.)
 //!
 //! Reading order: `packs`, `log`, `grant`, `habits`, `lost_log`, this file, `calls`, `strays`, `sender`,
 //! `resend`.

@@ -9,7 +9,7 @@
 //! (Decision 0013.)
 //!
 //! A query that follows an exact answer needs no witness: any state that reaches as far as the earlier answer
-//! is new enough ([`Question::since`], decision 0020).
+//! is new enough ([`Question::since`], decision 0013).
 //!
 //! Holds: the witnesses are asked after the query began, and each must be the node that the query names.
 //! While updates are on their way, majority reads mostly fail. So after a failure, the next few queries skip

@@ -1,4 +1,4 @@
-//! Keys: how a program proves that it belongs to a cluster, and which peers it trusts (decision 0029).
+//! Keys: how a program proves that it belongs to a cluster, and which peers it trusts (decision 0030).
 //!
 //! Reading order: `certificate` (what a certificate says), `contents` (a key file), `key` (a key while it is
 //! used), `authority` (makes key files), `login` (tokens for HTTP).

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Holds: the changes keep their order, and none overwrites the work of another client. A step stays in the
-//! log until it is durable or reported, so calls wait for it as for any other step. (Decision 0036.)
+//! log until it is durable or reported, so calls wait for it as for any other step. (Decision 0031.)
 
 mod change;
 pub(crate) mod conflicts;
