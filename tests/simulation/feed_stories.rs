@@ -112,7 +112,10 @@ fn puts_links_the_trash_and_a_rollback_are_reported() {
         let undone = heard(&mut watch).await;
         assert!(undone.contains("removed empty") && undone.contains("written a/b/c"), "{undone}");
         let mut watch = admin.watch("/w/a/b", None).await.unwrap();
+        let mut late = admin.watch("/w/a/b", "1-2-3".parse().ok()).await.unwrap();
         admin.remove_tree("/w/a").await.unwrap();
+        assert_eq!(line(late.next().await.unwrap()), "gap");
+        assert!(late.next().await.unwrap_err().is_not_found());
         assert_eq!(line(watch.next().await.unwrap()), "removed c");
         assert!(watch.next().await.unwrap_err().is_not_found());
     }));

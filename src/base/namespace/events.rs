@@ -7,20 +7,22 @@ use std::sync::Arc;
 
 use super::acl::Extended;
 use crate::types::feed::ChangeKind;
-use crate::types::{FileKind, InodeId, Name, SessionId};
+use crate::types::{FileKind, InodeId, Name, SessionId, Timestamp};
 
 /// A directory on the way to a name.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Ancestor {
     pub(super) id: InodeId,
-    /// `None` for the first of a way.
+    /// When its mark began, if that covers the name.
+    pub(super) mark: Option<Timestamp>,
+    /// `None` for the first of a way, and where no reader needs it.
     pub(super) name: Option<Name>,
     /// Mode, owner and group.
     pub(super) rights: (u32, u32, u32),
     pub(super) acl: Option<Box<Extended>>,
 }
 
-/// The directories from the highest marked one down to that of a name.
+/// The directories from the root down to that of a name.
 pub(super) type Way = Arc<[Ancestor]>;
 
 /// A name below a marked directory.

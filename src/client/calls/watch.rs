@@ -101,6 +101,8 @@ pub struct Watch {
     next_question: Instant,
     /// Since when no server that answers has the next changes.
     searching: Option<Instant>,
+    /// True after the gap that stands for the last changes of a removed directory.
+    has_last_gap: bool,
 }
 
 impl Client {
@@ -132,6 +134,7 @@ impl Client {
             marked: began,
             next_question: began,
             searching: None,
+            has_last_gap: false,
         })
     }
 
@@ -235,7 +238,10 @@ impl Watch {
         };
         self.own.extend(self.client.session_id());
         let FeedAnswer::Page { changes, next, has_more } = answer else {
-            (self.fetched, self.searching) = (self.client.present_cursor(self.dir).await?, None);
+            match self.client.present_cursor(self.dir).await {
+                Err(error) if error.is_not_found() && !self.has_last_gap => self.has_last_gap = true,
+                present => (self.fetched, self.searching) = (present?, None),
+            }
             return Ok(Some(WatchItem::Gap(self.fetched)));
         };
         (self.page, self.handed, self.fetched, self.searching) = (changes.into(), self.fetched, next, None);

@@ -1,7 +1,8 @@
 //! What one reader sees of the events.
 //!
 //! Holds: the reader may list the watched directory now. It hears of a name only if, at the time of the
-//! event, it could list each directory from the watched one down to that name.
+//! event, that directory had its present mark and lay within the path of the reader's key, and the reader
+//! could list each directory from there down to that name.
 
 use super::super::events::{Ancestor, Event, Site};
 use super::super::txn::{Step, Stop};
@@ -9,7 +10,7 @@ use super::super::{Verdict, View, ViewError, access, judge, lookup};
 use super::backlog::Stretch;
 use super::marks::{self, LIST};
 use crate::types::feed::{ChangeKind, Cursor, FeedAnswer, FeedQuery, Position, Reported, ReportedName};
-use crate::types::{Cred, FsError, FsResult, InodeId, KeyInfo, LogIndex, Use};
+use crate::types::{Cred, FsError, FsResult, InodeId, KeyInfo, LogIndex, ROOT_INODE, Use};
 
 /// An answer ends after about so many bytes: a second on the slowest link.
 const PAGE_LEN: usize = 128 << 10;
@@ -20,6 +21,7 @@ const CHANGE_LEN: usize = 40;
 pub struct Sight {
     dir: InodeId,
     rights: Cred,
+    key_path: Option<String>,
     at: LogIndex,
     /// `None` if the directory has no mark, or the reader's cursor belongs to another one.
     since: Option<Cursor>,
@@ -49,19 +51,23 @@ impl Sight {
         if cred.groups.len() > Cred::GROUPS_MAX {
             return Err(FsError::Invalid.into());
         }
-        match key.map(|key| judge(view, key, &[(dir, Use::Read)], &[].into())).transpose()? {
-            None | Some(Verdict::Allowed) => {}
+        let is_gone = match key.map(|key| judge(view, key, &[(dir, Use::Read)], &[].into())).transpose()? {
+            None | Some(Verdict::Allowed) => false,
+            // The last events are still due. Each of them shows whether the key reached it.
+            Some(Verdict::Gone | Verdict::NoDirectory) if since.is_some() => true,
             Some(Verdict::Gone | Verdict::NoDirectory) => return Err(FsError::NotFound.into()),
             Some(Verdict::Outside | Verdict::NoPermission) => return Err(FsError::Denied.into()),
-        }
+        };
         let cred = key.map_or_else(|| cred.clone(), |key| key.users.map(cred));
-        let (rights, inode) = (access::rights_of(view, &cred)?.clone(), lookup::inode_of(view, dir)?);
+        let rights = access::rights_of(view, &cred)?.clone();
+        let inode = if is_gone { None } else { lookup::inode_of(view, dir)? };
         inode.iter().try_for_each(|inode| access::require(inode, &rights, LIST))?;
         let since = marks::of(view, dir, lookup::superblock(view)?.newest)?.and_then(|mark| {
             let now = Cursor { mark: mark.since.0.cast_unsigned(), next: (at.0 + 1, 0) };
             Some(since.unwrap_or(now)).filter(|since| since.mark == now.mark && since.next <= now.next)
         });
-        Ok(Self { dir, rights, at, since, is_removed: inode.is_none_or(|inode| inode.nlink == 0) })
+        let key_path = key.and_then(|key| key.path.clone());
+        Ok(Self { dir, rights, key_path, at, since, is_removed: inode.is_none_or(|inode| inode.nlink == 0) })
     }
 
     /// Answers from the events that `read` takes out of the backlog.
@@ -93,9 +99,22 @@ impl Sight {
         Ok(FeedAnswer::Page { changes, next: Cursor { next: end, ..since }, has_more })
     }
 
+    /// True if a way begins with the path of the key.
+    fn key_reaches(&self, way: &[Ancestor]) -> bool {
+        let (Some(path), mut dirs) = (&self.key_path, way.iter()) else { return true };
+        dirs.next().is_some_and(|first| first.id == ROOT_INODE)
+            && path.split('/').filter(|step| !step.is_empty()).all(|step| {
+                dirs.next()
+                    .and_then(|dir| dir.name.as_ref())
+                    .is_some_and(|name| name.as_bytes() == step.as_bytes())
+            })
+    }
+
     fn name(&self, site: Option<&Site>) -> Option<ReportedName> {
         let (way, name) = site?;
-        let way = &way[way.iter().position(|dir| dir.id == self.dir)?..];
+        let depth = way.iter().position(|dir| dir.id == self.dir)?;
+        let had_mark = way[depth].mark?.0.cast_unsigned() == self.since?.mark;
+        let way = (had_mark && self.key_reaches(&way[..=depth])).then_some(&way[depth..])?;
         let may_list = |dir: &Ancestor| access::permits(dir.rights, dir.acl.as_deref(), &self.rights, LIST);
         (self.rights.is_root() || way.iter().all(may_list)).then_some(())?;
         let dirs = way[1..].iter().map(|dir| dir.name.clone()).collect::<Option<_>>()?;

@@ -1,7 +1,7 @@
 //! Climbs from an inode to the marks above it.
 
 use super::super::events::{Ancestor, Event, Way};
-use super::super::{Txn, ViewError, names};
+use super::super::{Txn, ViewError, bounds, names};
 use super::marks;
 use crate::types::feed::ChangeKind;
 use crate::types::{InodeId, ROOT_INODE, SessionId};
@@ -10,6 +10,10 @@ use crate::types::{InodeId, ROOT_INODE, SessionId};
 const DEPTH_MAX: usize = 256;
 /// A write is reported under so many names of its file. Each needs a climb of its own.
 const NAMES_MAX: usize = 64;
+/// Above the marks, names are only compared with the paths of keys. None of those is longer.
+const KEY_PATH_MAX: usize = 1024;
+/// From a mark, the climb goes on to the root. No key reaches a name that lies deeper than this.
+const WAY_MAX: usize = DEPTH_MAX + bounds::DEPTH_MAX + KEY_PATH_MAX / 2;
 
 /// `None` if nobody watches the names in `dir`.
 pub(super) fn to(txn: &mut Txn<'_>, dir: InodeId) -> Result<Option<Way>, ViewError> {
@@ -17,20 +21,28 @@ pub(super) fn to(txn: &mut Txn<'_>, dir: InodeId) -> Result<Option<Way>, ViewErr
         return Ok(known.clone());
     }
     let (now, mut above, mut marked_len, mut id) = (txn.founded()?.newest, Vec::new(), 0, dir);
-    while above.len() < DEPTH_MAX && above.last() != Some(&ROOT_INODE) {
+    while above.len() < (if marked_len == 0 { DEPTH_MAX } else { WAY_MAX })
+        && above.last().is_none_or(|(last, _)| *last != ROOT_INODE)
+    {
         let Some(inode) = txn.any_inode(id)?.filter(|inode| inode.is_dir() && inode.nlink > 0) else { break };
         let parent = inode.parent;
-        above.push(id);
-        if marks::of(&txn.records, id, now)?.is_some() {
+        let mark = if above.len() < DEPTH_MAX { marks::of(&txn.records, id, now)? } else { None };
+        above.push((id, mark.as_ref().map(|mark| mark.since)));
+        if mark.is_some() {
             marked_len = above.len();
         }
         id = parent;
     }
-    let mut way = Vec::with_capacity(marked_len);
-    for &id in above[..marked_len].iter().rev() {
+    if marked_len == 0 {
+        above.clear();
+    }
+    let (mut way, mut path_len) = (Vec::with_capacity(above.len()), 0);
+    for (height, (id, mark)) in above.into_iter().enumerate().rev() {
         let inode = txn.named(id)?;
-        let name = if way.is_empty() { None } else { names::name_of(&txn.records, id, &inode)? };
-        way.push(Ancestor { id, name, rights: (inode.mode, inode.uid, inode.gid), acl: inode.acl });
+        let needs_name = !way.is_empty() && (height < marked_len || path_len < KEY_PATH_MAX);
+        let name = if needs_name { names::name_of(&txn.records, id, &inode)? } else { None };
+        path_len += name.as_ref().map_or(0, |name| 1 + name.as_bytes().len());
+        way.push(Ancestor { id, mark, name, rights: (inode.mode, inode.uid, inode.gid), acl: inode.acl });
     }
     let way = (marked_len > 0).then(|| Way::from(way));
     txn.events.ways.insert(dir, way.clone());
