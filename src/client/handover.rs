@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::connection::metadata::closes::Creating;
 use super::connection::metadata::retry::Patience;
 use super::connection::metadata::session::{HandedSession, Making, Session};
 use super::connection::unexpected;
@@ -72,12 +73,13 @@ impl Drop for Frozen {
 }
 
 /// A session that this client may continue. While this value exists, the session claims to hold every
-/// orphan. So drop it after the files are open again.
+/// orphan, and reports no closes. So drop it after the files are open again.
 #[derive(Debug)]
 pub struct Inherited {
     session: Arc<Session>,
     loans: (u64, BTreeSet<u64>),
     _holds_all: Making,
+    _writes_all: Creating,
 }
 
 #[doc(hidden)]
@@ -109,6 +111,7 @@ impl Client {
     pub async fn inherit(&self, handed: HandedClient) -> Result<Inherited, ClientError> {
         let (core, session) = (&self.core, Arc::new(Session::inherit(handed.session)));
         let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: Vec::new() });
+        let writes_all = core.connection.closes.creating();
         let sent = runtime::now();
         match core.connection.request(&request, Patience::Short, core.deadline()).await? {
             MetaReply::KeptAlive { .. } => session.confirm(sent),
@@ -121,7 +124,7 @@ impl Client {
         core.owner.continue_after(handed.last_grant);
         core.connection.tokens.keep(handed.tokens);
         core.lost_writes.lock().clone_from(&handed.lost_writes);
-        Ok(Inherited { _holds_all: session.making(), session, loans: handed.loans })
+        Ok(Inherited { _holds_all: session.making(), _writes_all: writes_all, session, loans: handed.loans })
     }
 
     /// Continues the session. The other client must have left it.

@@ -3,7 +3,16 @@
 use super::File;
 
 impl File {
-    pub(super) fn begin_writing(&self) {
+    /// True if the file was changed, and its writer has not closed it since.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_being_written(&self) -> bool {
+        self.0.handle.lock().writing.as_ref().is_some_and(|writing| !writing.is_closing)
+    }
+
+    /// Counts the file as being written, until its close.
+    #[doc(hidden)]
+    pub fn begin_writing(&self) {
         let closes = &self.core().connection.closes;
         self.0.handle.lock().writing.get_or_insert_with(|| closes.writing(self.inode()));
     }

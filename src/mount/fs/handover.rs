@@ -30,6 +30,9 @@ pub(crate) struct HandedFs {
     past: HandedPast,
     #[serde(default)]
     past_opens: Opens,
+    /// The files whose close the feed of changes waits for.
+    #[serde(default)]
+    being_written: BTreeSet<InodeId>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -86,6 +89,7 @@ impl MountFs {
         if self.is_busy() || !inodes.unpublished().is_empty() {
             return None;
         }
+        let writers = files.all().into_iter().filter(|open| open.writable && open.file.is_being_written());
         Some(HandedFs {
             nodes: kernel.handed(),
             inodes: inodes.handed(),
@@ -94,6 +98,7 @@ impl MountFs {
             owners: owners.handed(),
             past: self.shared.past.handed(),
             past_opens: self.shared.past.opens.lock().clone(),
+            being_written: writers.map(|open| open.file.inode()).collect(),
         })
     }
 
@@ -105,6 +110,9 @@ impl MountFs {
         *self.shared.past.opens.lock() = handed.past_opens;
         owners.inherit(handed.owners);
         inodes.inherit(client, handed.inodes).await.map_err(io::Error::other)?;
+        for file in handed.being_written.into_iter().filter_map(|inode| inodes.get(inode)) {
+            file.begin_writing();
+        }
         dirs.inherit(handed.dirs, |dir| Some(OpenDir::inherit(dir, client)))
             .and(files.inherit(handed.files, |file| self.inherit_file(file)))
             .ok_or_else(|| io::Error::other("an open file has no open inode"))

@@ -69,7 +69,7 @@ use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
 use self::askers::Askers;
 use self::dirs::OpenDir;
-pub(crate) use self::echoes::{Echoes, Feed, Paused, Position};
+pub(crate) use self::echoes::{Echoes, Feed, OwedEchoes, Paused, Position};
 use self::kernel::{Arrival, KernelCache};
 use self::known::Known;
 use self::locks::owners::Owners;

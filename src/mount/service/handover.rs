@@ -22,7 +22,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::super::fs::handover::HandedFs;
-use super::super::fs::{Atime, Feed, MountFs, Paused, Position};
+use super::super::fs::{Atime, Feed, MountFs, OwedEchoes, Paused, Position};
 use super::super::fuse::{HandedTransport, HeldCall, Inherited, MountError, Notifier, Origin};
 use super::super::link::Link;
 use super::super::sharing::{self, Turn};
@@ -66,6 +66,8 @@ struct State {
     fs: HandedFs,
     #[serde(default)]
     feeds: Vec<Position>,
+    #[serde(default)]
+    owed_echoes: OwedEchoes,
 }
 
 /// A mount whose next program waits for the last step.
@@ -117,7 +119,7 @@ impl Service {
         };
         let paused = server.echoes.pause().await;
         let (frozen, mut state) = Box::pin(server.come_to_rest()).await?;
-        state.feeds = paused.positions();
+        (state.feeds, state.owed_echoes) = (paused.positions(), paused.owed());
         if server.fs.client().write_back_use().lost > 0 {
             return Err(io::Error::other(
                 "it has lost changes, which programs must learn of: see its log, unmount, and mount again",
@@ -207,10 +209,9 @@ impl Server {
             runtime::sleep(LOOK_PERIOD).await;
         }
         let frozen = self.fs.client().freeze().await.map_err(io::Error::other)?;
-        Ok(frozen
-            .handed()
-            .zip(self.fs.handed())
-            .map(|(client, fs)| (frozen, State { client, fs, feeds: Vec::new() })))
+        Ok(frozen.handed().zip(self.fs.handed()).map(|(client, fs)| {
+            (frozen, State { client, fs, feeds: Vec::new(), owed_echoes: OwedEchoes::default() })
+        }))
     }
 
     async fn take_over(client: &Client, mut options: MountOptions, link: &Link) -> io::Result<Self> {
@@ -251,6 +252,7 @@ impl Server {
         let server = Self::around(mount, fs, &options);
         server.joiners.lock().extend(joiners.into_iter().map(Arc::new));
         let feeds = state.feeds.into_iter().map(Feed::at).collect();
+        server.echoes.inherit(state.owed_echoes).await;
         server.echoes.start(&server.fs, server.mount.own_device(), feeds, &server.tasks).await;
         server.mount.reopen().await;
         Ok(server)

@@ -190,7 +190,14 @@ async fn names_that_are_in_use_before_their_echo_stay() {
         let moves = ["CREATE,ISDIR ./unseen", "MOVED_FROM,ISDIR ./d", "MOVED_FROM ./f", "+MOVED_TO ./h"];
         assert_eq!(p.heard(), moves);
         assert_eq!(path_of(&file), p.b.path("h"));
-        unmount(p.b.path("unseen/e/inner"), UnmountFlags::empty()).unwrap();
+
+        // A directory skips a name that it has left already: a lookup of that would detach the mount.
+        p.b.pause();
+        p.rename("unseen", "x");
+        p.rename("x", "y");
+        p.b.resume();
+        assert_eq!(p.heard()[..2], ["MOVED_FROM,ISDIR ./unseen", "+MOVED_TO,ISDIR ./y"]);
+        unmount(p.b.path("y/e/inner"), UnmountFlags::empty()).unwrap();
     })
     .await;
 }

@@ -25,3 +25,8 @@ async fn unmounts_and_crashes_in_a_storm_leave_no_trace() {
 async fn named_directories_read_only_mounts_and_containers_get_events() {
     run("options").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_stays_unclosed_while_the_mount_of_its_writer_is_replaced() {
+    run("replaced_writer").await;
+}

@@ -17,7 +17,7 @@ from pathlib import Path
 
 PROGRAM = os.environ["P"]
 LIBC = ctypes.CDLL(None, use_errno=True)
-ATTRIB, MOVED_FROM, MOVED_TO, CREATE, DELETE = 0x4, 0x40, 0x80, 0x100, 0x200
+ATTRIB, CLOSE_WRITE, MOVED_FROM, MOVED_TO, CREATE, DELETE = 0x4, 0x8, 0x40, 0x80, 0x100, 0x200
 NAMES = MOVED_FROM | MOVED_TO | CREATE | DELETE
 
 
@@ -95,6 +95,17 @@ def replacements() -> None:
     assert heard + list(iter(events.__next__, (CREATE, "last"))) == due
 
 
+def replaced_writer() -> None:
+    pohmelfs("mount", "--notify", "-o", "log=log", "m")
+    events = watch("m", mask=CLOSE_WRITE)
+    with open("n/open", "wb", buffering=0) as file:
+        file.write(b"half")
+        pohmelfs("mount", "--replace", "n")
+        Path("n/closed").write_text("whole")
+        assert next(events) == (CLOSE_WRITE, "closed")
+    assert next(events) == (CLOSE_WRITE, "open")
+
+
 def endings() -> None:
     untouched = os.stat("m").st_ctime_ns
     with storm():
@@ -143,6 +154,15 @@ def options() -> None:
     events = watch("m/in")
     os.mknod("n/top/in/again")
     assert next(events) == (CREATE, "again")
+
+    # The same holds if the named one has only moved away.
+    events = watch("m/out", mask=ATTRIB)
+    os.rename("n/top/in", "n/top/old")
+    os.mkdir("n/top/in")
+    assert next(events) == (ATTRIB, "")
+    events = watch("m/in")
+    os.mknod("n/top/in/third")
+    assert next(events) == (CREATE, "third")
     unmount()
     container = ["unshare", "--pid", "--fork", "--mount-proc"]
     subprocess.run([*container, sys.executable, __file__, "read_only"], check=True)

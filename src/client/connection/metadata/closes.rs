@@ -40,8 +40,9 @@ pub(crate) struct Writing {
     pub(crate) is_closing: bool,
 }
 
-/// A create on its way. Drop this value after the new file has its [`Writing`].
-pub(crate) struct Creating<'c>(&'c Closes, u64);
+/// A create or a handover on its way. Drop this value after its files have their [`Writing`].
+#[derive(Debug)]
+pub(crate) struct Creating(Arc<Closes>, u64);
 
 impl Closes {
     pub(crate) fn writing(self: &Arc<Self>, file: InodeId) -> Writing {
@@ -49,11 +50,11 @@ impl Closes {
         Writing { closes: self.clone(), file, is_closing: false }
     }
 
-    pub(crate) fn creating(&self) -> Creating<'_> {
+    pub(crate) fn creating(self: &Arc<Self>) -> Creating {
         let state = &mut *self.state.lock();
         state.last_create += 1;
         state.creates.insert(state.last_create);
-        Creating(self, state.last_create)
+        Creating(self.clone(), state.last_create)
     }
 
     /// Takes the files that a reply has named.
@@ -103,7 +104,7 @@ impl Drop for Writing {
     }
 }
 
-impl Drop for Creating<'_> {
+impl Drop for Creating {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.creates.remove(&self.1);

@@ -22,6 +22,8 @@ use crate::types::FileKind;
 const PATIENCE: Duration = Duration::from_secs(3);
 /// Longest wait of another caller for an echo, which may in turn wait for a lock of that caller.
 const WITHHELD_MAX: Duration = Duration::from_secs(5);
+/// Longest search for the name of a directory. Below `PATIENCE`, so that a huge parent is no outage.
+const SEARCH_MAX: Duration = Duration::from_secs(1);
 /// How long the kernel may take to report that it has dropped a node.
 const FORGET_PATIENCE: Duration = Duration::from_millis(20);
 /// Pause between two looks at a flag.
@@ -243,6 +245,9 @@ impl MountFs {
                 if number_of(held) == number && kernel.is_at(held, &name) == Some(true) =>
             {
                 let (attr, _) = self.true_attr(held, request, interrupt).await?;
+                if attr.kind == FileKind::Dir && attr.nlink > 0 {
+                    Box::pin(self.check_target(number)).await?;
+                }
                 kernel.count(held, &attr);
                 let mut cue = stage.cue.lock();
                 cue.granted.push(name);
@@ -261,6 +266,23 @@ impl MountFs {
         call.end(&mut Err(Errno::NOENT));
         stage.cue.lock().granted.push(name);
         if role == Role::Target { Err(Errno::NOENT) } else { Ok(ghosts::entry(ghost)) }
+    }
+
+    /// Fails unless a directory has the name to which the echo moves it. The next lookup of a wrong name
+    /// would detach the mounts inside.
+    async fn check_target(&self, number: u64) -> Result<(), Errno> {
+        let stage = &self.shared.stage;
+        let target = stage.cue.lock().names.iter().find(|(_, role)| *role == Role::Target).cloned();
+        if self.true_child(&target.ok_or(REFUSED)?.0).await?.is_some_and(|(now, _)| now == number) {
+            return Ok(());
+        }
+        // Without the place, the event is a weaker one.
+        if let Ok(Ok(place)) =
+            runtime::timeout(SEARCH_MAX, Box::pin(self.place_of_dir(self.inode(number)))).await
+        {
+            *stage.true_place.lock() = place;
+        }
+        Err(REFUSED)
     }
 
     /// Fails if a program may depend on a wrong name: a directory or an open file that has only moved would

@@ -104,8 +104,8 @@ impl Echoer<'_> {
         }
     }
 
-    /// Raises the events of an echo. False if it must be repeated, because the cluster does not answer.
-    pub(super) fn raise(&self, echo: &Echo) -> bool {
+    /// Raises the events of an echo. False if the cluster does not answer: `echo` is then what is left to do.
+    pub(super) fn raise(&self, echo: &mut Echo) -> bool {
         // The kernel raises DELETE_SELF when it drops the last name of an inode that it knows to have no
         // links. It can open a directory only before that.
         if let Some((dir, FileKind::Dir)) = echo.loser {
@@ -113,19 +113,29 @@ impl Echoer<'_> {
                 self.call(|| refresh(&dir));
             }
         }
-        match &echo.step {
-            Step::Create(at) => self.arrive(echo, at, |spot| self.create(echo, spot)),
-            Step::Remove(at) => self.leave(echo, at, |spot| self.remove(echo, spot)),
-            Step::Rename(from, to) => self.rename(echo, from.as_ref(), to.as_ref()),
-            Step::Touch(at, touch) => self.touch(echo, at, *touch),
-            Step::Nudge => self.nudge(echo.number),
-        }
+        echo.advance(|echo| {
+            let next = self.take_step(echo);
+            (!self.stage.has_stalled.load(SeqCst)).then_some(next)
+        });
         if let Some((file, _)) = echo.loser.filter(|(_, kind)| *kind != FileKind::Dir) {
             for file in self.open_all(file) {
                 self.call(|| refresh(&file).and_then(|()| sys::removexattr(path_of(&file), XATTR)));
             }
         }
         !self.stage.has_stalled.load(SeqCst)
+    }
+
+    /// Returns the next step.
+    fn take_step(&self, echo: &Echo) -> Step {
+        match &echo.step {
+            Step::Create(at) => self.arrive(echo, at, |spot| self.create(echo, spot)),
+            Step::Remove(at) => self.leave(echo, at, |spot| self.remove(echo, spot)),
+            Step::Rename(from, to) => return self.rename(echo, from.as_ref(), to.as_ref()),
+            Step::Touch(at, touch) => self.touch(echo, at, *touch),
+            Step::Nudge => self.nudge(echo.number),
+            Step::Done => {}
+        }
+        Step::Done
     }
 
     /// Makes a system call, unless the cluster is away.
@@ -244,12 +254,19 @@ impl Echoer<'_> {
         self.cued(cue, || sys::unlinkat(&spot.dir, &*spot.name.1, flags)).is_some()
     }
 
-    fn rename(&self, echo: &Echo, from: Option<&Place>, to: Option<&Place>) {
-        let is_real = from.zip(to).and_then(|(from, to)| self.rename_whole(echo, from, to));
+    fn rename(&self, echo: &Echo, from: Option<&Place>, to: Option<&Place>) -> Step {
+        *self.stage.true_place.lock() = None;
+        let is_real = from.zip(to).and_then(|(from, to)| {
+            self.rename_whole(echo, from, to).or_else(|| {
+                let place = self.stage.true_place.lock().take()?;
+                self.rename_whole(echo, from, &place)
+            })
+        });
         if is_real.is_none() {
             let half = |from: &Spot, to: &Spot| self.move_name(echo, (from, Role::Source), to).is_some();
             if let Some(from) = from {
                 self.leave(echo, from, |spot| self.outside().is_some_and(|outside| half(spot, &outside)));
+                return Step::Rename(None, to.cloned());
             }
             if let Some(to) = to {
                 self.arrive(echo, to, |spot| self.outside().is_some_and(|outside| half(&outside, spot)));
@@ -259,7 +276,9 @@ impl Echoer<'_> {
         // was found there just now.
         let is_found = || to.is_some_and(|to| self.fs.shared.kernel.named(to) == Some(echo.number));
         if is_real != Some(true) && echo.kind != FileKind::Dir && !is_found() {
-            self.nudge(echo.number);
+            Step::Nudge
+        } else {
+            Step::Done
         }
     }
 

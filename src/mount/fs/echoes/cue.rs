@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 
 use super::super::super::fuse::{Device, Errno};
 use super::super::kernel::Dentry;
+use super::echo::Place;
 
 /// Ends an echo. After any other error of a lookup, some kernels drop the name (`fuse_dentry_revalidate`).
 pub(super) const REFUSED: Errno = Errno::NOMEM;
@@ -26,6 +27,8 @@ pub(in super::super) struct Stage {
     pub(super) has_stalled: AtomicBool,
     /// How many requests for names and attributes other callers have begun, and how many have ended.
     pub(super) scan_counts: [AtomicU64; 2],
+    /// Where a directory is now, if its rename was refused because it has moved on.
+    pub(super) true_place: Mutex<Option<Place>>,
     /// Odd while an echo renames.
     pub(super) rename_count: AtomicU64,
     /// The inode about which other callers get no answer now, or 0.

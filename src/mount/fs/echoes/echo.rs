@@ -28,6 +28,8 @@ pub(super) enum Step {
     Touch(Place, Touch),
     /// ATTRIB, under the name that the kernel has.
     Nudge,
+    /// Only the events of the loser are left.
+    Done,
 }
 
 /// Events that change no name.
@@ -44,12 +46,21 @@ impl Echo {
         Self { number, kind: FileKind::File, step: Step::Nudge, loser: None }
     }
 
+    /// Takes steps until none is left. `take` returns the next one, or `None` if its own must be repeated.
+    pub(super) fn advance(&mut self, mut take: impl FnMut(&Self) -> Option<Step>) {
+        while !matches!(self.step, Step::Done)
+            && let Some(next) = take(self)
+        {
+            self.step = next;
+        }
+    }
+
     /// The inodes whose watchers hear this echo.
     pub(super) fn audience(&self) -> impl Iterator<Item = u64> {
         let places = match &self.step {
             Step::Create(at) | Step::Remove(at) | Step::Touch(at, _) => [Some(at), None],
             Step::Rename(from, to) => [from.as_ref(), to.as_ref()],
-            Step::Nudge => [None, None],
+            Step::Nudge | Step::Done => [None, None],
         };
         places
             .into_iter()
@@ -101,7 +112,7 @@ impl MountFs {
         vec![Echo { number, kind, step, loser }]
     }
 
-    async fn place_of_dir(&self, dir: InodeId) -> Result<Option<Place>, ClientError> {
+    pub(super) async fn place_of_dir(&self, dir: InodeId) -> Result<Option<Place>, ClientError> {
         let (parent, mut after) = (self.client().parent_of(dir).await?.attr.inode, Cookie(0));
         loop {
             let (entries, is_end) =
@@ -112,5 +123,23 @@ impl MountFs {
                 _ => return Ok(None),
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retry_repeats_only_the_step_that_has_stalled() {
+        let mut echo = Echo { step: Step::Remove((1, [b'f'].into())), ..Echo::nudge(2) };
+        let (mut results, mut taken) = ([Some(Step::Nudge), None, Some(Step::Done)].into_iter(), Vec::new());
+        for _ in 0..3 {
+            echo.advance(|echo| {
+                taken.push(echo.step.clone());
+                results.next().unwrap()
+            });
+        }
+        assert!(matches!(taken[..], [Step::Remove(_), Step::Nudge, Step::Nudge]), "{taken:?}");
     }
 }

@@ -3,7 +3,7 @@
 //! Holds: the queue is bounded; a mount that falls further behind gets a gap from the cluster. While the
 //! echoes are [paused](Echoes::pause) no thread makes calls, so no echo passes to the next program.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 use super::super::super::fuse::{Device, Errno};
 use super::super::MountFs;
 use super::calls::Echoer;
-use super::echo::{Echo, Step, Touch};
+use super::echo::{Echo, Place, Step, Touch};
 use crate::client::{Client, ClientError, Cursor, Watch, WatchItem};
 use crate::runtime::{self, Failures, Instant, Tasks};
 use crate::types::{FileKind, FsError, InodeId};
@@ -36,6 +36,8 @@ const MODIFY_PERIOD: Duration = Duration::from_secs(1);
 const LATE: Duration = Duration::from_millis(500);
 /// A silent feed notes its cursor this often, so that the next program does not begin with a gap.
 const CURSOR_PERIOD: Duration = Duration::from_secs(15);
+/// A feed looks this often whether another directory has its path. No change below it says so.
+const PATH_PERIOD: Duration = Duration::from_secs(2);
 
 /// How far the changes of a directory are echoed. The next program continues there.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,10 +47,47 @@ pub(crate) struct Position {
     reached: Option<(InodeId, Cursor)>,
 }
 
+/// The files whose MODIFY was put off, and lies before the positions. The next program raises it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct OwedEchoes(Vec<(u64, Place)>);
+
+impl Position {
+    /// Calls [`Position::is_displaced`] when that is `due`, and sets the next time.
+    async fn look(&self, fs: &MountFs, due: &mut Instant) -> bool {
+        runtime::sleep_until(*due).await;
+        let is_displaced = self.is_displaced(fs).await;
+        *due = runtime::now() + PATH_PERIOD;
+        is_displaced
+    }
+
+    /// True if the path leads to another directory of this mount. Until then, the feed follows its own.
+    async fn is_displaced(&self, fs: &MountFs) -> bool {
+        let Some((dir, _)) = self.reached.filter(|(dir, _)| *dir != fs.root()) else { return false };
+        let path = Path::new(&self.path);
+        if dir_at(fs, path).await.is_none_or(|now| now == dir) {
+            return false;
+        }
+        for above in path.ancestors() {
+            if dir_at(fs, above).await == Some(fs.root()) {
+                return true;
+            }
+        }
+        false
+    }
+}
+
+/// `None` also in an outage, which the feed itself reports.
+async fn dir_at(fs: &MountFs, path: &Path) -> Option<InodeId> {
+    let attr = Box::pin(fs.client().resolve(path, true)).await.ok()?.found.attr;
+    (attr.kind == FileKind::Dir).then_some(attr.inode)
+}
+
 /// The changes below one directory.
 pub(crate) struct Feed {
     position: Position,
     watch: Option<Watch>,
+    /// When the path is looked up again.
+    next_look: Instant,
 }
 
 impl Feed {
@@ -56,8 +95,8 @@ impl Feed {
         Self::at(Position { path: path.into(), reached: None })
     }
 
-    pub(crate) const fn at(position: Position) -> Self {
-        Self { position, watch: None }
+    pub(crate) fn at(position: Position) -> Self {
+        Self { position, watch: None, next_look: runtime::now() + PATH_PERIOD }
     }
 
     /// From now on, no change is missed.
@@ -72,13 +111,30 @@ impl Feed {
     }
 
     async fn next(&mut self, fs: &MountFs) -> Result<Vec<Echo>, ClientError> {
-        let (Some(watch), Some((_, cursor))) = (&mut self.watch, &mut self.position.reached) else {
+        let (Some(watch), Some((dir, _))) = (&mut self.watch, self.position.reached) else {
             let has_missed = self.position.reached.is_none();
             self.open(fs.client()).await?;
             return Ok(if has_missed { self.after_gap(fs) } else { Vec::new() });
         };
-        let item = runtime::timeout(CURSOR_PERIOD, Box::pin(watch.next())).await.ok().transpose()?;
-        *cursor = watch.cursor();
+        let (position, next_look) = (&self.position, &mut self.next_look);
+        // In a busy tree, each change would cut a look short.
+        let is_displaced = runtime::now() >= *next_look && position.look(fs, next_look).await;
+        let displaced = async {
+            if !is_displaced {
+                while !position.look(fs, next_look).await {}
+            }
+        };
+        let read = tokio::select! {
+            biased;
+            () = displaced => None,
+            read = runtime::timeout(CURSOR_PERIOD, Box::pin(watch.next())) => Some(read),
+        };
+        let Some(read) = read else {
+            (self.watch, self.position.reached) = (None, None);
+            return Ok(Vec::new());
+        };
+        let item = read.ok().transpose()?;
+        self.position.reached = Some((dir, watch.cursor()));
         Ok(match item {
             Some(WatchItem::Change(change)) if !change.is_own => fs.echoes_of(&change).await,
             Some(WatchItem::Gap(_)) => self.after_gap(fs),
@@ -164,6 +220,30 @@ impl Progress {
         }
     }
 
+    fn owed(&self) -> OwedEchoes {
+        let waiting =
+            self.batch.iter().filter_map(|item| Some((item.echo.as_ref()?, item.reaches.is_none())));
+        let (mut owed, mut read_again) = (Vec::new(), HashSet::new());
+        for (echo, is_put_off) in waiting.chain(self.modified.values().flatten().map(|echo| (echo, true))) {
+            // The next program reads a waiting change again, and so all later ones of its file.
+            if !is_put_off {
+                read_again.insert(echo.number);
+            } else if let Step::Touch(at, Touch::Modify) = &echo.step
+                && !read_again.contains(&echo.number)
+            {
+                owed.push((echo.number, at.clone()));
+            }
+        }
+        OwedEchoes(owed)
+    }
+
+    fn inherit(&mut self, owed: OwedEchoes) {
+        for (number, at) in owed.0 {
+            let echo = Echo { step: Step::Touch(at, Touch::Modify), ..Echo::nudge(number) };
+            self.push(Item { echo: Some(echo), reaches: None, at: runtime::now() });
+        }
+    }
+
     fn pop(&mut self) {
         if let Some((index, reached)) = self.batch.pop_front().and_then(|item| item.reaches) {
             self.positions[index].reached = reached;
@@ -181,11 +261,14 @@ impl Progress {
 
     fn raise(&mut self, fs: &MountFs, echoer: &Echoer<'_>) {
         let began = runtime::now();
-        while let Some(Item { echo: Some(echo), at, .. }) = self.batch.front()
+        while let Some(Item { echo: Some(echo), at, .. }) = self.batch.front_mut()
             && began.elapsed() < BATCH_MAX.1
-            && echoer.raise(echo)
         {
-            if matches!((echo.kind, &echo.step), (FileKind::Dir, Step::Create(_))) {
+            let makes_dir = matches!((echo.kind, &echo.step), (FileKind::Dir, Step::Create(_)));
+            if !echoer.raise(echo) {
+                return;
+            }
+            if makes_dir {
                 echoer.wait_for_watcher(*at + LATE);
             }
             self.pop();
@@ -206,9 +289,18 @@ impl Paused {
     pub(crate) fn positions(&self) -> Vec<Position> {
         self.0.positions.clone()
     }
+
+    pub(crate) fn owed(&self) -> OwedEchoes {
+        self.0.owed()
+    }
 }
 
 impl Echoes {
+    /// Call this before [`Echoes::start`].
+    pub(crate) async fn inherit(&self, owed: OwedEchoes) {
+        self.0.lock().await.inherit(owed);
+    }
+
     /// Starts the tasks. Without feeds, nothing changes.
     pub(crate) async fn start(&self, fs: &MountFs, device: Device, feeds: Vec<Feed>, tasks: &Tasks) {
         if feeds.is_empty() {
@@ -300,5 +392,27 @@ impl MountFs {
     /// The directories of `-o notify`, as paths in the cluster.
     pub(crate) fn notified_dirs(&self) -> &[PathBuf] {
         self.shared.stage.dirs.get().map_or(&[], Vec::as_slice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_modify_that_was_put_off_passes_to_the_next_program() {
+        let at: Place = (1, [b'f'].into());
+        let echo = Echo { step: Step::Touch(at.clone(), Touch::Modify), ..Echo::nudge(2) };
+        let (mut old, mut new) = (Progress::default(), Progress::default());
+        for _ in 0..2 {
+            old.push(Item { echo: Some(echo.clone()), reaches: Some((0, None)), at: runtime::now() });
+        }
+        assert!(old.owed().0.is_empty(), "both changes are read again");
+        old.batch.clear();
+        new.inherit(old.owed());
+        old.end_period();
+        for progress in [old, new] {
+            assert_eq!((progress.batch.len(), progress.owed().0), (1, vec![(2, at.clone())]));
+        }
     }
 }

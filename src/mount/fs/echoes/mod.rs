@@ -19,4 +19,4 @@ mod feeds;
 mod ghosts;
 
 pub(super) use self::cue::Stage;
-pub(crate) use self::feeds::{Echoes, Feed, Paused, Position};
+pub(crate) use self::feeds::{Echoes, Feed, OwedEchoes, Paused, Position};
