@@ -379,7 +379,7 @@ impl Echoes {
             if let Err(error) = raised
                 && error != Errno::NOTCONN
                 && !fs.shared.stage.has_stalled.load(SeqCst)
-                && let Some(failures) = failures.failed(&error)
+                && let Some(failures) = failures.failed(error)
             {
                 logs::warn!(%error, failures, "cannot raise all events for -o notify");
             }
