@@ -402,6 +402,7 @@ fn golden_keys() {
         ("place", keys::place(InodeId(3), InodeId(4), 5)),
         ("crawl", keys::CRAWL.to_vec()),
         ("writer", keys::writer(SessionId(6)).to_vec()),
+        ("feed", vec![keys::FEED]),
     ];
     let tags: BTreeSet<u8> = keys.iter().map(|(_, key)| key[0]).collect();
     assert_eq!(tags.len(), keys.len(), "each table has a tag of its own");

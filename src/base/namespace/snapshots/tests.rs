@@ -446,7 +446,11 @@ fn an_old_file_costs_at_most_twice_as_much_among_1000_snapshots_as_among_10() {
         let replaced = make(&mut bench, a, "replaced", FileKind::File, 0o600);
         bench.write(replaced, night, b"x");
         take(&mut bench, a, &night.to_string()).unwrap();
-        bench.update(unlink(a, "replaced")).unwrap();
+        // A session has room for only so many unconfirmed replies.
+        bench.request = bench.request.next();
+        let (session, request, cred, update) =
+            (bench.session, bench.request, Cred::root(), unlink(a, "replaced"));
+        bench.command(Op::Client { session, request, lowest_unanswered: request, cred, update }).unwrap();
         if [10, 1000].contains(&night) {
             // A server reads the name of each snapshot once.
             cost_of_reading(&bench, &mut catalog, a, 1, "f");
