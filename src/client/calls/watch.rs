@@ -25,6 +25,8 @@ use crate::{Client, ClientError};
 
 /// The least time between two questions, so that the changes of a busy tree come in pages.
 const PACE: Duration = Duration::from_millis(25);
+/// The same after a page with at least so many changes: each question costs the servers a round of messages.
+const STORM_PACE: (Duration, usize) = (Duration::from_millis(250), 32);
 /// How long a server that may have the missing changes can stay silent, before the watch reports a gap.
 const SEARCH_MAX: Duration = Duration::from_secs(5);
 /// The pause between two rounds of that search.
@@ -247,6 +249,8 @@ impl Watch {
         (self.page, self.handed, self.fetched, self.searching) = (changes.into(), self.fetched, next, None);
         if has_more {
             self.next_question = began;
+        } else if self.page.len() >= STORM_PACE.1 {
+            self.next_question = began + STORM_PACE.0;
         }
         Ok(None)
     }
