@@ -32,8 +32,11 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A file raises MODIFY once in this time while it is written. That echo may make the writer publish, which
 /// is the next change.
 const MODIFY_PERIOD: Duration = Duration::from_secs(1);
-/// Echoes wait for watchers of new directories only until they are this late.
-const LATE: Duration = Duration::from_millis(500);
+/// After a new directory, echoes wait at most this long for a watcher to find it, and then to scan it.
+const FIND_MAX: Duration = Duration::from_millis(150);
+const SCAN_MAX: Duration = Duration::from_millis(500);
+/// Echoes that are this late wait for no watcher.
+const LATE: Duration = Duration::from_secs(60);
 /// A silent feed notes its cursor this often, so that the next program does not begin with a gap.
 const CURSOR_PERIOD: Duration = Duration::from_secs(15);
 /// A feed looks this often whether another directory has its path. No change below it says so.
@@ -268,8 +271,11 @@ impl Progress {
             if !echoer.raise(echo) {
                 return;
             }
-            if makes_dir {
-                echoer.wait_for_watcher(*at + LATE);
+            if makes_dir && at.elapsed() < LATE {
+                echoer.wait_for_watcher((runtime::now() + FIND_MAX).max(*at + SCAN_MAX));
+                if !fs.shared.kernel.possible_nodes(echo.number).is_empty() {
+                    echoer.wait_for_watcher(runtime::now() + SCAN_MAX);
+                }
             }
             self.pop();
             self.skip_unheard(fs);
