@@ -132,22 +132,30 @@ fn sent_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<
         // Each of their steps is accounted by itself.
         return client_update(txn, caller, update);
     }
-    feed::observed(txn, caller.session, update, &mut |txn| {
-        space::accounted(txn, Author::Waiting(caller, update), &mut |txn| client_update(txn, caller, update))
-    })
+    single_update(txn, caller, update, Author::Waiting(caller, update))
 }
 
 fn logged_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
-    feed::observed(txn, caller.session, update, &mut |txn| {
-        space::accounted(txn, Author::Returned(caller, update), &mut |txn| client_update(txn, caller, update))
-    })
+    single_update(txn, caller, update, Author::Returned(caller, update))
 }
 
 fn checked_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> Step<UpdateReply> {
     let now = txn.founded()?.newest.0;
     let at = Timestamp(caller.at.0.clamp(now.saturating_sub(SKEW_MAX), now.saturating_add(SKEW_MAX)));
     let caller = &Caller { at, ..*caller };
-    space::accounted(txn, Author::Checked(caller, update), &mut |txn| client_update(txn, caller, update))
+    single_update(txn, caller, update, Author::Checked(caller, update))
+}
+
+/// Quotas and the feed see every update here, however it has come.
+fn single_update(
+    txn: &mut Txn<'_>,
+    caller: &Caller<'_>,
+    update: &Update,
+    author: Author<'_>,
+) -> Step<UpdateReply> {
+    feed::observed(txn, caller.session, update, &mut |txn| {
+        space::accounted(txn, author, &mut |txn| client_update(txn, caller, update))
+    })
 }
 
 /// How the steps of a grant run.
