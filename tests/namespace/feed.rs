@@ -153,6 +153,26 @@ fn a_lowered_cursor_shows_nothing_from_before_the_mark_or_from_outside_the_key()
 }
 
 #[test]
+fn a_user_hears_nothing_from_the_time_when_it_could_not_reach_the_directory() {
+    let world = &mut World::new(63);
+    watch(world);
+    let top = make(world, ROOT_INODE, "top", FileKind::Dir);
+    let dir = make(world, top, "proj", FileKind::Dir);
+    let cursor = lowered_cursor(world, dir);
+    for (mode, text) in [(0o700, "secret"), (0o711, "shown")] {
+        let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+        send(world, Update::SetAttrs(SetAttrs { inode: top, set, by_handle: false }));
+        make(world, dir, text, FileKind::Dir);
+    }
+    let mut key = KeyInfo::new(KeySerial(1), "reader", KeyRole::Client);
+    key.users = KeyUsers::SquashRoot;
+    let Ok(FeedAnswer::Page { changes, .. }) = ask_with(world, Some(&key), dir, Some(cursor)) else {
+        panic!("no page")
+    };
+    assert_eq!(Vec::from_iter(changes.into_iter().map(|change| change.at.name)), [name("shown")]);
+}
+
+#[test]
 fn a_key_gets_the_last_events_of_a_removed_directory_only_if_it_reached_that() {
     let world = &mut World::new(63);
     watch(world);

@@ -2,7 +2,7 @@
 //!
 //! Holds: the reader may list the watched directory now. It hears of a name only if, at the time of the
 //! event, that directory had its present mark and lay within the path of the reader's key, and the reader
-//! could list each directory from there down to that name.
+//! could reach it, and list each directory from there down to that name.
 
 use super::super::events::{Ancestor, Event, Site};
 use super::super::txn::{Step, Stop};
@@ -10,7 +10,7 @@ use super::super::{Verdict, View, ViewError, access, judge, lookup};
 use super::backlog::Stretch;
 use super::marks::{self, LIST};
 use crate::types::feed::{ChangeKind, Cursor, FeedAnswer, FeedQuery, Position, Reported, ReportedName};
-use crate::types::{Cred, FsError, FsResult, InodeId, KeyInfo, LogIndex, ROOT_INODE, Use};
+use crate::types::{Access, Cred, FsError, FsResult, InodeId, KeyInfo, LogIndex, ROOT_INODE, Use};
 
 /// An answer ends after about so many bytes: a second on the slowest link.
 const PAGE_LEN: usize = 128 << 10;
@@ -99,24 +99,30 @@ impl Sight {
         Ok(FeedAnswer::Page { changes, next: Cursor { next: end, ..since }, has_more })
     }
 
-    /// True if a way begins with the path of the key.
-    fn key_reaches(&self, way: &[Ancestor]) -> bool {
-        let (Some(path), mut dirs) = (&self.key_path, way.iter()) else { return true };
+    fn may(&self, dir: &Ancestor, wanted: Access) -> bool {
+        self.rights.is_root() || access::permits(dir.rights, dir.acl.as_deref(), &self.rights, wanted)
+    }
+
+    /// True if a way begins with the path of the key, and the reader could search the rest.
+    fn reaches(&self, way: &[Ancestor]) -> bool {
+        let may_search = |dir: &Ancestor| self.may(dir, Access::EXEC);
+        let mut dirs = way.iter();
+        let Some(path) = &self.key_path else { return dirs.all(may_search) };
         dirs.next().is_some_and(|first| first.id == ROOT_INODE)
             && path.split('/').filter(|step| !step.is_empty()).all(|step| {
                 dirs.next()
                     .and_then(|dir| dir.name.as_ref())
                     .is_some_and(|name| name.as_bytes() == step.as_bytes())
             })
+            && dirs.all(may_search)
     }
 
     fn name(&self, site: Option<&Site>) -> Option<ReportedName> {
         let (way, name) = site?;
         let depth = way.iter().position(|dir| dir.id == self.dir)?;
         let had_mark = way[depth].mark?.0.cast_unsigned() == self.since?.mark;
-        let way = (had_mark && self.key_reaches(&way[..=depth])).then_some(&way[depth..])?;
-        let may_list = |dir: &Ancestor| access::permits(dir.rights, dir.acl.as_deref(), &self.rights, LIST);
-        (self.rights.is_root() || way.iter().all(may_list)).then_some(())?;
+        let way = (had_mark && self.reaches(&way[..=depth])).then_some(&way[depth..])?;
+        way.iter().all(|dir| self.may(dir, LIST)).then_some(())?;
         let dirs = way[1..].iter().map(|dir| dir.name.clone()).collect::<Option<_>>()?;
         Some(ReportedName { dirs, parent: way.last()?.id, name: name.clone() })
     }
