@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pohmelfs::client::{Cursor, Watch, WatchItem};
-use pohmelfs::wire::status::kind_word;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use tokio::sync::Mutex;
@@ -19,7 +18,7 @@ struct Fields {
     event: String,
     path: OsString,
     source: Option<OsString>,
-    kind: &'static str,
+    kind: String,
     moved: bool,
     cursor: String,
 }
@@ -78,7 +77,7 @@ impl Feed {
                 event: change.kind.to_string(),
                 path: top.join(change.at.path).into(),
                 source: change.from.map(|from| top.join(from.path).into()),
-                kind: kind_word(change.file_kind),
+                kind: format!("{:?}", change.file_kind).to_lowercase(),
                 moved: change.moved,
                 cursor,
             },
@@ -86,7 +85,7 @@ impl Feed {
                 event: "gap".into(),
                 path: top.into(),
                 source: None,
-                kind: "dir",
+                kind: "dir".into(),
                 moved: false,
                 cursor,
             },

@@ -11,6 +11,7 @@ def test_a_watch_reports_changes_and_continues_after_a_cursor(fs, home):
     fs.mv(f"{home}/a", f"{home}/b\n")
     change = next(fs.watch(home, since=watch.cursor, timeout=60))
     assert (change.event, change.source, change.path) == ("renamed", f"{home}/a", f"{home}/b\n")
+    assert change.kind == "file"
     assert next(watch) == change
 
 
