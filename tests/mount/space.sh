@@ -117,6 +117,15 @@ trees() {
 ways_back() {
     install -d -o 1003 -g 1003 -m 777 a/ways
     p trash set /ways --keep 1d
+    # The kernel never again looks into a directory that it has removed, and that a program still holds.
+    mkdir a/ways/held && echo back >a/ways/held/file
+    (
+        exec 7<a/ways/held
+        rm -r a/ways/held
+        p trash restore /ways/held
+        grep -q back a/ways/held/*
+        touch a/ways/held/new
+    )
     # The journal of a commit stays in the trash, whoever removes the tree.
     python3 - <<'PY'
 import os, shutil, sqlite3

@@ -467,9 +467,14 @@ impl Call<'_> {
                 cache.state.lock().nodes.miss(name, arrival.at);
             }
             (Ok(_), Naming::Removes(name)) => {
-                cache.state.lock().nodes.name(name, None, runtime::now());
+                let nodes = &mut cache.state.lock().nodes;
+                nodes.end(&name);
+                nodes.name(name, None, runtime::now());
             }
             (Ok(_), Naming::Renames { names, exchanges }) => {
+                if !exchanges {
+                    cache.state.lock().nodes.end(&names[1]);
+                }
                 cache.rename(arrival.thread, names, exchanges);
             }
             _ => {}

@@ -3,7 +3,8 @@
 //! The kernel calls an inode by a *node id*, which is normally its `st_ino`. The kernel keeps a directory in
 //! one place only. If a lookup finds the directory in another parent, the kernel moves it there. During a
 //! rename it cannot: it repeats the call once, and then fails with ESTALE. So a thread that repeats such a
-//! lookup gets a second node id for the directory, which differs in the top byte.
+//! lookup gets a second node id for the directory, which differs in the top byte. So does a directory that
+//! returns from the trash while the kernel still holds it as removed.
 //!
 //! Holds: the table is bounded, and never counts more references than the kernel has.
 
@@ -71,6 +72,9 @@ struct More {
     lacks_lists: bool,
     /// How often the directory is open.
     open_count: u32,
+    /// True if the kernel has removed this directory, and so never looks into it again (`S_DEAD`).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_dead: bool,
 }
 
 /// A lookup has shown a directory in a new parent. The kernel may have failed to move it.
@@ -116,10 +120,26 @@ impl Nodes {
     /// the directory elsewhere, under that node.
     pub(super) fn in_parent(&self, number: u64, parent: u64) -> Result<u64, u64> {
         let is_here = |node: &Node| node.parent.is_none_or(|known| known == parent);
-        match self.all_of(number).max_by_key(|(_, node)| (is_here(node), node.shown)) {
+        let alive = self.all_of(number).filter(|(_, node)| !node.more.is_dead);
+        match alive.max_by_key(|(_, node)| (is_here(node), node.shown)) {
             Some((id, node)) if is_here(node) => Ok(id),
             Some((id, _)) => Err(id),
+            None if self.has(number) => Ok(self.unused_id(number)),
             None => Ok(number),
+        }
+    }
+
+    /// An id for the inode of `node` that the kernel does not have, if one is left.
+    fn unused_id(&self, node: u64) -> u64 {
+        // The highest bit marks the inodes of snapshots.
+        let mut ids = (0..=0x7f).map(|top: u64| top << 56 | number_of(node));
+        ids.find(|id| !self.nodes.contains_key(&key(*id))).unwrap_or(node)
+    }
+
+    /// Notes that a call has removed or replaced what has this name.
+    pub(super) fn end(&mut self, name: &Dentry) {
+        if let Some(node) = self.named(name).and_then(|id| self.nodes.get_mut(&key(id))) {
+            node.more.is_dead = matches!(node.more.last, Some((FileKind::Dir, ..)));
         }
     }
 
@@ -132,9 +152,7 @@ impl Nodes {
         };
         if let Some(earlier) = self.moves.iter_mut().find(|earlier| repeats(earlier)) {
             earlier.has_failed = true;
-            // The highest bit marks the inodes of snapshots.
-            let mut ids = (0..=0x7f).map(|top: u64| top << 56 | number_of(node));
-            return ids.find(|id| !self.nodes.contains_key(&key(*id))).unwrap_or(node);
+            return self.unused_id(node);
         }
         if self.moves.len() >= MOVES_MAX {
             self.moves.remove(0);
