@@ -155,6 +155,13 @@ ends 0 since disk
 p send "/far@$(names /far | tail -1)" | p receive /restored
 ends 0 since p backup /restored --to far:/home
 
+echo 'a restored copy does not prune what the living source has saved since'
+p backup /home --to forked
+p receive /fork forked/*.stream
+p backup /home --to forked
+p backup /fork --to forked --keep-daily 1
+ends 0 whole p receive --verify forked/0001-0000-* forked/0001-0001-*
+
 echo 'rules keep the last night of each period'
 p snapshot hold /aged-copy@backup-1970-01-01-000000-00000058
 p backup /aged --to "$direct/aged-copy" --keep-daily 2 --keep-weekly 3 --keep-monthly 3

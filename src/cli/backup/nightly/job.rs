@@ -115,11 +115,11 @@ impl<'a> Job<'a> {
 
     /// The target's newest copy of a snapshot that the source has.
     fn common(&self) -> Option<(&Snapshot, &Origin)> {
-        self.theirs.nights.iter().rev().find_map(|night| {
-            let is_original =
-                |one: &&Snapshot| [one.id, Origin::from(*one).incomplete().id].contains(&night.origin.id);
-            Some((self.ours.iter().rfind(is_original)?, &night.origin))
-        })
+        self.theirs.nights.iter().rev().find_map(|night| Some((self.original(&night.origin)?, &night.origin)))
+    }
+
+    fn original(&self, copy: &Origin) -> Option<&Snapshot> {
+        self.ours.iter().rfind(|one| [one.id, Origin::from(*one).incomplete().id].contains(&copy.id))
     }
 
     fn own_nights(&self) -> impl DoubleEndedIterator<Item = &Snapshot> {
@@ -228,12 +228,19 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// What this command has brought to the target. The tag changes when the source is restored.
+    /// What this command has brought to the target. The tag changes when the source is restored: nights with
+    /// other tags count up to the one from which it was restored. Later ones may be those of a living source.
     fn nights(&self) -> Vec<&Origin> {
-        let all = self.theirs.nights.iter();
-        let own =
-            all.filter(|one| tag_of(&one.origin.name).is_some_and(|tag| tag == self.tag || one.is_received));
-        own.map(|one| &one.origin).collect()
+        let all = &self.theirs.nights;
+        let restored = all.iter().rposition(|one| {
+            tag_of(&one.origin.name).is_some_and(|tag| tag != self.tag)
+                && self.original(&one.origin).is_some()
+        });
+        let own = all.iter().enumerate().filter(|(at, one)| {
+            let is_inherited = one.is_received && Some(*at) <= restored;
+            tag_of(&one.origin.name).is_some_and(|tag| tag == self.tag || is_inherited)
+        });
+        own.map(|(_, one)| &one.origin).collect()
     }
 
     /// Returns the names of the removed nights.
