@@ -17,6 +17,7 @@ use crate::types::{FileKind, FsError, InodeId, Name};
 use crate::{Client, ClientError};
 
 /// A snapshot, or one directory or file of it. [`Client::snapshot_part`] finds it.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotPart {
     pub(super) snapshot: Snapshot,
@@ -94,6 +95,7 @@ impl Client {
     ///
     /// # Errors
     /// [`FsError::NotFound`] if there is no such snapshot, or if it lacks the path.
+    #[doc(hidden)]
     pub async fn snapshot_part(
         &self,
         path: impl AsRef<Path>,

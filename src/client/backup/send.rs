@@ -73,6 +73,7 @@ impl Client {
     ///
     /// # Errors
     /// If the snapshots cannot be read.
+    #[doc(hidden)]
     pub async fn send_part(
         &self,
         part: &SnapshotPart,

@@ -35,6 +35,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::diff_snapshots`].
+    #[doc(hidden)]
     pub async fn diff_parts(
         &self,
         first: &SnapshotPart,
@@ -82,6 +83,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::clone_snapshot`].
+    #[doc(hidden)]
     pub async fn clone_part(
         &self,
         from: &SnapshotPart,
@@ -156,6 +158,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::roll_back`].
+    #[doc(hidden)]
     pub async fn roll_back_part(
         &self,
         to: &SnapshotPart,

@@ -122,6 +122,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::watch`].
+    #[doc(hidden)]
     pub async fn watch_inode(&self, dir: InodeId, since: Option<Cursor>) -> Result<Watch, ClientError> {
         let began = runtime::now();
         let present = Box::pin(self.present_cursor(dir)).await?;

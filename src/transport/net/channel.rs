@@ -126,6 +126,7 @@ impl Channel {
     ///
     /// # Errors
     /// Those of [`Channel::call`].
+    #[doc(hidden)]
     pub async fn call_patiently(
         &self,
         kind: u16,
@@ -140,6 +141,7 @@ impl Channel {
 
     /// Begins to connect, and waits until that has succeeded or failed. For a caller that makes a single
     /// call, whose time should go neither to a slow DNS server nor to the round trips of a connect.
+    #[doc(hidden)]
     pub async fn settle(&self) {
         // The call that follows reports a failure.
         drop(self.connected().await);
@@ -337,6 +339,7 @@ impl Channel {
 
     /// True if bytes are on their way to the peer, and its kernel has acknowledged some within the last
     /// `moment`. Unlike [`Channel::is_sending`], this includes the bytes in the socket's buffer.
+    #[doc(hidden)]
     #[must_use]
     pub fn is_delivering(&self, moment: Duration) -> bool {
         match &*self.inner.shared.standing.borrow() {
@@ -346,12 +349,14 @@ impl Channel {
     }
 
     /// Bytes that the peer has acknowledged, over all connections to it.
+    #[doc(hidden)]
     #[must_use]
     pub fn delivered_len(&self) -> u64 {
         self.inner.shared.delivered.load(Ordering::Relaxed)
     }
 
     /// The round trip that the last connect has shown, but at most a second; zero before the first.
+    #[doc(hidden)]
     #[must_use]
     pub fn round_trip(&self) -> Duration {
         *self.inner.shared.round_trip.lock()

@@ -45,6 +45,7 @@ struct Lookup {
 ///
 /// # Errors
 /// If the name cannot be resolved.
+#[doc(hidden)]
 pub async fn look_up(address: &str, or_last: bool) -> io::Result<Vec<SocketAddr>> {
     if let Ok(numeric) = address.parse() {
         return Ok(vec![numeric]);

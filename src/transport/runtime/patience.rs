@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 /// How long to wait for the next answer.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct Patience {
     min: Duration,
