@@ -51,7 +51,7 @@ async fn write_until(client: &Client, what: &str, end: impl Future<Output = ()>)
     println!("{what}: {rate:.0} writes/s for {time:.1?}, the longest {longest:.2?}");
 }
 
-/// Writes go on during a rebalance. The test prints their rates for `docs/results.md`. `POHMELFS_ROUNDS`
+/// Writes go on during a rebalance. The test prints their rates. `POHMELFS_ROUNDS`
 /// multiplies the size of the disks.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "measures: run it with --no-capture"]

@@ -273,7 +273,7 @@ fn fewer_replicas_copy_nothing_and_more_copy_each_block_once() {
     assert_eq!(world.moved, world.facts.total_len(StorageClass::DEFAULT));
 }
 
-/// The figures of `docs/results.md`.
+/// Prints what the plans for a large cluster move, and how long they take.
 #[test]
 #[ignore = "measures: run it with --no-capture"]
 fn a_thousand_servers() {
