@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Follows docs/start.md as a new user would, on machines that have only the package. Then upgrades, removes
 # and purges the package, and checks that the files of the cluster stay. POHMELFS_BIN names the program. Exit
-# code 77 means that the test cannot run on this machine.
+# code 77 means that the test cannot run on this machine. With the Debian package of the last release as its
+# argument, it upgrades a running cluster of that release instead.
 # shellcheck disable=SC2016  # the shells of the machines expand the scripts in single quotes
 set -Eeuo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
@@ -16,7 +17,7 @@ if [ $$ != 1 ]; then
     cgroup=$(mktemp -d -p "$own$(sed -n 's/^0:://p' /proc/self/cgroup)" pohmelfs-XXXXXX) || skip "a control group"
     work=$(mktemp -d)
     trap 'rmdir "$work"; find "$cgroup" -depth -type d -delete' EXIT
-    work=$work cgroup=$cgroup unshare --mount --net --pid --fork --kill-child --mount-proc "$0"
+    work=$work cgroup=$cgroup unshare --mount --net --pid --fork --kill-child --mount-proc "$0" "$@"
     exit
 fi
 
@@ -40,6 +41,14 @@ step "packages and machines"
 "$root/scripts/package" --quick --out "$work/packages/next" --revision 2 deb
 head -c 9000000 /dev/urandom >"$work/packages/file"
 for number in 1 2 3; do boot "$number"; done
+
+if [ $# != 0 ]; then
+    install -D "$1" "$work/packages/before/pohmelfs.deb"
+    # shellcheck source=tests/package/upgrade.sh
+    . "$root/tests/package/upgrade.sh"
+    step "all held"
+    exit
+fi
 
 step "the tarball has a program that runs"
 on host3 'tar -C /tmp --strip-components=1 -xf pohmelfs-*.tar.gz; /tmp/bin/pohmelfs version; test -s /tmp/share/man/man1/pohmelfs.1.gz'

@@ -1,0 +1,62 @@
+# shellcheck shell=bash disable=SC2016
+# A part of run.sh. The package upgrades a cluster of the last release, while a program writes on each machine.
+
+: "${work:?a directory}"
+hosts=(host1 host2 host3)
+
+# Saves files by renaming, and appends their numbers to a file that stays open and locked. Any failed call ends it.
+cat >"$work/packages/writer" <<'TEXT'
+mkdir "/mnt/$HOSTNAME"; cd "/mnt/$HOSTNAME"
+exec 7>>log; flock 7
+for n in {1..20000}; do
+    dd if=/packages/file of=new bs=20k skip=$((n % 400)) count=1 status=none
+    mv new "$n"; echo "$n" >&7; echo "$n" >>/root/saved
+    if ((n % 5 == 0)); then sync log; fi
+    if [ -e /root/stop ]; then sync .; exit; fi
+    sleep 0.1
+done
+false
+TEXT
+has_saved() { [ "$(wc -l <"$work/$1/root/saved")" -ge "$2" ]; } # HOST COUNT
+writers_go_on() {
+    local host
+    for host in "${hosts[@]}"; do await has_saved "$host" $(($(wc -l <"$work/$host/root/saved") + 10)); done
+}
+
+step "a cluster of the last release, with a writer on each machine"
+for host in "${hosts[@]}"; do on "$host" 'dpkg -i before/pohmelfs.deb; pohmelfs version; touch /root/saved'; done
+on host1 'cd; pohmelfs keys init --hosts host1,host2,host3'
+for host in "${hosts[@]}"; do
+    cp "$work/host1/root/pohmelfs-keys/$host.key" "$work/$host/root/"
+    on "$host" "pohmelfs init --hosts host1,host2,host3 --start --key /root/$host.key"
+done
+await is_healthy
+writers=()
+for host in "${hosts[@]}"; do
+    on "$host" 'pohmelfs mount /mnt'
+    on "$host" '. writer' &
+    writers+=($!)
+done
+writers_go_on
+
+for host in "${hosts[@]}"; do
+    step "the package replaces the mount and the servers of $host"
+    on "$host" 'dpkg -i pohmelfs_*.deb >/tmp/upgraded; grep "/mnt is served by" /tmp/upgraded'
+    await is_healthy
+    await on "$host" 'test -z "$(find /proc/[0-9]*/exe -lname "*/pohmelfs* (deleted)")"'
+    writers_go_on
+done
+
+step "the format level rises, and the locks are still held"
+on host1 'pohmelfs cluster upgrade --key /root/pohmelfs-keys/admin.key'
+writers_go_on
+on host1 'for log in /mnt/host?/log; do test "$(flock --nonblock -E 9 "$log" true; echo $?)" = 9; done'
+
+step "no call has failed, and every file is whole"
+for host in "${hosts[@]}"; do touch "$work/$host/root/stop"; done
+for writer in "${writers[@]}"; do wait "$writer"; done
+for host in "${hosts[@]}"; do
+    on "$host" 'pohmelfs fs get -r "/$HOSTNAME" /tmp; cd "/tmp/$HOSTNAME"; cmp log /root/saved
+        while read -r n; do dd if=/packages/file bs=20k skip=$((n % 400)) count=1 status=none | cmp - "$n"; done <log'
+done
+on host1 'pohmelfs check --deep --key /root/pohmelfs-keys/admin.key'
