@@ -19,7 +19,7 @@ use crate::client::{Client, ClientOptions};
 use crate::mount::errand::Wish;
 use crate::runtime;
 use crate::types::Timestamp;
-use crate::types::snapshots::{Period, Snapshot};
+use crate::types::snapshots::{Period, Snapshot, Which};
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -165,7 +165,13 @@ async fn dispatch(client: &Client, command: &Command) -> Result<ExitCode, Failur
         Command::Create { dir, name, strict, json } => {
             say("Took", &create(client, dir, name.as_deref(), *strict).await?, *json)
         }
-        Command::Ls { dir: Some(dir), json } => list(&client.snapshots(dir).await?, *json),
+        Command::Ls { dir: Some(dir), json } => {
+            let said = list(&client.snapshots(dir).await?, *json);
+            if !json {
+                note_those_above(client, dir).await;
+            }
+            said
+        }
         Command::Ls { dir: None, json } => list(&client.all_snapshots().await?, *json),
         Command::Rm { chosen, force } => {
             let mut said = Ok(());
@@ -267,6 +273,20 @@ fn say(verb: &str, snapshot: &Snapshot, as_json: bool) -> Result<(), Failure> {
     } else {
         format!("{verb} {}\n", title(snapshot))
     })
+}
+
+/// The snapshots of directories above `dir` stay out of its list, because scripts remove what it names. This
+/// is only a hint, so its errors do not fail the command.
+async fn note_those_above(client: &Client, dir: &Path) {
+    if let Ok(attr) = client.stat(dir).await
+        && let Ok(all) = client.list_snapshots(Which::Showing(attr.inode), None).await
+        && let Some(newest) = all.into_iter().rfind(|snapshot| snapshot.dir != attr.inode)
+    {
+        let newest = title(&newest);
+        text::note(&format!(
+            "pohmelfs: snapshots of directories above also contain it; the newest is {newest}\n"
+        ));
+    }
 }
 
 fn list(snapshots: &[Snapshot], as_json: bool) -> Result<(), Failure> {

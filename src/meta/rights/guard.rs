@@ -26,6 +26,10 @@ use crate::wire::needs::{Need, sessions_of, uses_of};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::wire::rights::{Denial, RightsRequest};
 
+/// The sums of users and groups include files beyond the bounds of a key.
+const HIDDEN_QUOTAS: &str = "is bound to a directory or to users: this needs a key for all files. If EDQUOT \
+    comes although `df` and `df -i` show room, ask an admin for the quotas of the file's user and group";
+
 /// Decides about the requests of callers with keys.
 pub(crate) struct Guard {
     reader: Arc<StateReader>,
@@ -91,6 +95,10 @@ impl Guard {
             Proof::LocalRoot => return Ok(mark_opener(request, KeySerial::default())),
             Proof::Key(key) => key,
         };
+        if key.is_confined() && matches!(request, MetaRequest::Space { query, .. } if query.uses().is_none())
+        {
+            return Err(Denial::Forbidden.of(key, HIDDEN_QUOTAS));
+        }
         let of_tenant = key.is_tenant().then(|| Need::of_tenant(request)).flatten();
         of_tenant.unwrap_or_else(|| Need::of_meta(request)).check(key)?;
         if key.role != KeyRole::Client {
