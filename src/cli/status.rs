@@ -80,8 +80,8 @@ pub(super) fn channels(servers: &[NodeAddress], key: Option<&Key>) -> Vec<(NodeA
     servers.iter().map(open).collect()
 }
 
-/// Asks all servers for the status of the cluster. Returns the first answer that names a leader, or else that
-/// of the server with the newest map. A server with an empty disk has none.
+/// Asks all servers for the status of the cluster. Returns the first answer that has the leader's figures,
+/// or else that of the server with the newest map. A server with an empty disk has none.
 pub(super) async fn ask(channels: &[(NodeAddress, Channel)]) -> Result<ClusterStatus, Failure> {
     let request = codec::encode(&MetaRequest::Status).map_err(Failure::new)?;
     let mut answers: FuturesUnordered<_> =
@@ -89,13 +89,20 @@ pub(super) async fn ask(channels: &[(NodeAddress, Channel)]) -> Result<ClusterSt
     let (mut others, mut errors) = (Vec::new(), Vec::new());
     while let Some(answer) = answers.next().await {
         match answer {
-            Ok(status) if status.leader.is_some() && !status.cluster.is_empty() => return Ok(status),
+            Ok(status) if is_informed(&status) => return Ok(status),
             Ok(status) => others.push(status),
             Err(error) => errors.push(error),
         }
     }
     let best = others.into_iter().max_by_key(|status| (status.leader.is_some(), status.epoch));
     best.ok_or_else(|| Failure::new(unanswered(errors)))
+}
+
+/// True if the answering server has a state, is still a member, and has reached the leader.
+fn is_informed(status: &ClusterStatus) -> bool {
+    !status.cluster.is_empty()
+        && status.meta.iter().any(|m| Some(m.node) == status.leader && m.reachable)
+        && !status.meta.iter().any(|m| m.name == status.answered_by && m.raft_state == "removed")
 }
 
 /// Why a server gave no status.
@@ -313,7 +320,7 @@ fn meta_table(status: &ClusterStatus, width: Option<u16>) -> String {
 /// heartbeat from the server. A `+` after the number means "at least": the server has not yet compared its
 /// blocks with those that it should hold.
 fn lacks(server: &DataNodeStatus) -> Cell {
-    number(match server.compared {
+    number(match server.compared.filter(|_| server.answers()) {
         None => "?".to_owned(),
         Some(false) => format!("{}+", server.lacking),
         Some(true) => server.lacking.to_string(),
@@ -358,6 +365,22 @@ mod tests {
     use super::*;
     use crate::types::NodeId;
     use crate::wire::status::{DataNodeStatus, HealthReason, KeptStatus};
+
+    #[test]
+    fn the_answer_of_a_removed_or_cut_off_server_is_not_preferred() {
+        let told = |state: &str, reachable| ClusterStatus {
+            cluster: "one".into(),
+            leader: Some(NodeId(1)),
+            answered_by: "meta-2".into(),
+            meta: vec![
+                MetaNodeStatus { node: NodeId(1), reachable, ..Default::default() },
+                MetaNodeStatus { name: "meta-2".into(), raft_state: state.into(), ..Default::default() },
+            ],
+            ..Default::default()
+        };
+        assert!(is_informed(&told("follower", true)));
+        assert!(!is_informed(&told("follower", false)) && !is_informed(&told("removed", true)));
+    }
 
     #[test]
     fn the_status_says_what_is_kept_after_a_restore() {

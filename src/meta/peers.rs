@@ -15,7 +15,7 @@ use crate::division::Division;
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId, codec};
 use crate::wire::message::{Introduction, MetaReply, MetaRequest, PeerRequest, Process, Pulse, Topic, kind};
-use crate::wire::status::report_in;
+use crate::wire::status::{ClusterStatus, report_in};
 use crate::wire::{Class, Hello, Program, RpcError};
 
 /// The other metadata servers.
@@ -183,6 +183,16 @@ impl Peers {
         match decode(&self.call(of, &PeerRequest::Status, deadline).await?)? {
             MetaReply::Status(json) => Ok(json),
             other => Err(RpcError::Internal { reason: format!("expected a status, but got {other:?}") }),
+        }
+    }
+
+    /// The status of the cluster as another metadata server sees it, if that comes within `patience`.
+    pub(crate) async fn cluster_status(&self, of: NodeId, patience: Duration) -> Option<ClusterStatus> {
+        let (channel, request) = (self.channel(of).ok()?, encode(&MetaRequest::Status).ok()?);
+        let reply = channel.call_patiently(kind::META, request, Bytes::new(), None, patience).await.ok()?;
+        match decode(&reply.meta).ok()? {
+            MetaReply::Status(json) => serde_json::from_str(&json).ok(),
+            _ => None,
         }
     }
 

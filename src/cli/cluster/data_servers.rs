@@ -149,7 +149,7 @@ pub(super) fn render(status: &ClusterStatus, width: Option<u16>) -> String {
             d.total.saturating_sub(d.free).saturating_mul(100).checked_div(d.total).filter(|_| is_member);
         let words = [&d.name, &d.node.to_string(), &d.state, &d.address, &d.domain];
         let mut row = Vec::from(words.map(|word| Cell::new(text::shown(word.as_bytes()))));
-        let blocks = known(is_member.then_some(d.block_count));
+        let blocks = known((is_member && d.compared.is_some()).then_some(d.block_count));
         row.extend([program(&d.version), blocks, known(full.map(|percent| format!("{percent} %")))]);
         row
     });

@@ -22,6 +22,15 @@ pub(super) fn leader(answers: &[&ServerStatus]) -> Option<NodeId> {
     named.filter(|(term, leader)| !denies(*leader, *term)).max().map(|(_, leader)| leader)
 }
 
+/// The server that should describe the cluster instead of `own`, if that one is not ready and has an outdated
+/// map. The epoch grows with each hop, so no request goes round in a circle.
+pub(super) fn better_informed(own: &ServerStatus, answers: &[&ServerStatus]) -> Option<NodeId> {
+    let epoch = |status: &ServerStatus| status.meta.as_ref().map_or(0, |meta| meta.epoch);
+    let ready = answers.iter().filter(|other| other.ready && other.cluster == own.cluster);
+    let (newest, node) = ready.map(|other| (epoch(other), other.node)).max()?;
+    (!own.ready && newest > epoch(own)).then_some(node)
+}
+
 /// Names each pair of servers whose states differ at the same log index.
 pub(super) fn of_states(answers: &[&ServerStatus]) -> Vec<HealthReason> {
     let states = answers.iter().filter_map(|status| Some((&status.name, status.meta.as_ref()?)));
@@ -86,6 +95,20 @@ mod tests {
         assert_eq!(leader(&[&follows(1, 5, Some(2)), &follows(2, 5, None)]), None);
         assert_eq!(leader(&[&follows(1, 5, None), &follows(3, 5, Some(2))]), Some(NodeId(2)));
         assert_eq!(leader(&[&follows(1, 5, Some(1)), &follows(3, 6, Some(3))]), Some(NodeId(3)));
+    }
+
+    #[test]
+    fn a_server_that_was_left_behind_lets_another_describe_the_cluster() {
+        let at = |node, epoch, ready| ServerStatus {
+            ready,
+            ..server(node, MetaStatus { epoch, ..Default::default() })
+        };
+        let (own, newer) = (at(1, 5, false), at(2, 6, true));
+        assert_eq!(better_informed(&own, &[&own, &newer, &at(3, 7, false)]), Some(NodeId(2)));
+        assert_eq!(better_informed(&at(1, 5, true), &[&newer]), None);
+        assert_eq!(better_informed(&at(1, 6, false), &[&newer]), None);
+        let foreign = ServerStatus { cluster: Some("another".into()), ..newer };
+        assert_eq!(better_informed(&own, &[&foreign]), None);
     }
 
     #[test]

@@ -350,7 +350,12 @@ fn of_space(map: &ClusterMap) -> Option<HealthReason> {
         [name] => format!("data server {name} has no room for another block"),
         names => format!("data servers {} have no room for another block", names.join(", ")),
     };
-    let hint = "add data servers, give these more space, or remove files";
+    // Only directories that take writes count for the size of a server.
+    let hint = if map.data.values().filter(is_full).all(|node| node.capacity.total == 0) {
+        "no directory there takes blocks, so removing files does not help: repair or replace the disks"
+    } else {
+        "add data servers, give these more space, or remove files"
+    };
     let reason = |health, what| Some(HealthReason { health, what, hint: hint.to_owned() });
     match placement::choose(map, len, 0, &[]) {
         _ if full.is_empty() => None,

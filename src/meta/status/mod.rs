@@ -52,6 +52,9 @@ use crate::wire::{Program, RpcError};
 /// Longest wait for the status of another metadata server.
 const PEER_PATIENCE: Duration = Duration::from_millis(500);
 
+/// Longest wait for another server's status of the cluster, which itself waits for silent servers.
+const RELAY_PATIENCE: Duration = Duration::from_millis(1500);
+
 /// Time between two looks at how far the servers have come.
 const LAG_LOOK: Duration = Duration::from_secs(1);
 
@@ -325,16 +328,21 @@ impl MetaStatusSource {
         let own = self.server_now();
         let parts = &self.parts;
         let (others, seen) = self.ask_others().await;
+        let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([&own]);
+        let answers: Vec<&ServerStatus> = answers.collect();
+        if let Some(other) = agreement::better_informed(&own, &answers)
+            && let Some(status) = parts.peers.cluster_status(other, RELAY_PATIENCE).await
+        {
+            return status;
+        }
         let map = parts.state.read(namespace::map).unwrap_or_default();
         // Only the leader has the newest figures of the data servers. The leader may be another server, so
         // search all answers, and take the figures of the newest term.
-        let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([&own]);
-        let led = answers.filter_map(|status| status.meta.as_ref().map(|meta| (meta.term, &meta.heard)));
+        let led =
+            answers.iter().filter_map(|status| status.meta.as_ref().map(|meta| (meta.term, &meta.heard)));
         let heard = led.filter(|(_, heard)| !heard.is_empty()).max_by_key(|(term, _)| *term);
         let heard: BTreeMap<NodeId, HeardStatus> =
             heard.map_or_else(BTreeMap::new, |(_, heard)| heard.iter().map(|h| (h.node, *h)).collect());
-        let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([&own]);
-        let answers: Vec<&ServerStatus> = answers.collect();
         let programs = sightings::programs(&answers, &seen);
         let elsewhere = answers.iter().flat_map(|status| status.meta.iter().flat_map(|meta| &meta.elsewhere));
         let elsewhere: Vec<ElsewhereStatus> = elsewhere.cloned().collect();
