@@ -263,6 +263,15 @@ impl Drop for Watchdog {
     }
 }
 
+/// One check of `dir`. A filesystem that has shut down or was detached still reports space, so the lock file
+/// is opened too, once it is held. That wakes no sleeping disk.
+fn look(dir: &Path, held: Option<&Path>) -> io::Result<DiskSpace> {
+    if let Some(lock) = held {
+        std::fs::File::open(lock)?;
+    }
+    RealDisk.space(dir)
+}
+
 /// The main function of a watchdog process: watches `dir` and holds `lock` until the data server has ended.
 ///
 /// # Errors
@@ -286,7 +295,7 @@ pub fn watch(dir: &Path, lock: &Path) -> io::Result<()> {
     let errno = |error: &io::Error| Errno::from_io_error(error).unwrap_or(Errno::IO);
     let (mut held, mut tries) = (None, 0);
     loop {
-        say(Said::Looked(RealDisk.space(dir).map_err(|error| errno(&error))))?;
+        say(Said::Looked(look(dir, held.is_some().then_some(lock)).map_err(|error| errno(&error))))?;
         if tries > 0 {
             tries -= 1;
             match RealDisk.lock(lock) {
@@ -330,6 +339,16 @@ mod tests {
         for wrong in ["", "space 1 2", "space 1 2 x", "locked 1", "other"] {
             assert_eq!(Said::parse(wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_directory_fails_its_check_if_its_held_lock_does_not_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = dir.path().join("lock");
+        look(dir.path(), None).unwrap();
+        look(dir.path(), Some(&lock)).unwrap_err();
+        std::fs::write(&lock, "").unwrap();
+        look(dir.path(), Some(&lock)).unwrap();
     }
 
     /// A watchdog whose program runs the shell commands `words`.
