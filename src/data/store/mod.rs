@@ -320,7 +320,7 @@ impl BlockStore {
             busy: Busy::default(),
             counters: Counters::default(),
         };
-        let scan = |directory: &Directory| directory.takes_writes().then(|| directory.scan());
+        let scan = |directory: &Directory| directory.takes_writes().then(|| open::scan(directory));
         for (index, scan) in each_at_once(&*store.disk, &store.directories, scan).into_iter().enumerate() {
             match scan.map(|blocks| store.read_marker(index).and(blocks)) {
                 Some(Ok(blocks)) => {

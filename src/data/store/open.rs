@@ -20,7 +20,7 @@ use super::error::StoreError;
 use super::format::{BLOCKS, FANOUT_COUNT, fanout_name};
 use super::identity::{self, FILE, LOCK, Member, Record, TEMP};
 use super::index::DIRECTORY_COUNT_MAX;
-use super::{Identity, Lacking, StoreConfig};
+use super::{Identity, Lacking, StoreConfig, StoredBlock};
 use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, NodeId};
 
@@ -435,8 +435,25 @@ pub(super) fn agree(
     Ok((node.unwrap_or(drawn), cluster, formerly))
 }
 
-/// Creates the folders of a new directory, durably. The caller writes the identity file afterwards. So a
-/// directory with an identity file always has all its folders.
+/// As [`Directory::scan`], but makes missing folders again: fsck may drop one, and some copying tools skip
+/// the empty ones. If none is left, their parent may be the mount point of a disk that is not mounted.
+pub(super) fn scan(directory: &Directory) -> io::Result<Vec<StoredBlock>> {
+    let missing = match directory.scan() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => error,
+        scanned => return scanned,
+    };
+    directory.with_files(OPEN_PATIENCE, move |files| {
+        if files.disk.list(&files.path.join(BLOCKS))?.is_empty() {
+            return Err(missing);
+        }
+        make(&*files.disk, &files.path, true).map_err(io::Error::other)
+    })?;
+    logs::warn!(dir = %directory.path.display(), "folders of blocks were missing, and were made again");
+    directory.scan()
+}
+
+/// Creates the missing folders of a directory, durably. A new directory gets its identity file afterwards, so
+/// that a crash never leaves that file without the folders.
 fn make(disk: &dyn Disk, path: &Path, exists: bool) -> Result<(), StoreError> {
     let make_dir = |at: &Path| match disk.make_dir(at) {
         Err(e) if e.kind() != io::ErrorKind::AlreadyExists => Err(not_made(path, "make", at, e)),

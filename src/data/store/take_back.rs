@@ -115,7 +115,7 @@ impl BlockStore {
         self.records.lock()[directory_index] = Some(record);
         drop(changing);
 
-        let blocks = self.read_marker(directory_index).and_then(|()| directory.scan());
+        let blocks = self.read_marker(directory_index).and_then(|()| open::scan(directory));
         let blocks = blocks.map_err(|error| format!("cannot be listed: {error}"))?;
         let count = blocks.len();
         self.take_in(directory_index, blocks);

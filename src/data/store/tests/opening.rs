@@ -24,6 +24,19 @@ fn a_new_directory_is_created_only_on_request() {
 }
 
 #[test]
+fn missing_folders_of_blocks_are_made_again() {
+    let disk = plain_disk();
+    let data = bytes_of(id(1, 1), 100);
+    put(&open(&disk, config(Spread::Spread, 1)).unwrap(), id(1, 1), &data).unwrap();
+    let file = block_file(&disk, "/a");
+    let empty = ["/a/blocks/00", "/a/blocks/01"].into_iter().find(|at| !file.starts_with(at)).unwrap();
+    disk.remove_tree(Path::new(empty)).unwrap();
+    let store = open(&disk, config(Spread::Spread, 1)).unwrap();
+    assert_eq!((store.usage()[0].state, store.block_count()), (DirectoryState::Healthy, 1));
+    disk.list(Path::new(empty)).unwrap();
+}
+
+#[test]
 fn a_directory_with_other_contents_is_refused() {
     let disk = Arc::new(MemoryDisk::new());
     disk.make_dir(Path::new("/a")).unwrap();
