@@ -22,6 +22,11 @@ async fn unmounts_and_crashes_in_a_storm_leave_no_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_directory_that_moves_in_a_storm_keeps_its_mounts() {
+    run("moves").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn named_directories_read_only_mounts_and_containers_get_events() {
     run("options").await;
 }

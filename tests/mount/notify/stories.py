@@ -106,6 +106,33 @@ def replaced_writer() -> None:
     assert next(events) == (CLOSE_WRITE, "open")
 
 
+def moves() -> None:
+    names = [f"d{number}" for number in range(5)]
+    os.mkdir("n/to")
+    for name in names:
+        os.makedirs(f"n/{name}/in")
+    pohmelfs("mount", "--notify", "-o", "log=log,nosupervisor", "m")
+    for name in names:
+        assert LIBC.mount(b"inner", f"m/{name}/in".encode(), b"tmpfs", 0, None) == 0
+    os.mknod("n/file")
+    os.open("m/to", os.O_PATH)
+    mount = program_of("m")
+    for name in names:
+        events = watch("m")
+        # The echoes of these renames then run beside the lookup.
+        os.kill(mount, signal.SIGSTOP)
+        try:
+            for _ in range(10):
+                os.rename("n/file", "n/to/file")
+                os.rename("n/to/file", "n/file")
+            os.rename(f"n/{name}", f"n/to/{name}")
+        finally:
+            os.kill(mount, signal.SIGCONT)
+        next(events)
+        assert os.path.ismount(f"m/to/{name}/in"), name
+        assert LIBC.umount(f"m/to/{name}/in".encode()) == 0
+
+
 def endings() -> None:
     untouched = os.stat("m").st_ctime_ns
     with storm():

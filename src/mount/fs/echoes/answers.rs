@@ -27,7 +27,7 @@ const SEARCH_MAX: Duration = Duration::from_secs(1);
 /// How long the kernel may take to report that it has dropped a node.
 const FORGET_PATIENCE: Duration = Duration::from_millis(20);
 /// Pause between two looks at a flag.
-const LOOK_PERIOD: Duration = Duration::from_millis(1);
+pub(super) const LOOK_PERIOD: Duration = Duration::from_millis(1);
 /// The handle of a file that an echo has opened. No real file gets it.
 const NO_HANDLE: u64 = u64::MAX;
 
@@ -81,7 +81,7 @@ impl MountFs {
         }
         let scans = matches!(request.op, Op::Lookup { .. } | Op::Getattr { .. } | Op::Readdir { .. });
         stage.scan_counts[0].fetch_add(scans.into(), SeqCst);
-        let answer = self.serve(request, interrupt).await;
+        let answer = self.serve_moving(request, interrupt).await;
         stage.scan_counts[1].fetch_add(scans.into(), SeqCst);
         let mut answer = answer?;
         match &mut answer {
@@ -143,7 +143,10 @@ impl MountFs {
         match request.op {
             Op::Mknod { .. } | Op::Mkdir { .. } if is_granted => Ok(ghosts::entry(cue.ghost)),
             Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } if is_granted => {
-                call.end(&mut Ok(Answer::Done));
+                // Another caller may have found a real inode under a ghost's name by now. That one lives on.
+                if cue.is_real {
+                    call.end(&mut Ok(Answer::Done));
+                }
                 Ok(Answer::Done)
             }
             Op::Open { .. } => {

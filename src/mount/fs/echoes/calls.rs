@@ -156,7 +156,7 @@ impl Echoer<'_> {
         if self.stage.has_stalled.load(SeqCst) {
             return None;
         }
-        let done = call();
+        let done = self.fs.call_between_moves(&self.inside, call);
         if let Err(error) = done
             && !RACES.contains(&error)
         {

@@ -29,6 +29,8 @@ pub(in super::super) struct Stage {
     pub(super) scan_counts: [AtomicU64; 2],
     /// Where a directory is now, if its rename was refused because it has moved on.
     pub(super) true_place: Mutex<Option<Place>>,
+    /// True during a system call of an echo.
+    pub(super) is_calling: AtomicBool,
     /// Odd while an echo renames.
     pub(super) rename_count: AtomicU64,
     /// The inode about which other callers get no answer now, or 0.

@@ -17,6 +17,7 @@ mod cue;
 mod echo;
 mod feeds;
 mod ghosts;
+mod moves;
 
 pub(super) use self::cue::Stage;
 pub(crate) use self::feeds::{Echoes, Feed, OwedEchoes, Paused, Position};

@@ -21,9 +21,9 @@ pub(super) const TICK: Duration = Duration::from_millis(10);
 /// The arrival of a request.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct Arrival {
-    pub(super) thread: u32,
+    pub(in super::super) thread: u32,
     /// The node of the request; for a request about names, their directory.
-    pub(super) node: u64,
+    pub(in super::super) node: u64,
     pub(in super::super) at: Instant,
     /// [`Answers::given_up_count`] at that moment.
     given_up_count: u64,

@@ -37,7 +37,7 @@ pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
 use self::lasting::{LIFE, Lasting};
 use self::nodes::Nodes;
-pub(super) use self::nodes::{Dentry, HandedNodes, number_of};
+pub(super) use self::nodes::{Attempt, Dentry, HandedNodes, number_of};
 use self::traffic::{Running, Traffic};
 
 /// A directory is quiet after this time without a request.
@@ -291,6 +291,19 @@ impl KernelCache {
     /// The node that the kernel may have under a name.
     pub(super) fn named(&self, name: &Dentry) -> Option<u64> {
         self.state.lock().nodes.named(name)
+    }
+
+    /// True if one of the [open moves](Nodes::open_moves) is wanted.
+    pub(super) fn is_moving(&self, is_wanted: impl Fn(Arrival, Attempt) -> bool) -> bool {
+        self.state.lock().nodes.open_moves().any(|(lookup, attempt)| is_wanted(lookup, *attempt))
+    }
+
+    /// Marks the open moves of `thread` into `dir`.
+    pub(super) fn mark_moves(&self, thread: u32, dir: u64, mark: Attempt) {
+        let mut state = self.state.lock();
+        let own =
+            state.nodes.open_moves().filter(|(lookup, _)| (lookup.thread, lookup.node) == (thread, dir));
+        own.for_each(|(_, attempt)| *attempt = mark);
     }
 
     /// See [`Nodes::is_at`].

@@ -77,12 +77,23 @@ struct More {
     is_dead: bool,
 }
 
+/// What an echo has to do with a move. The kernel cannot move a directory while an echo holds its locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in super::super) enum Attempt {
+    Free,
+    /// An echo was in the way.
+    Crossed,
+    /// That echo has ended, so the repeated lookup needs no second node.
+    Excused,
+}
+
 /// A lookup has shown a directory in a new parent. The kernel may have failed to move it.
 #[derive(Debug)]
 struct Move {
     lookup: Arrival,
     node: u64,
     has_failed: bool,
+    attempt: Attempt,
 }
 
 #[derive(Debug, Default)]
@@ -151,19 +162,32 @@ impl Nodes {
             earlier.lookup.thread == lookup.thread && (is_same || earlier.has_failed)
         };
         if let Some(earlier) = self.moves.iter_mut().find(|earlier| repeats(earlier)) {
+            if earlier.attempt == Attempt::Excused && !earlier.has_failed {
+                (earlier.lookup, earlier.attempt) = (lookup, Attempt::Free);
+                return node;
+            }
             earlier.has_failed = true;
             return self.unused_id(node);
         }
         if self.moves.len() >= MOVES_MAX {
             self.moves.remove(0);
         }
-        self.moves.push(Move { lookup, node, has_failed: false });
+        self.moves.push(Move { lookup, node, has_failed: false, attempt: Attempt::Free });
         node
+    }
+
+    /// The lookups whose directories the kernel may still have to move.
+    pub(super) fn open_moves(&mut self) -> impl Iterator<Item = (Arrival, &mut Attempt)> {
+        let nodes = &self.nodes;
+        self.moves.iter_mut().filter_map(move |Move { lookup, node, has_failed, attempt }| {
+            let is_open = !*has_failed && nodes.get(&key(*node))?.parent != Some(lookup.node);
+            is_open.then_some((*lookup, attempt))
+        })
     }
 
     /// Notes a request. A thread that uses a moved directory proves that the kernel has moved it.
     pub(super) fn used(&mut self, request: Arrival) {
-        self.moves.retain(|Move { lookup, node, has_failed }| {
+        self.moves.retain(|Move { lookup, node, has_failed, .. }| {
             let is_done = lookup.thread == request.thread && *node == request.node && !has_failed;
             if is_done && let Some(node) = self.nodes.get_mut(&key(*node)) {
                 node.parent = Some(lookup.node);

@@ -1,0 +1,78 @@
+//! Keeps echoes out of the way while the kernel moves a directory that a lookup has found in a new parent.
+//!
+//! The kernel only tries the locks for that (`__d_unalias`). If an echo has one, the lookup is repeated, and
+//! would get a second node: one without the mounts inside the directory, and without its watches.
+//! Holds: every wait is bounded, because an echo may itself wait for the lock that a lookup holds.
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+use super::super::super::fuse::{Answer, Errno, Inside, Interrupt, Op, Request};
+use super::super::MountFs;
+use super::super::caller::SystemCall;
+use super::super::kernel::Attempt;
+use super::answers::LOOK_PERIOD;
+use crate::runtime;
+
+/// Longest wait of an echo for a move. A repeated lookup waits half as long for an echo: enough for a recall.
+const MOVE_MAX: Duration = Duration::from_secs(1);
+/// How long a first lookup waits for an echo. The kernel repeats a whole path only once.
+const CALL_MAX: Duration = Duration::from_millis(20);
+/// `renameat2`, and the numbers of all calls that rename on x86 and Arm, also for 32-bit programs.
+const RENAMES: [libc::c_long; 8] = [libc::SYS_renameat2, 38, 82, 264, 302, 329, 353, 382];
+
+impl MountFs {
+    /// Makes a system call of an echo, after the moves of other callers.
+    pub(super) fn call_between_moves<T>(&self, inside: &Inside<'_>, call: impl FnOnce() -> T) -> T {
+        let (stage, kernel, began) = (&self.shared.stage, &self.shared.kernel, runtime::now());
+        // Flag first, then look; a lookup does both in the other order.
+        stage.is_calling.store(true, SeqCst);
+        while began.elapsed() < MOVE_MAX
+            && kernel.is_moving(|lookup, _| !stage.is_echo(lookup.thread) && lookup.at.elapsed() < MOVE_MAX)
+        {
+            stage.is_calling.store(false, SeqCst);
+            inside.sleep(LOOK_PERIOD);
+            stage.is_calling.store(true, SeqCst);
+        }
+        let done = call();
+        stage.is_calling.store(false, SeqCst);
+        done
+    }
+
+    /// Answers a request of another caller.
+    pub(super) async fn serve_moving(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        let (kernel, thread, dir) = (&self.shared.kernel, request.caller.pid, request.inode);
+        let is_lookup = matches!(request.op, Op::Lookup { .. });
+        let has_move = |wanted| {
+            is_lookup
+                && kernel.is_moving(|lookup, attempt| {
+                    (lookup.thread, lookup.node, attempt) == (thread, dir, wanted)
+                })
+        };
+        // A rename holds the locks itself.
+        let can_move = |call: SystemCall| !call.is_of_worker && !RENAMES.contains(&call.number);
+        if has_move(Attempt::Crossed)
+            && Box::pin(SystemCall::of(thread)).await.is_some_and(can_move)
+            && self.echo_returns(MOVE_MAX / 2).await
+        {
+            kernel.mark_moves(thread, dir, Attempt::Excused);
+        }
+        let answer = self.serve(request, interrupt).await;
+        if has_move(Attempt::Free) && !self.echo_returns(CALL_MAX).await {
+            kernel.mark_moves(thread, dir, Attempt::Crossed);
+        }
+        answer
+    }
+
+    /// False if an echo stays in its system call for that long.
+    async fn echo_returns(&self, patience: Duration) -> bool {
+        let deadline = runtime::now() + patience;
+        while self.shared.stage.is_calling.load(SeqCst) {
+            if runtime::now() >= deadline {
+                return false;
+            }
+            runtime::sleep(LOOK_PERIOD).await;
+        }
+        true
+    }
+}
