@@ -36,7 +36,12 @@ impl BlockStore {
     pub(crate) fn end_journals(&self) {
         self.may_journal.store(false, SeqCst);
         let all = Vec::from_iter(0..self.directories.len());
-        each_at_once(&*self.disk, &all, |index| self.tend_journal(*index, 0));
+        each_at_once(&*self.disk, &all, |index| {
+            let directory = &self.directories[*index];
+            // If an error lasts, the last step reports it.
+            while directory.takes_writes() && matches!(self.write_held(directory), Ok(false)) {}
+            self.tend_journal(*index, 0);
+        });
     }
 
     /// Takes the next steps with the journal of a directory in which new blocks may take `room` bytes.

@@ -639,8 +639,9 @@ impl Directory {
     /// Lists the blocks of a directory that takes no writes: those of the journal, then folder by folder.
     pub(super) fn list(&self) -> impl Iterator<Item = io::Result<Vec<StoredBlock>>> {
         let folder = |index| self.with_files(OPEN_PATIENCE, move |files| files.list_folder(index));
-        std::iter::once(self.with_files(OPEN_PATIENCE, Files::hold_journal))
-            .chain((0..FANOUT_COUNT).map(folder))
+        let failure = self.with_files(OPEN_PATIENCE, Files::hold_journal).err().map(Err);
+        let held = self.files.live_records().iter().map(|record| record.head.block).collect();
+        failure.into_iter().chain([Ok(held)]).chain((0..FANOUT_COUNT).map(folder))
     }
 
     /// Runs `work` on a thread of the directory. If that takes too long, the directory is silent.

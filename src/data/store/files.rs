@@ -262,6 +262,17 @@ impl Files {
         if let Some(Record { head, data, .. }) = self.held(block) {
             return Ok((head, data.slice(start as usize..end as usize)));
         }
+        self.read_file(block, start, end, way)
+    }
+
+    /// As [`Files::read`], but from the file even if the block is held.
+    pub(super) fn read_file(
+        &self,
+        block: &StoredBlock,
+        start: u32,
+        end: u32,
+        way: Way,
+    ) -> Result<(Head, Bytes), CopyFault> {
         let path = self.block_path(block);
         let fault = |error: io::Error| {
             if error.kind() == io::ErrorKind::NotFound {

@@ -3,6 +3,7 @@
 //! The files of its blocks may be missing or torn, and one that looks whole may be so only in the page cache.
 //! So the blocks are *held*: served from memory until `checkpoints` has written each of them anew. Holds: a
 //! full or read-only disk serves them too; a removed block comes back only if its mark or its unlink is lost.
+//! An unreadable page hides no other record. Its journal stays, because the page may be readable later.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +15,11 @@ use super::StoredBlock;
 use super::files::Files;
 use super::journal::{FILE, Journal, LEN_MAX};
 use super::journal_format::{PAGE, Record, decode, record_len};
-use crate::runtime::disk::is_full;
+use crate::runtime::Buffer;
+use crate::runtime::disk::{DiskFile, Way, is_full};
+
+/// The search for records ends after this many unreadable pages, because each may take a disk seconds.
+const UNREADABLE_MAX: usize = 32;
 
 /// The bytes of a journal, its salt, and its records.
 type Found = (Bytes, u64, Vec<Record>);
@@ -23,11 +28,29 @@ fn named(error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{FILE}: {error}"))
 }
 
+/// The records in the readable pages of a journal. The page cache would fail their neighbours too.
+fn readable_records(file: &dyn DiskFile) -> Vec<Record> {
+    let (mut bytes, mut unreadable) = (Buffer::new(LEN_MAX, 0, 0), 0);
+    bytes.fill(0);
+    for (index, page) in bytes.chunks_mut(PAGE).enumerate() {
+        match file.read_into(page, (index * PAGE) as u64, Way::Direct) {
+            Ok(PAGE) => {}
+            Err(_) if index > 0 && unreadable < UNREADABLE_MAX => unreadable += 1,
+            _ => break,
+        }
+    }
+    decode(&bytes.freeze(LEN_MAX)).unwrap_or_default().1
+}
+
 impl Files {
-    /// Closes the journal, holds its blocks, and returns those that were not removed. Writes nothing.
-    pub(super) fn hold_journal(&self) -> io::Result<Vec<StoredBlock>> {
-        let records = self.read_journal()?.unwrap_or_default().2;
-        Ok(records.iter().filter(|record| !record.is_removed).map(|record| record.head.block).collect())
+    /// Closes the journal, and holds its blocks: after an error, the readable ones. Writes nothing.
+    pub(super) fn hold_journal(&self) -> io::Result<()> {
+        self.read_journal().map(drop)
+    }
+
+    /// The held blocks that were not removed.
+    pub(super) fn live_records(&self) -> Vec<Record> {
+        self.held.lock().values().filter(|record| !record.is_removed).cloned().collect()
     }
 
     fn read_journal(&self) -> io::Result<Option<Found>> {
@@ -35,13 +58,18 @@ impl Files {
         if let Some(journal) = open {
             journal.close();
         }
-        let bytes = match self.disk.open(&self.path.join(FILE)).and_then(|file| file.read_at(0, LEN_MAX)) {
+        let file = match self.disk.open(&self.path.join(FILE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.held.lock().clear();
                 return Ok(None);
             }
-            read => Bytes::from(read.map_err(|e| named(&e))?),
+            file => file.map_err(|e| named(&e))?,
         };
+        let bytes = Bytes::from(file.read_at(0, LEN_MAX).map_err(|error| {
+            let records = readable_records(&*file);
+            self.held.lock().extend(records.into_iter().map(|record| (record.head.block.id, record)));
+            named(&error)
+        })?);
         let (salt, records) = decode(&bytes).unwrap_or_else(|| {
             logs::error!(dir = %self.path.display(), "{FILE} is damaged, and is ignored; after a power cut, run `pohmelfs check --deep`");
             (0, Vec::new())
@@ -53,7 +81,8 @@ impl Files {
     /// As [`Files::hold_journal`], for a directory that goes into use. Makes the records durable, and keeps
     /// the journal open for the marks of removals.
     pub(super) fn reopen_journal(&self) -> io::Result<()> {
-        let Some((bytes, salt, records)) = self.read_journal()? else { return Ok(()) };
+        let found = self.read_journal().or_else(|error| self.rescue_held().and(Err(error)));
+        let Some((bytes, salt, records)) = found? else { return Ok(()) };
         logs::info!(dir = %self.path.display(), blocks = records.len(), "replaying the journal");
         let file = self.disk.open_to_write(&self.path.join(FILE))?;
         // After a failed fsync, the page cache may show records that it no longer means to write.
@@ -63,6 +92,16 @@ impl Files {
             _ => file.sync().map_err(|e| named(&e))?,
         }
         *self.journal.lock() = Some(Arc::new(Journal::found(file, salt, &records)));
+        Ok(())
+    }
+
+    /// Writes the missing and torn files of the held blocks, so that an unreadable journal can be removed.
+    fn rescue_held(&self) -> io::Result<()> {
+        for Record { head, data, .. } in self.live_records() {
+            if self.read_file(&head.block, 0, head.block.len, Way::Direct).is_err() {
+                self.write(&head, &data, true).map_err(|(_, error)| error)?;
+            }
+        }
         Ok(())
     }
 

@@ -190,6 +190,31 @@ fn a_read_only_or_full_disk_serves_the_blocks_of_its_journal() {
     assert_eq!(layout(&disk), (1, false));
 }
 
+#[test]
+fn a_journal_with_a_read_error_can_be_removed_without_losing_its_readable_blocks() {
+    let (disk, store) = with_journal(plain_disk());
+    let data = put_short(&store, 1);
+    let store = crash(&disk, store, CrashKeeps::Nothing);
+    let files = &store.directories[0].files;
+    files.held.lock().clear();
+    // The first call opens the journal, and the second reads it.
+    disk.fail_call(1, Errno::IO);
+    files.reopen_journal().unwrap_err();
+    disk.unlink(JOURNAL.as_ref()).unwrap();
+    disk.sync_dir("/a".as_ref()).unwrap();
+    assert_eq!(crash(&disk, store, CrashKeeps::Nothing).get_all(id(1, 1)).unwrap().1, data);
+}
+
+#[test]
+fn a_stop_during_a_long_replay_removes_the_journal() {
+    let (disk, store) = with_journal(plain_disk());
+    (0..300).for_each(|index| drop(put_short(&store, index)));
+    let store = crash(&disk, store, CrashKeeps::Nothing);
+    store.end_journals();
+    assert_eq!(layout(&disk), (1, false));
+    assert_eq!(crash(&disk, store, CrashKeeps::Nothing).block_count(), 300);
+}
+
 /// Metadata that went back hands out an id a second time.
 #[test]
 fn the_newer_block_of_an_id_wins_after_a_power_cut() {
