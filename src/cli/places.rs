@@ -2,11 +2,12 @@
 //! the cluster. For a user without a key, some commands take them as they are meant, and become errands.
 //!
 //! `main` calls [`check`] before it runs a command. Holds: only a command that would fail becomes an errand;
-//! no mount is accessed, because it may hang.
+//! it accesses no mount, because that may hang.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
 use clap::ArgMatches;
@@ -130,6 +131,19 @@ fn local<'m>(path: &Path, cwd: &Path, mounts: &'m [MountEntry]) -> Option<Local<
     let (mount, entrance) =
         (mount_of(&at)?, entrance.filter(|_| path.is_absolute() || mount_of(cwd).is_none()));
     Some(Local { mount, inside: mount.root.join(at.strip_prefix(&mount.dir).ok()?), entrance })
+}
+
+/// The path in the cluster of `client` that a mount shows at an existing local path. Accesses that path.
+pub(super) async fn in_cluster(client: &Client, path: &Path) -> Option<PathBuf> {
+    let (path, mounts) = (path.canonicalize().ok()?, table::all());
+    let Local { mount, inside, .. } = local(&path, Path::new("/"), &mounts)?;
+    // Another filesystem may be mounted inside.
+    if path.metadata().ok()?.dev() != mount.dir.metadata().ok()?.dev() {
+        return None;
+    }
+    let status = status::ask(mount).await.ok()?;
+    let shown = plain(&Path::new(&status.root).join(inside.strip_prefix("/").ok()?));
+    (status.cluster_id == client.map().cluster.to_string()).then_some(shown)
 }
 
 /// The working directory, also after its removal: that is when people turn to the trash.

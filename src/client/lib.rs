@@ -198,7 +198,10 @@ impl Client {
         Self { top: Some(Arc::new(Top { path: path.to_owned(), inode, snapshot: None })), ..self.clone() }
     }
 
-    fn shown_snapshot(&self) -> Option<u32> {
+    /// The number of the snapshot that [`Client::showing`] has chosen.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shown_snapshot(&self) -> Option<u32> {
         self.top.as_ref()?.snapshot
     }
 

@@ -164,6 +164,8 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
                 logs::warn!(answer = ?other, "unexpected answer to a keep-alive");
                 return true;
             }
+            // The client was closed a moment before this task got the stop signal.
+            Err(ClientError::Closed) => return false,
             Err(error) => {
                 if let Some(failures) = failures.failed(&error) {
                     logs::warn!(session = session.id().0, %error, failures, "keep-alive failed");

@@ -50,6 +50,7 @@ ends 3 'b/lost is not saved' disk --keep-last 1
 [ "$(stat -c %s disk/0001-0002-*-incomplete.stream)" -lt 5000000 ]
 for to in far disk; do ends 3 equal $to --compare; done
 ends 3 'lacks files' p receive --verify disk/*.stream
+p receive /partly disk/0001-000[01]-* || is $? 3
 ends 3 'lacks files' p receive /partly disk/*.stream
 is "$(kinds /partly)" 'whole incomplete incomplete'
 
@@ -91,6 +92,8 @@ ends 0 undone-backup-1 far --keep-last 1
 is "$(kinds /far)" 'undone-backup-1 whole'
 far --keep-last 1
 is "$(kinds /far)" whole
+mkdir m/killed && p snapshot create /killed unfinished-receive && echo half >m/killed/half
+ends 0 undone-backup-1 p backup /own --to "$direct/killed"
 
 echo 'bad targets are named, and nothing changes'
 before=$(p snapshot ls | grep -o '/.*' && ls -A m disk)
@@ -100,7 +103,7 @@ done
 ends 2 keep-daily far --keep-daily 0
 for to in far:/home disk; do ends 1 'another source' p backup /own --to $to; done
 ends 1 'new or empty' p backup /home --to "$direct/far/b"
-ends 1 'lies in' p backup /home --to "$direct/home/b/new"
+for to in "$direct" m; do ends 1 'lies in' p backup /home --to "$to/home/b/new"; done
 ends 1 ENOTDIR p backup /home/z --to new
 ends 1 'No such file' p backup /home --to unmounted/home
 ends 1 'cannot reach' far --ssh "sh -c 'exit 255'"
@@ -171,6 +174,7 @@ echo 'a directory or file of a snapshot is sent'
 p snapshot create /home one
 echo second >m/home/b/text && mv m/home/b/lost m/home/out && mv m/home/z m/home/b/
 p snapshot create /home two
+ends 0 '"size":5120006[,}]' p fs du --json /home/b@one
 for part in b b/text; do
     p send /home/$part@one | p receive "/part-${part#b/}"
     ends 1 'lacks the base' p receive "/part-${part#b/}" <(p send /home@two --since one)

@@ -14,6 +14,7 @@ use super::super::{Failure, Global, text};
 use super::common::{INCOMPLETE, done, outcome, showing};
 use crate::client::backup::{self, Damage, IfChanged, Progress, Unpacker};
 use crate::client::{Client, ClientOptions};
+use crate::types::snapshots::Which;
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -80,7 +81,9 @@ async fn receive(
     } else {
         let if_changed = if args.force { IfChanged::RollBack } else { IfChanged::Refuse };
         let mut newest = None;
-        for file in files {
+        // The last stream that has arrived is given again, which checks that the target is unchanged.
+        let passed = arrived_count(client, files, target).await.saturating_sub(1);
+        for file in &files[passed..] {
             let (mut input, progress) = (open(file).await?, Progress::default());
             let work = Box::pin(client.receive_snapshot(&mut input, target, if_changed, &progress));
             let name = &newest.insert(showing(&progress, work).await.map_err(|e| about(file, e))?).name;
@@ -89,6 +92,24 @@ async fn receive(
         return Ok(newest.map_or(ExitCode::SUCCESS, |copy| outcome(&(&copy).into())));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// How many of the first streams an earlier command has received. The receive itself reports errors.
+async fn arrived_count(client: &Client, files: &[PathBuf], target: &Path) -> usize {
+    let Ok(dir) = client.stat(target).await else { return 0 };
+    let all = client.list_snapshots(Which::Of(dir.inode), None).await.unwrap_or_default();
+    let mut count = 0;
+    // A pipe can be read only once.
+    for file in files.iter().take_while(|file| file.as_os_str() != "-" && file.is_file()) {
+        let Ok(mut input) = File::open(file).await else { break };
+        let Ok(header) = backup::glance(&mut input).await else { break };
+        let ids = [header.snapshot.id, header.snapshot.incomplete().id];
+        if !all.iter().any(|one| ids.contains(&one.id)) {
+            break;
+        }
+        count += 1;
+    }
+    count
 }
 
 async fn verify(files: &[PathBuf], json: bool) -> Result<ExitCode, Failure> {

@@ -126,8 +126,10 @@ type Sums = BTreeMap<(PathBuf, Option<u32>), Sum>;
 pub(super) async fn du(client: &Client, args: &DuArgs) -> Result<ExitCode, Failure> {
     let mut failures = Failures::default();
     for path in &args.paths {
+        let Some(client) = &failures.unless_refused(tree::reader(client, path).await)? else { continue };
         let Some(attr) = failures.unless_refused(client.lstat(path).await)? else { continue };
-        let sums_would_do = attr.kind == FileKind::Dir && !(args.walk || args.stored || args.by_owner);
+        let is_live_dir = attr.kind == FileKind::Dir && client.shown_snapshot().is_none();
+        let sums_would_do = is_live_dir && !(args.walk || args.stored || args.by_owner);
         if sums_would_do
             && let Some(sums) = Box::pin(kept_sums(client, path, attr.inode, args.max_depth)).await?
         {

@@ -31,7 +31,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct Rebuilder {
     pub(super) client: Client,
     /// The name of the snapshots that its rollbacks take, without their number.
-    pub(super) stem: &'static str,
+    stem: &'static str,
     is_watched: AtomicBool,
 }
 
@@ -39,6 +39,11 @@ impl Rebuilder {
     pub(super) async fn connect(like: &Client) -> Result<Self, ClientError> {
         let client = like.as_key_user().with_only_session().boxed().await?;
         Ok(Self { client, stem: "before-rollback", is_watched: AtomicBool::new(true) })
+    }
+
+    /// The same session, with another name for the snapshots of its rollbacks.
+    pub(super) fn with_stem(&self, stem: &'static str) -> Self {
+        Self { client: self.client.clone(), stem, is_watched: AtomicBool::new(self.is_watched()) }
     }
 
     /// False once the cluster has turned out to be below format level 5.

@@ -53,6 +53,8 @@ enum Fit {
 
 struct Receiver<'a> {
     rebuilder: &'a Rebuilder,
+    /// For a night of `pohmelfs backup`: the stem of [`Client::undo_receive`].
+    night: Option<&'static str>,
     client: &'a Client,
     target: &'a Path,
     header: Header,
@@ -73,10 +75,25 @@ impl Client {
         if_changed: IfChanged,
         progress: &Progress,
     ) -> Result<Snapshot, ClientError> {
+        let target = target.as_ref();
+        self.receive_as(None, input, target, if_changed, progress).await
+    }
+
+    /// As [`Client::receive_snapshot`]. `pohmelfs backup` gives the stem of [`Client::undo_receive`].
+    #[doc(hidden)]
+    pub async fn receive_as(
+        &self,
+        night: Option<&'static str>,
+        input: Input<'_>,
+        target: &Path,
+        if_changed: IfChanged,
+        progress: &Progress,
+    ) -> Result<Snapshot, ClientError> {
         let (header, reader) = Reader::open(input).await?;
         let rebuilder = Rebuilder::connect(self).await?;
-        let (client, target) = (&rebuilder.client, target.as_ref());
-        let receiver = Receiver { rebuilder: &rebuilder, client, target, header, if_changed, progress };
+        let client = &rebuilder.client;
+        let receiver =
+            Receiver { rebuilder: &rebuilder, night, client, target, header, if_changed, progress };
         let received = receiver.run(reader).boxed().await;
         rebuilder.client.close().await;
         received
@@ -119,8 +136,7 @@ impl Client {
         if unfinished(&look(self, target).await?.1).is_none() {
             return Ok(());
         }
-        let mut rebuilder = Rebuilder::connect(self).await?;
-        rebuilder.stem = stem;
+        let rebuilder = Rebuilder::connect(self).await?.with_stem(stem);
         let undone = recover(&rebuilder, target).boxed().await;
         rebuilder.client.close().await;
         undone.map(drop)
@@ -219,7 +235,7 @@ impl Receiver<'_> {
         if let Fit::Done(snapshot) = self.fit(staging).boxed().await? {
             // The sender succeeds only if its stream is read to the end.
             while reader.next().await?.is_some() {}
-            return recover(self.rebuilder, self.target).boxed().await.map(|_| snapshot);
+            return self.recover().boxed().await.map(|_| snapshot);
         }
         staging.fill(reader, self.progress).boxed().await?;
         // The transfer may have taken hours, and a stream that no longer fits must take nothing back.
@@ -227,7 +243,7 @@ impl Receiver<'_> {
             self.fit(staging).boxed().await?;
         }
         staging.make_room().boxed().await?;
-        let (dir, is_new) = match recover(self.rebuilder, self.target).boxed().await? {
+        let (dir, is_new) = match self.recover().boxed().await? {
             Some(dir) => (dir, false),
             None => (lock(self.client, self.client.mkdir(self.target, 0o700).await?.inode).await?, true),
         };
@@ -239,6 +255,11 @@ impl Receiver<'_> {
             logs::warn!(%error, "the new directory stays");
         }
         applied
+    }
+
+    async fn recover(&self) -> Result<Option<InodeId>, ClientError> {
+        let nightly = self.night.map(|stem| self.rebuilder.with_stem(stem));
+        recover(nightly.as_ref().unwrap_or(self.rebuilder), self.target).await
     }
 
     async fn apply_or_undo(

@@ -62,7 +62,7 @@ impl<'a> Job<'a> {
         self.survey().await?;
         let cluster = self.client.refresh_map().await?.cluster;
         if self.theirs.above.as_ref().is_some_and(|(id, dirs)| *id == cluster.0 && dirs.contains(&self.dir)) {
-            return Err(Fault::new("the target lies in the directory that is saved: name another one"));
+            return Err(Fault::new(super::INSIDE));
         }
         self.tag = crc32c::crc32c(format!("{cluster} {} {}", self.dir.0, self.theirs.identity).as_bytes());
         let may_begin_anew = if let Target::Streams(streams) = &self.target {

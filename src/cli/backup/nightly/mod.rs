@@ -12,7 +12,7 @@ pub(in crate::cli) mod serve;
 mod ssh;
 mod streams;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
@@ -28,8 +28,11 @@ use self::streams::Streams;
 use super::common::{outcome, summary};
 use crate::cli::connect::connect;
 use crate::cli::interrupt::unless_interrupted;
-use crate::cli::{Failure, Global, progress, text};
+use crate::cli::{Failure, Global, places, progress, text};
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::types::InodeId;
+
+const INSIDE: &str = "the target lies in the directory that is saved: name another one";
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -83,6 +86,11 @@ pub(in crate::cli) async fn run(global: &Global, args: &BackupArgs) -> Result<Ex
 async fn with_target(global: &Global, client: &Client, args: &BackupArgs) -> Result<ExitCode, Failure> {
     // The slash makes a file an error.
     let dir = client.stat(args.dir.join("")).await?.inode;
+    if let Address::Local(target) = &args.to
+        && !args.compare
+    {
+        Box::pin(refuse_inside(client, dir, target)).await?;
+    }
     let mut job = Job::new(client, dir, args.target(global).await?);
     let work = Box::pin(async {
         job.begin(global).await?;
@@ -91,6 +99,19 @@ async fn with_target(global: &Global, client: &Client, args: &BackupArgs) -> Res
     let done = unless_interrupted(work).await;
     job.close().await;
     done?
+}
+
+/// Through a mount, each backup would save the earlier ones again.
+async fn refuse_inside(client: &Client, dir: InodeId, target: &Path) -> Result<(), Failure> {
+    let target = Path::new(".").join(target);
+    let nearest = target.ancestors().find(|path| path.exists()).unwrap_or(&target);
+    let Some(shown) = places::in_cluster(client, nearest).await else { return Ok(()) };
+    for above in shown.ancestors() {
+        if client.stat(above).await.is_ok_and(|attr| attr.inode == dir) {
+            return Err(Failure::new(INSIDE));
+        }
+    }
+    Ok(())
 }
 
 async fn save(job: &mut Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {

@@ -118,7 +118,7 @@ async fn receive(client: &Client, dir: &Path, force: bool, input: Input<'_>) -> 
     if !survey(client, dir).await?.nights.is_empty() {
         Box::pin(client.undo_receive(dir, UNDONE)).await?;
     }
-    let received = Box::pin(client.receive_snapshot(input, dir, if_changed, &progress)).await;
+    let received = Box::pin(client.receive_as(Some(UNDONE), input, dir, if_changed, &progress)).await;
     warn_of_left_out(&progress);
     let error = match received {
         Ok(copy) => return Ok((&copy).into()),
