@@ -5,6 +5,7 @@ import pytest
 
 def test_a_watch_reports_changes_and_continues_after_a_cursor(fs, home):
     watch = fs.watch(home, timeout=60)
+    fs.makedirs(f"{home}/.s3-uploads/unreported")
     with fs.open(f"{home}/a", "wb") as file:
         file.write(b"bytes")
     assert [next(watch).event for _ in range(3)] == ["created", "modified", "written"]

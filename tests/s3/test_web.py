@@ -130,6 +130,23 @@ class Reading(Web):
         self.s3.put_object_acl(**self.at("a"), ACL="public-read")
         self.gives("200", "a", "", "?list-type=2")
 
+    def test_making_a_bucket_again_does_not_open_it(self) -> None:
+        with self.refused("BucketAlreadyOwnedByYou"):
+            self.s3.create_bucket(Bucket=self.bucket, ACL="public-read")
+        self.gives("AccessDenied", "")
+
+    def test_replacements_and_copies_of_a_private_object_can_be_opened(self) -> None:
+        self.put("a")
+        self.s3.put_object_acl(**self.at("a"), ACL="private")
+        self.put("a")
+        self.s3.copy_object(**self.at("b"), CopySource=self.at("a"))
+        self.s3.copy_object(**self.at("c"), CopySource=self.at("a"), ACL="public-read")
+        self.open("*")
+        self.gives("AccessDenied", "a", "b")
+        self.put("a", ACL="public-read")
+        self.s3.put_object_acl(**self.at("b"), ACL="public-read")
+        self.gives("200", "a", "b", "c")
+
     def test_snapshots_and_copies_are_closed(self) -> None:
         self.put("d/a", ACL="public-read")
         run("snapshot", "create", f"/{self.bucket}/d", "inner")
@@ -148,13 +165,15 @@ class Reading(Web):
     def test_a_rollback_leaves_the_settings_of_the_bucket(self) -> None:
         self.put("a")
         self.put("pub/b")
+        self.put("pub/c", ACL="public-read")
         self.set_all()
         run("snapshot", "create", f"/{self.bucket}", "open")
         self.open("pub/*")
         self.s3.put_bucket_acl(Bucket=self.bucket, ACL="bucket-owner-full-control")
         self.s3.delete_bucket_lifecycle(Bucket=self.bucket)
+        self.s3.put_object_acl(**self.at("pub/c"), ACL="private")
         run("snapshot", "rollback", f"/{self.bucket}@open")
-        self.gives("AccessDenied", "a", "")
+        self.gives("AccessDenied", "a", "", "pub/c")
         self.gives("200", "pub/b")
         with self.refused("NoSuchLifecycleConfiguration"):
             self.s3.get_bucket_lifecycle_configuration(Bucket=self.bucket)
@@ -194,7 +213,9 @@ class Reading(Web):
         for key in ["secret", "closed/a"]:
             with self.refused("AccessDenied"):
                 self.s3.put_object_acl(**self.at(key), ACL="public-read")
-        self.s3.copy_object(**self.at("copy"), CopySource=self.at("secret"), ACL="public-read")
+        with self.refused("AccessDenied"):
+            self.s3.copy_object(**self.at("copy"), CopySource=self.at("secret"), ACL="public-read")
+        self.s3.copy_object(**self.at("copy"), CopySource=self.at("secret"))
         self.gives("AccessDenied", "secret", "closed/a", "link", "copy")
         self.put("put.html")
         for key, *expected in [

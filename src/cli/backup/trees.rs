@@ -94,6 +94,12 @@ pub(in super::super) async fn rollback(client: &Client, args: &RollbackArgs) -> 
     }
     let before =
         tidily(&progress, showing(&progress, Box::pin(client.roll_back_part(&to, &progress)))).await?;
+    if let Some((count, first)) = progress.public() {
+        let first = text::shown(first.as_os_str().as_bytes());
+        text::complain(&format!(
+            "objects that have returned with the ACL public-read: {count}, such as {first}"
+        ));
+    }
     let of = if to.is_whole() { String::new() } else { format!("{}@", before.path) };
     let to = to.snapshot();
     let json =

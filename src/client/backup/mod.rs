@@ -61,6 +61,8 @@ pub use self::reader::SnapshotReader;
 pub use self::receive::IfChanged;
 pub use self::send::{Output, Sending};
 pub use self::stream::{Header, Input, Origin, Position};
+#[doc(hidden)]
+pub use self::target::CLOSED_BY_ACL;
 pub use self::view::SnapshotView;
 #[doc(hidden)]
 pub use self::{

@@ -28,6 +28,7 @@ pub struct Progress {
     totals: Arc<Mutex<Totals>>,
     is_cancelled: Arc<AtomicBool>,
     unreadable: Arc<Mutex<Vec<(PathBuf, String)>>>,
+    public: Arc<Mutex<Option<(u64, PathBuf)>>>,
 }
 
 impl Progress {
@@ -47,6 +48,17 @@ impl Progress {
     #[must_use]
     pub fn unreadable(&self) -> Vec<(PathBuf, String)> {
         self.unreadable.lock().clone()
+    }
+
+    /// How many files have got the ACL `public-read` of S3, and the first of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn public(&self) -> Option<(u64, PathBuf)> {
+        self.public.lock().clone()
+    }
+
+    pub(super) fn count_public(&self, path: PathBuf) {
+        self.public.lock().get_or_insert((0, path)).0 += 1;
     }
 
     pub(super) fn give_up(&self, files: Vec<(PathBuf, String)>) {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
@@ -22,7 +23,7 @@ use super::stream::bad;
 use crate::connection::metadata::closes::Writing;
 use crate::connection::unexpected;
 use crate::types::copies::{ACCESS_LIST, SEALED_PREFIX, seal};
-use crate::types::objects::ObjectUpdate;
+use crate::types::objects::{Note, ObjectUpdate};
 use crate::types::space::{Cause, Remover};
 use crate::types::{
     Access, Attr, CloneRange, Cred, Extent, FallocateMode, FileKind, FsError, InodeId, MakeNode, Name,
@@ -34,6 +35,8 @@ use crate::{Client, ClientError, Spot};
 const UPDATES_IN_FLIGHT: usize = 256;
 /// Maximum number of resolved paths that are kept: some tens of MB.
 const KNOWN_MAX: usize = 50_000;
+/// The sealed attribute of a bucket or an object whose mode the ACL `private` of S3 has closed.
+pub const CLOSED_BY_ACL: &str = "trusted.pohmelfs.s3.closed";
 
 /// Where the bytes of a write are.
 #[derive(Default)]
@@ -278,16 +281,38 @@ impl<'a> Target<'a> {
             Action::Note(..) if client.key().is_some_and(|key| key.info().is_confined()) => {
                 self.progress.leave_out()
             }
-            Action::Note(note, bytes) => {
-                let inode = self.unlocked(path).await?.attr.inode;
-                client.change_object(ObjectUpdate::Note(inode, *note, bytes.clone())).await?;
-            }
+            Action::Note(note, bytes) => self.note(path, *note, bytes).await?,
             Action::Set(set) => {
                 self.set(&self.unlocked(path).await?, set).await?;
                 *self.known.lock().entry(path) = None;
             }
         }
         Ok(())
+    }
+
+    async fn note(&self, path: &[Name], note: Note, bytes: &Bytes) -> Result<(), ClientError> {
+        let Seen { attr, bare, .. } = self.unlocked(path).await?;
+        // On a file, this note is the ACL `public-read`.
+        if note == Note::Cors && attr.kind == FileKind::File && !bytes.is_empty() {
+            if !bare && self.is_private(&attr).await? {
+                return Ok(());
+            }
+            self.progress.count_public(relative(path));
+        }
+        self.client.change_object(ObjectUpdate::Note(attr.inode, note, bytes.clone())).await
+    }
+
+    /// True if the ACL `private` is in effect, as far as the key can tell. The inode then stays closed: its
+    /// old mode would publish it again.
+    async fn is_private(&self, attr: &Attr) -> Result<bool, ClientError> {
+        if attr.mode & 0o77 != 0 {
+            return Ok(false);
+        }
+        let root = self.client.with_cred(Cred::root());
+        match Box::pin(root.getxattr_at(attr.inode, CLOSED_BY_ACL)).await {
+            Err(error) if error.fs().is_some() || error.is_about_key() => Ok(false),
+            value => Ok(value?.starts_with(&seal(attr))),
+        }
     }
 
     async fn write(
@@ -357,6 +382,7 @@ impl<'a> Target<'a> {
     async fn set(&self, Seen { attr, bare, .. }: &Seen, set: &Attributes) -> Result<(), ClientError> {
         let (client, inode, original) = (self.client, attr.inode, set.original(attr.kind));
         let _closed_on_return = self.writing.lock().remove(&inode);
+        let is_private = !bare && self.is_private(attr).await?;
         let (uid, gid) = self.give(attr, set).await?;
         let with_list = original.mode_with_list(uid, gid);
         let is_wanted = |name: &[u8]| name != ACCESS_LIST || with_list.is_some();
@@ -375,7 +401,8 @@ impl<'a> Target<'a> {
         }
         let mut mode = original.mode_of_copy(uid, gid, gid);
         for (name, value) in &set.xattrs {
-            if in_effect.contains(name) || (name.starts_with(SEALED_PREFIX) && value.starts_with(&seal)) {
+            let is_old_setting = name.starts_with(SEALED_PREFIX) && value.starts_with(&seal);
+            if in_effect.contains(name) || is_old_setting || (is_private && name == ACCESS_LIST) {
                 continue;
             }
             if !is_wanted(name) {
@@ -386,6 +413,9 @@ impl<'a> Target<'a> {
             if self.if_permitted(stored)? && name == ACCESS_LIST {
                 mode = with_list.unwrap_or(mode);
             }
+        }
+        if is_private {
+            mode &= !0o77;
         }
         let (atime, mtime) = (Some(SetTime::At(set.atime)), Some(SetTime::At(set.mtime)));
         let mode = (attr.kind != FileKind::Symlink).then_some(mode);

@@ -19,6 +19,7 @@ use crate::runtime::{self, Instant};
 use crate::types::feed::{
     ChangeKind, Cursor, FeedAnswer, FeedQuery, FeedUpdate, RENEW_MS, Reported, ReportedName,
 };
+use crate::types::objects::UPLOADS;
 use crate::types::{FileKind, FsError, InodeId, Name, SessionId, Update, codec};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::{Client, ClientError};
@@ -86,6 +87,11 @@ impl ChangedName {
         let path = dirs.iter().chain([&name]).map(|name| OsStr::from_bytes(name.as_bytes())).collect();
         Self { parent, name, path }
     }
+}
+
+/// True for the parts of an unfinished upload of S3. A watcher would take them for whole files.
+fn is_of_upload(at: &ReportedName) -> bool {
+    at.dirs.iter().chain([&at.name]).any(|name| name.as_bytes() == UPLOADS.as_bytes())
 }
 
 /// The changes below a directory, from [`Client::watch`].
@@ -253,6 +259,7 @@ impl Watch {
         } else if self.page.len() >= STORM_PACE.1 {
             self.next_question = began + STORM_PACE.0;
         }
+        self.page.retain(|change| !change.from.iter().chain([&change.at]).all(is_of_upload));
         Ok(None)
     }
 

@@ -10,14 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use super::call::Call;
 use super::public::{self, Listed};
-use crate::bucket::{Acl, Bucket, Key, Look, rights_of};
+use crate::bucket::{Acl, Bucket, Described, Key, Look, is_outdated, rights_of};
+use crate::client::backup::CLOSED_BY_ACL;
 use crate::client::{Client, ClientError};
 use crate::head;
 use crate::protocol::error::{Code, Result};
 use crate::protocol::response::Response;
 use crate::protocol::xml::Xml;
 use crate::settings::{self, Setting};
-use crate::types::{Access, Attr, Cred, FsError, InodeId, Name, ROOT_INODE, SetAttr};
+use crate::types::copies::Original;
+use crate::types::{Access, Attr, Cred, FileKind, FsError, InodeId, Name, ROOT_INODE, SetAttr, XattrMode};
 
 const USER: &str =
     r#"Grantee xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance" xsi:type="CanonicalUser""#;
@@ -34,7 +36,7 @@ const STRANGER: u32 = u32::MAX - 1;
 struct Closed(u32, u32, u32);
 
 impl Setting for Closed {
-    const NAME: &'static str = "trusted.pohmelfs.s3.closed";
+    const NAME: &'static str = CLOSED_BY_ACL;
 }
 
 /// The object or the bucket, and the look that has found it.
@@ -158,10 +160,7 @@ async fn close(call: &Call<'_>, attr: &Attr) -> Result<()> {
 /// Undoes [`close`]. Fails, and changes nothing, if others could not read the inode even then.
 async fn reopen(call: &Call<'_>, attr: &Attr, key: &Key) -> Result<()> {
     call.require_owner(attr)?;
-    let mode = match settings::get(&call.client, attr).await? {
-        Some(Closed(mode, uid, gid)) if (mode & !0o77, uid, gid) == (attr.mode, attr.uid, attr.gid) => mode,
-        _ => attr.mode,
-    };
+    let mode = mode_before_private(call, attr).await?.unwrap_or(attr.mode);
     let path = [&call.bucket()?.path[..], &key.names].concat();
     let steps = call.client.find_object(ROOT_INODE, &path, &[], false).await?.steps;
     Code::AccessDenied.unless(
@@ -173,6 +172,81 @@ async fn reopen(call: &Call<'_>, attr: &Attr, key: &Key) -> Result<()> {
         settings::remove::<Closed>(&call.client, attr).await?;
     }
     Ok(())
+}
+
+/// The mode that [`close`] has replaced, if the caller may bring it back.
+async fn mode_before_private(call: &Call<'_>, attr: &Attr) -> Result<Option<u32>> {
+    if attr.mode & 0o77 != 0 || call.require_owner(attr).is_err() {
+        return Ok(None);
+    }
+    Ok(settings::get(&call.client, attr).await?.and_then(|Closed(mode, uid, gid)| {
+        ((mode & !0o77, uid, gid) == (attr.mode, attr.uid, attr.gid)).then_some(mode)
+    }))
+}
+
+/// The bits that a new object lacks only because of the ACL `private`: its own, or that of a file that it
+/// replaces or copies.
+pub(super) struct Withheld {
+    bits: u32,
+    acl: Acl,
+}
+
+impl Withheld {
+    /// Call this before the put. `copied` is the only source of a CopyObject. Fails if the object is to be
+    /// public, but would inherit a closed mode.
+    pub(super) async fn of(
+        call: &Call<'_>,
+        look: &Look,
+        described: &Described,
+        copied: Option<&Attr>,
+    ) -> Result<Self> {
+        let acl = described.acl;
+        if look.key.is_dir || call.require_public().is_err() {
+            return Ok(Self { bits: 0, acl });
+        }
+        let mut before = [None; 2];
+        for (index, attr) in [look.existing(), copied].into_iter().enumerate() {
+            if let Some(attr) = attr {
+                before[index] = mode_before_private(call, attr).await?;
+            }
+        }
+        let [of_old, of_copied] = before;
+        let mut bits = look.existing().map_or(0o44, |old| of_old.unwrap_or(old.mode) & 0o77);
+        for source in &described.sources {
+            let (mode, list) = (of_copied.unwrap_or(source.mode), source.list.as_deref());
+            let original = Original { kind: FileKind::File, mode, uid: source.uid, gid: source.gid, list };
+            bits &= original.mode_of_copy(STRANGER, STRANGER, STRANGER);
+        }
+        Code::AccessDenied.unless(
+            acl != Acl::Public || bits & 0o004 != 0,
+            "the replaced or copied file keeps others out: use chmod before `public-read`",
+        )?;
+        let is_by_acl = acl == Acl::Private || of_old.or(of_copied).is_some();
+        Ok(Self { bits: if is_by_acl { bits } else { 0 }, acl })
+    }
+
+    /// Gives the bits to a public object, or else keeps them for [`reopen`]. Returns the new attributes.
+    pub(super) async fn pass_to(self, call: &Call<'_>, made: Attr) -> Result<Attr> {
+        if self.bits == 0 || made.mode & 0o77 != 0 || call.require_owner(&made).is_err() {
+            return Ok(made);
+        }
+        let (root, mode) = (call.client.with_cred(Cred::root()), made.mode | self.bits);
+        let changed = if self.acl == Acl::Public {
+            let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
+            Box::pin(call.client.setattr_at(made.inode, set, false)).await
+        } else {
+            let bytes = settings::encode(&made, &Closed(mode, made.uid, made.gid))?;
+            match Box::pin(root.setxattr_at(made.inode, Closed::NAME, bytes, XattrMode::Any)).await {
+                Ok(()) => Box::pin(root.getattr(made.inode)).await,
+                Err(error) => Err(error),
+            }
+        };
+        match changed {
+            // Another request has replaced the object already.
+            Err(error) if is_outdated(&error) => Ok(made),
+            changed => Ok(changed?),
+        }
+    }
 }
 
 async fn set_mode(call: &Call<'_>, attr: &Attr, mode: u32) -> Result<()> {

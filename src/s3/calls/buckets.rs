@@ -54,7 +54,8 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     Ok(Response::xml(xml.close().add_all("ContinuationToken", next)))
 }
 
-/// As in S3's first region, making a bucket that the caller has already is no error.
+/// As in S3's first region, making a bucket that the caller has already is no error. But that never opens
+/// it: rclone sends this request before an upload, with the ACL that is meant for the objects.
 pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Response> {
     let (bucket, name) = (call.bucket()?, &call.request.bucket);
     if body.announced_len != Some(0) {
@@ -67,6 +68,7 @@ pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Respo
         let is_plain = label.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
         is_plain && !label.is_empty() && label.trim_matches('-') == label
     };
+    let mut is_new = false;
     let refusal = if (3..=63).contains(&name.len())
         && name.split('.').all(is_label)
         && name.parse::<Ipv4Addr>().is_err()
@@ -74,8 +76,9 @@ pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Respo
         let mode = if call.acl() == Acl::Private { 0o700 } else { 0o777 };
         match call.client.mkdir_at(top(call).await?, bucket::name(name)?, mode).await {
             Err(error) if !error.is_exists() => return Err(error.into()),
-            _ => Code::BucketAlreadyExists.because("a file, or a directory of another user, has this name"),
+            made => is_new = made.is_ok(),
         }
+        Code::BucketAlreadyExists.because("a file, or a directory of another user, has this name")
     } else {
         Code::InvalidBucketName
             .because("the name of a new bucket has 3 to 63 small letters, digits, dots and hyphens")
@@ -84,8 +87,10 @@ pub(super) async fn create(call: &Call<'_>, body: &mut Body<'_>) -> Result<Respo
         Err(Error { code: Code::NoSuchBucket | Code::AccessDenied, .. }) => Err(refusal),
         Ok((dir, _)) if !is_the_callers(call, &dir).await? => Err(refusal),
         found => {
-            found?;
-            if call.acl() == Acl::Public {
+            let (dir, _) = found?;
+            if call.acl() == Acl::Public && !public::is_listed(call, &dir).await? {
+                Code::BucketAlreadyOwnedByYou
+                    .unless(is_new, "the bucket exists and keeps its ACL: PutBucketAcl changes that")?;
                 Box::pin(acls::set(call)).await?;
             }
             Ok(Response::empty(200).with("location", call.request.uri.path()))

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use futures::{StreamExt, TryStreamExt, stream};
 
+use super::acls::Withheld;
 use super::call::{AT_ONCE, Call};
 use super::parts::Unfinished;
 use crate::bucket::{Acl, Bucket, Described, Look};
@@ -64,6 +65,7 @@ async fn join(
         (Note::Parts, head::encode(&parts)?),
     ];
     let described = Described { notes, sources: sources_of(&found)?, acl };
+    let withheld = Box::pin(Withheld::of(call, &look, &described, None)).await?;
     let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
     let (bucket, conditions) =
         (Bucket { client: unfinished.client.clone(), ..call.bucket()? }, call.conditions());
@@ -81,6 +83,7 @@ async fn join(
     } else {
         bucket.put(look, &conditions, draft?, described).await?
     };
+    let attr = withheld.pass_to(call, attr).await?;
     if let Err(error) = Box::pin(unfinished.remove()).await {
         logs::warn!(upload = %unfinished.id, %error, "the parts of a completed upload stay until it expires");
     }

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::acls::Withheld;
 use super::call::Call;
 use super::parts::{Unfinished, part_name};
 use super::tags;
@@ -87,6 +88,7 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
         (Note::Parts, head::encode(&parts)?),
     ];
     let described = Described { notes, sources: vec![rights_of(&call.client, attr).await?], acl: call.acl() };
+    let withheld = Box::pin(Withheld::of(call, &look, &described, Some(attr))).await?;
     let (bucket, conditions, ranges) =
         (call.bucket()?, call.conditions(), vec![(attr.clone(), whole.clone())]);
     let draft = if whole.is_empty() {
@@ -100,7 +102,7 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
         }
         draft => bucket.put(look, &conditions, draft?, described).await?,
     };
-    Ok(result("CopyObjectResult", &made, &head))
+    Ok(result("CopyObjectResult", &withheld.pass_to(call, made).await?, &head))
 }
 
 pub(super) async fn part(call: &Call<'_>) -> Result<Response> {

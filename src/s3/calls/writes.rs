@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 
+use super::acls::Withheld;
 use super::call::{AT_ONCE, Call};
 use super::{tags, transfers};
 use crate::bucket::{Bucket, Described, Key};
@@ -46,7 +47,9 @@ pub(super) async fn store(call: &Call<'_>, body: &mut Body<'_>, tags: &Pairs) ->
     let head = Head::new(body.sums()?, headers);
     let notes = vec![(Note::Tags, head::encode(tags)?), (Note::Head, head::encode(&head)?)];
     let described = Described { notes, sources: Vec::new(), acl: call.acl() };
-    Ok((call.bucket()?.put(look, &call.conditions(), draft, described).await?, head))
+    let withheld = Box::pin(Withheld::of(call, &look, &described, None)).await?;
+    let made = call.bucket()?.put(look, &call.conditions(), draft, described).await?;
+    Ok((withheld.pass_to(call, made).await?, head))
 }
 
 pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {

@@ -31,7 +31,7 @@ codes! {
         SignatureDoesNotMatch;
     404: NoSuchBucket NoSuchBucketPolicy NoSuchCORSConfiguration NoSuchKey NoSuchLifecycleConfiguration
         NoSuchTagSet NoSuchUpload;
-    409: BucketAlreadyExists BucketNotEmpty ConditionalRequestConflict KeyConflict;
+    409: BucketAlreadyExists BucketAlreadyOwnedByYou BucketNotEmpty ConditionalRequestConflict KeyConflict;
     411: MissingContentLength;
     412: PreconditionFailed;
     416: InvalidRange;
