@@ -20,6 +20,8 @@ async fn play(stories: &[&str]) {
     let (whole, bound) = (keyed.place(&key(KeyRole::Admin)), keyed.place(&of_ann));
     let _m = Mount::start_at(&whole, &keyed.cluster, "m", WRITE_BACK).await;
     let _b = Mount::start_at(&bound, &keyed.cluster, "b", &[]).await;
+    let squashed = keyed.place(&KeyInfo { users: KeyUsers::SquashRoot, ..key_for("/home") });
+    let _s = Mount::start_at(&squashed, &keyed.cluster, "s", &[]).await;
     let bound = bound.variables.into_iter().find(|(name, _)| name == "POHMELFS_KEY").unwrap().1;
     // The script's own mounts end with its namespace.
     let mut script = Command::new("unshare");
@@ -32,7 +34,7 @@ async fn play(stories: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_part_of_a_snapshot_is_read_cloned_and_rolled_back_alone() {
-    play(&["reading", "cloning", "rolling_back", "bound_key"]).await;
+    play(&["reading", "private_past", "cloning", "rolling_back", "bound_key"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The stories of `self_service.rs`; the arguments choose them. The mount m shows all files. The key of the
-# mount b is bound to ann and her directory.
+# mount b is bound to ann and her directory. That of s is bound to /home, and squashes root.
 set -eEu
 export LC_ALL=C
 trap 'echo "self_service.sh:$LINENO: $BASH_COMMAND failed" >&2' ERR
@@ -51,6 +51,22 @@ reading() {
     shown=$(listing past) || true
     p umount past
     equal "$shown" "$night"
+}
+
+private_past() {
+    # Opening a directory does not open what it hid before.
+    chmod 755 "$a"
+    says old ann cat m/home/ann/work/.snapshot/night/two
+    fails 'No such file' bob cat m/home/ann/work/.snapshot/night/two
+    chmod 744 "$a"
+    says work bob ls s/ann
+    chmod 700 "$a"
+    says work ann ls s/.snapshot/night/ann
+    # A mount point leads past a closed directory, also in snapshots.
+    mkdir inner
+    mount --bind "$a/work" inner
+    says old bob cat inner/.snapshot/night/two
+    umount inner
 }
 
 cloning() {

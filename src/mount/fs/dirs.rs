@@ -210,6 +210,8 @@ impl MountFs {
             // A removed directory has no parent and no entries.
             let parent = match self.parent_number(dir.inode).await {
                 Err(e) if e == Errno::NOENT => return Ok(Answer::Directory(DirPage::new(room, plus))),
+                // A reader who may not search the directory cannot follow `..` anyway.
+                Err(e) if e == Errno::ACCESS => number,
                 other => other?,
             };
             if !page.push(parent, DOT_DOT, FileKind::Dir, b"..") {

@@ -6,6 +6,7 @@
 mod numbers;
 mod opens;
 mod uses;
+mod ways;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use tokio::sync::Notify;
 use self::numbers::{Node, Numbers, Tree, is_tagged};
 pub(super) use self::opens::Opens;
 use super::super::fuse::{
-    Answer, Attr as KernelAttr, DirPage, Entry, Errno, Interrupt, Lock, LockCall, LockKind, Op, OpenFlags,
-    Opened, Request, Seek,
+    Answer, Attr as KernelAttr, Caller, DirPage, Entry, Errno, Interrupt, Lock, LockCall, LockKind, Op,
+    OpenFlags, Opened, Request, Seek,
 };
 use super::convert::{IO_LEN, errno};
 use super::data::HOLE_UNIT;
@@ -242,20 +243,21 @@ impl MountFs {
                 let node = past.numbers.lock().node(request.inode)?;
                 match node {
                     (Some(tree), inode) => self.in_tree(tree, inode, request).await?,
-                    (None, dir) => self.in_list(dir, &request.op).await?,
+                    (None, dir) => self.in_list(dir, &request.op, &request.caller).await?,
                 }
             }
         }))
     }
 
     /// Answers for the `.snapshot` of `dir`.
-    async fn in_list(&self, dir: InodeId, op: &Op) -> Result<Answer, Errno> {
+    async fn in_list(&self, dir: InodeId, op: &Op, caller: &Caller) -> Result<Answer, Errno> {
         match op {
             Op::Lookup { name } if name == "." => self.entry_in_past((None, dir)).await,
             Op::Lookup { name } if name == ".." => self.lookup(dir, ".".into()).await,
             Op::Lookup { name } => {
                 let stem = str::from_utf8(name).map_err(|_| Errno::NOENT)?.split('@').next();
-                let found = self.snapshots_in(dir, stem).await?.into_iter().find(|(_, shown)| name == shown);
+                let found =
+                    self.snapshots_in(dir, stem, caller).await?.into_iter().find(|(_, shown)| name == shown);
                 self.entry_in_past((Some(found.ok_or(Errno::NOENT)?.0), dir)).await
             }
             Op::Getattr { .. } => self.stat_in_past((None, dir)).await,
@@ -263,7 +265,7 @@ impl MountFs {
                 let mut page = DirPage::new(room, plus);
                 let mut has_room =
                     dots(&mut page, offset, [self.shared.past.shown((None, dir))?, self.number(dir)]);
-                for (tree, name) in self.snapshots_in(dir, None).await? {
+                for (tree, name) in self.snapshots_in(dir, None, caller).await? {
                     let (number, place) =
                         (self.shared.past.shown((Some(tree), dir))?, DOTS + 1 + u64::from(tree.snapshot));
                     has_room = has_room
@@ -312,7 +314,11 @@ impl MountFs {
             &Op::Readdir { handle, offset, room, plus } => {
                 let (past, mut page) = (&self.shared.past, DirPage::new(room, plus));
                 if offset < DOTS {
-                    let above = self.above(tree, inode).await?;
+                    let above = match self.above(tree, inode).await {
+                        // A reader who may not search the directory cannot follow `..` anyway.
+                        Err(e) if e == Errno::ACCESS => (Some(tree), inode),
+                        above => above?,
+                    };
                     if !dots(&mut page, offset, [past.shown((Some(tree), inode))?, past.shown(above)?]) {
                         return Ok(Answer::Directory(page));
                     }
@@ -343,7 +349,12 @@ impl MountFs {
 
     /// The snapshots that show `dir`, the oldest first, each with its name in `.snapshot`. If a snapshot of
     /// `dir` itself or an older one has the same name, the number is appended.
-    async fn snapshots_in(&self, dir: InodeId, name: Option<&str>) -> Result<Vec<(Tree, String)>, Errno> {
+    async fn snapshots_in(
+        &self,
+        dir: InodeId,
+        name: Option<&str>,
+        caller: &Caller,
+    ) -> Result<Vec<(Tree, String)>, Errno> {
         let mut all = match self.client().list_snapshots(Which::Showing(dir), name).await {
             Err(error) if error.is_unknown_to_servers() => Vec::new(),
             listed => told(listed)?,
@@ -358,6 +369,11 @@ impl MountFs {
             };
             named.push((Tree { snapshot: one.number, top: dir }, name));
         }
+        if self.acting.is_none() && caller.uid != 0 {
+            let user = self.client().with_cred(caller::cred(caller));
+            let barred = told(Box::pin(ways::barred(self.client(), &user, dir, name, &all)).await)?;
+            named.retain(|(tree, _)| !barred.contains(&tree.snapshot));
+        }
         named.sort_by_key(|(tree, _)| tree.snapshot);
         Ok(named)
     }
@@ -366,7 +382,7 @@ impl MountFs {
         if dir == tree.top {
             return Ok((self.shown_snapshot().and(Some(tree)), dir));
         }
-        Ok((Some(tree), told(self.shared.client.view_of(tree.snapshot).parent(dir).await)?))
+        Ok((Some(tree), told(self.client().view_of(tree.snapshot).parent(dir).await)?))
     }
 
     async fn attr_in_past(&self, (tree, inode): Node) -> Result<Attr, Errno> {
