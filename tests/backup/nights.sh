@@ -86,6 +86,16 @@ for mode in 700 700 755 711 744 755; do
     fi
 done
 
+echo 'a closed directory does not lock out a receiver that is not root'
+install -d -o 1000 -g 1000 m/shut-copy
+mkdir -p m/shut/d && chmod 600 m/shut/d m/shut
+for text in one two; do
+    echo $text >m/shut/d/f
+    p backup /shut --to far:/shut-copy \
+        --remote-program 'setpriv --reuid 1000 --regid 1000 --clear-groups /proc/self/fd/9 9<bin/pohmelfs'
+done
+is "$(cat m/shut-copy/d/f)" two
+
 echo 'what a killed night has left is pruned with the next one'
 p snapshot create /far unfinished-receive && echo half >m/far/half
 ends 0 undone-backup-1 far --keep-last 1

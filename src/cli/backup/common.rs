@@ -89,8 +89,8 @@ pub(super) fn warn_of_left_out(progress: &Progress) {
     let totals = progress.totals();
     if totals.left_out > 0 {
         text::complain(&format!(
-            "{} owners, extended attributes or headers of S3 were left out: they need root, a key for all \
-             files, and a filesystem that stores them",
+            "{} owners, modes, extended attributes or headers of S3 were left out: they need root, a key \
+             for all files, and a filesystem that stores them",
             totals.left_out
         ));
     }

@@ -330,6 +330,9 @@ impl Receiver<'_> {
             Fit::Ready | Fit::Done(_) => {}
         }
         let mut target = Target::new(client, dir, self.progress);
+        if self.night.is_some() {
+            target = target.staying_open();
+        }
         if let Some(base) = &self.header.base {
             if began_with != *mark {
                 staging.foresee(&began_with).boxed().await?;

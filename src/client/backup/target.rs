@@ -57,6 +57,8 @@ pub(super) struct Target<'a> {
     top: InodeId,
     progress: &'a Progress,
     is_preparing: bool,
+    /// The rights that every directory gets, whatever its original has.
+    dir_mode_min: u32,
     flat: Option<Mutex<Flat>>,
     known: Mutex<PathMap<Option<Seen>>>,
     /// The files that steps have begun to fill. They count as closed when they have their attributes.
@@ -74,6 +76,7 @@ impl<'a> Target<'a> {
             top,
             progress,
             is_preparing: false,
+            dir_mode_min: 0,
             flat: None,
             known: Mutex::default(),
             writing: Mutex::default(),
@@ -93,6 +96,12 @@ impl<'a> Target<'a> {
     pub(super) async fn between(self, old: u128, new: u128) -> Result<Self, ClientError> {
         let is_limited = Room::of_caller(self.client, self.top).await?.inodes < u64::MAX;
         Ok(Self { flat: is_limited.then_some(Mutex::new(Flat::new(temporary_dir(old, new)?))), ..self })
+    }
+
+    /// Keeps all directories open to a caller that is not root, which could not apply later streams
+    /// otherwise. That admits nobody new, because an owner may change the mode.
+    pub(super) fn staying_open(self) -> Self {
+        Self { dir_mode_min: if self.caller.is_root() { 0 } else { 0o500 }, ..self }
     }
 
     /// Makes the target collect the inodes for [`Target::into_reached`].
@@ -416,6 +425,10 @@ impl<'a> Target<'a> {
         }
         if is_private {
             mode &= !0o77;
+        }
+        if attr.kind == FileKind::Dir && mode & self.dir_mode_min != self.dir_mode_min {
+            mode |= self.dir_mode_min;
+            self.progress.leave_out();
         }
         let (atime, mtime) = (Some(SetTime::At(set.atime)), Some(SetTime::At(set.mtime)));
         let mode = (attr.kind != FileKind::Symlink).then_some(mode);
