@@ -7,6 +7,8 @@
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> std::process::ExitCode {
+    // `scripts/bench results` looks for this text in the program's file.
+    std::hint::black_box(concat!("pohmelfs built as ", env!("BUILT_AS"), ";"));
     #[cfg(target_env = "gnu")]
     if cfg!(target_feature = "crt-static") {
         look_names_up_without_modules();

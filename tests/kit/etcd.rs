@@ -1,6 +1,6 @@
-//! Three members of etcd with its default configuration, and clients that write to them.
+//! Three members of etcd, and clients that write to them.
 //!
-//! Holds: a client that gets an error, or no answer within a second, sends the same put to the next member.
+//! Holds: a client that gets an error, or no answer within 100 ms, sends the same put to the next member.
 //! The duration of a put counts from the first attempt to the acknowledgement.
 //! Not here: what happens to the members, and when.
 
@@ -18,9 +18,9 @@ use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-const MOVE_LEADER: &str = "/etcdserverpb.Maintenance/MoveLeader";
-/// After this time without an answer, a client asks another member.
-const TRY: Duration = Duration::from_secs(1);
+/// After this time without an answer, a client asks another member. It is below an election timeout, so that
+/// a pause shows the election and not this wait.
+const TRY: Duration = Duration::from_millis(100);
 /// Size of the value of each put: about as much as the records of a small file.
 pub const VALUE_LEN: usize = 128;
 
@@ -33,17 +33,19 @@ pub fn version() -> Option<String> {
 /// Three members of etcd.
 pub struct Etcd {
     dir: TempDir,
+    flags: &'static [&'static str],
     clients: Vec<u16>,
     peers: Vec<u16>,
     members: Vec<Option<Child>>,
 }
 
 impl Etcd {
-    /// Starts three members, and waits until they are ready.
-    pub async fn start() -> Self {
+    /// Starts three members with these flags, and waits until they are ready.
+    pub async fn start(flags: &'static [&'static str]) -> Self {
         let ports = crate::cluster::free_ports(6);
         let mut etcd = Self {
             dir: tempfile::tempdir().unwrap(),
+            flags,
             clients: ports[..3].to_vec(),
             peers: ports[3..].to_vec(),
             members: vec![None, None, None],
@@ -67,6 +69,7 @@ impl Etcd {
             .args(["--advertise-client-urls", &url(self.clients[member])])
             .args(["--listen-peer-urls", &url(self.peers[member])])
             .args(["--initial-advertise-peer-urls", &url(self.peers[member])])
+            .args(self.flags)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
@@ -90,20 +93,6 @@ impl Etcd {
 
     pub fn resume(&self, member: usize) {
         self.signal(member, Signal::CONT);
-    }
-
-    /// Stops a member with SIGTERM, and waits until it has ended.
-    pub async fn stop(&mut self, member: usize) {
-        self.signal(member, Signal::TERM);
-        let mut child = self.members[member].take().unwrap();
-        until("the end of a member", async || child.try_wait().unwrap().ok_or("it runs".into())).await;
-    }
-
-    /// Transfers the leadership to another member.
-    pub async fn transfer(&self, leader: usize) {
-        let (_, target) = self.status((leader + 1) % 3).await.unwrap();
-        let send = grpc::connect(&self.address(leader)).await.unwrap();
-        grpc::call(&send, MOVE_LEADER, &grpc::with_number(1, target)).await.unwrap();
     }
 
     pub fn address(&self, member: usize) -> String {

@@ -1,7 +1,7 @@
 //! Just enough of gRPC over HTTP/2 to put load on etcd. The messages are a few bytes each, and are encoded by
 //! hand.
 //!
-//! Used by `benches/compare` and `tests/pauses`. Not here: what is measured.
+//! Used by `benches/compare`. Not here: what is measured.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use http::Request;
@@ -75,14 +75,6 @@ pub fn number(message: &[u8], wanted: u8) -> Option<u64> {
 /// The message in field `wanted` of a message (wire type 2).
 pub fn inner(message: &[u8], wanted: u8) -> Option<&[u8]> {
     find(message, wanted).and_then(|found| found.err())
-}
-
-/// A message with one number, in field `field`.
-pub fn with_number(field: u8, number: u64) -> BytesMut {
-    let mut out = BytesMut::new();
-    out.put_u8(field << 3);
-    varint(&mut out, number);
-    out
 }
 
 fn find(mut rest: &[u8], wanted: u8) -> Option<Result<u64, &[u8]>> {

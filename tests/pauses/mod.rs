@@ -1,13 +1,12 @@
-//! Measures how long a client's writes pause when the leader goes away, in this system and in etcd, with the
-//! same events.
+//! Measures how long a client's writes pause when the leader goes away.
 //!
-//! `scripts/faults --pauses` runs these measurements and compares them with what is promised. The tests
-//! themselves only check that writes go on. Each prints lines `PAUSE|system|event|rounds|median ms|worst ms`.
+//! `scripts/faults --pauses` runs this measurement and compares it with what is promised. The test itself
+//! only checks that writes go on. It prints lines `PAUSE|event|rounds|median ms|worst ms`.
 //! `POHMELFS_ROUNDS` sets the number of rounds (default 3).
 
 use std::time::Duration;
 
-use pohmelfs_kit::{Cluster, Load, Shape, etcd, rounds, until};
+use pohmelfs_kit::{Cluster, Load, Shape, rounds, until};
 
 /// Number of clients. Each client makes one call at a time.
 const WRITERS: usize = 4;
@@ -38,10 +37,10 @@ impl Event {
     }
 }
 
-fn report(system: &str, event: Event, mut pauses: Vec<Duration>) {
+fn report(event: Event, mut pauses: Vec<Duration>) {
     pauses.sort();
     let ms: Vec<u128> = pauses.iter().map(Duration::as_millis).collect();
-    println!("PAUSE|{system}|{}|{}|{}|{}", event.name(), ms.len(), ms[ms.len() / 2], ms[ms.len() - 1]);
+    println!("PAUSE|{}|{}|{}|{}", event.name(), ms.len(), ms[ms.len() / 2], ms[ms.len() - 1]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,48 +79,8 @@ async fn a_pohmelfs_leader_goes_away() {
             cluster.ready().await;
             load.progress(CALLS_BETWEEN).await;
         }
-        report("pohmelfs", event, pauses);
+        report(event, pauses);
     }
     load.finish(&cluster).await.assert_clean("load while leaders went away");
     cluster.same_state().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement, for scripts/faults --pauses"]
-async fn an_etcd_leader_goes_away() {
-    let Some(version) = etcd::version() else {
-        println!("left out: there is no etcd (Debian: apt-get install etcd-server)");
-        return;
-    };
-    let _turn = pohmelfs_kit::cluster::Turn::take().await;
-    println!("PAUSE-VERSION|{version}");
-    let mut etcd = etcd::Etcd::start().await;
-    let writers = etcd::Writers::start(&etcd, WRITERS);
-    writers.progress(CALLS_BETWEEN).await;
-    for event in Event::ALL {
-        let mut pauses = Vec::new();
-        for _ in 0..rounds(ROUNDS) {
-            let leader = etcd.leader().await;
-            writers.begin_round();
-            match event {
-                Event::Kill => etcd.kill(leader),
-                Event::Pause => etcd.pause(leader),
-                Event::Stop => etcd.stop(leader).await,
-                Event::Transfer => etcd.transfer(leader).await,
-            }
-            writers.progress(CALLS_BETWEEN).await;
-            let pause = writers.longest();
-            eprintln!("etcd, {}: {} ms", event.name(), pause.as_millis());
-            pauses.push(pause);
-            match event {
-                Event::Kill | Event::Stop => etcd.run(leader),
-                Event::Pause => etcd.resume(leader),
-                Event::Transfer => {}
-            }
-            etcd.ready().await;
-            writers.progress(CALLS_BETWEEN).await;
-        }
-        report("etcd", event, pauses);
-    }
-    writers.stop().await;
 }

@@ -3,6 +3,7 @@
 //! Holds: however a suite ends, the kernel ends its servers and mounts; no server reaches another machine or
 //! takes a port of this one. The suite's directory stays only if this process gets SIGKILL.
 
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -13,7 +14,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::machine::wait;
 
 /// Starts this program again for one suite, with a new directory in `parent` as its `TMPDIR`.
-pub fn run(suite: &str, parent: &Path) -> Result<(), String> {
+/// False if the suite has panicked; an error if it has refused or was interrupted.
+pub fn run(suite: &str, args: Vec<OsString>, parent: &Path) -> Result<bool, String> {
     let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
     let mut signals = wait(async { kinds.map(|kind| signal(kind).unwrap()) });
     let failed = |e| format!("{}: {e}", parent.display());
@@ -26,8 +28,7 @@ pub fn run(suite: &str, parent: &Path) -> Result<(), String> {
         // Process 1 is a shell, because it must be able to die at once: it has no file open on a mount.
         .args(["sh", "-c", r#""$@"; exit"#, "sh"])
         .arg(std::env::current_exe().unwrap())
-        .args(["--inside", suite])
-        .args(std::env::args_os().skip(1))
+        .args(args)
         .env("TMPDIR", dir.path())
         .stdin(Stdio::null())
         .spawn()
@@ -45,5 +46,8 @@ pub fn run(suite: &str, parent: &Path) -> Result<(), String> {
     while process::wait(WaitOptions::empty()).is_ok() {}
     dir.close().map_err(failed)?;
     eprintln!("bench: {suite} took {:.0?}", began.elapsed());
-    if status.success() { Ok(()) } else { Err(format!("{suite} did not finish ({status})")) }
+    match status.code() {
+        Some(0 | 101) => Ok(status.success()),
+        _ => Err(format!("{suite} did not finish ({status})")),
+    }
 }

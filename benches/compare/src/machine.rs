@@ -37,9 +37,13 @@ pub fn sh(script: &str) -> String {
     output(&mut shell(script))
 }
 
+pub fn is_installed(tool: &str) -> bool {
+    shell(r#"command -v "$1""#).arg(tool).output().unwrap().status.success()
+}
+
 /// True if `tool` is installed. Otherwise says that its figures are left out.
 pub fn has(tool: &str) -> bool {
-    let found = shell(r#"command -v "$1""#).arg(tool).output().unwrap().status.success();
+    let found = is_installed(tool);
     if !found {
         eprintln!("bench: {tool} is not installed, so its figures are left out");
     }
@@ -53,6 +57,11 @@ pub fn new_dir() -> PathBuf {
 
 pub fn cores() -> usize {
     std::thread::available_parallelism().unwrap().get()
+}
+
+pub fn describe() -> String {
+    let model = sh("sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n1");
+    format!("{} cores ({model}), Linux {}", cores(), sh("uname -r | cut -d- -f1"))
 }
 
 pub fn seconds<T>(work: impl FnOnce() -> T) -> f64 {

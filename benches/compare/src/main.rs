@@ -1,7 +1,7 @@
 //! The benchmark program: starts clusters and the installed peers, measures them in turns, and prints tables.
 //!
 //! `scripts/bench` builds and runs it; `docs/performance.md` describes the suites. To add a row, call
-//! [`table::Table::add`] in a suite. To add a suite, list it in [`suites::ALL`] and put its marks on a page.
+//! [`table::Table::add`] in a suite. To add a suite, list it in [`suites::ALL`].
 //! Not here: benchmarks of one part in one process (`cargo bench`).
 #![allow(clippy::unwrap_used, reason = "a measurement that fails is no measurement")]
 
@@ -13,11 +13,11 @@ mod machine;
 mod names;
 mod ours;
 mod plan;
+mod results;
 mod sides;
 mod suites;
 mod table;
 
-use std::fs;
 use std::process::ExitCode;
 
 use clap::Parser;
@@ -40,6 +40,12 @@ fn run(plan: &Plan) -> Result<(), String> {
     if let Some(name) = &plan.inside {
         return measure(plan, suites::named(name)?);
     }
+    if plan.suites.iter().any(|name| name == "results") {
+        return results::run(plan);
+    }
+    if plan.write {
+        return Err("only `results` writes into the docs".into());
+    }
     let chosen: Vec<&Suite> = plan.suites.iter().map(|name| suites::named(name)).collect::<Result<_, _>>()?;
     for Suite { name, parts, needs_root, .. } in &chosen {
         if let Some(part) = plan.only.iter().find(|part| !parts.contains(&part.as_str())) {
@@ -52,38 +58,44 @@ fn run(plan: &Plan) -> Result<(), String> {
             return Err(format!("the suite {name} needs root, to mount or to drop the caches"));
         }
     }
-    chosen.iter().try_for_each(|suite| isolation::run(suite.name, &plan.dir))
-}
-
-fn measure(plan: &Plan, suite: &Suite) -> Result<(), String> {
-    sh(&format!("ip link set lo up && ip address add {} dev lo", machine::HOST));
-    let setup = setup(plan);
-    let tables: Vec<String> = (suite.measure)(plan).iter().map(table::Table::markdown).collect();
-    let text = format!("{setup}\n{}", tables.concat());
-    println!("## {}\n\n{text}", suite.name);
-    if plan.write {
-        let path = suite.page_path();
-        let page = fs::read_to_string(&path).map_err(|e| format!("{path}: {e}"))?;
-        let page = table::rewrite(&page, suite.name, &text).map_err(|e| format!("{path}: {e}"))?;
-        fs::write(&path, page).map_err(|e| format!("{path}: {e}"))?;
+    for Suite { name, .. } in chosen {
+        let args = ["--inside".into(), name.into()].into_iter().chain(std::env::args_os().skip(1));
+        if !isolation::run(name, args.collect(), &plan.dir)? {
+            return Err(format!("{name} failed"));
+        }
     }
     Ok(())
 }
 
-/// The part of the method that all suites share. It names no path, because it goes into the docs.
+fn measure(plan: &Plan, suite: &Suite) -> Result<(), String> {
+    sh(&format!("ip link set lo up && ip address add {} dev lo", machine::HOST));
+    if plan.when_idle {
+        results::wait_until_idle()?;
+    }
+    let (setup, tables) = (setup(plan), (suite.measure)(plan));
+    if let Some(file) = &plan.keep {
+        return results::keep(file, &tables[0]);
+    }
+    println!(
+        "## {}\n\n{setup}\n{}",
+        suite.name,
+        String::from_iter(tables.iter().map(table::Table::markdown))
+    );
+    Ok(())
+}
+
+/// The part of the method that all suites share.
 fn setup(plan: &Plan) -> String {
     let version = |build: &plan::Build| output(build.command().arg("--version"));
     let versions: Vec<String> = plan.builds().iter().map(version).collect();
     let mut text = format!(
-        "Measured {} with {}, {} keys, over {}.\nAll servers and the load share {} cores ({}) and one disk; \
-         Linux {}; load average before: {}.",
+        "Measured {} with {}, {} keys, over {}.\nAll servers and the load share one disk and {}; \
+         load average before: {}.",
         sh("date -u +%F"),
         versions.join(" against "),
         if plan.no_keys { "without" } else { "with" },
         if plan.unix { "Unix sockets" } else { "TCP" },
-        machine::cores(),
-        sh("sed -n 's/^model name[^:]*: //p' /proc/cpuinfo | head -n1"),
-        sh("uname -r | cut -d- -f1"),
+        machine::describe(),
         sh("cut -d' ' -f1 /proc/loadavg"),
     );
     for setting in &plan.limit {

@@ -30,7 +30,7 @@ pub struct Ours {
 }
 
 /// Threads of each server and of `pohmelfs bench meta`: as in `scripts/cluster`, since all share one machine.
-fn threads() -> String {
+pub fn threads() -> String {
     machine::cores().div_ceil(4).to_string()
 }
 

@@ -10,18 +10,18 @@ use clap::Parser;
 use crate::machine::sh;
 
 /// Measures POHMELFS and the installed peers in turns, and prints Markdown. See docs/performance.md.
-#[derive(Clone, Parser)]
+#[derive(Clone, Parser, PartialEq)]
 #[command(bin_name = "scripts/bench")]
 pub struct Plan {
-    /// meta, data, scale, keys, s3, memory, servers, size, quotas, snapshots, compaction, backup, mount,
-    /// turns, link
+    /// results, meta, pauses, data, scale, keys, s3, memory, servers, size, quotas, snapshots, compaction,
+    /// backup, everyday, mount, turns, link
     #[arg(required = true)]
     pub suites: Vec<String>,
     /// One run at small sizes: shows that a suite works, not how fast the product is
     #[arg(long)]
     pub quick: bool,
-    /// Put the tables into the docs too
-    #[arg(long, conflicts_with_all = ["quick", "only"])]
+    /// Let `results` write docs/results.md. Needs release builds, all peers and an idle machine
+    #[arg(long)]
     pub write: bool,
     /// Measure only these parts of a suite
     #[arg(long, value_delimiter = ',', value_name = "PARTS")]
@@ -31,7 +31,7 @@ pub struct Plan {
     pub without: Vec<String>,
     /// The build to measure
     #[arg(long, env = "POHMELFS_BIN", value_parser = existing)]
-    program: PathBuf,
+    pub program: PathBuf,
     /// Another build, which gets columns of its own
     #[arg(long, value_name = "PROGRAM", value_parser = existing)]
     against: Option<PathBuf>,
@@ -65,15 +65,21 @@ pub struct Plan {
     /// Numbers of callers in the suite meta
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,256")]
     pub callers: Vec<NonZeroUsize>,
-    /// Sizes of the namespace in the suites memory, servers and size
+    /// Sizes of the namespace in the suites backup, memory, servers and size
     #[arg(long, value_delimiter = ',')]
     inodes: Vec<NonZeroU64>,
-    /// One metadata server instead of three in the suite size: a third of the memory and of the work
+    /// One metadata server instead of three in the suites memory and size
     #[arg(long)]
     pub single: bool,
     /// The suite that this process measures in its namespaces
     #[arg(long, hide = true)]
     pub inside: Option<String>,
+    /// The file for the figures of a part of `results`
+    #[arg(long, hide = true, requires = "inside")]
+    pub keep: Option<PathBuf>,
+    /// Measure only once the machine is idle
+    #[arg(long, hide = true, requires = "inside")]
+    pub when_idle: bool,
 }
 
 fn existing(path: &str) -> std::io::Result<PathBuf> {

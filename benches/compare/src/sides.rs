@@ -51,6 +51,12 @@ impl Side {
         Moose::describe(method).then(|| Moose::start(None, [None; 3]).mount(link))
     }
 
+    /// The FUSE transport of a mount of ours.
+    pub fn transport(&self, ours: &Ours) -> String {
+        let stats = output(ours.command("stats").arg(&self.root));
+        stats.split_once("transport ").unwrap().1.chars().take_while(|c| c.is_alphabetic()).collect()
+    }
+
     /// Replaces the mount by a new one, which has neither made nor seen any file.
     pub fn remount(&mut self) {
         output(&mut self.unmount);

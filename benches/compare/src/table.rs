@@ -1,4 +1,4 @@
-//! Collects figures, and turns them into Markdown: medians, ratios, and their place on a page.
+//! Collects figures, and turns them into Markdown: medians and ratios.
 //!
 //! Holds: a ratio divides two figures of the same run, so that a drift of the machine affects both alike.
 //! This file uses only the standard library, because the suite `mount` compiles it as its small crate.
@@ -50,6 +50,15 @@ impl Table {
         }
     }
 
+    pub fn method(&self) -> &str {
+        &self.method
+    }
+
+    /// Each row and column, with its finite figures.
+    pub fn cells(&self) -> Vec<(String, String, Vec<f64>)> {
+        self.cells.iter().map(|((row, column), runs)| (row.clone(), column.clone(), sorted(runs))).collect()
+    }
+
     pub fn columns(&self) -> &[String] {
         &self.columns
     }
@@ -88,7 +97,7 @@ fn ratio(of: &[f64], to: &[f64]) -> String {
     }
 }
 
-fn number(figure: f64) -> String {
+pub fn number(figure: f64) -> String {
     match figure.abs() {
         size if !size.is_finite() => "-".into(),
         0.0 | 100.0.. => format!("{figure:.0}"),
@@ -119,16 +128,6 @@ pub fn highest(figures: &[f64]) -> f64 {
     figures.iter().copied().fold(f64::NAN, f64::max)
 }
 
-/// Returns `page` with `text` between the marks of the suite `name`.
-pub fn rewrite(page: &str, name: &str, text: &str) -> Result<String, String> {
-    let (begin, end) = (format!("<!-- begin {name} -->\n"), format!("<!-- end {name} -->"));
-    let places = |mark: &str| page.match_indices(mark).map(|(at, _)| at).collect::<Vec<_>>();
-    match (&places(&begin)[..], &places(&end)[..]) {
-        (&[from], &[to]) if from < to => Ok(format!("{}{begin}{text}{}", &page[..from], &page[to..])),
-        _ => Err(format!("the page needs one `{}` and then one `{end}`", begin.trim_end())),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -155,19 +154,5 @@ mod tests {
                       | rate | 300 | 300 | 2.00 x (0.50 to 3.00) |\n\
                       | alone | 1.50 | - | - |\n";
         assert_eq!(table.markdown(), wanted);
-    }
-
-    #[test]
-    fn only_the_text_between_the_marks_of_the_suite_is_rewritten() {
-        let page = "x\n<!-- begin ab -->\nkept\n<!-- end ab -->\n<!-- begin a -->\nold\n<!-- end a -->\ny\n";
-        assert_eq!(rewrite(page, "a", "new\n").unwrap(), page.replace("old", "new"));
-    }
-
-    #[test]
-    fn missing_doubled_and_swapped_marks_are_refused() {
-        let (begin, end) = ("<!-- begin a -->\n", "<!-- end a -->\n");
-        for marks in [&[begin][..], &[end], &[end, begin], &[begin, end, begin, end]] {
-            assert!(rewrite(&marks.concat(), "a", "new\n").is_err(), "{marks:?}");
-        }
     }
 }

@@ -1,18 +1,20 @@
-//! Clones, differences and streams of a tree of small files with one large file.
+//! Backups, clones, differences and streams of a tree of small files with one large file.
 
 use futures::{StreamExt, stream};
 use pohmelfs_client::{Client, OpenOptions};
 use pohmelfs_kit::content_of;
 
-use crate::machine::{MIB, seconds, wait};
+use crate::machine::{MIB, output, seconds, wait};
 use crate::ours::Ours;
 use crate::plan::Plan;
 use crate::table::Table;
 
 const PAGE: usize = 4096;
+const BACKUP: &str = "backup /tree --to DIR/chain";
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let (files, changes, len) = plan.size((100_000, 1_000, 1024 * MIB), (1_000, 100, 16 * MIB));
+    let (files, len) = (usize::try_from(plan.inodes(&[100_000])[0]).unwrap(), plan.mebibytes(1024) * MIB);
+    let changes = files.div_ceil(100);
     let mut table = Table::new(format!(
         "Three metadata and three data servers. {files} files of 100 bytes, and one of {} MiB.\n\
          Between two snapshots, {changes} small files are replaced by 4 KiB, and as many pages are overwritten.",
@@ -24,7 +26,12 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
         let client = wait(ours.cluster.client());
         wait(write(&client, (0..files).collect(), 100));
         wait(client.write("/tree/large", content_of("large", len))).unwrap();
-        ours.order("snapshot create /tree one");
+        let time = |words: &str| seconds(|| ours.order(&words.replace("DIR", dir.path().to_str().unwrap())));
+        let mut add = |what, figure| table.add(what, "POHMELFS", figure);
+        add("`snapshot create`, ms", 1e3 * time("snapshot create /tree one"));
+        if plan.has("nightly") {
+            add("first `backup`, s", time(BACKUP));
+        }
         wait(write(&client, (0..files).step_by(files / changes).collect(), PAGE));
         let large = wait(client.open("/tree/large", OpenOptions::writing())).unwrap();
         for page in 0..changes {
@@ -32,8 +39,18 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
         }
         wait(large.close()).unwrap();
         ours.order("snapshot create /tree two");
-        let time = |words: &str| seconds(|| ours.order(&words.replace("DIR", dir.path().to_str().unwrap())));
-        let mut add = |what, figure| table.add(what, "POHMELFS", figure);
+        wait(client.close());
+        if plan.has("nightly") {
+            add("next `backup`, s", time(BACKUP));
+            let chain = dir.path().join("chain").read_dir().unwrap().map(|entry| entry.unwrap().path());
+            let mut streams =
+                Vec::from_iter(chain.filter(|path| path.extension() == Some("stream".as_ref())));
+            streams.sort();
+            add("restore, s", seconds(|| output(ours.admin_command("receive /restored").args(streams))));
+        }
+        if !plan.has("streams") {
+            continue;
+        }
         add("`fs clone`, files/s", files as f64 / time("fs clone /tree@one /clone"));
         for (what, words) in [
             ("`snapshot diff`, s", "snapshot diff /tree@one two"),
@@ -47,7 +64,6 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
         }
         let sent = dir.path().join("step").metadata().unwrap().len();
         add("incremental stream, for each changed byte", sent as f64 / (2 * changes * PAGE) as f64);
-        wait(client.close());
     }
     vec![table]
 }

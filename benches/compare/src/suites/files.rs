@@ -24,6 +24,13 @@ const PAGE: usize = 4096;
 /// No file contains the text, so grep reads every file to its end, and exits with 1.
 const GREP: &str = "grep -rq 'needle in a haystack' dir-*; test $? = 1";
 
+#[derive(Clone, Copy, PartialEq)]
+enum Rows {
+    All,
+    /// Those of the suite `everyday`.
+    Few,
+}
+
 /// One run of one part.
 pub struct Run<'a> {
     plan: &'a Plan,
@@ -44,11 +51,17 @@ impl<'a> Run<'a> {
             "earlier" => WORKERS.into_iter().for_each(|workers| run.earlier(workers)),
             "listing" => run.listing(),
             "small" => WORKERS.into_iter().for_each(|workers| run.small(workers)),
-            "large" => run.large(),
+            "large" => run.large(1024, Rows::All),
             "lines" => run.lines(),
-            "tree" => run.tree(),
+            "tree" => run.tree(5_000, Rows::All),
             "warm" => run.warm(),
             "programs" => run.programs(),
+            "near" => {
+                run.tree(2_000, Rows::Few);
+                WORKERS.into_iter().for_each(|workers| run.small(workers));
+                run.large(256, Rows::Few);
+            }
+            "far" => run.tree(1_000, Rows::Few),
             _ => unreachable!("no part {part}"),
         }
     }
@@ -136,8 +149,8 @@ impl<'a> Run<'a> {
         });
     }
 
-    fn large(&mut self) {
-        let (time, size, bytes) = (self.time, self.plan.mebibytes(1024), noise(MIB));
+    fn large(&mut self, size: usize, rows: Rows) {
+        let (time, size, bytes) = (self.time, self.plan.mebibytes(size), noise(MIB));
         let open = |dir: &Path| File::open(dir.join("large")).unwrap();
         let in_order = |dir: &Path, size: usize| {
             let (mut file, mut buffer) = (open(dir), vec![0; MIB]);
@@ -152,7 +165,7 @@ impl<'a> Run<'a> {
             size as f64 / seconds(|| store(&dir.join("large"), &bytes, size))
         });
         self.cold("read in order, MiB/s", &|dir| in_order(dir, size));
-        for workers in WORKERS {
+        for workers in WORKERS.into_iter().filter(|workers| *workers == 1 || rows == Rows::All) {
             self.cold(&calls("4 KiB at random", workers), &|dir| at_random(&open(dir), workers, size));
         }
         let (few, many) = (size.div_ceil(64), size.div_ceil(4));
@@ -162,14 +175,16 @@ impl<'a> Run<'a> {
             (0..few * MIB / PAGE).rev().for_each(|index| page(&file, index));
             at_random(&file, 1, few)
         });
-        self.row(&format!("{many} MiB once more in order, MiB/s"), &|dir| {
-            in_order(dir, many);
-            in_order(dir, many)
-        });
-        self.row(&format!("4 KiB at random in {many} MiB that were just read, 1/s"), &|dir| {
-            in_order(dir, many);
-            at_random(&open(dir), 1, many)
-        });
+        if rows == Rows::All {
+            self.row(&format!("{many} MiB once more in order, MiB/s"), &|dir| {
+                in_order(dir, many);
+                in_order(dir, many)
+            });
+            self.row(&format!("4 KiB at random in {many} MiB that were just read, 1/s"), &|dir| {
+                in_order(dir, many);
+                at_random(&open(dir), 1, many)
+            });
+        }
         // Truncated instead of removed, because MooseFS would keep the bytes in its trash.
         self.dirs.iter().for_each(|dir| fs::write(dir.join("large"), "").unwrap());
     }
@@ -188,8 +203,8 @@ impl<'a> Run<'a> {
         });
     }
 
-    fn tree(&mut self) {
-        let count = archive(self.plan.size(5_000, 50));
+    fn tree(&mut self, count: usize, rows: Rows) {
+        let count = archive(self.plan.size(count, 50));
         let through = |script| move |dir: &Path| count as f64 / timed(dir, script);
         for (side, dir) in self.sides.iter().zip(&self.dirs) {
             self.plan.sync();
@@ -199,14 +214,16 @@ impl<'a> Run<'a> {
         }
         self.cold("`ls -lR`, files/s", &through("ls -lR"));
         self.cold("`grep -r`, files/s", &through(GREP));
-        self.second_run("grep -r", GREP, count);
-        self.cold("`chmod -R`, files/s", &through("chmod -R o+w dir-*"));
-        self.cold("`chown -R`, files/s", &through("chown -R 1:1 dir-*"));
-        self.cold(
-            "reads in shuffled order, files/s",
-            &through("find dir-* -type f | shuf | xargs cat >/dev/null"),
-        );
-        self.cold("untar onto the tree, files/s", &through(UNTAR));
+        if rows == Rows::All {
+            self.second_run("grep -r", GREP, count);
+            self.cold("`chmod -R`, files/s", &through("chmod -R o+w dir-*"));
+            self.cold("`chown -R`, files/s", &through("chown -R 1:1 dir-*"));
+            self.cold(
+                "reads in shuffled order, files/s",
+                &through("find dir-* -type f | shuf | xargs cat >/dev/null"),
+            );
+            self.cold("untar onto the tree, files/s", &through(UNTAR));
+        }
         self.cold("`rm -rf`, files/s", &through("rm -rf dir-*"));
     }
 

@@ -41,7 +41,7 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
 }
 
 fn measure_etcd(plan: &Plan, time: Duration, table: &mut Table) {
-    let (etcd, keys) = (wait(Etcd::start()), plan.size(10_000, 200));
+    let (etcd, keys) = (wait(Etcd::start(&[])), plan.size(10_000, 200));
     let connect = |index| wait(grpc::connect(&etcd.address(index % 3))).unwrap();
     let connections: Vec<_> = (0..CONNECTIONS).map(connect).collect();
     let put = |key: u32| call(connections[0].clone(), grpc::PUT, format!("get-{key}"));

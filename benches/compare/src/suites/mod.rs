@@ -3,12 +3,14 @@
 mod backup;
 mod compaction;
 mod data;
+mod everyday;
 mod files;
 mod meta;
 mod mounts;
+mod pauses;
 mod quotas;
 mod s3;
-mod scale;
+pub mod scale;
 mod servers;
 mod size;
 mod snapshots;
@@ -20,8 +22,6 @@ use crate::table::Table;
 
 pub struct Suite {
     pub name: &'static str,
-    /// The page in `docs` that has the suite's marks.
-    page: &'static str,
     pub measure: fn(&Plan) -> Vec<Table>,
     /// What `--only` can choose.
     pub parts: &'static [&'static str],
@@ -29,44 +29,40 @@ pub struct Suite {
 }
 
 pub const ALL: &[Suite] = &[
-    Suite::new("meta", "performance", meta::measure, &[]),
-    Suite::new("data", "performance", data::measure, &[]).with_root(),
-    Suite::new("scale", "performance", scale::measure, &["writers", "reader"]).with_root(),
-    Suite::new("keys", "performance", mounts::keys, &["calls", "mount", "bulk"]).with_root(),
-    Suite::new("s3", "performance", s3::measure, &["objects", "pages"]).with_root(),
-    Suite::new("memory", "performance", size::memory, &[]),
-    Suite::new("servers", "performance", servers::measure, &["share", "time", "recalls"]).with_root(),
+    Suite::new("meta", meta::measure, &[]),
+    Suite::new("pauses", pauses::measure, &[]),
+    Suite::new("data", data::measure, &[]).with_root(),
+    Suite::new("scale", scale::measure, &["writers", "reader"]).with_root(),
+    Suite::new("keys", mounts::keys, &["calls", "mount", "bulk"]).with_root(),
+    Suite::new("s3", s3::measure, &["objects", "pages"]).with_root(),
+    Suite::new("memory", size::memory, &[]),
+    Suite::new("servers", servers::measure, &["share", "time", "recalls"]).with_root(),
     Suite::new(
         "size",
-        "results",
         size::measure,
         &["lookups", "start", "wipe", "creates", "snapshot", "steady", "blocks"],
     ),
-    Suite::new("quotas", "quotas", quotas::measure, &["writers", "limits"]).with_root(),
-    Suite::new("snapshots", "snapshots", snapshots::measure, &["writers", "large", "coded"]).with_root(),
-    Suite::new("compaction", "results", compaction::measure, &[]),
-    Suite::new("backup", "results", backup::measure, &[]).with_root(),
-    Suite::new("mount", "results-mount", mounts::mount, &files::PARTS).with_root(),
-    Suite::new("turns", "results-mount", turns::measure, &[]).with_root(),
-    Suite::new("link", "results-mount", mounts::link, &files::PARTS).with_root(),
+    Suite::new("quotas", quotas::measure, &["writers", "limits"]).with_root(),
+    Suite::new("snapshots", snapshots::measure, &["writers", "large", "coded"]).with_root(),
+    Suite::new("compaction", compaction::measure, &[]),
+    Suite::new("backup", backup::measure, &["nightly", "streams"]).with_root(),
+    Suite::new("everyday", everyday::measure, &everyday::PARTS).with_root(),
+    Suite::new("mount", mounts::mount, &files::PARTS).with_root(),
+    Suite::new("turns", turns::measure, &[]).with_root(),
+    Suite::new("link", mounts::link, &files::PARTS).with_root(),
 ];
 
 impl Suite {
     const fn new(
         name: &'static str,
-        page: &'static str,
         measure: fn(&Plan) -> Vec<Table>,
         parts: &'static [&'static str],
     ) -> Self {
-        Self { name, page, measure, parts, needs_root: false }
+        Self { name, measure, parts, needs_root: false }
     }
 
     const fn with_root(self) -> Self {
         Self { needs_root: true, ..self }
-    }
-
-    pub fn page_path(&self) -> String {
-        format!("{}/../../docs/{}.md", env!("CARGO_MANIFEST_DIR"), self.page)
     }
 }
 
@@ -75,11 +71,8 @@ pub fn named(name: &str) -> Result<&'static Suite, String> {
 }
 
 #[test]
-fn every_suite_is_in_the_help_and_has_its_marks() {
+fn every_suite_is_in_the_help() {
     let command = <Plan as clap::CommandFactory>::command();
     let help = command.get_positionals().next().unwrap().get_help().unwrap().to_string();
-    assert_eq!(help, ALL.iter().map(|suite| suite.name).collect::<Vec<_>>().join(", "));
-    for suite in ALL {
-        crate::table::rewrite(&std::fs::read_to_string(suite.page_path()).unwrap(), suite.name, "").unwrap();
-    }
+    assert_eq!(help, ALL.iter().fold("results".to_owned(), |all, suite| all + ", " + suite.name));
 }

@@ -31,9 +31,7 @@ pub fn mount(plan: &Plan) -> Vec<Table> {
     );
     // Only the first build is sure to know the option.
     sides.push(Side::ours(&clusters[0], "pagecache", "writeback,pagecache", None));
-    let stats = output(clusters[0].command("stats").arg(&sides[first].root));
-    let transport =
-        stats.split_once("transport ").unwrap().1.split(|c: char| !c.is_alphabetic()).next().unwrap();
+    let transport = sides[first].transport(&clusters[0]);
     sides.retain(|side| !plan.without.iter().any(|words| side.column.starts_with(words)));
     let mut table = Table::new(format!("{method}\nOur mounts use the transport `{transport}`."))
         .ratio("write-back", "passthrough")

@@ -18,7 +18,6 @@ use crate::table::{Table, median};
 /// Numbers of data servers, each with the rate of its links in percent of `--mbit`. Twelve links at the full
 /// rate would make two processors the limit.
 const CLUSTERS: [(usize, u32); 3] = [(3, 100), (6, 100), (12, 40)];
-const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/images/scale.svg");
 
 /// What the measurements on one number of data servers share.
 struct Round<'r> {
@@ -62,14 +61,19 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
             round.reader(&mut mount(&round.clients[0]), &mut table);
         }
     }
-    for path in plan.chart.as_deref().into_iter().chain(plan.write.then_some(Path::new(CHART))) {
-        let counts = CLUSTERS.map(|(count, _)| count);
-        let rates = |column| counts.map(|count| median(table.cell(&reader_row(count), column))).into();
-        let lines = Vec::from_iter(table.columns().iter().map(|column| (column.clone(), rates(column))));
-        let svg = chart::svg("One program reads one file", &counts, &lines);
+    if let Some(path) = &plan.chart {
+        let svg = chart(table.columns(), |row, column| median(table.cell(row, column)));
         fs::write(path, svg).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     }
     vec![table]
+}
+
+/// `rate` gets a row and a column.
+pub fn chart(columns: &[String], rate: impl Fn(&str, &str) -> f64) -> String {
+    let counts = CLUSTERS.map(|(count, _)| count);
+    let line =
+        |column: &String| (column.clone(), counts.map(|count| rate(&reader_row(count), column)).into());
+    chart::svg("One program reads one file", &counts, &Vec::from_iter(columns.iter().map(line)))
 }
 
 fn written_mib(plan: &Plan) -> usize {

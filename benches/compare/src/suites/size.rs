@@ -17,10 +17,10 @@ const DIRS: usize = 10;
 
 /// Memory right after a fill, while changes still wait for sled.
 pub fn memory(plan: &Plan) -> Vec<Table> {
-    let mut table =
-        Table::new("The largest of three metadata servers, right after the files were made.".into());
+    let mut table = Table::new("The largest metadata server, right after the files were made.".into());
     for build in (0..plan.runs(1)).flat_map(|_| plan.builds()) {
-        let (ours, mut names) = (Ours::start(plan, &build, 3, 0), Names::default());
+        let (ours, mut names) =
+            (Ours::start(plan, &build, if plan.single { 1 } else { 3 }, 0), Names::default());
         let (nodes, column) = (ours.cluster.meta(), build.column("POHMELFS"));
         let empty = most(nodes, resident_mib);
         table.add("empty: resident, MiB", &column, empty);
