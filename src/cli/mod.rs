@@ -45,6 +45,7 @@ mod s3;
 mod serve;
 mod signals;
 mod snapshot;
+mod snapshot_path;
 mod status;
 mod text;
 mod threads;

@@ -12,8 +12,8 @@ use std::path::{Component, Path, PathBuf};
 
 use clap::ArgMatches;
 
-use super::backup::SnapshotPath;
 use super::connect::connect;
+use super::snapshot_path::SnapshotPath;
 use super::{Failure, Global, text};
 use crate::client::{Client, ClientOptions};
 use crate::mount::fuse::mountinfo::MountEntry;

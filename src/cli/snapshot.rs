@@ -11,8 +11,9 @@ use chrono::DateTime;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
-use super::backup::{SnapshotPath, doubt, trees};
+use super::backup::{doubt, trees};
 use super::connect::connect;
+use super::snapshot_path::SnapshotPath;
 use super::text::{self, Out};
 use super::{Failure, Global, errand, progress};
 use crate::client::{Client, ClientOptions};

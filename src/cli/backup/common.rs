@@ -1,62 +1,17 @@
-//! What these commands share: `DIR@NAME`, the line of progress, and the summary.
+//! What these commands share: the line of progress and the summary.
 
-use std::ffi::{OsStr, OsString};
-use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::builder::{OsStringValueParser, TypedValueParser};
 use serde_json::Value;
 
 use super::super::{Failure, progress, text};
-use crate::client::backup::{Origin, Progress, SnapshotPart};
-use crate::client::{Client, ClientError};
+use crate::client::backup::{Origin, Progress};
 use crate::runtime;
 use crate::types::snapshots::Snapshot;
 
 /// The exit code of a command that has saved or restored all but some files.
 pub(super) const INCOMPLETE: u8 = 3;
-
-/// A snapshot, as people name it.
-#[derive(Clone, Debug)]
-pub(in super::super) struct SnapshotPath {
-    pub(in super::super) dir: PathBuf,
-    pub(in super::super) name: String,
-}
-
-impl SnapshotPath {
-    pub(in super::super) fn parse(text: &OsStr) -> Result<Self, &'static str> {
-        let mut parts = text.as_bytes().rsplitn(2, |byte| *byte == b'@');
-        let (Some(Ok(name)), Some(dir @ [_, ..])) = (parts.next().map(str::from_utf8), parts.next()) else {
-            return Err(
-                "give DIR@NAME, for instance /home@monday; `pohmelfs snapshot ls` lists the snapshots",
-            );
-        };
-        Snapshot::flaw_of_name(name)
-            .map_or_else(|| Ok(Self { dir: OsStr::from_bytes(dir).into(), name: name.into() }), Err)
-    }
-
-    pub(in super::super) fn parser() -> impl TypedValueParser<Value = Self> {
-        OsStringValueParser::new().try_map(|text: OsString| Self::parse(&text))
-    }
-
-    /// The path may lie below the directory of the snapshot.
-    pub(super) async fn find_part(&self, client: &Client) -> Result<SnapshotPart, ClientError> {
-        client.snapshot_part(&self.dir, &self.name).await
-    }
-
-    /// The same path in a second snapshot, given as `NAME`, `@NAME` or `PATH@NAME`.
-    pub(super) async fn find_other_part(
-        &self,
-        client: &Client,
-        text: Option<&str>,
-    ) -> Result<Option<SnapshotPart>, ClientError> {
-        let Some(text) = text else { return Ok(None) };
-        let beside = |_| Self { dir: self.dir.clone(), name: text.strip_prefix('@').unwrap_or(text).into() };
-        Self::parse(text.as_ref()).unwrap_or_else(beside).find_part(client).await.map(Some)
-    }
-}
 
 /// Shows `progress` while `work` runs.
 pub(super) async fn showing<T>(progress: &Progress, work: impl Future<Output = T>) -> T {

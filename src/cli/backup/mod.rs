@@ -8,4 +8,4 @@ pub(super) mod send;
 mod stream_file;
 pub(super) mod trees;
 
-pub(super) use self::common::{SnapshotPath, doubt};
+pub(super) use self::common::doubt;

@@ -11,8 +11,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::super::connect::connect;
+use super::super::snapshot_path::SnapshotPath;
 use super::super::{Failure, Global, text};
-use super::common::{SnapshotPath, done, showing, summary};
+use super::common::{done, showing, summary};
 use super::stream_file::StreamFile;
 use crate::client::backup::{Position, Progress, SnapshotPart, good_part};
 use crate::client::{Client, ClientError, ClientOptions};

@@ -9,8 +9,9 @@ use clap::Args;
 use serde_json::json;
 
 use super::super::interrupt::unless_interrupted;
+use super::super::snapshot_path::SnapshotPath;
 use super::super::{Failure, progress, text};
-use super::common::{SnapshotPath, done, showing};
+use super::common::{done, showing};
 use crate::client::backup::{Change, Progress};
 use crate::client::{Client, ClientError};
 use crate::types::FileKind;

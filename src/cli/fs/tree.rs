@@ -6,7 +6,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use indicatif::ProgressBar;
 
-use super::super::backup::SnapshotPath;
+use super::super::snapshot_path::SnapshotPath;
 use super::super::{progress, text};
 use super::join;
 use crate::client::{Client, ClientError};

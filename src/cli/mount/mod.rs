@@ -29,7 +29,7 @@ use self::replace::{Old, Requests};
 use self::role::{Launch, Role};
 use self::supervisor::Supervisor;
 pub(super) use self::warm::{WarmArgs, run as warm};
-use super::backup::SnapshotPath;
+use super::snapshot_path::SnapshotPath;
 use super::{Failure, Global, logging, run_to_end, runtime};
 use crate::mount::caches::Caches;
 use crate::mount::fuse::{Transport, remount};

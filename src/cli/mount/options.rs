@@ -3,7 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use super::super::backup::SnapshotPath;
+use super::super::snapshot_path::SnapshotPath;
 use crate::config::units;
 use crate::mount::caches::Caches;
 use crate::mount::fs::Atime;
