@@ -56,8 +56,18 @@ reading() {
 private_past() {
     # Opening a directory does not open what it hid before.
     chmod 755 "$a"
-    says old ann cat m/home/ann/work/.snapshot/night/two
-    fails 'No such file' bob cat m/home/ann/work/.snapshot/night/two
+    local old=m/home/ann/work/.snapshot/night
+    fails 'No such file' bob cat $old/two
+    says old ann cat $old/two
+    # A refusal does not take the name from others.
+    mount -t tmpfs inner $old/deep
+    fails 'two: ' bob cat $old/two
+    umount $old/deep
+    # Closing a directory of one's own opens nothing.
+    chown 1002 "$a/work"
+    fails 'No such file' bob sh -c 'cd m/home/ann/work/deep && chmod u-x .. && cat .snapshot/night/one'
+    chown 1001 "$a/work"
+    chmod u+x "$a/work"
     chmod 744 "$a"
     says work bob ls s/ann
     chmod 700 "$a"

@@ -256,16 +256,23 @@ impl MountFs {
             Op::Lookup { name } if name == ".." => self.lookup(dir, ".".into()).await,
             Op::Lookup { name } => {
                 let stem = str::from_utf8(name).map_err(|_| Errno::NOENT)?.split('@').next();
-                let found =
-                    self.snapshots_in(dir, stem, caller).await?.into_iter().find(|(_, shown)| name == shown);
-                self.entry_in_past((Some(found.ok_or(Errno::NOENT)?.0), dir)).await
+                let [open, barred] = self.snapshots_in(dir, stem, caller).await?.map(|named| {
+                    named.into_iter().find(|(_, shown)| name == shown).map(|(tree, _)| (Some(tree), dir))
+                });
+                // After any other error the kernel drops the name for all users (`fuse_dentry_revalidate`).
+                // Their `getcwd` would fail, and mounts below the name would end.
+                if barred.is_some_and(|node| self.shared.past.numbers.lock().is_given(node)) {
+                    return Err(Errno::NOMEM);
+                }
+                self.entry_in_past(open.ok_or(Errno::NOENT)?).await
             }
             Op::Getattr { .. } => self.stat_in_past((None, dir)).await,
             &Op::Readdir { offset, room, plus, .. } => {
                 let mut page = DirPage::new(room, plus);
                 let mut has_room =
                     dots(&mut page, offset, [self.shared.past.shown((None, dir))?, self.number(dir)]);
-                for (tree, name) in self.snapshots_in(dir, None, caller).await? {
+                let [open, _] = self.snapshots_in(dir, None, caller).await?;
+                for (tree, name) in open {
                     let (number, place) =
                         (self.shared.past.shown((Some(tree), dir))?, DOTS + 1 + u64::from(tree.snapshot));
                     has_room = has_room
@@ -348,13 +355,14 @@ impl MountFs {
     }
 
     /// The snapshots that show `dir`, the oldest first, each with its name in `.snapshot`. If a snapshot of
-    /// `dir` itself or an older one has the same name, the number is appended.
+    /// `dir` itself or an older one has the same name, the number is appended. The second list has those that
+    /// are barred to the caller.
     async fn snapshots_in(
         &self,
         dir: InodeId,
         name: Option<&str>,
         caller: &Caller,
-    ) -> Result<Vec<(Tree, String)>, Errno> {
+    ) -> Result<[Vec<(Tree, String)>; 2], Errno> {
         let mut all = match self.client().list_snapshots(Which::Showing(dir), name).await {
             Err(error) if error.is_unknown_to_servers() => Vec::new(),
             listed => told(listed)?,
@@ -369,13 +377,14 @@ impl MountFs {
             };
             named.push((Tree { snapshot: one.number, top: dir }, name));
         }
+        let mut hidden = Vec::new();
         if self.acting.is_none() && caller.uid != 0 {
             let user = self.client().with_cred(caller::cred(caller));
             let barred = told(Box::pin(ways::barred(self.client(), &user, dir, name, &all)).await)?;
-            named.retain(|(tree, _)| !barred.contains(&tree.snapshot));
+            hidden.extend(named.extract_if(.., |(tree, _)| barred.contains(&tree.snapshot)));
         }
         named.sort_by_key(|(tree, _)| tree.snapshot);
-        Ok(named)
+        Ok([named, hidden])
     }
 
     async fn above(&self, tree: Tree, dir: InodeId) -> Result<Node, Errno> {

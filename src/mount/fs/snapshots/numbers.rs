@@ -78,6 +78,11 @@ impl Numbers {
         Ok(number)
     }
 
+    /// True if the kernel has a node with the tag of this one.
+    pub(super) fn is_given(&self, node: Node) -> bool {
+        self.shown(node).is_ok_and(|number| self.tags.contains_key(&(number & !LOWER)))
+    }
+
     pub(super) fn forget(&mut self, number: u64, count: u64) {
         let Some((_, left)) = self.tags.get_mut(&(number & !LOWER)) else { return };
         *left = left.saturating_sub(count);

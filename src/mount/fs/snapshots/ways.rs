@@ -37,14 +37,19 @@ pub(super) async fn barred(
 }
 
 /// The nearest directory above `dir` that `user` may not search today. A mount point or a capability has led
-/// the caller past it, so it does not count in snapshots either.
+/// the caller past it, so it does not count in snapshots either. The user's own directories prove nothing:
+/// an owner can close them from inside.
 async fn passed_by(mount: &Client, user: &Client, mut dir: InodeId) -> Result<Option<InodeId>, ClientError> {
     loop {
-        dir = match mount.parent_of(dir).await {
-            Ok(parent) if parent.attr.inode != dir => parent.attr.inode,
+        let parent = match mount.parent_of(dir).await {
+            Ok(parent) if parent.attr.inode != dir => parent.attr,
             Err(error) if !error.is_about_key() => return Err(error),
             _ => return Ok(None),
         };
+        dir = parent.inode;
+        if parent.uid == user.cred().uid {
+            continue;
+        }
         match user.access(dir, Access::EXEC).await {
             Err(error) if error.is_about_key() => return Ok(None),
             Err(error) if error.fs() == Some(FsError::Denied) => return Ok(Some(dir)),
