@@ -65,12 +65,22 @@ pub(super) fn record(salt: u64, head: &Head, data: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// The salt of a journal, and its whole records. `None` if the first page is damaged.
-pub(super) fn decode(bytes: &Bytes) -> Option<(u64, Vec<Record>)> {
+/// `None` if the first page is damaged.
+pub(super) fn salt_of_first_page(bytes: &[u8]) -> Option<u64> {
     let salt = bytes.get(START.len()..PAGE)?.get_u64_le();
-    if !bytes.starts_with(&first_page(salt)[..START.len() + 12]) {
-        return None;
-    }
+    bytes.starts_with(&first_page(salt)[..START.len() + 12]).then_some(salt)
+}
+
+/// Only the second page never begins with a user's bytes. If the journal was empty, this is the salt before
+/// the last checkpoint, whose blocks are then written once more.
+fn salt_of_first_record(bytes: &Bytes) -> Option<u64> {
+    let salt = bytes.get(PAGE..PAGE + REMOVED_AT)?.get_u64_le();
+    record_at(bytes, PAGE, salt).map(|_| salt)
+}
+
+/// The salt of a journal, and its whole records. `None` if the first page and the first record are damaged.
+pub(super) fn decode(bytes: &Bytes) -> Option<(u64, Vec<Record>)> {
+    let salt = salt_of_first_page(bytes).or_else(|| salt_of_first_record(bytes))?;
     let pages = (PAGE..bytes.len()).step_by(PAGE);
     Some((salt, pages.filter_map(|at| record_at(bytes, at, salt)).collect()))
 }
@@ -108,6 +118,15 @@ mod tests {
                 Vec::from_iter(records.iter().filter(|r| !r.is_removed).map(|r| r.head.block.id.index));
             assert_eq!(found, if (REMOVED_AT..CRC_AT).contains(&at) { vec![1, 2] } else { vec![2] }, "{at}");
         }
+    }
+
+    #[test]
+    fn a_damaged_first_page_hides_no_record() {
+        let mut bytes = [vec![0; PAGE], sample(77, 1), sample(77, 2), sample(75, 3)].concat();
+        let (salt, records) = decode(&bytes.clone().into()).unwrap();
+        assert_eq!((salt, records.len()), (77, 2));
+        bytes[PAGE + DATA_AT] ^= 1;
+        assert!(decode(&bytes.into()).is_none(), "a later page may hold a user's bytes");
     }
 
     #[test]

@@ -2,8 +2,9 @@
 //!
 //! The files of its blocks may be missing or torn, and one that looks whole may be so only in the page cache.
 //! So the blocks are *held*: served from memory until `checkpoints` has written each of them anew. Holds: a
-//! full or read-only disk serves them too; a removed block comes back only if its mark or its unlink is lost.
-//! An unreadable page hides no other record. Its journal stays, because the page may be readable later.
+//! full or read-only disk serves them too; a removed block comes back only if its mark, its unlink or the
+//! first page is lost. An unreadable page hides no other record. Its journal stays, because the page may be
+//! readable later.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use super::StoredBlock;
 use super::files::Files;
 use super::journal::{FILE, Journal, LEN_MAX};
-use super::journal_format::{PAGE, Record, decode, record_len};
+use super::journal_format::{PAGE, Record, decode, record_len, salt_of_first_page};
 use crate::runtime::Buffer;
 use crate::runtime::disk::{DiskFile, Way, is_full};
 
@@ -35,7 +36,7 @@ fn readable_records(file: &dyn DiskFile) -> Vec<Record> {
     for (index, page) in bytes.chunks_mut(PAGE).enumerate() {
         match file.read_into(page, (index * PAGE) as u64, Way::Direct) {
             Ok(PAGE) => {}
-            Err(_) if index > 0 && unreadable < UNREADABLE_MAX => unreadable += 1,
+            Err(_) if unreadable < UNREADABLE_MAX => unreadable += 1,
             _ => break,
         }
     }
@@ -70,10 +71,10 @@ impl Files {
             self.held.lock().extend(records.into_iter().map(|record| (record.head.block.id, record)));
             named(&error)
         })?);
-        let (salt, records) = decode(&bytes).unwrap_or_else(|| {
-            logs::error!(dir = %self.path.display(), "{FILE} is damaged, and is ignored; after a power cut, run `pohmelfs check --deep`");
-            (0, Vec::new())
-        });
+        if salt_of_first_page(&bytes).is_none() {
+            logs::error!(dir = %self.path.display(), "{FILE} is damaged; after a power cut, run `pohmelfs check --deep`");
+        }
+        let (salt, records) = decode(&bytes).unwrap_or_default();
         *self.held.lock() = records.iter().map(|record| (record.head.block.id, record.clone())).collect();
         Ok(Some((bytes, salt, records)))
     }
