@@ -126,6 +126,23 @@ fn a_refused_update_drops_only_old_records_that_no_snapshot_shows() {
 }
 
 #[test]
+fn a_directory_with_snapshots_of_an_ended_schedule_inherits_no_schedule() {
+    for period_secs in [None, Some(3600)] {
+        let (mut bench, [(a, _), _]) = two_trees();
+        let removed = make(&mut bench, a, "d", FileKind::Dir, 0o755);
+        run(&mut bench, SnapshotUpdate::Schedule(removed, vec![Period { secs: 3600, keep: 1 }])).unwrap();
+        take(&mut bench, a, "s").unwrap();
+        bench.update(Update::Unlink(Unlink { parent: a, name: name("d"), dir: true })).unwrap();
+        let heir = make(&mut bench, a, "d", FileKind::Dir, 0o755);
+        take(&mut bench, heir, "left").unwrap();
+        let left = Snapshot { period_secs, ..of_dir(&bench.view, heir).unwrap().remove(0) };
+        bench.view.records.insert(snapshot_key(left.number), left.encode());
+        run(&mut bench, SnapshotUpdate::Inherit { dir: a, number: 1, removed }).unwrap();
+        assert_eq!(is_scheduled(&bench.view, heir).unwrap(), period_secs.is_none());
+    }
+}
+
+#[test]
 fn a_bound_key_sees_only_what_lay_below_its_directory() {
     let (mut bench, [(a, own), (b, foreign)]) = two_trees();
     take(&mut bench, ROOT_INODE, "all").unwrap();

@@ -210,7 +210,11 @@ fn inherit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId, old: &Settings)
         let order = FilesOrder::Policy { dir, old: own.policy, new: old.policy };
         rewrite::rewrite(txn, caller.at, &RewriteStep::Order(order))?;
     }
-    if own.periods.is_empty() && !old.periods.is_empty() {
+    // Only an admin may remove the snapshots that an ended schedule has left, and a new one would prune them.
+    if own.periods.is_empty()
+        && !old.periods.is_empty()
+        && of_dir(&txn.records, dir)?.iter().all(|one| one.period_secs.is_none())
+    {
         schedule(txn, caller.at, dir, &old.periods)?;
     }
     Ok(())
