@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use super::night::{Fault, Night, Survey, is_full, tag_of};
+use super::ssh::wanted_dir;
 use crate::cli::backup::common::warn_of_left_out;
 use crate::cli::connect::connect;
 use crate::cli::{Failure, Global, text};
@@ -48,6 +49,13 @@ pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<Ex
     let (mut input, mut request) = (BufReader::new(text::stdin()?), Vec::new());
     (&mut input).take(REQUEST_LEN_MAX).read_until(b'\n', &mut request).await?;
     let work = async {
+        let forced = Path::new("/").join(&args.dir);
+        if wanted_dir().is_some_and(|wanted| Path::new(&wanted) != forced) {
+            return Err(Fault::new(format!(
+                "this ssh key is confined to {}: name that directory, or use another key",
+                forced.display()
+            )));
+        }
         let request = serde_json::from_slice(&request).map_err(|e| {
             Fault::new(format!("this release does not know the request ({e}): upgrade its program"))
         })?;

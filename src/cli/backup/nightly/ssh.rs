@@ -48,6 +48,12 @@ impl Ssh {
     }
 }
 
+/// Behind a forced command: the directory that the caller has given to [`Ssh::new`].
+pub(super) fn wanted_dir() -> Option<String> {
+    let command = std::env::var("SSH_ORIGINAL_COMMAND").ok()?;
+    Some(command.split_once(" backup-target '")?.1.strip_suffix('\'')?.replace(r"'\''", "'"))
+}
+
 impl Call<'_> {
     pub(super) async fn answer(mut self) -> Result<String, Fault> {
         let mut said = Vec::new();
