@@ -23,6 +23,17 @@ pub enum Applied {
     Maybe,
 }
 
+/// A request that a server cannot decode is that of a later release.
+fn refusal(reason: &str) -> String {
+    if reason.starts_with("cannot decode") {
+        "the server does not know this request: upgrade the servers".into()
+    } else {
+        format!(
+            "the request was refused ({reason}): the caller made a mistake, or caller and server differ in version"
+        )
+    }
+}
+
 /// An exchange failed. Programs that use the released library may match on all variants, and a new variant
 /// would break them. So a new error is an [`RpcError::Other`] with a code of its own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -90,9 +101,7 @@ pub enum RpcError {
         peer: NodeAddress,
     },
     /// The peer cannot make sense of the request.
-    #[error(
-        "the request was refused ({reason}): the caller made a mistake, or caller and server differ in version"
-    )]
+    #[error("{}", refusal(.reason))]
     Refused {
         /// The reason for the refusal.
         reason: String,
