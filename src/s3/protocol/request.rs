@@ -12,6 +12,7 @@ use super::error::{Code, Result};
 
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const RESERVED_IN_PATHS: &AsciiSet = &RESERVED.remove(b'/');
+const TWICE: &str = "a name comes twice";
 
 pub(crate) struct Request {
     pub(crate) method: Method,
@@ -34,10 +35,14 @@ impl Request {
             Some(bucket) => (bucket, path.as_str()),
             None => path.split_once('/').unwrap_or((&path, "")),
         };
-        let query = pairs(uri.query().unwrap_or_default())?;
+        let (query, are_unique) = last_values(uri.query().unwrap_or_default())?;
         let are_text = headers.values().all(|value| str::from_utf8(value.as_bytes()).is_ok());
         Code::InvalidArgument.unless(are_text, "the values of headers must be UTF-8")?;
-        Ok(Self { method, uri, headers, query, bucket: bucket.to_owned(), key: key.to_owned() })
+        let request = Self { method, uri, headers, query, bucket: bucket.to_owned(), key: key.to_owned() };
+        // Links to public files gather parameters. A signature would not cover the values that are dropped.
+        Code::InvalidArgument
+            .unless(are_unique || (request.method.is_safe() && !request.is_signed()), TWICE)?;
+        Ok(request)
     }
 
     /// Some SDKs move the `x-amz-` headers of a presigned URL into its query. This moves them back.
@@ -116,14 +121,20 @@ pub(crate) fn header(name: &str, value: &str) -> Result<(HeaderName, HeaderValue
 
 /// Reads `a=1&b=2`.
 pub(crate) fn pairs(text: &str) -> Result<BTreeMap<String, String>> {
-    let mut all = BTreeMap::new();
+    let (all, are_unique) = last_values(text)?;
+    Code::InvalidArgument.unless(are_unique, TWICE)?;
+    Ok(all)
+}
+
+/// The last value of each name, and whether no name comes twice.
+fn last_values(text: &str) -> Result<(BTreeMap<String, String>, bool)> {
+    let (mut all, mut are_unique) = (BTreeMap::new(), true);
     for pair in text.replace('+', " ").split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let is_new = all.insert(decode(name)?, decode(value)?).is_none();
-        Code::InvalidArgument
-            .unless(is_new && all.len() <= 256, "a name comes twice, or there are too many")?;
+        are_unique &= all.insert(decode(name)?, decode(value)?).is_none();
+        Code::InvalidArgument.unless(all.len() <= 256, "there are too many names")?;
     }
-    Ok(all)
+    Ok((all, are_unique))
 }
 
 pub(crate) fn decode(text: &str) -> Result<String> {
