@@ -248,7 +248,9 @@ pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
             store.verify(block.id).is_ok() && replica_state(store, &block, false) == ReplicaState::Good
         })
     };
-    match core.with_store("verify", look).await {
+    let is_good = core.with_store("verify", look).await;
+    core.whole.lock().lacks_room = is_good.is_none();
+    match is_good {
         None => return Err(format!("block={} step=fetch reason=no directory has room for it", block.id)),
         Some(true) => return Ok(()),
         Some(false) if block != whole => return fetch_shard(core, whole, block).await,

@@ -168,6 +168,8 @@ pub(super) struct Whole {
     pub comparison: Option<Comparison>,
     /// How many passes in a row have failed to fetch lacking blocks, and have fetched none.
     pub futile_count: u32,
+    /// True if the last fetch has found no room for its block.
+    pub lacks_room: bool,
 }
 
 impl Whole {

@@ -97,6 +97,12 @@ pub(super) fn troubles(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
 }
 
 fn of_catch_up(server: &str, whole: &Whole) -> Option<Trouble> {
+    if whole.futile_count >= FAILURES_MIN && whole.lacks_room {
+        return Some(Trouble {
+            what: format!("data server {server} has no room for {} blocks that it lacks", whole.lacking),
+            hint: "free some space, or add a disk: the server then fetches them".into(),
+        });
+    }
     (whole.futile_count >= FAILURES_MIN).then(|| Trouble {
         what: format!("data server {server} keeps failing to fetch {} blocks, which may be lost", whole.lacking),
         hint: "waiting does not help: `pohmelfs workers` shows the error. Bring back missing servers and disks, or make \
