@@ -326,6 +326,11 @@ fn set_ids_go_with_a_hole_or_a_chown(a: &Mount) {
     assert_eq!(mode_after(&|| chown(a.path("program"), None, None).unwrap()), 0o755);
     let reader = File::open(a.path("program")).unwrap();
     assert_eq!(mode_after(&|| drop(as_user(4001, || fchown(&reader, None, None)))), 0o6755, "a stranger");
+    let write_and_list = || {
+        as_user(4001, || file.write_all_at(b"x", 0)).unwrap();
+        setxattr(a.path("program"), "system.posix_acl_access", &list_for(4002), XattrFlags::empty()).unwrap();
+    };
+    assert_eq!(mode_after(&write_and_list), 0o640, "an access list does not bring setgid back");
 }
 
 async fn open_files_that_wait_for_each_other_are_no_deadlock(a: &Mount) {

@@ -350,8 +350,9 @@ impl MountFs {
             KernelMode::Replace => XattrMode::Replace,
         };
         // Publish earlier writes first. Publishing removes the file's capabilities, so it must not happen
-        // after the new capabilities are set.
-        if let Some(file) = self.unpublished(inode).filter(|_| name == CAPABILITY) {
+        // after the new capabilities are set. Whether it removes setgid depends on the mode, which an access
+        // list changes.
+        if let Some(file) = self.unpublished(inode).filter(|_| name == CAPABILITY || name == ACCESS_LIST) {
             file.flush().await.map_err(|e| errno(&e))?;
         }
         let mut by = self.for_xattr(&caller, inode, &name);
