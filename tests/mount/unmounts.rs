@@ -148,9 +148,13 @@ async fn a_revoked_key_ends_its_own_mount_and_no_other() {
     let [first, second, admin] = keys.each_ref().map(|key| keyed.place(key).variables.pop().unwrap().1);
     let text = format!(
         r#"
-        "$P" mount --key {first:?} -o log=log m
+        "$P" mount --key {first:?} -o writeback,log=log m
         "$P" mount --key {second:?} -o log=log n 2>warning
+        mkdir m/job; touch m/job/file0; last=0
         "$P" keys revoke {} --key {admin:?}
+        while [ $last -lt 999 ] && touch m/job/file$((last + 1)); do last=$((last + 1)); sleep 0.02; done
+        is_named_or_stored() {{ grep job/file$last log || test -e n/job/file$last; }}
+        await is_named_or_stored
         is_refused() {{ ! touch m/file; }}; await is_refused
         await mkdir n/works; grep 'same key' warning"#,
         keys[0].serial

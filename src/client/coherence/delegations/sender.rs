@@ -124,6 +124,13 @@ impl Sender {
     }
 
     fn lose_grant(&self, reason: &ClientError) {
+        // The grant has the names. Ending it first keeps further changes out of the log.
+        self.owner.state.write().end();
+        if self.owner.state.read().log.change_count() > 0 {
+            for path in self.owner.unstored_paths(&self.records, usize::MAX) {
+                logs::error!(path, "a change was not written back: check this path");
+            }
+        }
         self.owner.state.write().lose(reason);
         self.owner.progress.notify_waiters();
     }
