@@ -14,6 +14,7 @@ use super::ranges;
 use super::step::{Attributes, Names, relative};
 use super::stream::{DATA_LEN_MAX, encode};
 use super::walk::{Visit, Walk};
+use crate::types::copies::SEALED_PREFIX;
 use crate::types::snapshots::Snapshot;
 use crate::types::{Attr, FileKind, FsError, InodeId, Name, Seen};
 use crate::{Client, ClientError};
@@ -44,7 +45,9 @@ impl Entry {
         set: &Attributes,
     ) -> std::io::Result<Self> {
         let mode = (kind != FileKind::Symlink).then_some(set.mode);
-        let attributes = xxh3_64(&encode(&(kind, rdev, mode, set.uid, set.gid, set.mtime, &set.xattrs))?);
+        // A copy of a bucket keeps its own settings.
+        let xattrs = Vec::from_iter(set.xattrs.iter().filter(|(name, _)| !name.starts_with(SEALED_PREFIX)));
+        let attributes = xxh3_64(&encode(&(kind, rdev, mode, set.uid, set.gid, set.mtime, xattrs))?);
         Ok(Self { inode, contents, attributes })
     }
 }
