@@ -1,6 +1,7 @@
 """Lifecycle rules remove what they name once it is old enough, and nothing else. A day lasts a second."""
 
 import os
+import time
 from typing import Any
 
 from test_requests import Signed, code
@@ -46,6 +47,28 @@ class Lifecycle(Case):
         self.s3.delete_bucket_lifecycle(Bucket=self.bucket)
         run("trash", "restore", f"/{self.bucket}/tmp/d/old")
         self.assertEqual(self.get("tmp/d/old"), b"a")
+
+    def test_moved_directories_get_their_days_and_busy_ones_expire(self) -> None:
+        top = f"/{self.bucket}"
+        for key in ["new/d/old", "bin/back/old"]:
+            self.put(key)
+        # The first rule meets `back`, which then leaves and returns.
+        self.set_rules(self.s3, rule("bin/", 9999), rule("tmp"))
+        self.pass_a_day()
+        self.pass_a_day()
+        moved = time.monotonic()
+        for old, new in [("bin/back", "away"), ("away", "bin/back"), ("new", "bin/new")]:
+            run("fs", "mv", f"{top}/{old}", f"{top}/{new}")
+        self.set_rules(self.s3, rule("bin/", 2))
+
+        def have_expired() -> bool:
+            self.put("bin/back/busy")
+            left = [key for key in self.keys() if key.endswith("old")]
+            self.assertTrue(len(left) == 2 or time.monotonic() - moved >= 2, left)
+            return not left
+
+        until("the moved objects", have_expired)
+        self.assertNotIn("new", run("fs", "ls", f"{top}/bin"))
 
     def test_rules_rest_in_copies(self) -> None:
         self.set_rules(self.s3, rule("tmp"))

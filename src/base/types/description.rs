@@ -8,7 +8,7 @@
 #![deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 
 use super::feed::FeedUpdate;
-use super::objects::{AccessKey, Body, ObjectUpdate, Put};
+use super::objects::{AccessKey, Body, Note, ObjectUpdate, Put};
 use super::snapshots::SnapshotUpdate;
 use super::space::SpaceUpdate;
 use super::{
@@ -299,9 +299,24 @@ const fn of_object(update: &ObjectUpdate) -> Description<'_> {
         ObjectUpdate::Sort(_) => (Space::Grows, NOTHING, Payload::Plain(0)),
         ObjectUpdate::Clear(name, _) => (Space::Stays, removes(name), Payload::Plain(0)),
     };
-    let is_later = matches!(update, ObjectUpdate::Copy(..) | ObjectUpdate::Clear(..));
+    let is_later = match update {
+        ObjectUpdate::Copy(..) | ObjectUpdate::Clear(..) | ObjectUpdate::Note(_, Note::Settled, _) => true,
+        ObjectUpdate::Put(put) => has_settled(put),
+        ObjectUpdate::Remove { .. } | ObjectUpdate::Note(..) | ObjectUpdate::Sort(_) => false,
+    };
     let level = if is_later { Level::OBJECTS_KEEP } else { Level(4) };
     Description { level, space, need: Need::WholeWrite, delivery: Delivery::Sent, reach, payload }
+}
+
+const fn has_settled(put: &Put) -> bool {
+    let mut notes = put.notes.as_slice();
+    while let [(note, _), rest @ ..] = notes {
+        if matches!(note, Note::Settled) {
+            return true;
+        }
+        notes = rest;
+    }
+    false
 }
 
 const NOTHING: Reach<'static> =

@@ -2,6 +2,7 @@
 //!
 //! Holds: an object goes as by a DELETE of the user who set the rules, and only in the state whose age was
 //! checked. That age is over by the gateway's clock, and by the cluster's without its gaps (`ages`).
+//! No directory between the bucket and the object has moved for as long.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +13,14 @@ use super::lifecycle::Lifecycle;
 use super::listings::Entries;
 use super::parts;
 use crate::ages::{Ages, nanos};
-use crate::bucket::{Bucket, Key, Look};
+use crate::bucket::{Bucket, Key, Look, is_outdated};
+use crate::client::ClientError;
 use crate::head::{self, Head};
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::lifecycle::Rule;
 use crate::runtime::{self, Instant};
 use crate::settings;
-use crate::types::objects::{Expect, Note};
+use crate::types::objects::{Expect, Note, ObjectUpdate};
 use crate::types::{Attr, Cred, FileKind, InodeId, Timestamp};
 
 /// Before so many objects, a round checks that the rules still hold.
@@ -94,6 +96,28 @@ impl Round {
         })
     }
 
+    /// True if a directory has surely not moved for the rule's days. A move sets its ctime, but so does each
+    /// new entry. So a young directory gets a note that keeps its ctime until it moves.
+    async fn settle(&self, dir: &Attr, rule: &Rule) -> Result<bool> {
+        if self.is_older(dir.ctime, rule.expire_days) {
+            return Ok(true);
+        }
+        let root = &self.bucket.client;
+        let by_note = async {
+            let trail = root.find_object(dir.inode, &[], &[Note::Settled], false).await?;
+            if let Ok(since) = head::raw(&trail, Note::Settled).try_into() {
+                return Ok(self.is_older(Timestamp(i64::from_be_bytes(since)), rule.expire_days));
+            }
+            root.change_object(ObjectUpdate::Note(dir.inode, Note::Settled, vec![0].into())).await?;
+            Ok::<_, ClientError>(false)
+        };
+        match Box::pin(by_note).await {
+            // The directory has gone, or the format level is below 5.
+            Err(error) if is_outdated(&error) || error.is_unknown_to_servers() => Ok(false),
+            outcome => Ok(outcome?),
+        }
+    }
+
     async fn expire_all(&self, rule: &Rule) -> Result<()> {
         let (above, start) = rule.prefix.split_at(rule.prefix.rfind('/').map_or(0, |at| at + 1));
         // No key begins with a prefix that is no path.
@@ -102,12 +126,19 @@ impl Round {
         };
         let (root, look) = (&self.bucket.client, self.bucket.look(key, &[], false).await?);
         let Some(top) = look.end().filter(|end| end.kind == FileKind::Dir) else { return Ok(()) };
+        // Directories get their notes before any object is due. If a failure matters, `expire` reports it.
+        for dir in look.trail.steps.iter().skip(1) {
+            self.settle(dir, rule).await.ok();
+        }
         let (mut entries, mut expired, mut failed) = (Entries::new(root, top.inode, start, true), 0u64, 0u64);
         loop {
             let mut keys = Vec::new();
             while keys.len() < BATCH_LEN
                 && let Some((rest, entry)) = entries.next(usize::MAX).await?
             {
+                if entry.attr.kind == FileKind::Dir {
+                    self.settle(&entry.attr, rule).await.ok();
+                }
                 let needs_look = entry.head.is_empty() || self.is_older(entry.attr.ctime, rule.expire_days);
                 keys.extend(
                     (entry.attr.kind == FileKind::File && needs_look).then(|| [above, &rest].concat()),
@@ -148,11 +179,16 @@ impl Round {
         if !self.is_older(file.ctime.max(seen.unwrap_or(file.btime)), rule.expire_days) {
             return Ok(false);
         }
+        for dir in look.trail.steps.iter().take(look.key.names.len()).skip(1) {
+            if !self.settle(dir, rule).await? {
+                return Ok(false);
+            }
+        }
         let user = Cred { uid: self.lifecycle.uid, gid: self.lifecycle.gid, groups: Vec::new() };
         let bucket = Bucket { client: self.bucket.client.with_cred(user), path: self.bucket.path.clone() };
         let unchanged = |now: &Look| {
             let is_same = now.end().is_some_and(|now| (now.inode, now.version) == (file.inode, file.version));
-            Ok(is_same.then_some(Expect::Unchanged(file.inode, file.version)))
+            Ok((is_same && now.dirs() == look.dirs()).then_some(Expect::Unchanged(file.inode, file.version)))
         };
         bucket.remove_if(&look.key, unchanged, Code::SlowDown).await
     }

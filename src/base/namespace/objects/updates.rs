@@ -60,7 +60,12 @@ fn require_notes(inode: &Inode, caller: &Caller<'_>, notes: &[(Note, Bytes)]) ->
 fn set_notes(txn: &mut Txn<'_>, id: InodeId, notes: &[(Note, Bytes)]) -> Step<()> {
     for (note, bytes) in notes {
         notes::remove(txn, id, *note)?;
-        notes::add(txn, id, *note, bytes)?;
+        if *note == Note::Settled && !bytes.is_empty() {
+            let ctime = txn.with_inode(id, |inode| inode.ctime)?;
+            notes::add(txn, id, *note, &ctime.0.to_be_bytes())?;
+        } else {
+            notes::add(txn, id, *note, bytes)?;
+        }
     }
     Ok(())
 }

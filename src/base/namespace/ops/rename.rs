@@ -8,10 +8,11 @@ use super::super::command::Caller;
 use super::super::store::records::{Entry, Inode};
 use super::super::store::view::corrupt;
 use super::super::txn::Step;
-use super::super::{Txn, ViewError, dentry};
+use super::super::{Txn, ViewError, dentry, notes};
 use super::make::born;
 use super::parent::parent_after_move;
 use super::unlink::drop_dentry;
+use crate::types::objects::Note;
 use crate::types::{Access, Cookie, FileKind, FsError, InodeId, ROOT_INODE, Rename, RenameMode, UpdateReply};
 
 /// A dentry, its cookie, and the inode to which it leads.
@@ -160,15 +161,23 @@ fn replace(
         parent.modified(caller.at);
         parent.count_dentries(i64::from(to.is_none()), dir - replaced_dir)
     })??;
-    let parent = parent_after_move(txn, &from.inode, rename.to_parent)?;
-    txn.with_inode(id, |inode| {
-        inode.parent = parent;
-        inode.changed(caller.at);
-    })?;
+    arrive(txn, caller, id, &from.inode, rename.to_parent)?;
     Ok(UpdateReply::Removed(match to {
         Some(to) => Some(drop_dentry(txn, to.entry.inode, &to.inode, caller.at)?),
         None => None,
     }))
+}
+
+/// Updates an inode whose name has moved into `dir`.
+fn arrive(txn: &mut Txn<'_>, caller: &Caller<'_>, id: InodeId, old: &Inode, dir: InodeId) -> Step<()> {
+    if old.is_dir() {
+        notes::remove(txn, id, Note::Settled)?;
+    }
+    let parent = parent_after_move(txn, old, dir)?;
+    Ok(txn.with_inode(id, |inode| {
+        inode.parent = parent;
+        inode.changed(caller.at);
+    })?)
 }
 
 /// Makes the inode of a whiteout in a directory: a character device 0:0 that nobody may open.
@@ -197,11 +206,7 @@ fn swap(
         })??;
     }
     for (end, parent) in [(&from, rename.to_parent), (&to, rename.from_parent)] {
-        let parent = parent_after_move(txn, &end.inode, parent)?;
-        txn.with_inode(end.entry.inode, |inode| {
-            inode.parent = parent;
-            inode.changed(caller.at);
-        })?;
+        arrive(txn, caller, end.entry.inode, &end.inode, parent)?;
     }
     Ok(UpdateReply::Removed(None))
 }
