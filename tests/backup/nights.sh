@@ -176,6 +176,15 @@ p backup /home --to forked
 p backup /fork --to forked --keep-daily 1
 ends 0 whole p receive --verify forked/0001-0000-* forked/0001-0001-*
 
+echo 'a comparison ignores expired uploads, reads a read-only disk, and names the nights that it skips'
+mkdir -p m/bucket/.s3-uploads/id
+for to in "$direct/bucket-copy" small small; do p backup /bucket --to "$to"; done
+rmdir m/bucket-copy/.s3-uploads/id
+mount -o remount,ro small
+for to in "$direct/bucket-copy" small; do ends 0 equal p backup /bucket --to "$to" --compare; done
+p receive /older small/0001-0000-*
+ends 1 'is newer' p backup /older --to small --compare
+
 echo 'rules keep the last night of each period'
 p snapshot hold /aged-copy@backup-1970-01-01-000000-00000058
 p backup /aged --to "$direct/aged-copy" --keep-daily 2 --keep-weekly 3 --keep-monthly 3

@@ -11,6 +11,7 @@ use super::plan::Plan;
 use super::step::{Attributes, Names, relative};
 use super::walk::{Visit, Walk};
 use crate::ClientError;
+use crate::types::objects::UPLOADS;
 use crate::types::{Attr, FileKind, InodeId, Seen};
 
 /// One difference between two snapshots.
@@ -23,6 +24,15 @@ pub struct Difference {
     pub kind: FileKind,
     /// What has happened.
     pub change: Change,
+}
+
+impl Difference {
+    /// S3 gateways remove abandoned uploads, in a copy of a bucket as in the original.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_housekeeping(&self) -> bool {
+        self.change == Change::Removed && self.path.iter().any(|name| name == UPLOADS)
+    }
 }
 
 /// What has happened to a path.

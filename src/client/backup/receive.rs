@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 
 use futures::FutureExt;
 
-use super::diff::{Change, Difference, unexpected_change};
+use super::diff::{Difference, unexpected_change};
 use super::frozen::{Frozen, staging_inside};
 use super::progress::Progress;
 use super::rebuild::{self, Rebuilder, partial};
@@ -22,7 +22,6 @@ use super::staging::{self, Staging};
 use super::stream::{Header, Input, Origin, Position, Reader, Resumption};
 use super::target::Target;
 use crate::error::At;
-use crate::types::objects::UPLOADS;
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::{Cookie, FsError, InodeId, LockKind, LockRange, Name, ROOT_INODE, SetAttr, SetTime};
 use crate::{Client, ClientError};
@@ -196,11 +195,6 @@ async fn recover(rebuilder: &Rebuilder, target: &Path) -> Result<Option<InodeId>
         rebuilder.client.remove_snapshot(mark).await?;
     }
     Ok(Some(dir))
-}
-
-/// S3 gateways remove abandoned uploads, in a copy of a bucket as in the original.
-fn is_housekeeping(difference: &Difference) -> bool {
-    difference.change == Change::Removed && difference.path.iter().any(|name| name == UPLOADS)
 }
 
 impl Receiver<'_> {
@@ -399,7 +393,12 @@ impl Receiver<'_> {
         let incomplete = new.incomplete().id;
         if let Some(same) = all.iter().find(|one| one.name == new.name || one.id == incomplete) {
             let text = match [new.id, incomplete].contains(&same.id) {
-                true if client.diff_snapshots(same, present).await?.iter().all(is_housekeeping) => {
+                true if client
+                    .diff_snapshots(same, present)
+                    .await?
+                    .iter()
+                    .all(Difference::is_housekeeping) =>
+                {
                     return Ok(Fit::Done(same.clone()));
                 }
                 true => {
@@ -428,7 +427,7 @@ impl Receiver<'_> {
             );
         };
         let differences = client.diff_snapshots(ours, present).await?;
-        match differences.iter().find(|one| !is_housekeeping(one)) {
+        match differences.iter().find(|one| !one.is_housekeeping()) {
             None if differences.is_empty() => Ok(Fit::Ready),
             None => Ok(Fit::Tidied(ours.clone())),
             Some(_) if self.if_changed == IfChanged::RollBack => Ok(Fit::Changed(ours.clone())),

@@ -253,7 +253,7 @@ impl<'a> Job<'a> {
         }
     }
 
-    /// The newest common night, and a line for each difference.
+    /// The newest common night, and a line for each difference and for each later night.
     pub(super) async fn compare(&self) -> Result<(Origin, Vec<String>), Fault> {
         let (night, copy) =
             self.common().ok_or_else(|| Fault::new("the target has no backup to compare with"))?;
@@ -266,6 +266,10 @@ impl<'a> Job<'a> {
         let gaps = self.gaps().await?;
         let (ours, theirs) = join(Box::pin(self.client.inventory(night, &gaps)), Box::pin(theirs)).await;
         let (theirs, flaws) = theirs?;
-        Ok((copy.clone(), [ours?.differences(&theirs), flaws].concat()))
+        let newer = self.theirs.nights.iter().rev().take_while(|one| one.origin.id != copy.id);
+        let newer = Vec::from_iter(newer.filter(|one| one.is_received).map(|one| {
+            format!("{} is newer than {}, but the source lacks it: not compared", one.origin.name, copy.name)
+        }));
+        Ok((copy.clone(), [newer, ours?.differences(&theirs), flaws].concat()))
     }
 }

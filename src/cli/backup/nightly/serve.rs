@@ -173,7 +173,7 @@ async fn prune(client: &Client, dir: &Path, expired: &BTreeSet<u128>) -> Result<
 async fn inspect(client: &Client, dir: &Path, name: &str) -> Result<(Inventory, Vec<String>), ClientError> {
     let night = client.snapshot(dir, name).await?;
     let changes = Box::pin(client.diff_snapshots(&night, None)).await?;
-    let changes =
-        changes.iter().map(|one| format!("{:?} has changed on the target since the backup", one.path));
+    let changes = changes.iter().filter(|one| !one.is_housekeeping());
+    let changes = changes.map(|one| format!("{:?} has changed on the target since the backup", one.path));
     Ok((Box::pin(client.inventory(&night, &[])).await?, changes.collect()))
 }

@@ -27,7 +27,7 @@ pub(super) struct Streams {
     dir: PathBuf,
     /// Random, so that disks that take turns at one path have a base each.
     id: String,
-    _lock: File,
+    _lock: Option<File>,
     full_every: u32,
     /// The streams that can be restored, in order.
     whole: Vec<Stream>,
@@ -47,31 +47,28 @@ struct Stream {
 }
 
 impl Streams {
-    pub(super) fn lock(dir: &Path, full_every: u32, may_make: bool) -> io::Result<Self> {
-        if may_make && !dir.exists() {
+    pub(super) fn lock(dir: &Path, full_every: u32, may_write: bool) -> io::Result<Self> {
+        if may_write && !dir.exists() {
             DirBuilder::new().mode(0o700).create(dir)?;
             File::open(dir.join(".."))?.sync_all()?;
         }
         let mut options = File::options();
         options
             .read(true)
-            .write(true)
-            .create(true)
+            .write(may_write)
+            .create(may_write)
             .truncate(false)
             .mode(0o600)
             .custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
-        let (mut lock, mut id) = (options.open(dir.join("target-id"))?, String::new());
-        lock.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => io::Error::other("another backup uses this target: wait for its end"),
-            TryLockError::Error(error) => error,
-        })?;
-        if (&lock).take(32).read_to_string(&mut id)? == 0 {
-            id = format!("{:032x}", runtime::random_u128());
-            lock.write_all(id.as_bytes())?;
+        let lock = match options.open(dir.join("target-id")) {
+            Err(error) if !may_write && error.kind() == ErrorKind::NotFound => None,
+            opened => Some(opened?),
+        };
+        let id = lock.as_ref().map(|file| lock_id(file, may_write)).transpose()?.unwrap_or_default();
+        if may_write {
+            // A killed command may have left its last rename in memory.
+            File::open(dir)?.sync_all()?;
         }
-        lock.sync_all()?;
-        // A killed command may have left its last rename in memory.
-        File::open(dir)?.sync_all()?;
         let (whole, flaws, last) = Default::default();
         Ok(Self { dir: dir.canonicalize()?, id, _lock: lock, full_every, whole, flaws, last })
     }
@@ -215,6 +212,24 @@ impl Stream {
         };
         Err(Fault::new(format!("{}: {why}; --full-every 1 begins a new chain", self.path.display())))
     }
+}
+
+/// Locks the file with the id of a target, and returns the id. A writer makes it if there is none.
+fn lock_id(mut file: &File, may_write: bool) -> io::Result<String> {
+    let (locked, mut id) = (if may_write { file.try_lock() } else { file.try_lock_shared() }, String::new());
+    locked.map_err(|error| match error {
+        TryLockError::WouldBlock => io::Error::other("another backup uses this target: wait for its end"),
+        TryLockError::Error(error) => error,
+    })?;
+    file.take(32).read_to_string(&mut id)?;
+    if may_write {
+        if id.is_empty() {
+            id = format!("{:032x}", runtime::random_u128());
+            file.write_all(id.as_bytes())?;
+        }
+        file.sync_all()?;
+    }
+    Ok(id)
 }
 
 async fn open(path: &Path) -> Result<tokio::fs::File, Fault> {
