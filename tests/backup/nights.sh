@@ -118,6 +118,7 @@ ends 1 ENOTDIR p backup /home/z --to new
 ends 1 'No such file' p backup /home --to unmounted/home
 ends 1 'cannot reach' far --ssh "sh -c 'exit 255'"
 SSH_ORIGINAL_COMMAND="pohmelfs backup-target '/other'" ends 1 'confined to /far' far
+SSH_ORIGINAL_COMMAND='pohmelfs send /far@x' ends 1 'only serves' p backup-target /far </dev/null
 ends 1 'earlier release' far --remote-program 'pohmelfs unknown'
 ends 1 'another backup' flock disk/target-id "$program" backup /home --to disk
 mount -t tmpfs -o size=1M none small

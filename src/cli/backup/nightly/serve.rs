@@ -46,6 +46,10 @@ pub(in crate::cli) struct TargetArgs {
 }
 
 pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<ExitCode, Failure> {
+    // Any other caller would wait for ever, or take the answer for the output of its command.
+    if std::env::var("SSH_ORIGINAL_COMMAND").is_ok_and(|command| !command.contains("backup-target")) {
+        return Err(Failure::new("this ssh key only serves `pohmelfs backup`: use another key"));
+    }
     let (mut input, mut request) = (BufReader::new(text::stdin()?), Vec::new());
     (&mut input).take(REQUEST_LEN_MAX).read_until(b'\n', &mut request).await?;
     let work = async {
