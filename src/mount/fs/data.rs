@@ -61,7 +61,7 @@ impl OpenFile {
         if !self.keeps_locks() {
             return Err(Errno::IO);
         }
-        Ok(self.file.on_lock(*self.locked.lock()).aware_of(&self.told))
+        Ok(self.file.on_lock(self.locked.lock().map(|(lost, _)| lost)).aware_of(&self.told))
     }
 }
 

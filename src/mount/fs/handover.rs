@@ -18,7 +18,7 @@ use super::snapshots::{HandedPast, Opens};
 use super::{MountFs, Shared};
 use crate::client::Reader;
 use crate::client::handover::HandedTold;
-use crate::types::{Cred, InodeId};
+use crate::types::{Cred, InodeId, LockRange};
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct HandedFs {
@@ -56,7 +56,7 @@ fn handed_file(open: &OpenFile) -> HandedFile {
         writable: open.writable,
         is_cached: open.is_cached,
         lockers: open.lockers.lock().clone(),
-        locked: *open.locked.lock(),
+        locked: open.locked.lock().map(|(lost, _)| lost),
     }
 }
 
@@ -125,7 +125,8 @@ impl MountFs {
         self.shared.read_targets.paged(None, inode, &pages);
         pages.growth.opened(readable);
         let (told, reader) = (file.inherit_told(told), Reader::new(file.clone()));
-        let (lockers, locked) = (Mutex::new(lockers), Mutex::new(locked));
+        let (lockers, locked) =
+            (Mutex::new(lockers), Mutex::new(locked.map(|lost| (lost, LockRange::WHOLE))));
         Some(OpenFile {
             file,
             told,

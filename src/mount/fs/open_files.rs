@@ -13,10 +13,11 @@ use serde::{Deserialize, Serialize};
 use super::known::Owner;
 use super::locks::Endings;
 use super::locks::late_unlocks::LateUnlocks;
+use super::locks::owners::around;
 use super::mapped::{HandedPages, Pages};
 use crate::client::handover::Losses;
 use crate::client::{Client, ClientError, File, Reader, Told, Untold};
-use crate::types::{Cred, InodeId};
+use crate::types::{Cred, InodeId, LockRange};
 
 /// Open files or directories, by the handle that the kernel has for each.
 #[derive(Debug)]
@@ -114,8 +115,8 @@ pub(super) struct OpenFile {
     /// since.
     pub(super) lockers: Mutex<BTreeSet<u64>>,
     /// `None` if nothing is locked through this opener. Otherwise the value that [`File::locks_lost`] had
-    /// when the latest lock was taken.
-    pub(super) locked: Mutex<Option<u64>>,
+    /// when the locks were taken, and a range that covers them all.
+    pub(super) locked: Mutex<Option<(u64, LockRange)>>,
     /// Locks on the file that stay until the bytes written under them are stored.
     pub(super) owed: Arc<LateUnlocks>,
     /// Closes of the file that are giving locks back.
@@ -125,11 +126,20 @@ pub(super) struct OpenFile {
 }
 
 impl OpenFile {
-    /// Notes that a lock was taken through this opener, in the current session.
-    pub(super) async fn note_locked(&self) {
-        self.file.renew().await;
-        *self.locked.lock() = Some(self.file.locks_lost());
+    /// Notes that a lock was taken through this opener, in the current session. It makes up for lost locks
+    /// only if it covers them: a program that adds a lock, as SQLite does to commit, relies on its others.
+    pub(super) fn note_locked(&self, range: LockRange) {
+        let mut locked = self.locked.lock();
+        *locked = Some(match *locked {
+            Some((lost, span)) if around(span, range) != range => (lost, around(span, range)),
+            _ => (self.file.locks_lost(), range),
+        });
         self.file.begin_anew(&self.told);
+    }
+
+    /// True if `range` covers all that is locked through this opener.
+    pub(super) fn is_locked_within(&self, range: LockRange) -> bool {
+        self.locked.lock().is_none_or(|(_, span)| around(span, range) == range)
     }
 
     /// Notes that nothing is locked through this opener any more.
@@ -140,9 +150,9 @@ impl OpenFile {
 
     /// False once a lock that was taken through this opener is lost. The opener's writes then fail, because
     /// they could overwrite those of the next lock holder. As with NFS, they fail until the program locks
-    /// again, unlocks the whole file, or closes it.
+    /// or unlocks all its ranges in one call, or closes the file.
     pub(super) fn keeps_locks(&self) -> bool {
-        self.locked.lock().is_none_or(|lost| lost == self.file.locks_lost())
+        self.locked.lock().is_none_or(|(lost, _)| lost == self.file.locks_lost())
     }
 }
 

@@ -346,6 +346,12 @@ async fn a_program_that_has_unlocked_writes_on_when_another_loses_its_lock() {
     assert!(fs.fsync(second).await.is_err());
     assert_eq!(write(second).await, Err(Errno::IO));
     write(first).await.unwrap();
+    // A further lock does not make up for the lost one, unless it covers it.
+    assert_eq!(fs.setlk(record(second, 8, KernelLockKind::Exclusive, (10, 19))).await, Err(Errno::IO));
+    fs.setlk(record(second, 8, KernelLockKind::Shared, (10, 19))).await.unwrap();
+    assert_eq!(write(second).await, Err(Errno::IO));
+    fs.setlk(record(second, 8, KernelLockKind::Exclusive, (0, 19))).await.unwrap();
+    write(second).await.unwrap();
 }
 
 /// A mount, a file and its handle, with bytes that no data server accepts.

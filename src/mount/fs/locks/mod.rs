@@ -141,6 +141,12 @@ fn range(call: &LockCall) -> LockRange {
     LockRange { first: call.lock.start, last }
 }
 
+/// True if the caller prepares a write that relies on lost locks. Refusing only the write is too late: SQLite
+/// would have put old pages into its journal, whose replay undoes the commits of others.
+fn adds_to_lost_locks(open: &OpenFile, call: &LockCall) -> bool {
+    call.lock.kind == KernelKind::Exclusive && !open.keeps_locks() && !open.is_locked_within(range(call))
+}
+
 fn wanted(open: &OpenFile, owner: LockOwner, call: &LockCall, wait: bool) -> Lock {
     Lock {
         inode: open.file.inode(),
@@ -265,6 +271,9 @@ impl MountFs {
             return self.unlock(open, &call).await;
         }
         self.publish_for_readers(&open, &call).await?;
+        if adds_to_lost_locks(&open, &call) {
+            return Err(Errno::IO);
+        }
         let had_before = self.holder(&open, &call).is_some();
         let client = &self.shared.client;
         loop {
@@ -313,7 +322,7 @@ impl MountFs {
     /// not lost after all, that request is granted at once.
     ///
     /// # Errors
-    /// EBADF if the owner has closed the file through this descriptor.
+    /// EBADF if the owner has closed the file through this descriptor; EIO if the lock adds to lost ones.
     async fn confirm_lock(
         &self,
         open: &Arc<OpenFile>,
@@ -328,7 +337,12 @@ impl MountFs {
         // Late unlocks may run again from here on; the guard has blocked them so far.
         drop(owed);
         if is_same_owner {
-            open.note_locked().await;
+            open.file.renew().await;
+            if adds_to_lost_locks(open, call) {
+                self.shared.client.unlock(Unlock { inode, owner, range }).await.map_err(|e| errno(&e))?;
+                return Err(Errno::IO);
+            }
+            open.note_locked(range);
             return Ok(is_sure && self.shared.client.has_locked(inode, owner));
         }
         let is_open = open.lockers.lock().contains(&call.owner);
@@ -371,10 +385,10 @@ impl MountFs {
         self.shared.client.unlock(unlock).await.map_err(|e| errno(&e))?;
         drop(open.owed.forgive(owner, range).await);
         if self.is_unlocked(&open, call.handle) {
-            // If locks were lost with a session, only an unlock of the whole file clears the loss. After a
+            // If locks were lost with a session, only an unlock of all of them clears the loss. After a
             // partial unlock, the program may still believe that it holds other parts.
             open.file.renew().await;
-            if range == LockRange::WHOLE || open.keeps_locks() {
+            if open.is_locked_within(range) || open.keeps_locks() {
                 open.note_unlocked();
             }
         }
@@ -394,6 +408,9 @@ impl MountFs {
             published = self.publish_for_readers(&open, &call) => published?,
             () = interrupt.interrupted() => return Err(Errno::INTR),
             () = caller::dying_unheard(pid) => return Err(Errno::INTR),
+        }
+        if adds_to_lost_locks(&open, &call) {
+            return Err(Errno::IO);
         }
         let had_before = self.holder(&open, &call).is_some();
         // The next lock request waits until all closes up to this number have ended.

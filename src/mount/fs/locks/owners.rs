@@ -31,7 +31,7 @@ struct Known {
 }
 
 /// The shortest range that covers both.
-fn around(a: LockRange, b: LockRange) -> LockRange {
+pub(in crate::fs) fn around(a: LockRange, b: LockRange) -> LockRange {
     LockRange { first: a.first.min(b.first), last: a.last.max(b.last) }
 }
 
