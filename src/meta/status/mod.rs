@@ -144,6 +144,7 @@ impl MetaStatusSource {
                 .iter()
                 .map(|(node, (_, at))| (*node, millis(*at)))
                 .collect(),
+            unfetched: upkeep.as_ref().map(|upkeep| upkeep.unfetched()).unwrap_or_default(),
             unheard: upkeep.map(|upkeep| upkeep.blocks_of_unheard()).unwrap_or_default(),
         }
     }
@@ -379,7 +380,7 @@ impl MetaStatusSource {
         });
         let totals = totals.unwrap_or_default();
         let in_use = upkeep::in_use(&map, leads.as_ref().and_then(|leader| leader.upkeep.as_ref()));
-        let groups = group_totals(&in_use);
+        let mut groups = group_totals(&in_use);
         let own_meta = own.meta.unwrap_or_default();
         let leader = if self.has_majority(&meta).await { leader } else { None };
         let mut reasons = health::of_metadata_servers(&meta, leader);
@@ -392,6 +393,7 @@ impl MetaStatusSource {
         } else if leader.is_some() {
             reasons.push(health::of_no_state(&self.name));
         }
+        reasons.extend(of_leader.and_then(|seen| upkeep::count_lost(&in_use, &seen.unfetched, &mut groups)));
         reasons.extend(of_servers);
         reasons.extend(sightings::reasons(&meta, &seen));
         let now = runtime::now();

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::health::name_of;
-use crate::types::NodeId;
+use crate::types::{GroupId, NodeId};
 use crate::wire::status::{Health, HealthReason, MetaNodeStatus, ServerStatus};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -22,6 +22,9 @@ pub(super) struct Sightings {
     pub(super) called_ms_ago: Vec<(NodeId, u64)>,
     /// On the leader: the silent data servers that it has never heard, with the blocks of their groups.
     pub(super) unheard: Vec<(NodeId, u64)>,
+    /// On the leader: the data servers that have failed to fetch blocks, with the groups of these blocks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) unfetched: Vec<(NodeId, Vec<GroupId>)>,
 }
 
 /// The status that a server sends to another one.

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::placement::{Exposure, domain_count, exposure};
-use crate::types::{ClusterMap, Group, Job, NodeId, StorageClass};
-use crate::wire::status::{Health, HealthReason, UpkeepStatus};
+use crate::types::{ClusterMap, Group, GroupId, Job, NodeId, StorageClass};
+use crate::wire::status::{GroupTotals, Health, HealthReason, UpkeepStatus};
 
 /// The map without the groups of storage classes that no file uses: if these groups lose their servers, no
 /// file is harmed.
@@ -20,6 +20,38 @@ pub(super) fn in_use<'m>(map: &'m ClusterMap, upkeep: Option<&UpkeepStatus>) -> 
         map.to_mut().groups.retain(|group, _| group.class() != class);
     }
     map
+}
+
+/// Counts a group as lost, rather than as not whole, if enough of its members run, but too few of these have
+/// its blocks. `unfetched` has the groups of which each server has failed to fetch blocks.
+pub(super) fn count_lost(
+    map: &ClusterMap,
+    unfetched: &[(NodeId, Vec<GroupId>)],
+    totals: &mut GroupTotals,
+) -> Option<HealthReason> {
+    let mut lacking: BTreeMap<GroupId, Vec<NodeId>> = BTreeMap::new();
+    for (node, groups) in unfetched {
+        groups.iter().for_each(|group| lacking.entry(*group).or_default().push(*node));
+    }
+    let is_lost = |group: &Group, lacking: &[NodeId]| {
+        let running = || map.members(group.group).filter(|server| server.state.answers());
+        let needed = group.group.class().needed();
+        (needed..group.members.len()).contains(&running().count())
+            && running().filter(|server| !lacking.contains(&server.node)).count() < needed
+    };
+    lacking.retain(|group, nodes| map.groups.get(group).is_some_and(|group| is_lost(group, nodes)));
+    let count = lacking.len() as u64;
+    totals.not_whole = totals.not_whole.saturating_sub(count);
+    totals.lost += count;
+    (count > 0).then(|| HealthReason {
+        health: Health::Down,
+        what: format!(
+            "{count} groups miss a server, and their running servers fail to fetch blocks that they lack"
+        ),
+        hint: "bring back the missing servers or disks, and wipe none of them: `pohmelfs check` names the \
+               files that cannot be read"
+            .into(),
+    })
 }
 
 /// The reasons that upkeep adds to the health: groups that lack servers, codes that do not survive the loss
@@ -103,4 +135,40 @@ fn domains_of_class(map: &ClusterMap, class: StorageClass) -> Vec<String> {
         )
     };
     sharing.into_iter().map(note).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Capacity, DataNode, DomainLabel, NodeAddress, NodeState, Timestamp};
+
+    #[test]
+    fn a_group_is_lost_if_each_member_is_away_or_fails_to_fetch() {
+        let judge = |down: &[u64], lacking: &[(u64, u32)]| {
+            let mut map = ClusterMap::default();
+            let members = Vec::from_iter((1..=3).map(NodeId));
+            for &node in &members {
+                let server = DataNode {
+                    node,
+                    name: node.to_string(),
+                    address: NodeAddress::default(),
+                    http: NodeAddress::default(),
+                    domain: DomainLabel(node.to_string()),
+                    capacity: Capacity { total: 0, free: 0, block_count: 0 },
+                    state: if down.contains(&node.0) { NodeState::Down } else { NodeState::Up },
+                    since: Timestamp(0),
+                };
+                map.data.insert(node, server);
+            }
+            map.groups.insert(GroupId(1), Group { group: GroupId(1), members });
+            let unfetched = Vec::from_iter(lacking.iter().map(|&(n, g)| (NodeId(n), vec![GroupId(g)])));
+            let mut totals = super::super::group_totals(&map);
+            let reason = count_lost(&map, &unfetched, &mut totals);
+            (reason.map(|reason| reason.health), totals.not_whole, totals.lost)
+        };
+        assert_eq!(judge(&[1], &[(2, 1), (3, 1)]), (Some(Health::Down), 0, 1));
+        assert_eq!(judge(&[1], &[(2, 1), (3, 2)]), (None, 1, 0), "server 3 has the blocks");
+        assert_eq!(judge(&[1, 2, 3], &[(2, 1)]), (None, 0, 1), "a group counts once");
+        assert_eq!(judge(&[], &[(1, 1), (2, 1), (3, 1)]), (None, 0, 0), "no server is away");
+    }
 }

@@ -171,6 +171,14 @@ impl Upkeep {
         self.unheard(&map).into_iter().map(|node| (node, census.block_count(&map, node))).collect()
     }
 
+    /// The data servers whose last comparison has failed to fetch blocks, with the groups of these blocks.
+    pub(crate) fn unfetched(&self) -> Vec<(NodeId, Vec<GroupId>)> {
+        let table = self.table.lock();
+        let compared = table.reports().values().filter_map(|r| Some((r.node, r.compared.as_ref()?)));
+        let failed = compared.filter(|(_, compared)| !compared.incomplete.is_empty());
+        failed.map(|(node, compared)| (node, compared.incomplete.clone())).collect()
+    }
+
     fn unheard(&self, map: &ClusterMap) -> Vec<NodeId> {
         let table = self.table.lock();
         let silent = map.data.values().filter(|s| matches!(s.state, NodeState::Suspect | NodeState::Down));
