@@ -132,14 +132,21 @@ fn of_meta(out: &mut Out, meta: &MetaStatus) {
 }
 
 fn of_data(out: &mut Out, data: &DataStatus) {
-    for directory in &data.directories {
+    // A missing directory is listed last, under its former path, which another directory may have by now.
+    let all = &data.directories;
+    let directories = || {
+        let mut paths = std::collections::BTreeSet::new();
+        all.iter().filter(move |directory| paths.insert(directory.path.clone()))
+    };
+    for directory in directories() {
         out.value(metric::DATA_TOTAL, &[("directory", &directory.path)], directory.total);
     }
-    for directory in &data.directories {
+    for directory in directories() {
         out.value(metric::DATA_FREE, &[("directory", &directory.path)], directory.free);
     }
-    for directory in &data.directories {
-        let ok = u64::from(directory.state.starts_with("ok"));
+    for directory in directories() {
+        let mut at_path = all.iter().filter(|other| other.path == directory.path);
+        let ok = u64::from(at_path.all(|other| other.state.starts_with("ok")));
         out.value(metric::DATA_DIRECTORY_OK, &[("directory", &directory.path)], ok);
     }
     out.value(metric::DATA_BLOCKS, &[], data.block_count);
@@ -265,6 +272,24 @@ impl Out {
 mod tests {
     use super::*;
     use crate::wire::status::DirectoryStatus;
+
+    #[test]
+    fn two_directories_with_one_path_give_one_series() {
+        let directory = |state: &str, total| DirectoryStatus {
+            path: "/a".into(),
+            state: state.into(),
+            total,
+            ..Default::default()
+        };
+        let data = DataStatus {
+            directories: vec![directory("ok", 7), directory("missing", 0)],
+            ..Default::default()
+        };
+        let text = render(&Answered::new(), &ServerStatus { data: Some(data), ..Default::default() }, None);
+        let series = Vec::from_iter(text.lines().filter_map(|l| l.strip_prefix("pohmelfs_data_directory_")));
+        let wanted = [("total_bytes", 7), ("free_bytes", 0), ("ok", 0)];
+        assert_eq!(series, wanted.map(|(name, value)| format!("{name}{{directory=\"/a\"}} {value}")));
+    }
 
     #[test]
     fn values_have_help_once_and_labels_are_escaped() {
