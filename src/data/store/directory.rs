@@ -416,13 +416,20 @@ impl Directory {
     /// Writes the identity file of the directory, durably.
     ///
     /// # Errors
-    /// As [`identity::write`].
+    /// As [`identity::write`], and if the file is that of another directory.
     pub(super) fn write_identity(&self, record: &Record) -> Result<(), StoreError> {
         if !self.is_locked.load(Relaxed) {
             return Err(StoreError::Directory { dir: self.path.clone(), problem: "is out of use".into() });
         }
         let record = record.clone();
-        let written = self.call(BLOCK_PATIENCE, move |disk, path| identity::write(disk, path, &record));
+        let written = self.call(BLOCK_PATIENCE, move |disk, path| {
+            // After a swap of disks, this write would make one look like a copy of the other for good.
+            if matches!(identity::read(disk, path), Ok(Some(there)) if there.directory != record.directory) {
+                let source = io::Error::other("another data directory is at this path now");
+                return Err(StoreError::Io { what: "identify", path: path.to_owned(), source });
+            }
+            identity::write(disk, path, &record)
+        });
         let written = written.unwrap_or_else(|Silent| {
             let source = self.fall_silent();
             Err(StoreError::Io { what: "write the identity of", path: self.path.clone(), source })

@@ -82,6 +82,7 @@ impl BlockStore {
             Found::New { .. } => return Err("not mounted: the directory is empty, or not there".into()),
             Found::Failed(reason) => return Err(reason),
         };
+        self.check_place(directory_index, record.directory)?;
         // Only one thread at a time changes the identity records of the directories.
         let changing = self.changing.lock();
         let records = self.records.lock().clone();
@@ -122,6 +123,22 @@ impl BlockStore {
         self.note_listed(directory_index);
         directory.take();
         Ok(count)
+    }
+
+    /// Refuses the data directory `id` if it has come from another configured path. Its blocks, its journal
+    /// and its drain are known under that path until the next start. If it is still there too, one of the two
+    /// is a copy, which [`open::agree`] reports.
+    fn check_place(&self, directory_index: usize, id: u128) -> Result<(), String> {
+        let known_at = self.records.lock().iter().position(|r| r.as_ref().is_some_and(|r| r.directory == id));
+        let Some(former) = known_at.filter(|index| *index != directory_index) else { return Ok(()) };
+        let former = &self.directories[former];
+        if matches!(open::look_at(former), Ok(Found::Known(there)) if there.directory == id) {
+            return Ok(());
+        }
+        Err(format!(
+            "holds the disk that was at {}; do not wipe it: mount it there again, or restart this server",
+            former.path.display()
+        ))
     }
 
     /// Updates the index: the directory has `blocks`, which are sorted, and no others.

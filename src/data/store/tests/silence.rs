@@ -157,3 +157,25 @@ fn an_empty_mount_point_is_not_used() {
     assert!(store.usage()[1].error.as_ref().unwrap().contains("not mounted"));
     assert!(disk.list(Path::new("/b")).unwrap().is_empty());
 }
+
+/// The store notices only that `/b` was away, and still takes `/a` for its first disk.
+#[test]
+fn swapped_disks_are_not_taken_for_copies() {
+    let disk = plain_disk();
+    let store = open(&disk, config(Spread::Spread, 2)).unwrap();
+    let (a, b) = (Path::new("/a/pohmelfs-data"), Path::new("/b/pohmelfs-data"));
+    let (of_a, of_b) = (disk.read(a).unwrap(), disk.read(b).unwrap());
+    store.directories[1].condemn("write", &rustix::io::Errno::IO.into());
+    let refusal = || {
+        store.directories[1].look_now();
+        assert!(!store.look_after(1));
+        store.usage()[1].error.clone().unwrap()
+    };
+    disk.create(b).unwrap().write_at(&of_a, 0).unwrap();
+    assert!(refusal().starts_with("is a copy of /a"), "{}", refusal());
+    disk.create(a).unwrap().write_at(&of_b, 0).unwrap();
+    assert!(refusal().starts_with("holds the disk that was at /a"), "{}", refusal());
+    assert!(store.adopt(crate::types::ClusterId(7)).is_err(), "each disk keeps its identity");
+    drop(store);
+    assert_eq!(states(&open(&disk, config(Spread::Spread, 2)).unwrap()), [DirectoryState::Healthy; 2]);
+}
