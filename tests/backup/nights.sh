@@ -96,6 +96,15 @@ for text in one two; do
 done
 is "$(cat m/shut-copy/d/f)" two
 
+echo 'such a receiver names a device, and goes on once that is removed'
+mknod m/own/null c 1 3
+ends 1 'null: .*only root can make a device' user_p backup /own --to "$direct/own-copy"
+p backup /own --to devices
+install -d -o 1000 -g 1000 unpacked
+ends 1 'only root can make a device' user_p receive --unpack unpacked < <(cat devices/*.stream)
+rm m/own/null
+ends 0 since user_p backup /own --to "$direct/own-copy"
+
 echo 'what a killed night has left is pruned with the next one'
 p snapshot create /far unfinished-receive && echo half >m/far/half
 ends 0 undone-backup-1 far --keep-last 1

@@ -15,7 +15,7 @@ use rustix::fs::{self, AtFlags, FallocateFlags, FileType, Gid, Mode, OFlags, Uid
 use rustix::io::Errno;
 
 use super::progress::Progress;
-use super::step::{Action, Attributes, Step, private_mode, relative};
+use super::step::{Action, Attributes, Step, advice_for, private_mode, relative};
 use super::stream::bad;
 use crate::types::copies::ACCESS_LIST;
 use crate::types::{FileKind, Name, Timestamp};
@@ -223,7 +223,14 @@ fn make(dir: &OwnedFd, name: &[u8], kind: FileKind, rdev: u64, content: &[u8]) -
         }
         FileKind::Dir => Ok(fs::mkdirat(dir, name, mode)?),
         FileKind::Symlink => Ok(fs::symlinkat(content, dir, name)?),
-        _ => Ok(fs::mknodat(dir, name, FileType::from_raw_mode(kind.mode_type()), mode, rdev)?),
+        _ => fs::mknodat(dir, name, FileType::from_raw_mode(kind.mode_type()), mode, rdev).map_err(|errno| {
+            match advice_for(kind) {
+                Some(advice) if errno == Errno::PERM => {
+                    io::Error::new(errno.kind(), format!("{errno}; {advice}"))
+                }
+                _ => errno.into(),
+            }
+        }),
     }
 }
 

@@ -186,6 +186,14 @@ pub(super) fn relative(path: &[Name]) -> PathBuf {
     path.iter().map(|name| OsStr::from_bytes(name.as_bytes())).collect()
 }
 
+/// What to do if making an inode gives EPERM.
+pub(super) fn advice_for(kind: FileKind) -> Option<&'static str> {
+    matches!(kind, FileKind::CharDev | FileKind::BlockDev).then_some(
+        "only root can make a device: write the target as root, or remove the device from the source \
+         before the next snapshot or backup",
+    )
+}
+
 /// The mode of a new inode until its last step.
 pub(super) fn private_mode(kind: FileKind) -> u32 {
     if kind == FileKind::Dir { 0o700 } else { 0o600 }

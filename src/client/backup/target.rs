@@ -18,7 +18,7 @@ use super::path_map::PathMap;
 use super::progress::Progress;
 use super::room::{Room, is_refusal};
 use super::spool::{Spool, publish};
-use super::step::{Action, Attributes, Step, private_mode, relative, temporary_dir, waves};
+use super::step::{Action, Attributes, Step, advice_for, private_mode, relative, temporary_dir, waves};
 use super::stream::bad;
 use crate::connection::metadata::closes::Writing;
 use crate::connection::unexpected;
@@ -130,7 +130,14 @@ impl<'a> Target<'a> {
 
     async fn make(&self, make: MakeNode) -> Result<Attr, ClientError> {
         let _creating = self.client.core.connection.closes.creating();
-        let (attr, _) = self.client.make(make).await?;
+        let kind = make.kind;
+        let (attr, _) =
+            self.client.make(make).await.map_err(|error| match (error.fs(), advice_for(kind)) {
+                (Some(FsError::NotOwner), Some(advice)) => {
+                    ClientError::Partial { left: advice.into(), source: Box::new(error) }
+                }
+                _ => error,
+            })?;
         self.fills(attr.inode);
         Ok(attr)
     }
