@@ -25,6 +25,16 @@ pub(super) fn tag_of(name: &str) -> Option<u32> {
     u32::from_str_radix(tag, 16).ok().filter(|_| tag.len() == 8)
 }
 
+/// The time in a name, which is from the clock of the command.
+pub(super) fn time_of(name: &str) -> Option<Timestamp> {
+    NaiveDateTime::parse_and_remainder(name, NAME_START)
+        .ok()?
+        .0
+        .and_utc()
+        .timestamp_nanos_opt()
+        .map(Timestamp)
+}
+
 /// What a target has.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Survey {
