@@ -193,7 +193,8 @@ fn report(path: &Path, done: &Restored, as_json: bool) -> Result<ExitCode, Failu
                      in the trash; their owners or root can restore them"
         ));
     }
-    let mut words = format!("Restored {restored} files and directories.");
+    let what = if restored == 1 { "file or directory" } else { "files and directories" };
+    let mut words = format!("Restored {restored} {what}.");
     if let Some(newest) = &done.newest_left_out {
         let newest = text::shown(newest.as_os_str().as_bytes());
         words += &format!(

@@ -160,7 +160,8 @@ PY
     mkdir -m 755 a/ways/mail a/ways/mail/new
     fails 'had the mode 700' p trash restore /ways/mail/letter
     rmdir a/ways/mail/new
-    says $'lacks the rule of the trash of the removed directory: set it anew\nRestored 1 ' p trash restore /ways/mail/letter
+    says $'lacks the rule of the trash of the removed directory: set it anew\nRestored 1 file or' \
+        p trash restore /ways/mail/letter
     equal "$(stat -c %a b/ways/mail)" 700
 }
 
