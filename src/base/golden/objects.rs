@@ -35,7 +35,8 @@ pub(super) fn updates() -> Vec<Update> {
     let later = [Clearing::ForKey, Clearing::InBucket, Clearing::Bucket]
         .map(|clearing| ObjectUpdate::Clear(Unlink { parent, name: name(), dir: true }, clearing))
         .into_iter()
-        .chain([ObjectUpdate::Copy(put(Expect::Any, Body::Unnamed(InodeId(5))), sources)]);
+        .chain([ObjectUpdate::Copy(put(Expect::Any, Body::Unnamed(InodeId(5))), sources)])
+        .chain([ObjectUpdate::Note(parent, Note::Settled, "s".into())]);
     let objects = objects.into_iter().chain(later);
     objects.map(Box::new).map(Update::Object).chain(keys.map(Update::AccessKey)).collect()
 }
