@@ -72,10 +72,21 @@ private_past() {
     says work bob ls s/ann
     chmod 700 "$a"
     says work ann ls s/.snapshot/night/ann
+    # A working directory does not lead past a directory that was closed behind it.
+    (
+        cd "$a/work"
+        fails 'two: ' bob cat .snapshot/night/two
+        equal "$(bob ls .snapshot)" ''
+        if bob unshare -Urm true; then
+            fails 'two: ' bob unshare -Urm sh -c 'mount -c --bind . /mnt && cat /mnt/.snapshot/night/two'
+        fi
+    )
+    says old bob --inh-caps +dac_override --ambient-caps +dac_override cat $old/two
     # A mount point leads past a closed directory, also in snapshots.
     mkdir inner
     mount --bind "$a/work" inner
     says old bob cat inner/.snapshot/night/two
+    says old bob cat inner/deep/.snapshot/night/one
     umount inner
 }
 

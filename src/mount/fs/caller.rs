@@ -37,6 +37,9 @@ const GIVES_AWAY: u64 = 1;
 /// `CAP_DAC_OVERRIDE` as such a bit.
 const OVERRIDES_MODES: u64 = 1 << 1;
 
+/// `CAP_DAC_READ_SEARCH` as such a bit.
+const SEARCHES_ALL: u64 = 1 << 2;
+
 /// `CAP_FOWNER` as such a bit.
 const OWNS_ALL: u64 = 1 << 3;
 
@@ -200,6 +203,12 @@ pub(super) fn may_be_kernel(pid: u32) -> bool {
 /// False if the process is seen to lack the capability to act as the owner of other users' files.
 pub(super) fn may_own_all(pid: u32) -> bool {
     status(pid).and_then(|status| status_bits(&status, "CapEff:")).is_none_or(|all| all & OWNS_ALL != 0)
+}
+
+/// True if the process is seen to have a capability to search all directories of its user namespace.
+pub(super) fn searches_all(pid: u32) -> bool {
+    let all = status(pid).and_then(|status| status_bits(&status, "CapEff:"));
+    all.is_some_and(|all| all & (OVERRIDES_MODES | SEARCHES_ALL) != 0)
 }
 
 /// Runs `read`, which reads files in `/proc/PID`, in a thread that serves no requests. `None` if it takes

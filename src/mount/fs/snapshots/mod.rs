@@ -379,8 +379,7 @@ impl MountFs {
         }
         let mut hidden = Vec::new();
         if self.acting.is_none() && caller.uid != 0 {
-            let user = self.client().with_cred(caller::cred(caller));
-            let barred = told(Box::pin(ways::barred(self.client(), &user, dir, name, &all)).await)?;
+            let barred = told(Box::pin(ways::barred(self, caller, dir, name, &all)).await)?;
             hidden.extend(named.extract_if(.., |(tree, _)| barred.contains(&tree.snapshot)));
         }
         named.sort_by_key(|(tree, _)| tree.snapshot);
