@@ -282,4 +282,14 @@ mod tests {
         put_back(&mut logged.extents, &entry.contents);
         assert_eq!(logged.extents[0].source, bytes);
     }
+
+    /// Lifecycle rules count from the ctimes of directories, which an owner sets by this clock.
+    #[test]
+    fn a_slow_wall_clock_dates_no_change_back() {
+        let session = Session::new(crate::types::SessionId(7), Duration::from_secs(10), None);
+        let mut grant = Grant::new(Arc::new(session), 1);
+        let of_cluster = Timestamp(runtime::wall_clock().0 + 86_400 * Timestamp::NANOS);
+        grant.set_clock(of_cluster, runtime::now());
+        assert_eq!(grant.clock.0, of_cluster);
+    }
 }
