@@ -608,7 +608,7 @@ pub struct GroupTotals {
     pub whole: u64,
     /// Groups with some members up, but not all.
     pub not_whole: u64,
-    /// Groups with no member up: their blocks cannot be read now.
+    /// Groups with blocks that cannot be read now: too few of the members that have them are up.
     pub lost: u64,
 }
 
