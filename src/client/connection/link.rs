@@ -43,6 +43,13 @@ impl Lately {
             self.0.store(new, Ordering::Relaxed);
         }
     }
+
+    /// Notes an upper bound, which can only lower the time.
+    pub(crate) fn note_at_most(&self, bound: Duration) {
+        if self.get().is_some_and(|time| bound < time) {
+            self.note(bound);
+        }
+    }
 }
 
 /// How many bytes the link towards the servers has lately carried in [`SPAN`].

@@ -81,3 +81,36 @@ async fn is_silent(servers: &MetaServers, asked: &Arc<MetaServer>, suspected: &i
     }
     found
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::ClientOptions;
+    use crate::testing::{Fake, Fault};
+    use crate::types::codec;
+    use crate::wire::message::MetaRequest;
+
+    #[tokio::test]
+    async fn silence_lengthens_the_waits_for_a_server_only_until_it_answers_calls_quickly() {
+        let fake = Fake::start(1, 0).await;
+        let server = MetaServers::new(&fake.addresses(), &ClientOptions::default(), None).pick(0, 0);
+        let (request, long) = (codec::encode(&MetaRequest::Accepted).unwrap(), Duration::from_secs(60));
+        let calls = async || {
+            for _ in 0..50 {
+                server.call(request.clone(), long, runtime::now() + 2 * long).await.unwrap();
+            }
+        };
+        calls().await;
+        let usual = server.lag();
+        fake.meta[0].set(Fault::Silent);
+        // A probe does not count while earlier bytes are on their way.
+        for _ in 0..3 {
+            server.sign_of_life().await.unwrap_err();
+        }
+        let raised = server.lag();
+        assert!(raised > usual, "the link may have become slow");
+        fake.meta[0].set(Fault::None);
+        calls().await;
+        assert!(server.lag() < raised);
+    }
+}

@@ -96,6 +96,9 @@ pub(crate) struct MetaServer {
     failures: Failures,
     /// How long signs of life take.
     round_trip: Lately,
+    /// How long they were awaited in vain. The link may be slow, or the server may have stood still. So any
+    /// quicker answer lowers this time, or else one silence would delay the discovery of the next.
+    unanswered: Lately,
 }
 
 impl MetaServer {
@@ -111,6 +114,7 @@ impl MetaServer {
             was_voter: AtomicBool::new(false),
             failures: Failures::default(),
             round_trip: Lately::default(),
+            unanswered: Lately::default(),
         }
     }
 
@@ -157,7 +161,8 @@ impl MetaServer {
     /// What the link adds to each wait for this server: two round trips.
     pub(crate) fn lag(&self) -> Duration {
         let of_connect = || self.home.channels.iter().map(Channel::round_trip).max();
-        2 * self.round_trip.get().or_else(of_connect).unwrap_or_default().min(ROUND_TRIP_MAX)
+        let measured = self.round_trip.get().or_else(of_connect);
+        2 * measured.max(self.unanswered.get()).unwrap_or_default().min(ROUND_TRIP_MAX)
     }
 
     /// Sends a request. Fails after `patience` without progress, or at `deadline`.
@@ -169,13 +174,15 @@ impl MetaServer {
     ) -> Result<Reply, RpcError> {
         let (channel, began) = (self.channel(), runtime::now());
         let (patience, left) = (patience + self.lag(), deadline.saturating_duration_since(began));
+        let note = |_: &Reply| self.unanswered.note_at_most(began.elapsed());
         if left <= patience {
-            return channel.call(kind::META, meta, Bytes::new(), left).await;
+            return channel.call(kind::META, meta, Bytes::new(), left).await.inspect(note);
         }
         let call = channel.call_patiently(kind::META, meta, Bytes::new(), None, patience);
-        runtime::timeout_at(deadline, call).await.unwrap_or_else(|_| {
+        let reply = runtime::timeout_at(deadline, call).await.unwrap_or_else(|_| {
             Err(RpcError::TimedOut { peer: self.address.clone(), after: left, applied: Applied::Maybe })
-        })
+        });
+        reply.inspect(note)
     }
 
     /// True if the last exchange with the server failed and no probe has succeeded since.
@@ -247,9 +254,12 @@ impl MetaServer {
         } else {
             let is_connected = channel.is_connected();
             let reply = channel.call(kind::META, meta, Bytes::new(), patience).await;
-            // A wait that has run out counts too, so the next one is longer.
-            if is_connected && matches!(reply, Ok(_) | Err(RpcError::TimedOut { .. })) {
-                self.round_trip.note(began.elapsed().min(patience).min(ROUND_TRIP_MAX));
+            let took = began.elapsed().min(patience).min(ROUND_TRIP_MAX);
+            if is_connected && reply.is_ok() {
+                self.round_trip.note(took);
+                self.unanswered.note_at_most(took);
+            } else if is_connected && matches!(reply, Err(RpcError::TimedOut { .. })) {
+                self.unanswered.note(took);
             }
             reply
         };
