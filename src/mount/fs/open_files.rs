@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::known::Owner;
 use super::locks::Endings;
+use super::locks::held::around;
 use super::locks::late_unlocks::LateUnlocks;
-use super::locks::owners::around;
 use super::mapped::{HandedPages, Pages};
 use crate::client::handover::Losses;
 use crate::client::{Client, ClientError, File, Reader, Told, Untold};

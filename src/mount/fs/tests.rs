@@ -346,12 +346,34 @@ async fn a_program_that_has_unlocked_writes_on_when_another_loses_its_lock() {
     assert!(fs.fsync(second).await.is_err());
     assert_eq!(write(second).await, Err(Errno::IO));
     write(first).await.unwrap();
-    // A further lock does not make up for the lost one, unless it covers it.
+    // A further lock does not make up for the lost one, unless it repeats it.
     assert_eq!(fs.setlk(record(second, 8, KernelLockKind::Exclusive, (10, 19))).await, Err(Errno::IO));
-    fs.setlk(record(second, 8, KernelLockKind::Shared, (10, 19))).await.unwrap();
+    assert_eq!(fs.setlk(record(second, 8, KernelLockKind::Shared, (10, 19))).await, Err(Errno::IO));
     assert_eq!(write(second).await, Err(Errno::IO));
-    fs.setlk(record(second, 8, KernelLockKind::Exclusive, (0, 19))).await.unwrap();
+    fs.setlk(record(second, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
     write(second).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_lost_lock_cannot_grow_and_keeps_local_programs_out() {
+    use KernelLockKind::{Exclusive, Shared, Unlock};
+    let fake = Fake::start(1, 0).await;
+    let fs = mounted(&fake).await;
+    let (inode, first) = create(&fs, "a").await;
+    let second = open(&fs, inode, READ_WRITE).await;
+    let lock = async |handle, kind, bytes| fs.setlk(record(handle, handle, kind, bytes)).await;
+    lock(first, Shared, (0, 9)).await.unwrap();
+    fs.write(root(), first, 0, "text".into(), READ_WRITE, false).await.unwrap();
+    fake.expire_sessions();
+    assert!(fs.fsync(first).await.is_err());
+    assert_eq!(lock(first, Exclusive, (0, 9)).await, Err(Errno::IO));
+    assert_eq!(lock(first, Shared, (0, 19)).await, Err(Errno::IO));
+    assert_eq!(lock(second, Exclusive, (5, 19)).await, Err(Errno::AGAIN));
+    lock(first, Unlock, (5, 9)).await.unwrap();
+    lock(second, Exclusive, (5, 19)).await.unwrap();
+    assert_eq!(lock(second, Exclusive, (0, 4)).await, Err(Errno::AGAIN));
+    fs.release(first, None).await.unwrap();
+    lock(second, Exclusive, (0, 4)).await.unwrap();
 }
 
 /// A mount, a file and its handle, with bytes that no data server accepts.

@@ -7,6 +7,7 @@
 //! published before the lock is given back. After a lock is granted, mappings of the file show everything
 //! that other mounts have published (`mapped`).
 
+pub(super) mod held;
 pub(super) mod late_unlocks;
 pub(super) mod owners;
 
@@ -36,7 +37,7 @@ const ENDING_MAX: Duration = Duration::from_secs(1);
 /// If a close was the last one of its open file, the kernel reports that within this time.
 const RELEASE_DELAY: Duration = Duration::from_millis(20);
 
-/// Pause between two requests of an open file that waits for a lock without a place in the queue.
+/// Pause between two tries of an owner that waits for a lock without a place in the queue.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Tracks the closes of one file that are still giving locks back. The kernel tells the mount of the last
@@ -243,6 +244,29 @@ impl MountFs {
         owner
     }
 
+    fn admit(&self, open: &OpenFile, lock: Lock) -> Result<(), Errno> {
+        self.shared.owners.admit(lock, open.file.locks_lost())
+    }
+
+    /// As [`Self::admit`], but waits until other owners have given up the lost locks that are in the way.
+    async fn until_admitted(&self, open: &OpenFile, lock: Lock, interrupt: &Interrupt) -> Result<(), Errno> {
+        loop {
+            match self.admit(open, lock) {
+                Err(Errno::AGAIN) => {}
+                other => return other,
+            }
+            if runtime::timeout(RETRY_PAUSE, interrupt.interrupted()).await.is_ok() {
+                return Err(Errno::INTR);
+            }
+        }
+    }
+
+    fn note_held(&self, open: &OpenFile, call: &LockCall, change: impl FnOnce(&mut held::Held)) {
+        if !call.flock {
+            self.shared.owners.note(call.owner, open.file.inode(), change);
+        }
+    }
+
     pub(super) async fn getlk(&self, call: LockCall) -> Result<Answer, Errno> {
         let open = self.shared.files.get(call.handle).ok_or(Errno::BADF)?;
         let owner = if call.flock { flock_owner(call.handle) } else { self.shared.owners.asking(call.owner) };
@@ -278,6 +302,7 @@ impl MountFs {
         let client = &self.shared.client;
         loop {
             let wanted = wanted(&open, self.locking(&open, &call), &call, false);
+            self.admit(&open, wanted)?;
             let late_count = open.owed.late_count().await;
             let since = open.endings.count();
             let locked = match client.lock(wanted).await {
@@ -289,8 +314,9 @@ impl MountFs {
                 other => other,
             };
             locked.map_err(|e| errno(&e))?;
-            if self.confirm_lock(&open, &call, wanted, late_count).await? {
+            if let Some(losses) = self.confirm_lock(&open, &call, wanted, late_count).await? {
                 self.show(&open, wanted, had_before).await?;
+                self.note_held(&open, &call, |held| held.add(wanted, losses));
                 return Ok(Answer::Done);
             }
             open.endings.until(open.endings.last()).await;
@@ -313,9 +339,10 @@ impl MountFs {
     /// Checks whether the caller keeps a lock that was just granted. `late_count` is the number of late
     /// unlocks that were done before the request.
     ///
-    /// Returns false if the lock may be lost, in one of three ways:
+    /// Returns the file's count of lost locks, or `None` if this lock may be gone:
     /// - a late unlock was done meanwhile;
     /// - the session expired;
+    /// - it was given back, because another owner's lost lock is in its way;
     /// - the owner closed another descriptor of the file, and any close ends the owner's locks.
     ///
     /// The handler then waits for all closes that have begun, and requests the lock again. If the lock was
@@ -329,7 +356,7 @@ impl MountFs {
         call: &LockCall,
         granted: Lock,
         late_count: u64,
-    ) -> Result<bool, Errno> {
+    ) -> Result<Option<u64>, Errno> {
         let Lock { inode, owner, range, .. } = granted;
         let owed = open.owed.forgive(owner, range).await;
         let is_sure = owed.late_count == late_count;
@@ -338,22 +365,25 @@ impl MountFs {
         drop(owed);
         if is_same_owner {
             open.file.renew().await;
-            if adds_to_lost_locks(open, call) {
+            let losses = open.file.locks_lost();
+            let admitted =
+                if adds_to_lost_locks(open, call) { Err(Errno::IO) } else { self.admit(open, granted) };
+            if let Err(error) = admitted {
                 self.shared.client.unlock(Unlock { inode, owner, range }).await.map_err(|e| errno(&e))?;
-                return Err(Errno::IO);
+                return if error == Errno::AGAIN { Ok(None) } else { Err(error) };
             }
             open.note_locked(range);
-            return Ok(is_sure && self.shared.client.has_locked(inode, owner));
+            return Ok((is_sure && self.shared.client.has_locked(inode, owner)).then_some(losses));
         }
         let is_open = open.lockers.lock().contains(&call.owner);
         // The owner has closed the file meanwhile. If the owner has locks on other files, it still has the
         // same id. In that case do not give the lock back: the unlock would also release the locks that other
         // threads of the process take on this file from now on.
         if is_open && self.locking(open, call) == owner {
-            return Ok(false);
+            return Ok(None);
         }
         self.give_back(open, Unlock { inode, owner, range });
-        if is_open { Ok(false) } else { Err(Errno::BADF) }
+        if is_open { Ok(None) } else { Err(Errno::BADF) }
     }
 
     /// True if all owners that have locked through this open file are now without a lock on the file.
@@ -370,6 +400,7 @@ impl MountFs {
         // If the owner has locked nothing on this file, there is nothing to unlock.
         let Some(owner) = self.owner_of(&open, call) else { return Ok(Answer::Done) };
         let unlock = Unlock { inode, owner, range };
+        self.note_held(&open, call, |held| held.remove(range));
         let is_owed = !open.file.overlay().is_empty() || open.pages.may_be_written_by(owner);
         if is_owed {
             // Register a late unlock first. It gives the lock back even if this request is given up.
@@ -420,7 +451,8 @@ impl MountFs {
             let late_count = open.owed.late_count().await;
             let locking = async {
                 open.endings.until(last_close).await;
-                self.wait_for(wanted, pid, &interrupt).await
+                self.until_admitted(&open, wanted, &interrupt).await?;
+                self.wait_for(wanted, pid, &interrupt).await.map_err(|e| errno(&e))
             };
             // After a signal, `lock_unless` cancels the request at the cluster. That cannot finish while the
             // servers are away, so `given_up` limits the wait. The client then cancels the request once the
@@ -435,13 +467,12 @@ impl MountFs {
                     () = caller::dying_unheard(pid) => {}
                 }
             };
-            let locked = tokio::select! {
+            tokio::select! {
                 biased;
-                locked = locking => locked,
+                locked = locking => locked?,
                 () = given_up => return Err(Errno::INTR),
-            };
-            locked.map_err(|e| errno(&e))?;
-            if self.confirm_lock(&open, &call, wanted, late_count).await? {
+            }
+            if let Some(losses) = self.confirm_lock(&open, &call, wanted, late_count).await? {
                 // The lock is granted. From now on, only a signal that kills the caller ends the call.
                 let killed = async {
                     interrupt.interrupted().await;
@@ -453,6 +484,7 @@ impl MountFs {
                     () = killed => return Err(Errno::INTR),
                     () = caller::dying_unheard(pid) => return Err(Errno::INTR),
                 }
+                self.note_held(&open, &call, |held| held.add(wanted, losses));
                 return Ok(Answer::Done);
             }
             last_close = open.endings.last();

@@ -19,25 +19,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::types::{InodeId, LockKind, LockOwner, LockRange, Unlock};
+use super::super::super::fuse::Errno;
+use super::held::{Held, around};
+use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange, Unlock};
 
 /// A lock owner to which the kernel has given a number.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Known {
     id: u64,
     /// Files on which the owner has requested locks since it opened them. Each handle that the owner used
     /// maps to a range that covers all its requests through that handle.
     files: HashMap<InodeId, BTreeMap<u64, LockRange>>,
-}
-
-/// The shortest range that covers both.
-pub(in crate::fs) fn around(a: LockRange, b: LockRange) -> LockRange {
-    LockRange { first: a.first.min(b.first), last: a.last.max(b.last) }
+    /// The locks that were granted on these files.
+    #[serde(default)]
+    held: HashMap<InodeId, Held>,
 }
 
 fn leave(known: &mut HashMap<u64, Known>, number: u64, inode: InodeId) -> Option<LockOwner> {
     let owner = known.get_mut(&number)?;
     owner.files.remove(&inode)?;
+    owner.held.remove(&inode);
     let id = owner.id;
     if owner.files.is_empty() {
         known.remove(&number);
@@ -78,17 +79,44 @@ impl Owners {
     /// wait for each other.
     pub(super) fn locking(&self, number: u64, inode: InodeId, handle: u64, range: LockRange) -> LockOwner {
         let mut known = self.known.lock();
-        let owner = known.entry(number).or_insert_with(|| Known { id: self.new_id(), files: HashMap::new() });
+        let owner = known.entry(number).or_insert_with(|| Known { id: self.new_id(), ..Known::default() });
         let asked = owner.files.entry(inode).or_default().entry(handle).or_insert(range);
         *asked = around(*asked, range);
         LockOwner { kind: LockKind::Posix, id: owner.id }
+    }
+
+    /// Changes the record of the locks that the owner has on a file, unless it has closed the file.
+    pub(super) fn note(&self, number: u64, inode: InodeId, change: impl FnOnce(&mut Held)) {
+        if let Some(owner) = self.known.lock().get_mut(&number)
+            && owner.files.get(&inode).is_some_and(|through| !through.is_empty())
+        {
+            change(owner.held.entry(inode).or_default());
+        }
+    }
+
+    /// Checks a request against the record locks that are lost; `losses` is the file's count of such events.
+    ///
+    /// # Errors
+    /// EIO if it builds on lost locks of its owner. EAGAIN if it conflicts with those of another owner, which
+    /// may still write other files under them, as SQLite does with its WAL.
+    pub(super) fn admit(&self, lock: Lock, losses: u64) -> Result<(), Errno> {
+        if losses == 0 || lock.owner.kind == LockKind::Flock {
+            return Ok(());
+        }
+        let known = self.known.lock();
+        let all = || known.values().filter_map(|owner| Some((owner.id, owner.held.get(&lock.inode)?)));
+        if all().any(|(id, held)| id == lock.owner.id && held.builds_on_lost(lock, losses)) {
+            return Err(Errno::IO);
+        }
+        let is_busy = all().any(|(id, held)| id != lock.owner.id && held.lost_excludes(lock, losses));
+        if is_busy { Err(Errno::AGAIN) } else { Ok(()) }
     }
 
     /// Notes that an owner has closed a file, but still holds its locks until a late unlock. If the owner
     /// locks the file again before that unlock, the owner keeps its id.
     pub(super) fn stay(&self, number: u64, owner: LockOwner, inode: InodeId) {
         let mut known = self.known.lock();
-        let same = known.entry(number).or_insert_with(|| Known { id: owner.id, files: HashMap::new() });
+        let same = known.entry(number).or_insert_with(|| Known { id: owner.id, ..Known::default() });
         if same.id == owner.id {
             same.files.entry(inode).or_default();
         }
@@ -134,7 +162,10 @@ impl Owners {
         }
         let id = owner.id;
         let ranges: Vec<_> = match through.values().copied().reduce(around) {
-            Some(asked) => LockRange::WHOLE.without(asked).collect(),
+            Some(asked) => {
+                let held = owner.held.entry(inode).or_default();
+                LockRange::WHOLE.without(asked).inspect(|range| held.remove(*range)).collect()
+            }
             None => {
                 leave(&mut known, number, inode);
                 vec![LockRange::WHOLE]
