@@ -1,6 +1,6 @@
 //! A filter of `--log` that was written for a release selects the same modules today.
 //!
-//! `targets.txt` has the targets under which release 0.3 logs.
+//! `targets.txt` has the targets under which releases 0.3 and 0.4 log.
 
 use std::collections::BTreeSet;
 use std::path::Path;
