@@ -34,8 +34,8 @@ cat tests/simulation/broken/*.patch | git apply --check || { echo "a broken buil
 
 step lints
 cargo clippy --workspace --all-targets --all-features --locked -- -D warnings
-# Lint the program as it ships, without the feature `simulation`. `--examples` gives the dependencies the same
-# features as in the command above, so cargo does not check them again.
+# Lint the program as it ships, without the features `fuzz` and `simulation`. `--examples` gives the
+# dependencies the same features as in the command above, so cargo does not check them again.
 cargo clippy --lib --bins --examples --locked -- -D warnings
 # Lint the client alone, as other programs embed it.
 cargo clippy --lib --no-default-features --locked -- -D warnings

@@ -57,8 +57,7 @@ pub mod http;
 #[cfg(feature = "server")]
 pub mod cli;
 
-#[doc(hidden)]
-#[cfg(feature = "server")]
+#[cfg(feature = "fuzz")]
 pub mod fuzz;
 
 #[cfg(test)]

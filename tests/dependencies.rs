@@ -116,15 +116,30 @@ fn breaches(package: &Package, rules: &Rules) -> Vec<String> {
     found.iter().map(|what| format!("{} {}: {what}", package.name, package.version)).collect()
 }
 
+/// The output of cargo with `args`, which spaces separate.
+fn cargo(args: &str) -> String {
+    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let output = command.current_dir(env!("CARGO_MANIFEST_DIR")).args(args.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// `tests/tidy.rs` checks that the code for tests is behind these features.
+#[test]
+fn the_released_program_has_no_feature_for_tests() {
+    let tree = cargo("tree --locked --package=pohmelfs --edges=normal --prefix=none --format={f}|{p}");
+    let ours = tree.lines().filter_map(|line| line.split_once("|pohmelfs"));
+    let features: BTreeSet<&str> = ours.flat_map(|(features, _)| features.split_terminator(',')).collect();
+    assert_eq!(features, ["default", "server"].into());
+}
+
 #[test]
 fn all_dependencies_are_allowed() {
     let rules = rules();
-    let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    command.current_dir(env!("CARGO_MANIFEST_DIR")).args(["metadata", "--locked", "--format-version=1"]);
-    command.args(rules.targets.iter().map(|target| format!("--filter-platform={target}")));
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: Metadata = serde_json::from_slice(&output.stdout).unwrap();
+    let platforms = rules.targets.iter().map(|target| format!("--filter-platform={target}"));
+    let platforms = Vec::from_iter(platforms).join(" ");
+    let metadata = cargo(&format!("metadata --locked --format-version=1 {platforms}"));
+    let metadata: Metadata = serde_json::from_str(&metadata).unwrap();
     assert!(metadata.packages.len() > 100, "{} packages", metadata.packages.len());
     let found: Vec<String> = metadata.packages.iter().flat_map(|package| breaches(package, &rules)).collect();
     assert!(found.is_empty(), "\n{}\n", found.join("\n"));

@@ -10,6 +10,8 @@ use std::path::Path;
 
 #[path = "tidy/pages.rs"]
 mod pages;
+#[path = "tidy/released.rs"]
+mod released;
 #[path = "tidy/source.rs"]
 mod source;
 #[path = "tidy/targets.rs"]

@@ -7,7 +7,7 @@
 //! - A decoded value can be encoded, and decoded again to the same value.
 //! - An update that a client can send can be applied, and all invariants of the namespace hold afterwards.
 //!
-//! The program itself never calls this folder.
+//! Only the feature `fuzz` builds this folder, and the `fuzz` modules of the other crates.
 
 mod files;
 mod keys;

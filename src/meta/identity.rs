@@ -240,7 +240,7 @@ fn decode(bytes: &[u8]) -> Result<Told, String> {
 }
 
 /// Decodes any bytes: first as they are, then with a correct checksum, which a fuzzer cannot guess.
-#[doc(hidden)]
+#[cfg(feature = "fuzz")]
 pub fn fuzz(input: &[u8]) {
     drop(decode(input));
     for len in [BODY_LEN, BODY_LEN + LEVEL_LEN] {
@@ -253,7 +253,7 @@ pub fn fuzz(input: &[u8]) {
 }
 
 /// Valid inputs of [`fuzz`].
-#[doc(hidden)]
+#[cfg(feature = "fuzz")]
 pub fn fuzz_seeds() -> Vec<Vec<u8>> {
     let told = Told { node: NodeId(3), cluster: Some(ClusterId(9)), level: Level::FIRST };
     let others = [Told { cluster: None, ..told }, told, Told { level: Level(2), ..told }];

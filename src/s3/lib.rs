@@ -15,6 +15,7 @@ mod ages;
 mod bucket;
 mod calls;
 mod credentials;
+#[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod head;
 mod hollow;

@@ -281,6 +281,7 @@ fn read(input: &mut impl Read, len: usize) -> Result<Vec<u8>, Fault> {
 
 /// Parses the input as a dump twice: first unchanged, then with all checksums corrected. The second pass is
 /// needed because a fuzzer cannot guess checksums.
+#[cfg(feature = "fuzz")]
 pub(crate) fn fuzz(input: &[u8]) {
     for bytes in [input.to_vec(), reseal(input)] {
         let Ok(mut reader) = DumpReader::new(&bytes[..]) else { continue };
@@ -292,6 +293,7 @@ pub(crate) fn fuzz(input: &[u8]) {
     }
 }
 
+#[cfg(any(test, feature = "fuzz"))]
 fn reseal(bytes: &[u8]) -> Vec<u8> {
     let mut out = bytes.to_vec();
     let mut at = 16_usize;
@@ -320,12 +322,14 @@ fn reseal(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Valid inputs of [`fuzz`].
+#[cfg(any(test, feature = "fuzz"))]
 pub(crate) fn fuzz_seeds() -> Vec<Vec<u8>> {
     let blocks: [&[(&[u8], &[u8])]; 2] = [&[(b"a", b"one"), (b"b", b"")], &[(b"bc", b"three")]];
     (0..=blocks.len()).filter_map(|count| sample(&blocks[..count]).ok()).collect()
 }
 
 /// A small dump.
+#[cfg(any(test, feature = "fuzz"))]
 fn sample(blocks: &[&[(&[u8], &[u8])]]) -> io::Result<Vec<u8>> {
     let mut stamp = DumpStamp::default();
     for (key, value) in blocks.iter().copied().flatten() {

@@ -36,7 +36,7 @@ mod rebuild;
 mod receive;
 mod replay;
 mod room;
-#[doc(hidden)]
+#[cfg(any(test, feature = "testing"))]
 pub mod samples;
 mod send;
 mod spool;

@@ -213,6 +213,7 @@ pub(super) fn parse_name(name: &str) -> Option<StoredBlock> {
 /// Makes a header from any bytes, for a fuzzer. Cuts or pads the bytes to [`HEAD_LEN`], and sets the magic,
 /// the version and the checksum, because a fuzzer cannot guess these fields. Returns the header, and the
 /// block that the header names.
+#[cfg(feature = "fuzz")]
 pub(super) fn reseal(bytes: &[u8]) -> ([u8; HEAD_LEN], StoredBlock) {
     let mut head = [0; HEAD_LEN];
     let len = bytes.len().min(HEAD_LEN);

@@ -30,7 +30,7 @@ mod directory;
 mod error;
 mod files;
 mod format;
-#[doc(hidden)]
+#[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod hot;
 mod identity;
@@ -71,9 +71,9 @@ pub use status::{DirectoryState, DirectoryUsage, StoreCounters};
 pub(crate) use witness::Witness;
 
 use crate::runtime;
-pub use crate::runtime::disk::{
-    CrashKeeps, Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, MemoryDisk, RealDisk, Way,
-};
+#[cfg(test)]
+use crate::runtime::disk::{CrashKeeps, MemoryDisk};
+pub use crate::runtime::disk::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, RealDisk, Way};
 use crate::types::{BlockId, BlockRef, Checksum, ClusterId, NodeId};
 use directory::Directory;
 use identity::Record;

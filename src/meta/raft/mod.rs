@@ -10,7 +10,7 @@ mod compare;
 mod config;
 mod distance;
 mod executor;
-#[doc(hidden)]
+#[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod join;
 mod links;

@@ -17,7 +17,7 @@ mod database;
 mod engine;
 mod filter;
 mod frozen;
-#[doc(hidden)]
+#[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod journal;
 mod layer;

@@ -428,6 +428,7 @@ pub(super) fn measure(disk: &dyn Disk, path: &Path) -> Result<(Stamp, u64), Faul
 
 /// Returns a copy of a snapshot file with corrected checksums, as far as the lengths in the file make sense.
 /// A fuzzer needs this, because it cannot guess checksums.
+#[cfg(feature = "fuzz")]
 pub(super) fn reseal(bytes: &[u8]) -> Vec<u8> {
     let mut out = bytes.to_vec();
     let set = |out: &mut [u8], range: std::ops::Range<usize>, crc: u32| {

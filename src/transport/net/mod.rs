@@ -14,8 +14,7 @@ mod connection;
 mod connector;
 mod exposition;
 mod handshake;
-#[cfg(feature = "server")]
-#[doc(hidden)]
+#[cfg(feature = "fuzz")]
 pub mod handshake_fuzz;
 mod keys;
 mod link;

@@ -9,7 +9,7 @@
 //! of the calls; a write that finds the disk full is repeated until there is room; after any other failed
 //! write, or a failed fsync, all later calls fail. Not here: what an entry means.
 
-#[doc(hidden)]
+#[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod outline;
 mod read;

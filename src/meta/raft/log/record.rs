@@ -232,6 +232,7 @@ pub(super) fn put_state(out: &mut Vec<u8>, state: &HardState, place: RecordPosit
 
 /// Appends a record with any kind and body, and with valid checksums. A fuzzer needs this, because it cannot
 /// guess checksums.
+#[cfg(feature = "fuzz")]
 pub(super) fn put_body(out: &mut Vec<u8>, kind: u8, body: &[u8], place: RecordPosition) {
     let start = out.len();
     out.resize(start + HEADER_LEN, 0);

@@ -1,7 +1,7 @@
 //! The interface between the servers and their disks.
 //!
 //! The raft log, the state, the block store and the code that keeps small files next to them use it.
-//! [`RealDisk`] is the disk of the system; tests and the simulation use [`MemoryDisk`] instead, which can
+//! [`RealDisk`] is the disk of the system; tests and the simulation use `MemoryDisk` instead, which can
 //! forget what was not synced. Holds: no call here retries or hides an error; each call documents what it
 //! promises about a crash; if [`Disk::has_threads`] is false, the users of the disk start no threads. Not
 //! here: the order of calls, which is up to the callers.
@@ -11,7 +11,9 @@
 //! that watches over a directory.
 
 mod direct;
+#[cfg(any(test, feature = "testing"))]
 mod memory_disk;
+#[cfg(any(test, feature = "testing"))]
 mod memory_files;
 mod real;
 mod stream;
@@ -26,6 +28,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+#[cfg(any(test, feature = "testing"))]
 pub use memory_disk::{CrashKeeps, MemoryDisk};
 pub use real::RealDisk;
 pub use stream::FileStream;
