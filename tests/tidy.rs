@@ -224,7 +224,7 @@ const CIRCLES: &[(&str, &[&str], &str)] = &[
         &["core", "memory", "writer"],
         "the state in memory, and the thread that writes it to disk",
     ),
-    ("src/mount/fs", &["locks", "mapped", "open_files"], "an open file, with its mappings and its locks"),
+    ("src/mount/fs", &["kernel", "locks", "open_files"], "an open file, with its mappings and its locks"),
     (
         "src/mount/fuse",
         &["answer", "dir_page", "encode"],

@@ -28,6 +28,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_meta::reads", "pohmelfs::meta"),
     ("pohmelfs_meta::rights", "pohmelfs::meta"),
     ("pohmelfs_meta::updates", "pohmelfs::meta"),
+    ("pohmelfs_mount::fs::kernel::mapped_writes", "pohmelfs::mount::fs::mapped_writes"),
     ("pohmelfs_mount::fs::snapshots", "pohmelfs::mount::fs::past"),
     ("pohmelfs_transport", "pohmelfs"),
     ("pohmelfs_", "pohmelfs::"),

@@ -200,7 +200,7 @@ impl MountFs {
         inodes.sort_unstable();
         for inodes in inodes.chunks(Update::ACCESSED_MAX) {
             // Without leases, the report would recall this mount's own names with the long life.
-            if let Some(until) = self.shared.kernel.lasting_until() {
+            if let Some(until) = self.shared.kernel.long_ttl_until() {
                 self.renew_leases(until).await;
             }
             let _sending = accesses.sending.lock().await;

@@ -3,19 +3,14 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::super::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, XattrMode as KernelMode};
-use super::convert::errno;
-use super::known::Owner;
+use super::convert::{ACCESS_LIST, DEFAULT_LIST, errno};
+use super::kernel::owner_cache::Owner;
 use super::{MountFs, TTL, caller};
 use crate::client::{ClientError, File, SHORTEN_MIN};
 use crate::types::{
     Access, Attr, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttr, SetAttrs, SetTime, Timestamp, Update,
     XattrMode,
 };
-
-/// The attribute that holds the access list of an inode.
-pub(super) const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
-/// The attribute that holds the access list which new files in a directory inherit.
-pub(super) const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
 
 /// The capabilities of a program (`setcap(8)`).
 const CAPABILITY: &[u8] = b"security.capability";
@@ -94,8 +89,9 @@ impl MountFs {
     }
 
     /// Notes which owner of an inode the mount is about to report to the kernel.
-    pub(super) fn tell_owner(&self, owner: Owner) {
-        self.shared.known.tell(owner);
+    pub(super) fn tell_owner(&self, attr: &Attr) {
+        let owner = Owner::of(attr);
+        self.shared.owner_cache.tell(owner);
         self.shared.inodes.tell_owner(owner);
     }
 
@@ -107,7 +103,7 @@ impl MountFs {
 
     /// The owner of an inode that is not an open file, as the kernel knows it.
     pub(super) fn known_owner(&self, inode: InodeId) -> Option<Owner> {
-        self.shared.known.owner(inode).or_else(|| self.shared.kernel.owner(inode))
+        self.shared.owner_cache.owner(inode).or_else(|| self.shared.kernel.owner(inode))
     }
 
     /// Credentials for a change that only the owner of `inode` may make. `gid` is the new group, if the
@@ -158,10 +154,10 @@ impl MountFs {
         let opener = set.handle.and_then(|handle| self.shared.files.get(handle));
         let unchanged = match (set.size, opener, &pages) {
             (Some(size), Some(open), _) => {
-                open.pages.truncates.check(&open.file, &open.pages.sizes, caller.pid, size).await?
+                open.pages.truncate_guard.check(&open.file, &open.pages.sizes, caller.pid, size).await?
             }
             (_, _, Some(pages)) if truncates || set.uid.is_some() || set.gid.is_some() => {
-                pages.truncates.has_acted(caller.pid);
+                pages.truncate_guard.has_acted(caller.pid);
                 None
             }
             _ => None,
@@ -178,7 +174,7 @@ impl MountFs {
                 logs::debug!(inode = inode.0, %error, "cannot drop the pages of a file");
             }
             pages.sizes.set(attr.size);
-            pages.truncates.synced(attr.version);
+            pages.truncate_guard.synced(attr.version);
         }
         Ok(self.attr_answer(&attr))
     }
@@ -294,7 +290,7 @@ impl MountFs {
         if name == CAPABILITY
             && let Some(pages) = self.shared.inodes.open_pages(inode)
         {
-            pages.truncates.asks(thread);
+            pages.truncate_guard.asks(thread);
         }
         let client = self.client();
         // Publishing writes removes the file's capabilities. So if the file has capabilities and unpublished

@@ -1,7 +1,6 @@
-//! Translates attributes, entries and errors of the cluster for the kernel.
+//! Translates between the kernel and the cluster: flags, attributes, entries and errors.
 
 use super::super::fuse::{Attr as KernelAttr, Entry, Errno};
-use super::known::Owner;
 use super::{MountFs, TTL};
 use crate::client::ClientError;
 use crate::runtime::Failures;
@@ -12,6 +11,29 @@ pub(super) const IO_LEN: u32 = 1 << 20;
 
 /// Length of a memory page. A write through a mapping fills at least one page.
 const PAGE_LEN: u64 = 4096;
+
+/// The attribute that holds the access list of an inode.
+pub(super) const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
+/// The attribute that holds the access list which new files in a directory inherit.
+pub(super) const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
+
+/// Flags of `open(2)`. All but `O_DIRECTORY` and `O_DIRECT` are the same on every supported architecture.
+pub(super) mod flag {
+    pub(in super::super) const ACCESS_MODE: u32 = 0o3;
+    pub(in super::super) const WRITE_ONLY: u32 = 0o1;
+    /// `__FMODE_EXEC`: the kernel opens a program to run it.
+    pub(in super::super) const TO_RUN: u32 = 0o40;
+    pub(in super::super) const EXCLUSIVE: u32 = 0o200;
+    pub(in super::super) const TRUNCATE: u32 = 0o1000;
+    pub(in super::super) const APPEND: u32 = 0o2000;
+    /// `O_DSYNC`; `O_SYNC` has this bit too.
+    pub(in super::super) const DATA_SYNC: u32 = 0o10_000;
+    pub(in super::super) const NO_ATIME: u32 = 0o1_000_000;
+    pub(in super::super) const DIRECTORY: u32 = rustix::fs::OFlags::DIRECTORY.bits();
+    pub(in super::super) const DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
+    /// With any of these flags, a write is published before it returns.
+    pub(in super::super) const UNBUFFERED: u32 = APPEND | DATA_SYNC | DIRECT;
+}
 
 /// The errno for an error. Errors of connections and servers also go to the log, because the errno says too
 /// little about them.
@@ -29,7 +51,7 @@ pub(super) fn errno(error: &ClientError) -> Errno {
 impl MountFs {
     /// Attributes for the kernel.
     pub(super) fn attr_out(&self, attr: &Attr) -> KernelAttr {
-        self.tell_owner(Owner::of(attr));
+        self.tell_owner(attr);
         // Programs that copy sparse files treat a file with `st_blocks` of 0 as one large hole. Bytes written
         // through a mapping may not have reached the mount yet. So if a file may have such bytes, report at
         // least one page as used.

@@ -6,9 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::fuse::{Answer, Caller, Errno, Seek};
-use super::convert::errno;
+use super::convert::{errno, flag};
 use super::open_files::OpenFile;
-use super::opening::flag;
 use super::{MountFs, caller};
 use crate::client::{File, SeekFor};
 use crate::runtime;
@@ -91,14 +90,14 @@ impl MountFs {
     ) -> Result<Answer, Errno> {
         let open = self.file(handle)?;
         let (pages, end) = (&open.pages, offset.saturating_add(data.len() as u64));
-        pages.truncates.changes(caller.pid);
+        pages.truncate_guard.changes(caller.pid);
         let piece = if flags & flag::APPEND == 0 { None } else { Some(pages.sizes.turn(offset..end).await?) };
         let _growing = pages.growth.begin(unique, caller.pid, end);
         let written = if open.is_cached {
             // The kernel has put the bytes into its pages, and may keep one of them locked until the answer.
             pages.read();
             pages.dropped.filled(offset..end);
-            self.shared.read_targets.paged(None, open.file.inode(), pages);
+            self.shared.pinned_reads.paged(None, open.file.inode(), pages);
             self.write(caller, handle, offset, data, flags, false).await
         } else {
             self.write_beside_pages(caller, handle, offset, data, flags, false).await
@@ -163,7 +162,7 @@ impl MountFs {
         mode: u32,
     ) -> Result<Answer, Errno> {
         let open = self.file(handle)?;
-        open.pages.truncates.changes(caller.pid);
+        open.pages.truncate_guard.changes(caller.pid);
         let file = open.to_change()?;
         let (inode, mode) = (file.inode(), fallocate_mode(mode)?);
         if matches!(mode, FallocateMode::Allocate | FallocateMode::AllocateKeepSize) {
@@ -199,7 +198,7 @@ impl MountFs {
         if !from.readable || !to.writable {
             return Err(Errno::BADF);
         }
-        to.pages.truncates.changes(caller.pid);
+        to.pages.truncate_guard.changes(caller.pid);
         let (target, cred) = (to.to_change()?, writer(&to, &caller));
         loop {
             // The attributes include this mount's unpublished writes. That is the right size, because

@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use super::super::fuse::{Answer, Caller, DirPage, Errno, Opened};
-use super::convert::errno;
+use super::convert::{errno, flag};
 use super::kernel::Arrival;
-use super::opening::flag;
 use super::places::{Next, Places};
 use super::{MountFs, caller};
 use crate::client::{Client, ClientError};

@@ -122,7 +122,7 @@ impl MountFs {
         let HandedFile { inode, told, cred, readable, writable, is_cached, lockers, locked } = handed;
         let inodes = &self.shared.inodes;
         let (file, pages, (owed, endings)) = (inodes.get(inode)?, inodes.pages(inode), inodes.unlocks(inode));
-        self.shared.read_targets.paged(None, inode, &pages);
+        self.shared.pinned_reads.paged(None, inode, &pages);
         pages.growth.opened(readable);
         let (told, reader) = (file.inherit_told(told), Reader::new(file.clone()));
         let (lockers, locked) =

@@ -1,12 +1,9 @@
 //! The filesystem that the kernel sees: each operation becomes calls of the client library.
 //!
 //! The transport calls [`MountFs::call`]. Reading order: `caller`, `convert`, `open_files`, then one file for
-//! each family of operations: `names` (with `askers`), `attrs` (with `known`), `space`, `opening`, `data`,
-//! `dirs` (with `places`), `locks` (with `owners` and `late_unlocks`). `mapped` keeps mappings fresh;
-//! `read_targets` serves reads into them; `sizes`, `rollback` and `size_limit` keep the kernel's size of a
-//! file from deciding anything;
-//! `kernel` follows what the kernel caches; `background_flush`, `access_times` and `echoes` run in the
-//! background.
+//! each family of operations: `names`, `attrs`, `space`, `opening`, `data`, `dirs`, `locks`. `kernel` has
+//! the workarounds for what the kernel caches and does by itself; `background_flush`, `access_times` and
+//! `echoes` run in the background.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
 //! that the client keeps under leases. The kernel keeps such an answer for some milliseconds. During that
@@ -16,41 +13,27 @@
 //! Not here: permissions. The kernel checks them before it sends a request (decision 0023).
 
 mod access_times;
-mod askers;
 mod attrs;
 mod background_flush;
-mod by_handle;
 mod caller;
 mod convert;
 mod data;
 mod dirs;
-mod dropped;
 mod echoes;
 mod errands;
-mod growth;
 pub(crate) mod handover;
 mod kernel;
-mod known;
 mod locks;
-mod lost_race;
-mod mapped;
-mod mapped_writes;
 mod names;
 mod open_files;
 mod opening;
-mod page_cache;
 mod places;
-mod read_targets;
 mod removers;
-mod rollback;
-mod size_limit;
-mod sizes;
 mod snapshots;
 mod space;
 mod storing;
 #[cfg(test)]
 mod tests;
-mod wakeup;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -67,15 +50,15 @@ use super::fuse::{Answer, Entry, Errno, Filesystem, Interrupt, LockKind, Negotia
 
 use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
-use self::askers::Askers;
 use self::dirs::OpenDir;
 pub(crate) use self::echoes::{Echoes, Feed, OwedEchoes, Paused, Position};
-use self::kernel::{Arrival, KernelCache};
-use self::known::Known;
+use self::kernel::attr_requests::AttrRequests;
+use self::kernel::create_race::CreateRaces;
+use self::kernel::owner_cache::OwnerCache;
+use self::kernel::pinned_reads::Piece;
+use self::kernel::{Arrival, KernelCache, by_handle, page_cache, pinned_reads, size_limit};
 use self::locks::owners::Owners;
-use self::lost_race::Losers;
 use self::open_files::{Handles, OpenFile, OpenInodes};
-use self::read_targets::Piece;
 use self::space::LastSpace;
 #[doc(hidden)]
 pub use self::storing::Backlog;
@@ -145,13 +128,13 @@ struct Shared {
     /// True if files that programs may map are read and written through the kernel's cache.
     uses_page_cache: AtomicBool,
     page_cache: page_cache::PageCache,
-    read_targets: read_targets::ReadTargets,
+    pinned_reads: pinned_reads::PinnedReads,
     size_limits: size_limit::SizeLimits,
     file_servers: by_handle::FileServers,
-    losers: Losers,
-    known: Known,
+    create_races: CreateRaces,
+    owner_cache: OwnerCache,
     past: snapshots::Past,
-    askers: Askers,
+    attr_requests: AttrRequests,
     errands: errands::Errands,
     accesses: AccessTimes,
     space: LastSpace,
@@ -175,13 +158,13 @@ impl MountFs {
             kernel,
             uses_page_cache: AtomicBool::new(false),
             page_cache: page_cache::PageCache::default(),
-            read_targets: read_targets::ReadTargets::default(),
+            pinned_reads: pinned_reads::PinnedReads::default(),
             size_limits: size_limit::SizeLimits::default(),
             file_servers: by_handle::FileServers::default(),
-            losers: Losers::default(),
-            known: Known::default(),
+            create_races: CreateRaces::default(),
+            owner_cache: OwnerCache::default(),
             past: snapshots::Past::default(),
-            askers: Askers::default(),
+            attr_requests: AttrRequests::default(),
             errands: errands::Errands::default(),
             accesses: AccessTimes::default(),
             space: LastSpace::default(),
@@ -335,7 +318,7 @@ impl MountFs {
             | Op::SetXattr { .. }
             | Op::GetXattr { .. }
             | Op::ListXattr { .. } => true,
-            Op::Open { flags, .. } => flags & opening::flag::TRUNCATE != 0,
+            Op::Open { flags, .. } => flags & convert::flag::TRUNCATE != 0,
             Op::Setlk(call) => call.lock.kind != LockKind::Exclusive,
             _ => false,
         };
@@ -368,10 +351,10 @@ impl MountFs {
     /// answer with the old attributes may still be in flight to another thread, and only this notification
     /// keeps the kernel from caching that answer.
     fn forget_dirs(&self, dirs: Vec<u64>) {
-        let Shared { askers, client, kernel, notifier, .. } = &*self.shared;
+        let Shared { attr_requests, client, kernel, notifier, .. } = &*self.shared;
         for dir in dirs {
-            // In this order: a request leaves `askers` only after `kernel` has noted its answer.
-            if (askers.has_any() && client.is_shown(self.inode(dir))) || kernel.is_untaken(dir) {
+            // In this order: a request leaves `attr_requests` only after `kernel` has noted its answer.
+            if (attr_requests.has_any() && client.is_shown(self.inode(dir))) || kernel.is_untaken(dir) {
                 notifier.barrier(dir);
             }
         }
@@ -455,7 +438,7 @@ impl MountFs {
             return answer;
         }
         let (dirs, thread) = (changed_dirs(&request), request.caller.pid);
-        let _asking = may_be_cached(&request.op).then(|| self.shared.askers.begin(thread));
+        let _asking = may_be_cached(&request.op).then(|| self.shared.attr_requests.begin(thread));
         if let Op::Fsync { handle, .. } | Op::Flush { handle, .. } = request.op
             && let Some(open) = self.shared.files.get(handle)
         {
@@ -494,7 +477,7 @@ impl MountFs {
         if self.shared.page_cache.is_on()
             && let Ok(answer) = &mut answer
         {
-            self.pass_lasting(node, answer).await;
+            self.await_long_ttls(node, answer).await;
         }
         call.end(&mut answer);
         if let Ok(Answer::Entry(entry)) = &mut answer {

@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::known::Owner;
+use super::kernel::mapped::{HandedPages, Pages};
+use super::kernel::owner_cache::Owner;
 use super::locks::Endings;
 use super::locks::held::around;
 use super::locks::late_unlocks::LateUnlocks;
-use super::mapped::{HandedPages, Pages};
 use crate::client::handover::Losses;
 use crate::client::{Client, ClientError, File, Reader, Told, Untold};
 use crate::types::{Cred, InodeId, LockRange};

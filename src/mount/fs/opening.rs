@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::super::fuse::{Answer, Caller, Errno, OpenFlags, Opened};
-use super::convert::errno;
+use super::convert::{errno, flag};
 use super::locks::late_unlocks::TRY_AGAIN;
 use super::names::node;
 use super::open_files::OpenFile;
@@ -23,24 +23,6 @@ use crate::types::{
     Access, Attr, Cred, FileKind, InodeId, LockOwner, LockRange, MODE_BITS, MakeNode, MakeUnnamed, SetAttr,
     SetAttrs, Unlock, Update,
 };
-
-/// Flags of `open(2)`. All but `O_DIRECTORY` and `O_DIRECT` are the same on every supported architecture.
-pub(super) mod flag {
-    pub(in super::super) const ACCESS_MODE: u32 = 0o3;
-    pub(in super::super) const WRITE_ONLY: u32 = 0o1;
-    /// `__FMODE_EXEC`: the kernel opens a program to run it.
-    pub(in super::super) const TO_RUN: u32 = 0o40;
-    pub(in super::super) const EXCLUSIVE: u32 = 0o200;
-    pub(in super::super) const TRUNCATE: u32 = 0o1000;
-    pub(in super::super) const APPEND: u32 = 0o2000;
-    /// `O_DSYNC`; `O_SYNC` has this bit too.
-    pub(in super::super) const DATA_SYNC: u32 = 0o10_000;
-    pub(in super::super) const NO_ATIME: u32 = 0o1_000_000;
-    pub(in super::super) const DIRECTORY: u32 = rustix::fs::OFlags::DIRECTORY.bits();
-    pub(in super::super) const DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
-    /// With any of these flags, a write is published before it returns.
-    pub(in super::super) const UNBUFFERED: u32 = APPEND | DATA_SYNC | DIRECT;
-}
 
 /// How often a create begins anew because the file that it found is gone already.
 const CREATE_REPEATS_MAX: usize = 8;
@@ -90,9 +72,9 @@ impl Opening<'_> {
         let (owed, endings) = self.fs.shared.inodes.unlocks(file.inode());
         let pages = self.fs.shared.inodes.pages(file.inode());
         pages.opened(file.version(), is_readable(flags) && is_writable(flags));
-        shared.read_targets.paged(None, file.inode(), &pages);
+        shared.pinned_reads.paged(None, file.inode(), &pages);
         pages.growth.opened(is_readable(flags));
-        pages.truncates.opened(file.version());
+        pages.truncate_guard.opened(file.version());
         shared.kernel.size(file.inode()).into_iter().for_each(|size| pages.sizes.add(size));
         // Reads and writes bypass the kernel's cache, because a cached read could stop at an outdated size
         // (decision 0037). But before Linux 6.6, only cached files can be mapped shared. An append bypasses
@@ -164,7 +146,7 @@ impl MountFs {
         }
         let mut opened = opening.finish(cred, flags, reads_pages);
         opened.flags.keep_cache = (reads_pages && self.keeps_pages(&attr, flags, opened.handle)) || is_fresh;
-        self.shared.losers.opened(caller.pid);
+        self.shared.create_races.opened(caller.pid);
         Ok(Answer::Open(opened))
     }
 
@@ -221,7 +203,7 @@ impl MountFs {
             }
             break (opening, self.with_own_writes(attr).await?, cred);
         };
-        self.shared.losers.opened(caller.pid);
+        self.shared.create_races.opened(caller.pid);
         let opened = opening.finish(cred, flags, false);
         Ok(Answer::Create(self.entry(&attr), opened))
     }

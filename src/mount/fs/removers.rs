@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use super::super::fuse::{Caller, Op};
 use super::caller;
-use super::opening::flag;
+use super::convert::flag;
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 use crate::types::space::{Cause, Remover};

@@ -9,9 +9,8 @@ use std::time::Duration;
 use super::super::super::fuse::{
     Answer, Attr, Entry, Errno, Interrupt, Op, OpenFlags, Opened, Request, Statfs,
 };
-use super::super::convert::errno;
+use super::super::convert::{errno, flag};
 use super::super::kernel::{Dentry, number_of};
-use super::super::opening::flag;
 use super::super::{MountFs, TTL};
 use super::cue::{REFUSED, Role};
 use super::ghosts;

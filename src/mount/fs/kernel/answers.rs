@@ -11,7 +11,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::super::wakeup::Wakeup;
+use super::wakeup::Wakeup;
 use crate::client::SLACK;
 use crate::runtime::Instant;
 

@@ -9,11 +9,25 @@
 //! Not here: pages of files (`mapped`).
 
 mod answers;
-mod lasting;
+pub(super) mod attr_requests;
+mod busy_dirs;
+pub(super) mod by_handle;
+pub(super) mod create_race;
+mod dropped_ranges;
+mod growth;
+mod long_ttl;
+pub(super) mod mapped;
+mod mapped_writes;
 mod nodes;
+pub(super) mod owner_cache;
+pub(super) mod page_cache;
+pub(super) mod pinned_reads;
+pub(super) mod size_limit;
+mod sizes;
 #[cfg(test)]
 mod tests;
-mod traffic;
+mod truncate_guard;
+pub(super) mod wakeup;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -24,21 +38,21 @@ use parking_lot::Mutex;
 use rustix::fs::RenameFlags;
 use tokio::sync::Notify;
 
+use self::owner_cache::Owner;
+use self::wakeup::STARVED_MAX;
 use super::super::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
-use super::attrs::{ACCESS_LIST, DEFAULT_LIST};
 use super::caller;
-use super::known::Owner;
-use super::wakeup::STARVED_MAX;
+use super::convert::{ACCESS_LIST, DEFAULT_LIST};
 use crate::client::Kernel;
 use crate::runtime::{self, Instant};
 use crate::types::{FileKind, InodeId, Name};
 
 pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
-use self::lasting::{LIFE, Lasting};
+use self::busy_dirs::{BusyDirs, Running};
+use self::long_ttl::{LIFE, LongTtls};
 use self::nodes::Nodes;
 pub(super) use self::nodes::{Attempt, Dentry, HandedNodes, number_of};
-use self::traffic::{Running, Traffic};
 
 /// A directory is quiet after this time without a request.
 const QUIET: Duration = Duration::from_millis(20);
@@ -54,7 +68,7 @@ pub(super) struct KernelCache {
     root: InodeId,
     notifier: Notifier,
     state: Mutex<State>,
-    traffic: Traffic,
+    busy_dirs: BusyDirs,
     has_answers: Notify,
     has_orphans: Notify,
 }
@@ -63,7 +77,7 @@ pub(super) struct KernelCache {
 struct State {
     nodes: Nodes,
     answers: Answers,
-    lasting: Lasting,
+    long_ttls: LongTtls,
     /// Nodes of orphans whose names are to be dropped.
     orphans: BTreeSet<u64>,
     /// By thread: a lookup that was answered from memory, the node that it gave, and why it had failed.
@@ -118,14 +132,14 @@ pub(super) struct Call<'k> {
 
 impl KernelCache {
     pub(super) fn new(root: InodeId, notifier: Notifier) -> Self {
-        let (state, traffic, has_answers, has_orphans) = Default::default();
-        Self { root, notifier, state, traffic, has_answers, has_orphans }
+        let (state, busy_dirs, has_answers, has_orphans) = Default::default();
+        Self { root, notifier, state, busy_dirs, has_answers, has_orphans }
     }
 
     /// True if the kernel may still use an answer without asking.
     pub(super) fn has_answers(&self) -> bool {
         let state = self.state.lock();
-        !state.answers.is_empty() || state.lasting.until(runtime::now()).is_some()
+        !state.answers.is_empty() || state.long_ttls.until(runtime::now()).is_some()
     }
 
     /// Gives an entry the long life, after [`Call::end`] or [`KernelCache::list`] has noted it. Only a client
@@ -134,20 +148,20 @@ impl KernelCache {
         let mut state = self.state.lock();
         if entry.attr_ttl > TICK
             && state.answers.is_undisturbed(arrival)
-            && state.lasting.give(arrival.node, entry.inode, runtime::now())
+            && state.long_ttls.give(arrival.node, entry.inode, runtime::now())
         {
             (entry.entry_ttl, entry.attr_ttl) = (LIFE, LIFE);
         }
     }
 
     /// Until when the kernel may have names with the long life.
-    pub(super) fn lasting_until(&self) -> Option<Instant> {
-        self.state.lock().lasting.until(runtime::now())
+    pub(super) fn long_ttl_until(&self) -> Option<Instant> {
+        self.state.lock().long_ttls.until(runtime::now())
     }
 
     /// Until when such a name in `dir` may be wrong, if the client has heard all recalls.
     pub(super) fn outdated_until(&self, dir: u64) -> Option<Instant> {
-        self.state.lock().lasting.outdated_until(dir, runtime::now())
+        self.state.lock().long_ttls.outdated_until(dir, runtime::now())
     }
 
     pub(super) fn handed(&self) -> HandedNodes {
@@ -167,7 +181,7 @@ impl KernelCache {
     pub(super) fn begin(&self, request: &Request) -> Call<'_> {
         let naming = Naming::of(request);
         let target = if let Op::Rename { new_parent, .. } = request.op { Some(new_parent) } else { None };
-        let running = (self.traffic.begin(request.inode), target.map(|dir| self.traffic.begin(dir)));
+        let running = (self.busy_dirs.begin(request.inode), target.map(|dir| self.busy_dirs.begin(dir)));
         let mut state = self.state.lock();
         let arrival = state.answers.arrive(request.caller.pid, request.inode, runtime::now());
         state.nodes.used(arrival);
@@ -252,14 +266,14 @@ impl KernelCache {
 
     fn give(&self, state: &mut State, arrival: Arrival, node: u64, ttl: Duration) -> bool {
         self.has_answers.notify_one();
-        state.lasting.outdated_until(node, arrival.at).is_none() && state.answers.give(arrival, node, ttl)
+        state.long_ttls.outdated_until(node, arrival.at).is_none() && state.answers.give(arrival, node, ttl)
     }
 
     fn rename(&self, thread: u32, names: [Dentry; 2], exchanges: bool) {
         let (mut state, now, mut outdated) = (self.state.lock(), runtime::now(), Vec::new());
         let [source, target] = &names;
         for (from, to) in [(source, target)].into_iter().chain(exchanges.then_some((target, source))) {
-            if state.nodes.named(from).is_some_and(|node| state.lasting.moved(node, [from.0, to.0], now)) {
+            if state.nodes.named(from).is_some_and(|node| state.long_ttls.moved(node, [from.0, to.0], now)) {
                 outdated.push(to.0);
             }
         }
@@ -377,7 +391,7 @@ impl KernelCache {
             if self.state.lock().orphans.is_empty() {
                 self.has_orphans.notified().await;
             }
-            self.traffic.reset();
+            self.busy_dirs.reset();
             runtime::sleep(QUIET).await;
             let cache = self.clone();
             runtime::blocking("mount-drop-names", move || cache.drop_quiet_names()).await;
@@ -389,7 +403,7 @@ impl KernelCache {
         for node in orphans {
             let names = self.state.lock().nodes.names_of_removed(node);
             for name in names {
-                if self.traffic.is_quiet(name.0) {
+                if self.busy_dirs.is_quiet(name.0) {
                     self.state.lock().nodes.name(name.clone(), None, runtime::now());
                     self.notifier.drop_name(name.0, &name.1);
                 } else {
@@ -408,7 +422,8 @@ impl Kernel for KernelCache {
     fn end_lease(&self, inode: Option<InodeId>) {
         // After this call, no request that is under way gives a long life.
         self.give_up(inode);
-        let dirs = self.state.lock().lasting.end_lease(inode.map(|inode| self.number(inode)), runtime::now());
+        let dirs =
+            self.state.lock().long_ttls.end_lease(inode.map(|inode| self.number(inode)), runtime::now());
         BTreeSet::from_iter(dirs).into_iter().for_each(|dir| self.notifier.barrier(dir));
     }
 

@@ -15,8 +15,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::super::super::fuse::{Attr, Request};
-use super::super::wakeup::STARVED_MAX;
 use super::answers::Arrival;
+use super::wakeup::STARVED_MAX;
 use crate::runtime::Instant;
 use crate::types::{FileKind, Timestamp};
 

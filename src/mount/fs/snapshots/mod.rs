@@ -22,12 +22,12 @@ use super::super::fuse::{
     Answer, Attr as KernelAttr, Caller, DirPage, Entry, Errno, Interrupt, Lock, LockCall, LockKind, Op,
     OpenFlags, Opened, Request, Seek,
 };
+use super::convert::flag;
 use super::convert::{IO_LEN, errno};
 use super::data::HOLE_UNIT;
 use super::dirs::goes_on_elsewhere;
-use super::opening::flag;
+use super::kernel::pinned_reads::Piece;
 use super::places::Next;
-use super::read_targets::Piece;
 use super::{MountFs, caller, name};
 use crate::client::backup::SnapshotReader;
 use crate::client::{ClientError, SeekFor};

@@ -29,15 +29,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::super::fuse::{Answer, Errno};
-use super::MountFs;
-use super::convert::errno;
-use super::dropped::Dropped;
+use super::dropped_ranges::DroppedRanges;
 use super::growth::Growth;
-use super::open_files::OpenFile;
-use super::rollback::Truncates;
 use super::sizes::Sizes;
+use super::truncate_guard::TruncateGuard;
 use crate::client::File;
+use crate::fs::MountFs;
+use crate::fs::convert::errno;
+use crate::fs::open_files::OpenFile;
+use crate::fuse::{Answer, Errno};
 use crate::runtime;
 use crate::types::{InodeId, LockOwner, Version};
 
@@ -48,7 +48,7 @@ const UNMAPPED_PATIENCE: Duration = Duration::from_secs(2);
 /// What the mount knows about the pages of one file in the kernel's cache. This value is created at the first
 /// open of the file.
 #[derive(Debug, Default)]
-pub(super) struct Pages {
+pub(in crate::fs) struct Pages {
     /// The kernel has read at least one page.
     any: AtomicBool,
     /// A program has opened the file for reading and writing, which a writable shared mapping needs.
@@ -61,13 +61,13 @@ pub(super) struct Pages {
     /// no second drop.
     turn: tokio::sync::Mutex<()>,
     /// The ranges of the write(2) calls in progress.
-    pub(super) writes: Mutex<Vec<Range<u64>>>,
-    pub(super) dropped: Dropped,
+    pub(in crate::fs) writes: Mutex<Vec<Range<u64>>>,
+    pub(in crate::fs) dropped: DroppedRanges,
     /// Held while the mount stores pages that the kernel has written back.
-    pub(super) storing: tokio::sync::Mutex<()>,
-    pub(super) growth: Growth,
-    pub(super) sizes: Sizes,
-    pub(super) truncates: Truncates,
+    pub(in crate::fs) storing: tokio::sync::Mutex<()>,
+    pub(in crate::fs) growth: Growth,
+    pub(in crate::fs) sizes: Sizes,
+    pub(in crate::fs) truncate_guard: TruncateGuard,
     /// True if the kernel has taken a new modification time without dropping pages, as it does with the
     /// answer to a change of attributes. It would not notice at a later `stat` that the file has changed.
     is_masked: AtomicBool,
@@ -75,7 +75,7 @@ pub(super) struct Pages {
 
 /// [`Pages`] on their way to the next program.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct HandedPages {
+pub(in crate::fs) struct HandedPages {
     any: bool,
     writable: bool,
     since: Option<Version>,
@@ -85,70 +85,70 @@ pub(super) struct HandedPages {
 }
 
 impl Pages {
-    pub(super) fn handed(&self) -> HandedPages {
+    pub(in crate::fs) fn handed(&self) -> HandedPages {
         let (any, writable) = (self.any(), self.writable.load(Ordering::SeqCst));
         let (since, writers) = (*self.since.lock(), self.writers.lock().clone());
         HandedPages { any, writable, since, writers, sizes: self.sizes.all() }
     }
 
-    pub(super) fn inherit(&self, handed: HandedPages) {
+    pub(in crate::fs) fn inherit(&self, handed: HandedPages) {
         self.opened(handed.since, handed.writable);
         self.any.store(handed.any, Ordering::SeqCst);
         *self.writers.lock() = handed.writers;
         handed.sizes.into_iter().for_each(|size| self.sizes.add(size));
-        self.truncates.inherited();
+        self.truncate_guard.inherited();
         self.mask();
     }
 
     /// Notes that the kernel takes the attributes of the file without dropping its pages.
-    pub(super) fn mask(&self) {
+    pub(in crate::fs) fn mask(&self) {
         self.is_masked.store(self.any(), Ordering::SeqCst);
     }
 
     /// True if only this mount has changed the file up to the version `now`, since the last refresh.
-    pub(super) fn is_current(&self, file: &File, now: Option<Version>) -> bool {
+    pub(in crate::fs) fn is_current(&self, file: &File, now: Option<Version>) -> bool {
         let since = *self.since.lock();
         since.zip(now).is_some_and(|(since, now)| file.has_changed_alone(since, now))
     }
 
     /// Notes an open of the file. `version` is the newest version that the cluster has returned.
-    pub(super) fn opened(&self, version: Option<Version>, writable: bool) {
+    pub(in crate::fs) fn opened(&self, version: Option<Version>, writable: bool) {
         let mut since = self.since.lock();
         *since = since.or(version);
         self.writable.fetch_or(writable, Ordering::SeqCst);
     }
 
     /// Notes that the kernel fills a page. Called before the request is answered.
-    pub(super) fn read(&self) {
+    pub(in crate::fs) fn read(&self) {
         self.any.store(true, Ordering::SeqCst);
     }
 
     /// False if the kernel has no page of the file.
-    pub(super) fn any(&self) -> bool {
+    pub(in crate::fs) fn any(&self) -> bool {
         self.any.load(Ordering::SeqCst)
     }
 
     /// True if the kernel may have bytes that a program wrote through a mapping.
-    pub(super) fn may_be_dirty(&self) -> bool {
+    pub(in crate::fs) fn may_be_dirty(&self) -> bool {
         self.any() && self.writable.load(Ordering::SeqCst)
     }
 
     /// Notes that `owner` has locked the file for writing. `holds` tells whether an owner still has a lock.
-    pub(super) fn locked_by(&self, owner: LockOwner, holds: impl Fn(LockOwner) -> bool) {
+    pub(in crate::fs) fn locked_by(&self, owner: LockOwner, holds: impl Fn(LockOwner) -> bool) {
         let mut writers = self.writers.lock();
         writers.retain(|other| holds(*other));
         writers.insert(owner);
     }
 
     /// True if the kernel may have bytes that `owner` wrote through a mapping under a lock.
-    pub(super) fn may_be_written_by(&self, owner: LockOwner) -> bool {
+    pub(in crate::fs) fn may_be_written_by(&self, owner: LockOwner) -> bool {
         self.may_be_dirty() && self.writers.lock().contains(&owner)
     }
 }
 
 impl MountFs {
     /// Answers a read request that fills the kernel's cache.
-    pub(super) async fn read_pages(
+    pub(in crate::fs) async fn read_pages(
         &self,
         thread: u32,
         handle: u64,
@@ -159,7 +159,7 @@ impl MountFs {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         open.pages.read();
         open.pages.dropped.filled(offset..offset.saturating_add(len.into()));
-        self.shared.read_targets.paged(Some(thread), open.file.inode(), &open.pages);
+        self.shared.pinned_reads.paged(Some(thread), open.file.inode(), &open.pages);
         let answer = self.read(handle, offset, len, flags).await?;
         if let Answer::Data(parts) = &answer {
             let read_len = parts.iter().map(|part| part.len() as u64).sum::<u64>();
@@ -172,7 +172,7 @@ impl MountFs {
     }
 
     /// Drops the pages that the kernel would wrongly keep at a `stat`.
-    pub(super) async fn unmask(&self, inode: InodeId) -> Result<(), Errno> {
+    pub(in crate::fs) async fn unmask(&self, inode: InodeId) -> Result<(), Errno> {
         let inodes = &self.shared.inodes;
         if let Some(pages) = inodes.open_pages(inode).filter(|pages| pages.is_masked.load(Ordering::SeqCst))
             && let Some(file) = inodes.get(inode)
@@ -186,12 +186,12 @@ impl MountFs {
     ///
     /// # Errors
     /// The kernel could not be told to drop the pages.
-    pub(super) async fn refresh(&self, open: &OpenFile) -> Result<(), Errno> {
+    pub(in crate::fs) async fn refresh(&self, open: &OpenFile) -> Result<(), Errno> {
         self.refresh_pages(&open.file, &open.pages).await
     }
 
     /// As [`Self::refresh`], for a file that is being opened.
-    pub(super) async fn refresh_pages(&self, file: &File, pages: &Pages) -> Result<(), Errno> {
+    pub(in crate::fs) async fn refresh_pages(&self, file: &File, pages: &Pages) -> Result<(), Errno> {
         // The mount does not learn of a mapping before its first page is read.
         if !pages.any() && !pages.growth.has_reader() {
             return Ok(());
@@ -239,7 +239,7 @@ impl MountFs {
     ///
     /// # Errors
     /// The kernel could not be told to write them back.
-    pub(super) async fn fetch_mapped_writes(&self, open: &OpenFile) -> Result<(), Errno> {
+    pub(in crate::fs) async fn fetch_mapped_writes(&self, open: &OpenFile) -> Result<(), Errno> {
         if !open.pages.may_be_dirty() {
             return Ok(());
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::super::fuse::Errno;
+use crate::fuse::Errno;
 use crate::runtime::{self, Instant};
 
 /// Maximum number of sizes: more than answers about one file are on their way at a time.
@@ -25,7 +25,7 @@ const SIZES_MAX: usize = 16;
 const PIECE_PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct Sizes {
+pub(in crate::fs) struct Sizes {
     state: Mutex<State>,
     piece_ended: Notify,
 }
@@ -57,7 +57,7 @@ impl State {
 }
 
 /// A piece of an append. The next piece waits until this value is dropped.
-pub(super) struct Piece<'s> {
+pub(in crate::fs) struct Piece<'s> {
     sizes: &'s Sizes,
     range: Range<u64>,
     /// What the later pieces of the call fail with.
@@ -66,7 +66,7 @@ pub(super) struct Piece<'s> {
 
 impl Piece<'_> {
     /// Ends the piece with the error of its write, if any.
-    pub(super) fn end(mut self, error: Option<Errno>) {
+    pub(in crate::fs) fn end(mut self, error: Option<Errno>) {
         self.error = error;
         if error.is_none() {
             self.sizes.raise(self.range.end);
@@ -76,18 +76,18 @@ impl Piece<'_> {
 }
 
 impl Sizes {
-    pub(super) fn all(&self) -> BTreeSet<u64> {
+    pub(in crate::fs) fn all(&self) -> BTreeSet<u64> {
         self.state.lock().sizes.clone()
     }
 
     /// Notes a size that the kernel may have.
-    pub(super) fn add(&self, size: u64) {
+    pub(in crate::fs) fn add(&self, size: u64) {
         self.state.lock().add(size);
     }
 
     /// Notes the size in the answer to a request that arrived at `asked`. Larger sizes are outdated, unless
     /// they were noted meanwhile.
-    pub(super) fn tell(&self, size: u64, asked: Instant) {
+    pub(in crate::fs) fn tell(&self, size: u64, asked: Instant) {
         let mut state = self.state.lock();
         if state.changed.is_none_or(|changed| changed < asked) {
             state.sizes.retain(|other| *other < size);
@@ -96,14 +96,14 @@ impl Sizes {
     }
 
     /// Notes a size that the kernel takes in any case.
-    pub(super) fn set(&self, size: u64) {
+    pub(in crate::fs) fn set(&self, size: u64) {
         let mut state = self.state.lock();
         state.sizes.clear();
         state.add(size);
     }
 
     /// Notes that the kernel raises a smaller size to `end`.
-    pub(super) fn raise(&self, end: u64) {
+    pub(in crate::fs) fn raise(&self, end: u64) {
         let mut state = self.state.lock();
         if state.sizes.first().is_some_and(|least| *least < end) {
             state.sizes.retain(|other| *other > end);
@@ -112,12 +112,12 @@ impl Sizes {
     }
 
     /// True if the kernel may have exactly this size.
-    pub(super) fn may_be(&self, size: u64) -> bool {
+    pub(in crate::fs) fn may_be(&self, size: u64) -> bool {
         self.state.lock().sizes.contains(&size)
     }
 
     /// True if the kernel may have a smaller size than this one.
-    pub(super) fn may_be_below(&self, size: u64) -> bool {
+    pub(in crate::fs) fn may_be_below(&self, size: u64) -> bool {
         self.state.lock().sizes.first().copied().unwrap_or(0) < size
     }
 
@@ -125,7 +125,7 @@ impl Sizes {
     ///
     /// # Errors
     /// That of an earlier piece of the call.
-    pub(super) async fn turn(&self, range: Range<u64>) -> Result<Piece<'_>, Errno> {
+    pub(in crate::fs) async fn turn(&self, range: Range<u64>) -> Result<Piece<'_>, Errno> {
         let offset = range.start;
         self.state.lock().pieces.push(offset);
         // Only its deadline or a kill ends a request without a result.

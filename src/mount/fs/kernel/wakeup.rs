@@ -6,35 +6,35 @@
 
 use std::time::Duration;
 
-use super::caller::proc_file;
+use crate::fs::caller::proc_file;
 use crate::runtime::{self, Instant};
 
 /// The mount waits at most this long for a thread that gets no processor.
-pub(super) const STARVED_MAX: Duration = Duration::from_secs(5);
+pub(in crate::fs) const STARVED_MAX: Duration = Duration::from_secs(5);
 /// Processor time in which the kernel has stored the longest answer, a page of a directory.
 const STORING: Duration = Duration::from_millis(1);
 /// A finished answer reaches the kernel within this time. A thread that waits for FUSE after that waits for
 /// another answer.
-pub(super) const SENDING: Duration = Duration::from_millis(50);
+pub(in crate::fs) const SENDING: Duration = Duration::from_millis(50);
 
 /// The wake-up of a thread that was answered.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wakeup {
-    pub(super) thread: u32,
-    pub(super) answered: Instant,
+pub(in crate::fs) struct Wakeup {
+    pub(in crate::fs) thread: u32,
+    pub(in crate::fs) answered: Instant,
     /// The thread's processor time at the first look.
     ran: Option<Duration>,
 }
 
 impl Wakeup {
     /// Call this right before `thread` is answered.
-    pub(super) fn of(thread: u32) -> Self {
+    pub(in crate::fs) fn of(thread: u32) -> Self {
         Self { thread, answered: runtime::now(), ran: None }
     }
 
     /// Looks at the thread. A thread that keeps running needs two looks. Call this only within
-    /// [`look`](super::caller::look): `wchan` waits for a thread in `execve`, which closes files.
-    pub(super) fn has_happened(&mut self) -> bool {
+    /// [`look`](crate::fs::caller::look): `wchan` waits for a thread in `execve`, which closes files.
+    pub(in crate::fs) fn has_happened(&mut self) -> bool {
         let (thread, age) = (self.thread, self.answered.elapsed());
         let read = |file: &str| proc_file(thread, file).unwrap_or_default();
         // In this order, a thread that is woken between the two reads is noticed by the second one.

@@ -17,18 +17,18 @@ struct Slot {
 }
 
 #[derive(Debug)]
-pub(super) struct Traffic(Box<[Slot]>);
+pub(super) struct BusyDirs(Box<[Slot]>);
 
 /// A request that has no answer yet.
 pub(super) struct Running<'t>(&'t Slot);
 
-impl Default for Traffic {
+impl Default for BusyDirs {
     fn default() -> Self {
         Self(std::iter::repeat_with(Slot::default).take(SLOTS).collect())
     }
 }
 
-impl Traffic {
+impl BusyDirs {
     fn slot(&self, node: u64) -> &Slot {
         &self.0[usize::try_from(node % SLOTS as u64).unwrap_or(0)]
     }
@@ -43,7 +43,7 @@ impl Traffic {
         self.0.iter().for_each(|slot| slot.was_used.store(false, Ordering::Release));
     }
 
-    /// True if a node has had no request since [`Traffic::reset`].
+    /// True if a node has had no request since [`BusyDirs::reset`].
     pub(super) fn is_quiet(&self, node: u64) -> bool {
         let slot = self.slot(node);
         slot.running_count.load(Ordering::Acquire) == 0 && !slot.was_used.load(Ordering::Acquire)

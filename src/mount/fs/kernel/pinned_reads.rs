@@ -23,12 +23,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::super::fuse::read_buffers::{self, Mapping, Read};
-use super::super::fuse::{Answer, Caller, Errno};
-use super::MountFs;
-use super::caller::{self, Descriptor, LOOK_MAX, SystemCall};
-use super::convert::errno;
 use super::mapped::Pages;
+use crate::fs::MountFs;
+use crate::fs::caller::{self, Descriptor, LOOK_MAX, SystemCall};
+use crate::fs::convert::errno;
+use crate::fuse::read_buffers::{self, Mapping, Read};
+use crate::fuse::{Answer, Caller, Errno};
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 
@@ -44,7 +44,7 @@ const SPARED_MAX: Duration = Duration::from_millis(100);
 
 /// The files that reads may go into, and the threads that read.
 #[derive(Debug, Default)]
-pub(super) struct ReadTargets {
+pub(in crate::fs) struct PinnedReads {
     has_files: AtomicBool,
     /// The minor device number of the filesystem. The major one is 0.
     minor: AtomicU32,
@@ -80,12 +80,12 @@ struct Signs {
 
 /// A read request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Piece {
-    pub(super) thread: u32,
+pub(in crate::fs) struct Piece {
+    pub(in crate::fs) thread: u32,
     /// The `st_ino` of the file that is read.
-    pub(super) source: u64,
-    pub(super) offset: u64,
-    pub(super) arrived: Instant,
+    pub(in crate::fs) source: u64,
+    pub(in crate::fs) offset: u64,
+    pub(in crate::fs) arrived: Instant,
 }
 
 impl State {
@@ -101,9 +101,9 @@ impl State {
     }
 }
 
-impl ReadTargets {
+impl PinnedReads {
     /// Notes that the kernel has pages of a file; `thread` is reading them.
-    pub(super) fn paged(&self, thread: Option<u32>, inode: InodeId, pages: &Arc<Pages>) {
+    pub(in crate::fs) fn paged(&self, thread: Option<u32>, inode: InodeId, pages: &Arc<Pages>) {
         if !pages.may_be_dirty() {
             return;
         }
@@ -119,7 +119,7 @@ impl ReadTargets {
     }
 
     /// Notes that the kernel writes pages of a file back.
-    pub(super) fn written_back(&self, inode: InodeId) {
+    pub(in crate::fs) fn written_back(&self, inode: InodeId) {
         let (mut state, now) = (self.state.lock(), Some(runtime::now()));
         state.written_back = now;
         state.files.entry(inode).and_modify(|file| file.1 = now);
@@ -176,15 +176,15 @@ impl ReadTargets {
 impl MountFs {
     /// Tells the minor device number that the kernel has given to the filesystem.
     pub(crate) fn mounted_as(&self, minor: u32) {
-        self.shared.read_targets.minor.store(minor, Ordering::SeqCst);
+        self.shared.pinned_reads.minor.store(minor, Ordering::SeqCst);
     }
 
-    pub(super) fn minor(&self) -> u32 {
-        self.shared.read_targets.minor.load(Ordering::SeqCst)
+    pub(in crate::fs) fn minor(&self) -> u32 {
+        self.shared.pinned_reads.minor.load(Ordering::SeqCst)
     }
 
     /// Answers a read request. It comes from a direct read, unless it `fills_pages` of the kernel.
-    pub(super) async fn read_call(
+    pub(in crate::fs) async fn read_call(
         &self,
         piece: Piece,
         handle: u64,
@@ -206,8 +206,8 @@ impl MountFs {
     ///
     /// # Errors
     /// The bytes might not arrive.
-    pub(super) async fn secure(&self, piece: Piece, parts: &[Bytes]) -> Result<(), Errno> {
-        let (targets, thread) = (&self.shared.read_targets, piece.thread);
+    pub(in crate::fs) async fn secure(&self, piece: Piece, parts: &[Bytes]) -> Result<(), Errno> {
+        let (targets, thread) = (&self.shared.pinned_reads, piece.thread);
         let has_bytes = parts.iter().any(|part| !part.is_empty());
         let Some(signs) = targets.signs(thread, piece.arrived).filter(|_| has_bytes) else { return Ok(()) };
         let began = runtime::now();
@@ -235,7 +235,7 @@ impl MountFs {
         signs: Signs,
         parts: &[Bytes],
     ) -> Result<(), Errno> {
-        let (targets, Piece { thread, offset, .. }) = (&self.shared.read_targets, piece);
+        let (targets, Piece { thread, offset, .. }) = (&self.shared.pinned_reads, piece);
         let Some(call) = SystemCall::of(thread).await else { return Ok(()) };
         let rings: Arc<[Mapping]> = rings.into();
         let entered = rings.clone();
@@ -334,7 +334,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_thread_is_spared_only_for_a_while_and_without_a_reason() {
-        let (targets, pages) = (ReadTargets::default(), Arc::<Pages>::default());
+        let (targets, pages) = (PinnedReads::default(), Arc::<Pages>::default());
         // Only the process of thread 7 has mappings.
         let looks = async |thread| {
             let began = runtime::now();

@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::fuse::{Answer, Caller, Errno};
-use super::MountFs;
-use super::dropped::around;
+use super::dropped_ranges::around;
 use super::mapped::Pages;
+use crate::fs::MountFs;
+use crate::fuse::{Answer, Caller, Errno};
 use crate::runtime;
 
 /// Longest time that a write waits for the kernel to drop the cached pages of its range. To drop the pages,
@@ -61,7 +61,7 @@ impl MountFs {
     /// Pages that the kernel writes back count as written, and the file keeps the error. The kernel would
     /// give it to the first close only, of whichever process, and would not tell the mount of that close
     /// (`fuse_flush`): the record locks of the process would stay.
-    pub(super) fn write_failed(
+    pub(in crate::fs) fn write_failed(
         &self,
         thread: u32,
         (handle, len, from_cache): (u64, usize, bool),
@@ -69,7 +69,7 @@ impl MountFs {
     ) -> Result<Answer, Errno> {
         let open = self.shared.files.get(handle).ok_or(error)?;
         if !from_cache {
-            open.pages.truncates.failed(thread, error);
+            open.pages.truncate_guard.failed(thread, error);
             return Err(error);
         }
         let len = u32::try_from(len).map_err(|_| error)?;
@@ -79,7 +79,7 @@ impl MountFs {
 
     /// Answers a write request. The request comes from write(2) or, with `from_cache`, from pages that the
     /// kernel writes back.
-    pub(super) async fn write_beside_pages(
+    pub(in crate::fs) async fn write_beside_pages(
         &self,
         caller: Caller,
         handle: u64,
@@ -93,7 +93,7 @@ impl MountFs {
         let len = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
         let range = offset..offset.saturating_add(len.into());
         if from_cache {
-            self.shared.read_targets.written_back(inode);
+            self.shared.pinned_reads.written_back(inode);
             let _storing = pages.storing.lock().await;
             let mut newer = pages.writes.lock().clone();
             newer.extend(pages.dropped.within(&range));

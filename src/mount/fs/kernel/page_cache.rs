@@ -1,5 +1,5 @@
 //! `-o pagecache`: programs that only read a file at rest use the kernel's pages, which outlive the open.
-//! The kernel also keeps names and attributes of such files for longer (`kernel/lasting`).
+//! The kernel also keeps names and attributes of such files for longer (`kernel/long_ttl`).
 //!
 //! Holds: an open keeps the pages only if the file has not changed since the kernel last dropped them. A read
 //! asks for the attributes when their life is over, and the kernel drops the pages if it sees another size or
@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::super::fuse::{Answer, Entry};
-use super::kernel::Arrival;
-use super::open_files::OpenFile;
-use super::opening::flag;
-use super::{MountFs, TTL};
+use super::Arrival;
+use crate::fs::convert::flag;
+use crate::fs::open_files::OpenFile;
+use crate::fs::{MountFs, TTL};
+use crate::fuse::{Answer, Entry};
 use crate::runtime::{self, Instant};
 use crate::types::{Attr, FileKind, InodeId, ROOT_INODE, Timestamp, Version};
 
@@ -25,14 +25,14 @@ const AT_REST: u64 = 3_000_000_000;
 const FILES_MAX: usize = 200_000;
 
 #[derive(Debug, Default)]
-pub(super) struct PageCache {
+pub(in crate::fs) struct PageCache {
     is_on: AtomicBool,
-    files: Mutex<HashMap<InodeId, Dropped>>,
+    files: Mutex<HashMap<InodeId, LastDrop>>,
 }
 
 /// The last open of a file at which the kernel was to drop its pages.
 #[derive(Debug, PartialEq, Eq)]
-struct Dropped {
+struct LastDrop {
     /// Versions alone may repeat after changes were lost.
     state: (Version, Timestamp),
     /// The handle of that open, until a close proves that the open has returned.
@@ -44,12 +44,12 @@ fn is_at_rest(changed: Timestamp) -> bool {
 }
 
 impl PageCache {
-    pub(super) fn is_on(&self) -> bool {
+    pub(in crate::fs) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 
     /// Notes a `close(2)`, or the end of a program that ran from the file.
-    pub(super) fn closed(&self, handle: u64, open: &OpenFile) {
+    pub(in crate::fs) fn closed(&self, handle: u64, open: &OpenFile) {
         let mut files = self.files.lock();
         if open.writable {
             // The pages may show writes that are never published.
@@ -66,12 +66,12 @@ impl MountFs {
     }
 
     /// True if the option is on, and no opener of the file has written to it.
-    pub(super) fn is_only_read(&self, inode: InodeId) -> bool {
+    pub(in crate::fs) fn is_only_read(&self, inode: InodeId) -> bool {
         self.shared.page_cache.is_on() && self.shared.inodes.written(inode).is_none()
     }
 
     /// Gives the long life to the only name of a leased file at rest.
-    pub(super) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
+    pub(in crate::fs) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
         let inode = self.inode(entry.inode);
         if self.shared.page_cache.is_on()
             && (entry.attr.kind, entry.attr.nlink) == (FileKind::File, 1)
@@ -85,9 +85,9 @@ impl MountFs {
 
     /// Call this before an answer is noted. If it has the attributes of a directory, returns when the kernel
     /// has no wrong name with the long life there.
-    pub(super) async fn pass_lasting(&self, node: u64, answer: &mut Answer) {
+    pub(in crate::fs) async fn await_long_ttls(&self, node: u64, answer: &mut Answer) {
         let (kernel, client) = (&self.shared.kernel, &self.shared.client);
-        let Some(last) = kernel.lasting_until() else { return };
+        let Some(last) = kernel.long_ttl_until() else { return };
         match answer {
             Answer::Attr { attr, ttl } if attr.kind == FileKind::Dir => {
                 // The answer about an owned directory has renewed no lease.
@@ -103,7 +103,7 @@ impl MountFs {
     }
 
     /// Renews the leases if they have run out, which also delivers missed recalls. True if they hold now.
-    pub(super) async fn renew_leases(&self, deadline: Instant) -> bool {
+    pub(in crate::fs) async fn renew_leases(&self, deadline: Instant) -> bool {
         let client = &self.shared.client;
         // The root is never owned.
         let ask = || Box::pin(runtime::timeout_at(deadline, client.getattr(ROOT_INODE)));
@@ -111,20 +111,20 @@ impl MountFs {
     }
 
     /// True if an open reads through the kernel's pages.
-    pub(super) fn reads_pages(&self, attr: &Attr, flags: u32) -> bool {
+    pub(in crate::fs) fn reads_pages(&self, attr: &Attr, flags: u32) -> bool {
         flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) == 0
             && self.is_only_read(attr.inode)
             && is_at_rest(attr.mtime)
     }
 
     /// Notes such an open. True if the pages of earlier opens are still right.
-    pub(super) fn keeps_pages(&self, attr: &Attr, flags: u32, handle: u64) -> bool {
+    pub(in crate::fs) fn keeps_pages(&self, attr: &Attr, flags: u32, handle: u64) -> bool {
         let (state, mut files) = ((attr.version, attr.ctime), self.shared.page_cache.files.lock());
-        if files.get(&attr.inode) != Some(&Dropped { state, unproven: None }) {
+        if files.get(&attr.inode) != Some(&LastDrop { state, unproven: None }) {
             if files.len() >= FILES_MAX {
                 files.clear();
             }
-            files.insert(attr.inode, Dropped { state, unproven: Some(handle) });
+            files.insert(attr.inode, LastDrop { state, unproven: Some(handle) });
             return false;
         }
         drop(files);

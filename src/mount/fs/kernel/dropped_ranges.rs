@@ -7,16 +7,16 @@ use std::ops::Range;
 
 use parking_lot::Mutex;
 
-/// Maximum number of [`Dropped`] ranges: more than writes overtake a request that the kernel has queued.
+/// Maximum number of ranges: more than writes overtake a request that the kernel has queued.
 const DROPPED_MAX: usize = 256;
 
 /// Written ranges whose pages the kernel has not filled since their drop, the oldest first. What it writes
 /// back there is older than the write.
 #[derive(Debug, Default)]
-pub(super) struct Dropped(Mutex<VecDeque<Range<u64>>>);
+pub(in crate::fs) struct DroppedRanges(Mutex<VecDeque<Range<u64>>>);
 
-impl Dropped {
-    pub(super) fn begin(&self, range: Range<u64>) -> Dropping<'_> {
+impl DroppedRanges {
+    pub(in crate::fs) fn begin(&self, range: Range<u64>) -> Dropping<'_> {
         let mut ranges = self.0.lock();
         let excess = ranges.len().saturating_sub(DROPPED_MAX);
         ranges.drain(..excess);
@@ -25,12 +25,12 @@ impl Dropped {
     }
 
     /// The ranges that overlap `range`.
-    pub(super) fn within(&self, range: &Range<u64>) -> Vec<Range<u64>> {
+    pub(in crate::fs) fn within(&self, range: &Range<u64>) -> Vec<Range<u64>> {
         self.0.lock().iter().filter(|one| one.start < range.end && range.start < one.end).cloned().collect()
     }
 
     /// Notes that the kernel may have the pages that `range` touches.
-    pub(super) fn filled(&self, range: Range<u64>) {
+    pub(in crate::fs) fn filled(&self, range: Range<u64>) {
         let (mut ranges, page_len) = (self.0.lock(), rustix::param::page_size() as u64);
         let pages = range.start - range.start % page_len..range.end.next_multiple_of(page_len);
         *ranges = ranges.drain(..).flat_map(|old| around(&old, &pages)).collect();
@@ -38,10 +38,10 @@ impl Dropped {
 }
 
 /// A drop, with its range until the kernel has done it.
-pub(super) struct Dropping<'d>(&'d Dropped, Option<Range<u64>>);
+pub(in crate::fs) struct Dropping<'d>(&'d DroppedRanges, Option<Range<u64>>);
 
 impl Dropping<'_> {
-    pub(super) fn done(mut self) {
+    pub(in crate::fs) fn done(mut self) {
         self.1.take();
     }
 }
@@ -55,7 +55,10 @@ impl Drop for Dropping<'_> {
 }
 
 /// The parts of `range` outside `gap`.
-pub(super) fn around(range: &Range<u64>, gap: &Range<u64>) -> impl Iterator<Item = Range<u64>> + use<> {
+pub(in crate::fs) fn around(
+    range: &Range<u64>,
+    gap: &Range<u64>,
+) -> impl Iterator<Item = Range<u64>> + use<> {
     let parts = [range.start..range.end.min(gap.start), range.start.max(gap.end)..range.end];
     parts.into_iter().filter(|part| !part.is_empty())
 }
@@ -66,7 +69,7 @@ mod tests {
 
     #[test]
     fn a_range_counts_as_dropped_until_its_page_is_filled_or_its_drop_fails() {
-        let (dropped, page) = (Dropped::default(), rustix::param::page_size() as u64);
+        let (dropped, page) = (DroppedRanges::default(), rustix::param::page_size() as u64);
         dropped.begin(10..3 * page).done();
         drop(dropped.begin(5 * page..6 * page));
         dropped.filled(page + 1..page + 2);

@@ -20,7 +20,7 @@ const KEPT: Duration = LIFE.saturating_add(Duration::from_millis(200));
 const FILES_MAX: usize = 49_152;
 
 #[derive(Debug, Default)]
-pub(super) struct Lasting {
+pub(super) struct LongTtls {
     /// By node.
     files: HashMap<u64, Name>,
     /// Directories with names that may be wrong, and when the last of those expires.
@@ -36,7 +36,7 @@ struct Name {
     until: Instant,
 }
 
-impl Lasting {
+impl LongTtls {
     /// Notes that a file in `dir` gets the long life. False if it must not.
     pub(super) fn give(&mut self, dir: u64, file: u64, now: Instant) -> bool {
         if self.pruned.is_none_or(|at| now >= at + LIFE / 4) {
@@ -90,21 +90,21 @@ mod tests {
 
     #[test]
     fn only_the_directory_that_has_a_changed_file_waits_and_only_for_that_file() {
-        let (mut lasting, start) = (Lasting::default(), crate::runtime::now());
+        let (mut long_ttls, start) = (LongTtls::default(), crate::runtime::now());
         let now = start + LIFE / 2;
-        assert!(lasting.give(2, 7, start) && lasting.give(3, 8, now) && lasting.give(2, 9, now));
-        assert!(!lasting.moved(7, [2, 3], now));
-        assert_eq!(lasting.end_lease(Some(7), now), [3]);
-        assert_eq!([2, 3].map(|dir| lasting.outdated_until(dir, now)), [None, Some(start + KEPT)]);
-        assert!(!lasting.give(3, 10, now), "a new name could prolong the wait");
-        assert_eq!(lasting.end_lease(None, start + KEPT).len(), 2);
-        assert_eq!((lasting.outdated_until(2, now + KEPT), lasting.until(now + KEPT)), (None, None));
+        assert!(long_ttls.give(2, 7, start) && long_ttls.give(3, 8, now) && long_ttls.give(2, 9, now));
+        assert!(!long_ttls.moved(7, [2, 3], now));
+        assert_eq!(long_ttls.end_lease(Some(7), now), [3]);
+        assert_eq!([2, 3].map(|dir| long_ttls.outdated_until(dir, now)), [None, Some(start + KEPT)]);
+        assert!(!long_ttls.give(3, 10, now), "a new name could prolong the wait");
+        assert_eq!(long_ttls.end_lease(None, start + KEPT).len(), 2);
+        assert_eq!((long_ttls.outdated_until(2, now + KEPT), long_ttls.until(now + KEPT)), (None, None));
     }
 
     #[test]
     fn a_full_table_gives_the_long_life_again_when_names_have_expired() {
-        let (mut lasting, now) = (Lasting::default(), crate::runtime::now());
-        assert_eq!((3..).take_while(|file| lasting.give(2, *file, now)).count(), FILES_MAX);
-        assert!(lasting.give(2, 3, now + KEPT) && lasting.files.len() == 1);
+        let (mut long_ttls, now) = (LongTtls::default(), crate::runtime::now());
+        assert_eq!((3..).take_while(|file| long_ttls.give(2, *file, now)).count(), FILES_MAX);
+        assert!(long_ttls.give(2, 3, now + KEPT) && long_ttls.files.len() == 1);
     }
 }

@@ -8,10 +8,10 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-use super::super::fuse::{Caller, Errno};
-use super::convert::errno;
 use super::wakeup::STARVED_MAX;
-use super::{MountFs, caller};
+use crate::fs::convert::errno;
+use crate::fs::{MountFs, caller};
+use crate::fuse::{Caller, Errno};
 use crate::runtime::{self, Instant};
 use crate::types::{Attr, Cred, FileKind, InodeId};
 
@@ -19,9 +19,9 @@ const STICKY: u32 = 0o1000;
 
 /// The threads whose create was lately answered with ESTALE.
 #[derive(Debug, Default)]
-pub(super) struct Losers(Mutex<HashMap<u32, Instant>>);
+pub(in crate::fs) struct CreateRaces(Mutex<HashMap<u32, Instant>>);
 
-impl Losers {
+impl CreateRaces {
     /// Notes that `thread` has lost a race. True if the kernel may be repeating its call already.
     fn loses_again(&self, thread: u32) -> bool {
         let mut losers = self.0.lock();
@@ -30,7 +30,7 @@ impl Losers {
     }
 
     /// Notes that `thread` has opened a file. The number 0 stands for many threads, so it stays.
-    pub(super) fn opened(&self, thread: u32) {
+    pub(in crate::fs) fn opened(&self, thread: u32) {
         if thread != 0 {
             self.0.lock().remove(&thread);
         }
@@ -39,7 +39,7 @@ impl Losers {
 
 impl MountFs {
     /// The rights with which `caller` opens the file `made` in `parent`.
-    pub(super) async fn rights_after_race(
+    pub(in crate::fs) async fn rights_after_race(
         &self,
         caller: &Caller,
         parent: InodeId,
@@ -48,7 +48,7 @@ impl MountFs {
         if made.kind == FileKind::File && made.uid == caller.uid {
             return Ok(caller::bare_cred(caller));
         }
-        if !self.shared.losers.loses_again(caller.pid) {
+        if !self.shared.create_races.loses_again(caller.pid) {
             return Err(Errno::STALE);
         }
         // Only the kernel can follow a symlink or open a special file.

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::fuse::{Op, Request};
-use super::caller::{self, SystemCall};
+use crate::fs::caller::{self, SystemCall};
+use crate::fuse::{Op, Request};
 use crate::runtime::{self, Instant};
 
 /// How long a thread of a file server is not looked at again.
@@ -25,16 +25,16 @@ const MOUNTS: [libc::c_long; 2] = [libc::SYS_mount, libc::SYS_fsconfig];
 
 /// The threads that have lately opened a file by its handle.
 #[derive(Debug, Default)]
-pub(super) struct FileServers(Mutex<HashMap<u32, Instant>>);
+pub(in crate::fs) struct FileServers(Mutex<HashMap<u32, Instant>>);
 
 /// True if the kernel asks for the inode of a file handle.
-pub(super) fn is_asked(request: &Request) -> bool {
+pub(in crate::fs) fn is_asked(request: &Request) -> bool {
     matches!(&request.op, Op::Lookup { name } if name == ".")
 }
 
 impl FileServers {
     /// True if `thread` may find an inode by its handle.
-    pub(super) async fn admit(&self, thread: u32) -> bool {
+    pub(in crate::fs) async fn admit(&self, thread: u32) -> bool {
         let is_known = self.0.lock().get(&thread).is_some_and(|seen| seen.elapsed() < SPARED);
         if is_known {
             return true;

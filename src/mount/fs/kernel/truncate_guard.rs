@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
 
-use super::super::fuse::Errno;
-use super::caller::SystemCall;
-use super::convert::errno;
 use super::sizes::Sizes;
 use crate::client::File;
+use crate::fs::caller::SystemCall;
+use crate::fs::convert::errno;
+use crate::fuse::Errno;
 use crate::types::{Attr, Version};
 
 /// Maximum number of threads that are remembered for one file.
@@ -28,7 +28,7 @@ const SUBMITS: [libc::c_long; 2] = [libc::SYS_io_submit, libc::SYS_io_uring_ente
 
 /// What tells the truncates of one open file apart.
 #[derive(Debug, Default)]
-pub(super) struct Truncates(Mutex<State>);
+pub(in crate::fs) struct TruncateGuard(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -51,25 +51,25 @@ enum Sign {
     Unasked,
 }
 
-impl Truncates {
+impl TruncateGuard {
     /// Notes an open of the file.
-    pub(super) fn opened(&self, version: Option<Version>) {
+    pub(in crate::fs) fn opened(&self, version: Option<Version>) {
         let mut state = self.0.lock();
         state.since = state.since.or(version);
     }
 
     /// Notes that the kernel takes the size of this version.
-    pub(super) fn synced(&self, version: Version) {
+    pub(in crate::fs) fn synced(&self, version: Version) {
         self.0.lock().since = Some(version);
     }
 
     /// Notes that requests for the file went to another program.
-    pub(super) fn inherited(&self) {
+    pub(in crate::fs) fn inherited(&self) {
         self.0.lock().may_be_silent = true;
     }
 
     /// Notes that `thread` asks for the capabilities of the file.
-    pub(super) fn asks(&self, thread: u32) {
+    pub(in crate::fs) fn asks(&self, thread: u32) {
         let mut state = self.0.lock();
         if state.asking.len() >= THREADS_MAX {
             state.asking.clear();
@@ -80,13 +80,13 @@ impl Truncates {
     }
 
     /// Notes that `thread` writes, allocates or copies.
-    pub(super) fn changes(&self, thread: u32) {
+    pub(in crate::fs) fn changes(&self, thread: u32) {
         let mut state = self.0.lock();
         state.may_be_silent |= state.asking.remove(&thread);
     }
 
     /// Notes that a write of `thread` has failed.
-    pub(super) fn failed(&self, thread: u32, error: Errno) {
+    pub(in crate::fs) fn failed(&self, thread: u32, error: Errno) {
         let mut state = self.0.lock();
         if state.failed.len() >= THREADS_MAX {
             state.failed.pop_first();
@@ -104,7 +104,7 @@ impl Truncates {
     }
 
     /// Notes another call for which `thread` has asked: a `chown`, or a truncate that names no open file.
-    pub(super) fn has_acted(&self, thread: u32) {
+    pub(in crate::fs) fn has_acted(&self, thread: u32) {
         self.sign(thread);
     }
 
@@ -113,7 +113,7 @@ impl Truncates {
     ///
     /// # Errors
     /// The truncate is a rollback that could destroy another machine's change.
-    pub(super) async fn check(
+    pub(in crate::fs) async fn check(
         &self,
         file: &File,
         sizes: &Sizes,
@@ -154,18 +154,18 @@ mod tests {
 
     #[test]
     fn a_truncate_is_a_program_s_if_its_thread_has_asked_or_need_not_ask() {
-        let truncates = Truncates::default();
-        truncates.failed(7, Errno::DQUOT);
-        truncates.asks(8);
+        let guard = TruncateGuard::default();
+        guard.failed(7, Errno::DQUOT);
+        guard.asks(8);
         assert_eq!(
-            [7, 8, 8].map(|thread| truncates.sign(thread)),
+            [7, 8, 8].map(|thread| guard.sign(thread)),
             [Some(Sign::Failed(Errno::DQUOT)), None, Some(Sign::Unasked)]
         );
-        truncates.failed(7, Errno::DQUOT);
-        truncates.asks(7);
-        assert_eq!(truncates.sign(7), None, "a program takes its failed write back");
-        truncates.asks(7);
-        truncates.changes(7);
-        assert_eq!(truncates.sign(8), None, "the kernel knows that the file has no capabilities");
+        guard.failed(7, Errno::DQUOT);
+        guard.asks(7);
+        assert_eq!(guard.sign(7), None, "a program takes its failed write back");
+        guard.asks(7);
+        guard.changes(7);
+        assert_eq!(guard.sign(8), None, "the kernel knows that the file has no capabilities");
     }
 }

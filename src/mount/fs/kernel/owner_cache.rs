@@ -20,7 +20,7 @@ const SLOTS: usize = 4096;
 
 /// The owner and the group that an inode had in one of its versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Owner {
+pub(in crate::fs) struct Owner {
     inode: InodeId,
     version: Version,
     uid: u32,
@@ -31,55 +31,55 @@ impl Owner {
     /// Marks an empty slot: inode 0 does not exist.
     const NONE: Self = Self { inode: InodeId(0), version: Version(0), uid: 0, gid: 0 };
 
-    pub(super) fn of(attr: &Attr) -> Self {
+    pub(in crate::fs) fn of(attr: &Attr) -> Self {
         Self { inode: attr.inode, version: attr.version, uid: attr.uid, gid: attr.gid }
     }
 
     /// An owner from an unknown version, which every later answer replaces.
-    pub(super) fn noted(inode: InodeId, uid: u32, gid: u32) -> Self {
+    pub(in crate::fs) fn noted(inode: InodeId, uid: u32, gid: u32) -> Self {
         Self { inode, version: Version(0), uid, gid }
     }
 
-    pub(super) fn inode(&self) -> InodeId {
+    pub(in crate::fs) fn inode(&self) -> InodeId {
         self.inode
     }
 
     /// Records an owner that is reported to the kernel. Answers may overtake each other, so this function
     /// keeps the owner from the newest version, as the kernel does.
-    pub(super) fn tell(&mut self, told: Self) {
+    pub(in crate::fs) fn tell(&mut self, told: Self) {
         if told.inode != self.inode || told.version >= self.version {
             *self = told;
         }
     }
 
-    pub(super) fn cred(self) -> Cred {
+    pub(in crate::fs) fn cred(self) -> Cred {
         Cred { uid: self.uid, gid: self.gid, groups: Vec::new() }
     }
 }
 
 /// The table of owners. Several inodes may share a slot.
 #[derive(Debug)]
-pub(super) struct Known(Box<[Mutex<Owner>]>);
+pub(in crate::fs) struct OwnerCache(Box<[Mutex<Owner>]>);
 
-impl Default for Known {
+impl Default for OwnerCache {
     fn default() -> Self {
         Self(std::iter::repeat_with(|| Mutex::new(Owner::NONE)).take(SLOTS).collect())
     }
 }
 
-impl Known {
+impl OwnerCache {
     fn slot(&self, inode: InodeId) -> &Mutex<Owner> {
         // Files made one after the other get different slots.
         &self.0[usize::try_from(inode.0 % SLOTS as u64).unwrap_or(0)]
     }
 
     /// Notes the owner of an inode, as the mount reports it to the kernel.
-    pub(super) fn tell(&self, owner: Owner) {
+    pub(in crate::fs) fn tell(&self, owner: Owner) {
         self.slot(owner.inode).lock().tell(owner);
     }
 
     /// The owner of an inode, unless another inode has taken its slot.
-    pub(super) fn owner(&self, inode: InodeId) -> Option<Owner> {
+    pub(in crate::fs) fn owner(&self, inode: InodeId) -> Option<Owner> {
         let owner = *self.slot(inode).lock();
         (owner.inode == inode).then_some(owner)
     }
@@ -91,12 +91,12 @@ mod tests {
 
     #[test]
     fn the_owner_is_the_one_that_the_kernel_learned_last() {
-        let known = Known::default();
-        assert_eq!(known.owner(InodeId(5)), None);
+        let owner_cache = OwnerCache::default();
+        assert_eq!(owner_cache.owner(InodeId(5)), None);
         let tell = |inode, version, uid| {
-            known.tell(Owner { inode: InodeId(inode), version: Version(version), uid, gid: uid + 1 });
+            owner_cache.tell(Owner { inode: InodeId(inode), version: Version(version), uid, gid: uid + 1 });
         };
-        let owner = |inode| known.owner(InodeId(inode)).map(|owner| (owner.uid, owner.gid));
+        let owner = |inode| owner_cache.owner(InodeId(inode)).map(|owner| (owner.uid, owner.gid));
         tell(5, 1, 10);
         tell(5, 3, 20);
         tell(5, 2, 15);

@@ -5,7 +5,7 @@
 //! meanwhile, the kernel caches the old attributes of that directory, unless the mount tells it to forget
 //! them. That costs the next call a request, so the mount does it only if an answer may be on its way.
 //!
-//! Holds: in doubt, [`Askers::has_any`] is true.
+//! Holds: in doubt, [`AttrRequests::has_any`] is true.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const TAKEN_AFTER: Duration = Duration::from_secs(1);
 const UNKNOWN_THREAD: u32 = 0;
 
 #[derive(Debug, Default)]
-pub(super) struct Askers(Mutex<State>);
+pub(in crate::fs) struct AttrRequests(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -30,27 +30,27 @@ struct State {
 }
 
 /// A guard for a request. The request counts as running until the guard is dropped.
-pub(super) struct Asking<'a> {
-    askers: &'a Askers,
+pub(in crate::fs) struct AttrRequest<'a> {
+    attr_requests: &'a AttrRequests,
     thread: u32,
 }
 
-impl Askers {
-    pub(super) fn begin(&self, thread: u32) -> Asking<'_> {
+impl AttrRequests {
+    pub(in crate::fs) fn begin(&self, thread: u32) -> AttrRequest<'_> {
         self.0.lock().running += 1;
-        Asking { askers: self, thread }
+        AttrRequest { attr_requests: self, thread }
     }
 
     /// True if such an answer may be on its way.
-    pub(super) fn has_any(&self) -> bool {
+    pub(in crate::fs) fn has_any(&self) -> bool {
         let state = self.0.lock();
         state.running > 0 || state.answered.is_some_and(|at| at.elapsed() < TAKEN_AFTER)
     }
 }
 
-impl Drop for Asking<'_> {
+impl Drop for AttrRequest<'_> {
     fn drop(&mut self) {
-        let mut state = self.askers.0.lock();
+        let mut state = self.attr_requests.0.lock();
         state.running -= 1;
         if self.thread == UNKNOWN_THREAD {
             state.answered = Some(runtime::now());
@@ -64,15 +64,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_running_requests_and_recent_answers_to_unknown_threads_count() {
-        let askers = Askers::default();
-        let asking = askers.begin(7);
+        let attr_requests = AttrRequests::default();
+        let asking = attr_requests.begin(7);
         runtime::sleep(2 * TAKEN_AFTER).await;
-        assert!(askers.has_any(), "its request still runs");
+        assert!(attr_requests.has_any(), "its request still runs");
         drop(asking);
-        assert!(!askers.has_any());
-        drop(askers.begin(UNKNOWN_THREAD));
-        assert!(askers.has_any());
+        assert!(!attr_requests.has_any());
+        drop(attr_requests.begin(UNKNOWN_THREAD));
+        assert!(attr_requests.has_any());
         runtime::sleep(TAKEN_AFTER).await;
-        assert!(!askers.has_any());
+        assert!(!attr_requests.has_any());
     }
 }

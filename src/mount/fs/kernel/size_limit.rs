@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::fuse::Asker;
-use super::caller::{self, Descriptor, LOOK_MAX, SystemCall};
+use crate::fs::caller::{self, Descriptor, LOOK_MAX, SystemCall};
+use crate::fuse::Asker;
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 
@@ -23,8 +23,8 @@ const SPARED: Duration = Duration::from_secs(1);
 const START_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
-pub(super) struct SizeLimits {
-    pub(super) asker: Arc<Asker>,
+pub(in crate::fs) struct SizeLimits {
+    pub(in crate::fs) asker: Arc<Asker>,
     spared: Mutex<Option<(u32, Instant)>>,
 }
 
@@ -35,7 +35,7 @@ fn has_limit(limits: &str) -> bool {
 
 impl SizeLimits {
     /// Call this before the answer to an append by `thread` that the kernel has placed too high.
-    pub(super) async fn correct(&self, thread: u32, inode: InodeId) {
+    pub(in crate::fs) async fn correct(&self, thread: u32, inode: InodeId) {
         let spared = *self.spared.lock();
         if spared.is_some_and(|(other, at)| other == thread && at.elapsed() < SPARED) {
             return;

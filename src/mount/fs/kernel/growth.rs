@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::caller;
 use super::wakeup::{SENDING, STARVED_MAX, Wakeup};
+use crate::fs::caller;
 use crate::runtime;
 
 /// Pause between two looks at the writer.
@@ -20,7 +20,7 @@ const LOOK_PERIOD: Duration = Duration::from_millis(1);
 /// The latest write to an open file. The kernel sends a write that makes a file longer only after all earlier
 /// writes have returned, and no other write beside it.
 #[derive(Debug, Default)]
-pub(super) struct Growth {
+pub(in crate::fs) struct Growth {
     has_reader: AtomicBool,
     latest: Mutex<Option<Write>>,
 }
@@ -35,32 +35,32 @@ struct Write {
 }
 
 /// A write in progress. Drop it right before the answer.
-pub(super) struct Growing<'g>(&'g Growth, u64);
+pub(in crate::fs) struct Growing<'g>(&'g Growth, u64);
 
 impl Growth {
     /// Notes an open of the file.
-    pub(super) fn opened(&self, readable: bool) {
+    pub(in crate::fs) fn opened(&self, readable: bool) {
         self.has_reader.fetch_or(readable, Ordering::Relaxed);
     }
 
     /// True if a program has opened the file for reading, which a mapping needs.
-    pub(super) fn has_reader(&self) -> bool {
+    pub(in crate::fs) fn has_reader(&self) -> bool {
         self.has_reader.load(Ordering::Relaxed)
     }
 
     /// Notes the request of a write that ends at offset `end`.
-    pub(super) fn begin(&self, request: u64, thread: u32, end: u64) -> Growing<'_> {
+    pub(in crate::fs) fn begin(&self, request: u64, thread: u32, end: u64) -> Growing<'_> {
         *self.latest.lock() = Some(Write { request, thread, end, wakeup: None });
         Growing(self, request)
     }
 
     /// Notes that `thread` has sent another request, so its write has returned.
-    pub(super) fn returned(&self, thread: u32) {
+    pub(in crate::fs) fn returned(&self, thread: u32) {
         self.latest.lock().take_if(|write| write.thread == thread && write.wakeup.is_some());
     }
 
     /// Waits until the kernel knows of the write that gave the file this size.
-    pub(super) async fn reaches(&self, size: u64) {
+    pub(in crate::fs) async fn reaches(&self, size: u64) {
         let latest = || *self.latest.lock();
         let is_read = self.has_reader();
         let Some(mut awaited) = latest().filter(|write| is_read && write.end == size) else { return };
