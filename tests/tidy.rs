@@ -103,7 +103,7 @@ const CONFINED: &[(&str, &[&str], &str)] = &[
     // never run in a simulation.
     (
         "tokio::net",
-        &["src/transport/net/", "src/http/", "src/mount/status.rs", "src/mount/ending.rs"],
+        &["src/transport/net/", "src/http/", "src/mount/status.rs", "src/mount/unmount.rs"],
         "a simulation owns the network",
     ),
     ("std::net::TcpStream", &["src/transport/net/"], "a simulation owns the network"),
@@ -163,7 +163,7 @@ const ALLOWED: &[(&str, &str, &str)] = &[
     ("src/cli/logging.rs", "SystemTime", "the library of the log writes the time of its other lines so"),
     ("src/cli/log_queue.rs", "std::thread", "a write to the log may block, and needs no runtime"),
     ("src/s3/server.rs", "tokio::net", "a gateway never runs in a simulation"),
-    ("src/mount/ending.rs", "tracing", "it wraps a field, and logs nothing"),
+    ("src/mount/unmount.rs", "tracing", "it wraps a field, and logs nothing"),
 ];
 
 /// A file must have fewer lines than this. A longer file contains more than one idea.

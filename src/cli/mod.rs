@@ -21,9 +21,9 @@ mod bench;
 mod check;
 mod cluster;
 mod connect;
+mod control;
 mod csi;
 pub(crate) mod dump;
-mod errand;
 mod fold;
 mod fs;
 mod health;
@@ -119,7 +119,7 @@ pub(crate) struct Global {
     pub(crate) threads: Option<u16>,
     /// The command's paths are local ones, and their mount does the work.
     #[arg(skip)]
-    pub(crate) is_errand: bool,
+    pub(crate) via_mount: bool,
 }
 
 #[derive(Debug, Subcommand)]

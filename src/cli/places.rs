@@ -1,8 +1,8 @@
 //! Refuses paths that people mean as local ones in a mount, and that a command would read as another place in
-//! the cluster. For a user without a key, some commands take them as they are meant, and become errands.
+//! the cluster. For a user without a key, some commands take them as meant, and become control requests.
 //!
-//! `main` calls [`check`] before it runs a command. Holds: only a command that would fail becomes an errand;
-//! it accesses no mount, because that may hang.
+//! `main` calls [`check`] before it runs a command. Holds: only a command that would fail becomes a control
+//! request; it accesses no mount, because that may hang.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -61,7 +61,7 @@ const IN_CLUSTER: &[(&str, &[&str])] = &[
 ];
 
 /// The commands that a mount does for users.
-const ERRANDS: [&str; 4] = ["quota get", "snapshot ls", "trash ls", "trash restore"];
+const CONTROL_COMMANDS: [&str; 4] = ["quota get", "snapshot ls", "trash ls", "trash restore"];
 
 /// The command, and the paths in the cluster that it was given.
 fn given(mut matches: &ArgMatches) -> (String, Vec<&OsStr>) {
@@ -163,7 +163,7 @@ pub(super) fn check(
     let mounts = table::all();
     let Some(matches) = (!mounts.is_empty()).then(matches).flatten() else { return Ok(()) };
     let ((command, paths), cwd) = (given(&matches), working_dir());
-    let may_be_errand = ERRANDS.contains(&&*command)
+    let may_go_via_mount = CONTROL_COMMANDS.contains(&&*command)
         && local(paths.first().map_or(&*cwd, Path::new), &cwd, &mounts).is_some()
         && global.named_key().is_none()
         && !matches!(global.key(), Ok(Some(_)));
@@ -174,14 +174,14 @@ pub(super) fn check(
             snapshot.map_or_else(|| (text.into(), String::new()), |at| (at.dir, format!("@{}", at.name)));
         doubts.extend(local(&path, &cwd, &mounts).map(|local| (path, name, local)));
     }
-    if doubts.is_empty() && !may_be_errand {
+    if doubts.is_empty() && !may_go_via_mount {
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(Failure::new)?;
-    global.is_errand = may_be_errand && runtime.block_on(Box::pin(is_shut_out(global)))?;
-    if !global.is_errand {
+    global.via_mount = may_go_via_mount && runtime.block_on(Box::pin(is_shut_out(global)))?;
+    if !global.via_mount {
         match runtime.block_on(Box::pin(judge(global, &command, doubts))) {
-            Err(_) if may_be_errand => global.is_errand = true,
+            Err(_) if may_go_via_mount => global.via_mount = true,
             verdict => verdict?,
         }
     }

@@ -9,10 +9,10 @@ use serde_json::json;
 use super::connect::connect;
 use super::fs::shown::Owners;
 use super::text::{self, Out};
-use super::{Failure, Global, errand, progress};
+use super::{Failure, Global, control, progress};
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
-use crate::mount::errand::Wish;
+use crate::mount::control::ControlOp;
 use crate::types::FsError;
 use crate::types::space::{Account, Limit, Quota};
 
@@ -131,8 +131,10 @@ impl Whose {
 }
 
 pub(super) async fn run(global: &Global, args: &QuotaArgs) -> Result<ExitCode, Failure> {
-    let quotas = if let (true, Command::Get(whose)) = (global.is_errand, &args.command) {
-        Ok(vec![errand::send(&errand::real(whose.path.as_deref())?, Wish::Quota(whose.owner())).await?])
+    let quotas = if let (true, Command::Get(whose)) = (global.via_mount, &args.command) {
+        Ok(vec![
+            control::send(&control::real(whose.path.as_deref())?, ControlOp::Quota(whose.owner())).await?,
+        ])
     } else {
         let client = connect(global, ClientOptions::default()).await?;
         let quotas = Box::pin(dispatch(&client, &args.command)).await;

@@ -15,9 +15,9 @@ use super::backup::{doubt, trees};
 use super::connect::connect;
 use super::snapshot_path::SnapshotPath;
 use super::text::{self, Out};
-use super::{Failure, Global, errand, progress};
+use super::{Failure, Global, control, progress};
 use crate::client::{Client, ClientOptions};
-use crate::mount::errand::Wish;
+use crate::mount::control::ControlOp;
 use crate::runtime;
 use crate::types::Timestamp;
 use crate::types::snapshots::{Period, Snapshot, Which};
@@ -151,8 +151,8 @@ struct ScheduleArgs {
 }
 
 pub(super) async fn run(global: &Global, args: &SnapshotArgs) -> Result<ExitCode, Failure> {
-    if let (true, Command::Ls { dir, json }) = (global.is_errand, &args.command) {
-        let all: Vec<Snapshot> = errand::send(&errand::real(dir.as_deref())?, Wish::Snapshots).await?;
+    if let (true, Command::Ls { dir, json }) = (global.via_mount, &args.command) {
+        let all: Vec<Snapshot> = control::send(&control::real(dir.as_deref())?, ControlOp::Snapshots).await?;
         return text::end(list(&all, *json), ExitCode::SUCCESS);
     }
     let client = connect(global, ClientOptions::default()).await?;

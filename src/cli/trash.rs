@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 use super::connect::connect;
 use super::fs::shown::Owners;
 use super::text::{self, Out};
-use super::{Failure, Global, errand, progress};
+use super::{Failure, Global, control, progress};
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
-use crate::mount::errand::{Choice, Restored, Rule, TrashList, Wish};
+use crate::mount::control::{Choice, ControlOp, Restored, Rule, TrashList};
 use crate::runtime;
 use crate::types::{FileKind, InodeId, Timestamp};
 use crate::wire::status::kind_word;
@@ -117,16 +117,16 @@ fn ago(span: Duration) -> Timestamp {
 
 pub(super) async fn run(global: &Global, args: &TrashArgs) -> Result<ExitCode, Failure> {
     match &args.command {
-        Command::Ls { path } if global.is_errand => {
-            let path = errand::real(path.as_deref())?;
-            return list(&path, &errand::send(&path, Wish::Trash).await?, args.json);
+        Command::Ls { path } if global.via_mount => {
+            let path = control::real(path.as_deref())?;
+            return list(&path, &control::send(&path, ControlOp::Trash).await?, args.json);
         }
-        Command::Restore { path, since, inode, to } if global.is_errand => {
+        Command::Restore { path, since, inode, to } if global.via_mount => {
             let (path, to) =
-                (errand::real(Some(path))?, to.as_ref().map(|to| errand::real(Some(to))).transpose()?);
+                (control::real(Some(path))?, to.as_ref().map(|to| control::real(Some(to))).transpose()?);
             return report(
                 &path,
-                &errand::send(&path, Wish::Restore(choice(*since, *inode, to))).await?,
+                &control::send(&path, ControlOp::Restore(choice(*since, *inode, to))).await?,
                 args.json,
             );
         }

@@ -19,9 +19,9 @@ use rustix::mount::{
 use super::checks;
 use super::messages::{Condition, Publish, Published, Usage, VolumeStats, signed};
 use super::status::{Code, Status};
-use crate::mount::ending::{self, Program};
 use crate::mount::fuse::mountinfo::{self, Line, MountEntry};
 use crate::mount::table;
+use crate::mount::unmount::{self, Program};
 use crate::runtime;
 
 /// The units of [`Usage`].
@@ -243,7 +243,7 @@ impl Node {
 /// program's socket, an fsync of the mount's directory does the same, but needs the cluster even for nothing.
 async fn store(mounted: Option<&MountEntry>) -> Result<(), Status> {
     let Some(mounted) = mounted else { return Ok(()) };
-    let stored = if let Ok(mut program) = Program::connect(&ending::socket_of(mounted)).await {
+    let stored = if let Ok(mut program) = Program::connect(&unmount::socket_of(mounted)).await {
         program.store(|_| ()).await.map_err(|left| left.to_string())
     } else {
         let dir = mounted.dir.clone();

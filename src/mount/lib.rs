@@ -1,10 +1,10 @@
 //! The mount: POHMELFS as a filesystem of the kernel.
 //!
 //! The command line uses these modules. `fuse` communicates with the kernel; `fs` answers its requests with
-//! calls of the client library; `service` combines both; `sharing` lets several mounts of a cluster be one
-//! filesystem; `table` and `status` give information about a mount to other programs; `ending` lets an
-//! unmount wait until everything is stored; `caches` keeps what was read; `errand` has what users
-//! without a key may ask of a mount.
+//! calls of the client library; `service` combines both; `shared_superblock` lets several mounts of a cluster
+//! be one filesystem; `table` and `status` give information about a mount to other programs; `unmount` lets
+//! an unmount wait until everything is stored; `caches` keeps what was read; `control` has what users without
+//! a key may ask of a mount.
 //! Not here: what a lookup or a write does in the cluster (`client`).
 
 use pohmelfs_base::{types, wire};
@@ -14,16 +14,16 @@ use pohmelfs_transport::{net, runtime};
 #[doc(hidden)]
 pub mod caches;
 #[doc(hidden)]
-pub mod ending;
-#[doc(hidden)]
-pub mod errand;
+pub mod control;
 pub mod fs;
 pub mod fuse;
 #[doc(hidden)]
-pub mod link;
+pub mod ipc;
 mod options;
-mod reach;
+mod reachability;
 pub mod service;
-mod sharing;
+mod shared_superblock;
 pub mod status;
 pub mod table;
+#[doc(hidden)]
+pub mod unmount;

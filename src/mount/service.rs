@@ -1,33 +1,33 @@
 //! A complete mount: client, filesystem, transport and background tasks; or a mount that joins a filesystem
-//! which another program serves (`sharing`).
+//! which another program serves (`shared_superblock`).
 //!
 //! The command line calls [`Service::start`], waits for [`Service::gone`], then calls [`Service::stop`].
 //! Holds: after a successful start the directory answers; after a failed start nothing is mounted and no
 //! session is left open; at the end everything that was written is durable, or the error names it.
 
 #[doc(hidden)]
-pub mod handover;
+pub mod crash_recovery;
 #[doc(hidden)]
-pub mod inner;
+pub mod handover;
 mod notify;
 #[doc(hidden)]
-pub mod revival;
+pub mod submounts;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::revival::Served;
+use self::crash_recovery::Served;
 use super::caches::{self, Caches};
-use super::ending::{self, Ending, NotStored};
 use super::fs::{Atime, Echoes, FsOptions, MountFs};
 use super::fuse::{self, Mount, MountError, Notifier, Stats};
-use super::link::Link;
+use super::ipc::IpcStream;
 pub use super::options::MountOptions;
-use super::sharing::{self, DeviceSocket, Joined, Joiners, Others, Turn};
+use super::shared_superblock::{self, DeviceSocket, Joined, Joiners, Others, Turn};
 use super::status::{MountStatus, OpStatus, StatusSocket};
 use super::table;
+use super::unmount::{self, NotStored, UnmountServer};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::net::UnixSocket;
 use crate::runtime::{self, Instant, Tasks};
@@ -72,9 +72,9 @@ pub enum Predecessor {
     #[default]
     None,
     /// A program that hands its mount over.
-    Running(Link),
+    Running(IpcStream),
     /// A mount whose program has died, and its supervisor, unless that is of release 0.3.
-    Dead(Served, Option<Link>),
+    Dead(Served, Option<IpcStream>),
 }
 
 /// What a start needs besides the [`MountOptions`].
@@ -156,7 +156,7 @@ impl Service {
             }
             Predecessor::Running(link) => Box::pin(Self::take_over(&client, options, &link)).await,
             Predecessor::Dead(dead, link) => {
-                Box::pin(Self::revive(&client, &options, snapshot, (dir, &extras.notify), &dead, link)).await
+                Box::pin(Self::recover(&client, &options, snapshot, (dir, &extras.notify), &dead, link)).await
             }
         };
         if let (Some(_), Ok(Self { behind: Behind::Other(joined), warnings, .. })) =
@@ -206,19 +206,19 @@ impl Service {
         let write_back = is_wanted && client.start_write_back();
         let atime = if options.fuse.read_only { Atime::Off } else { options.atime };
         let options = &MountOptions { write_back: Some(write_back), atime, ..options.clone() };
-        let unreached = super::reach::warning(client).await;
+        let unreached = super::reachability::warning(client).await;
         let may_share = !options.separate && rustix::process::geteuid().is_root();
         // Keep other mounts from starting until they can find this one.
         let _turn = if may_share { Turn::wait().await } else { None };
         let others = Others::find(client, options, notify).await;
         if is_dead {
             // As late as possible, because programs could write into the bare directory.
-            revival::detach(dir).await?;
+            crash_recovery::detach(dir).await?;
         }
         let (joined, mut warnings) = others.join(dir, options).await;
         warnings.extend(unreached);
         if write_back && !options.fuse.read_only {
-            warnings.extend(ending::missing_helper());
+            warnings.extend(unmount::missing_helper());
         }
         if is_wanted && !write_back {
             warnings.push("-o writeback has no effect: it needs a key that may change all files".into());
@@ -260,7 +260,7 @@ impl Service {
             return Err(StartError::NotDirectory(options.subdir));
         }
         if is_dead {
-            revival::detach(dir).await?;
+            crash_recovery::detach(dir).await?;
         }
         options.fuse.read_only = true;
         (options.write_back, options.atime) = (Some(false), Atime::Off);
@@ -301,7 +301,7 @@ impl Service {
         match &self.behind {
             Behind::Own(server) => tokio::select! {
                 () = server.mount.gone() => {}
-                () = server.ending.given_up() => {}
+                () = server.unmount.given_up() => {}
             },
             Behind::Other(joined) => joined.gone().await,
         }
@@ -317,7 +317,7 @@ impl Service {
         }
         // The directory may be unmounted already, or hidden by another mount.
         if table::at(dir).is_some_and(|entry| entry.device == number)
-            && let Err(error) = sharing::let_go(dir.to_owned()).await
+            && let Err(error) = shared_superblock::let_go(dir.to_owned()).await
         {
             logs::warn!(dir = %dir.display(), %error, "cannot unmount the directory");
         }
@@ -329,7 +329,7 @@ impl Service {
     #[doc(hidden)]
     pub async fn store(&self) -> bool {
         let Behind::Own(server) = &self.behind else { return true };
-        !matches!(server.ending.store().await, Err(NotStored::Unsent { .. }))
+        !matches!(server.unmount.store().await, Err(NotStored::Unsent { .. }))
     }
 
     /// Stores what was written, unmounts the directory and ends the session.
@@ -397,7 +397,7 @@ struct Server {
     joiners: Joiners,
     echoes: Echoes,
     tasks: Tasks,
-    ending: Arc<Ending>,
+    unmount: Arc<UnmountServer>,
     /// Answers unmounts. It outlives `tasks` and the session, so that an unmount can wait for their end.
     last_task: Tasks,
 }
@@ -461,11 +461,11 @@ impl Server {
         tasks.spawn("mount-kernel", fs.clone().watch_kernel(tasks.stopping()));
         tasks.spawn("mount-access-times", fs.clone().report_reads(tasks.stopping()));
         tasks.spawn("mount-snapshot", fs.clone().use_snapshots(tasks.stopping()));
-        tasks.spawn("mount-errands", fs.clone().sweep_errands(tasks.stopping()));
+        tasks.spawn("mount-control", fs.clone().sweep_control_requests(tasks.stopping()));
         tasks.spawn("free-buffers", runtime::free_idle_buffers(tasks.stopping()));
         let mut server = Self {
             mount,
-            ending: Ending::new(fs.clone()),
+            unmount: UnmountServer::new(fs.clone()),
             fs,
             options: options.clone(),
             joiners: Joiners::default(),
@@ -473,8 +473,8 @@ impl Server {
             tasks,
             last_task: Tasks::new(),
         };
-        // These descriptors would keep the inner filesystems busy.
-        server.options.fuse.inner.clear();
+        // These descriptors would keep the submounts busy.
+        server.options.fuse.submounts.clear();
         server.tell(options, server.root_dir());
         if server.fs.client().map().groups.is_empty() {
             logs::warn!(
@@ -498,10 +498,10 @@ impl Server {
             logs::warn!("the mount is missing in the table of mounts: `pohmelfs stats` will not work");
             return;
         };
-        match UnixSocket::listen(ending::socket_of(&mounted), 0o600) {
+        match UnixSocket::listen(unmount::socket_of(&mounted), 0o600) {
             Ok(socket) => {
                 self.last_task
-                    .spawn("mount-ending", self.ending.clone().serve(socket, self.last_task.stopping()));
+                    .spawn("mount-unmount", self.unmount.clone().serve(socket, self.last_task.stopping()));
             }
             Err(error) => {
                 logs::warn!(%error, "cannot open the socket for unmounts: they will show no progress")
@@ -522,11 +522,15 @@ impl Server {
                 }
             }
         }
-        let mut settings = sharing::settings(options);
-        settings
-            .extend(sharing::key_serial(self.fs.client()).map(|serial| (sharing::KEY.to_owned(), serial)));
+        let mut settings = shared_superblock::settings(options);
+        settings.extend(
+            shared_superblock::key_serial(self.fs.client())
+                .map(|serial| (shared_superblock::KEY.to_owned(), serial)),
+        );
         settings.insert("transport".to_owned(), mount.negotiated().transport.name().to_owned());
-        settings.extend(self.fs.shown_snapshot().map(|n| (sharing::SNAPSHOT.to_owned(), n.to_string())));
+        settings.extend(
+            self.fs.shown_snapshot().map(|n| (shared_superblock::SNAPSHOT.to_owned(), n.to_string())),
+        );
         let status = Status {
             stats: mount.stats(),
             fs: self.fs.clone(),
@@ -550,14 +554,14 @@ impl Server {
     async fn stop(self) -> Result<(), MountError> {
         let _paused = self.echoes.pause().await;
         // Store first: an unmount by force drops what the kernel has in mapped pages.
-        let before = self.ending.store().await;
+        let before = self.unmount.store().await;
         let unmounted = self.mount.unmount().await;
         // Programs could write until now. But a cluster that has just failed gets no second timeout.
         let stored = match before {
-            Err(NotStored::Unsent { reason, .. }) => Err(self.ending.unsent(reason)),
-            _ => self.ending.store().await,
+            Err(NotStored::Unsent { reason, .. }) => Err(self.unmount.unsent(reason)),
+            _ => self.unmount.store().await,
         };
-        self.ending.end_with(&stored);
+        self.unmount.end_with(&stored);
         let closing = async {
             self.tasks.stop().await;
             self.fs.client().clone().close().await;
@@ -595,7 +599,7 @@ impl Status {
         let (records, claims) = (client.record_use(), client.claim_use());
         let written = client.write_back_use();
         let limit = (caches::MEMORY_LIMIT.to_owned(), client.cache_max().to_string());
-        let notify = sharing::notify_setting(self.fs.notified_dirs());
+        let notify = shared_superblock::notify_setting(self.fs.notified_dirs());
         let micros = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
         let op = |op: &fuse::OpSnapshot| OpStatus {
             name: op.name.to_owned(),

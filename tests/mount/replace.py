@@ -254,7 +254,7 @@ def fails(action: Callable[[], object]) -> bool:
     return False
 
 
-def revival() -> None:
+def crash_recovery() -> None:
     """The first server is gone, one home has moved and one is removed, and the mounts have others inside."""
     for home in ["ann", "bob", "eve", "bob/local", "bob/memory", "bob/lost", "bob/ann"]:
         pohmelfs("fs", "mkdir", f"/{home}")
@@ -280,7 +280,7 @@ def revival() -> None:
     # Nothing shows that the new supervisor has read the table of mounts.
     time.sleep(2)
     os.kill(stats("homes/bob")["pid"], signal.SIGKILL)
-    # A lookup that fails makes the kernel detach an inner mount.
+    # A lookup that fails makes the kernel detach a submount.
     until(lambda: fails(lambda: os.statvfs("homes/bob")))
     for inner in ["local", "ann", "memory", "lost"]:
         os.path.exists(f"homes/bob/{inner}/any")

@@ -40,5 +40,6 @@ async fn a_mount_comes_back_as_it_was_and_not_as_it_began() {
     }
     let cluster = pohmelfs_kit::Cluster::keyless(3, 1).await;
     let others = format!("{},{}", cluster.meta()[1].address, cluster.meta()[2].address);
-    script(&cluster, &format!(r#"OTHERS={others} python3 "$SOURCES/tests/mount/replace.py" revival"#)).await;
+    script(&cluster, &format!(r#"OTHERS={others} python3 "$SOURCES/tests/mount/replace.py" crash_recovery"#))
+        .await;
 }

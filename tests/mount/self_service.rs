@@ -39,5 +39,5 @@ async fn a_part_of_a_snapshot_is_read_cloned_and_rolled_back_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mount_does_for_users_without_a_key_only_what_they_may() {
-    play(&["errands", "strangers", "narrow_mounts", "bad_errands"]).await;
+    play(&["control_requests", "strangers", "narrow_mounts", "bad_requests"]).await;
 }

@@ -141,7 +141,7 @@ bound_key() {
     equal "$(cat "$a/text" m/home/bob/text | xargs)" 'old new'
 }
 
-errands() {
+control_requests() {
     p trash set / --keep 1d
     p quota set --user 1001 --bytes 50M
     p quota set --group 1000 --bytes 60M
@@ -205,7 +205,7 @@ narrow_mounts() {
 }
 
 # The mount relies on nothing that the command checks.
-bad_errands() {
+bad_requests() {
     ln -s ../bob "$a/bob"
     python3 - <<'PYTHON'
 import errno, json, os
@@ -224,18 +224,18 @@ def send(text: str, at: str = top) -> str:
         return result.decode()
     raise TimeoutError
 
-def errand(path: str, wish: object) -> str:
+def request(path: str, wish: object) -> str:
     return json.dumps({"mount_point": {"Unix": list(top.encode())}, "path": {"Unix": list(path.encode())}, "wish": wish})
 
 for expected, result in [
     ("older release", send("{")),
-    ("not on the mount", send(errand(f"{top}/../bob", "Trash"))),
-    ("not on the mount", send(errand("/home/bob", "Trash"))),
-    ('"items":[]', send(errand(f"{top}/bob/text", "Trash"))),
-    ("ENOTDIR", send(errand(f"{top}/bob", {"Quota": None}))),
-    ("their own", send(errand(top, {"Quota": {"Dir": 1}}))),
-    ("read-only", send(errand(top, {"Restore": {}}))),
-    ("cannot find", send(errand(top, "Trash"), f"{top}/work")),
+    ("not on the mount", send(request(f"{top}/../bob", "Trash"))),
+    ("not on the mount", send(request("/home/bob", "Trash"))),
+    ('"items":[]', send(request(f"{top}/bob/text", "Trash"))),
+    ("ENOTDIR", send(request(f"{top}/bob", {"Quota": None}))),
+    ("their own", send(request(top, {"Quota": {"Dir": 1}}))),
+    ("read-only", send(request(top, {"Restore": {}}))),
+    ("cannot find", send(request(top, "Trash"), f"{top}/work")),
 ]:
     assert expected in result, (expected, result)
 try:

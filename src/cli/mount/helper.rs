@@ -14,8 +14,8 @@ use std::path::Path;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::super::Failure;
-use crate::mount::ending;
 use crate::mount::fuse::mountinfo::mounts;
+use crate::mount::unmount;
 
 /// The names under which mount(8) runs this program.
 const NAMES: [&str; 2] = ["mount.pohmelfs", "mount.fuse.pohmelfs"];
@@ -30,7 +30,7 @@ pub(in super::super) fn args_of_helper() -> Option<std::vec::IntoIter<OsString>>
     let mut args = std::env::args_os();
     let program = args.next()?;
     let name = Path::new(&program).file_name()?;
-    if name == ending::HELPER {
+    if name == unmount::HELPER {
         return Some(translate_umount(args).into_iter());
     }
     NAMES.iter().any(|known| name == *known).then(|| translate(args.collect()).into_iter())

@@ -24,7 +24,7 @@ use super::super::{Failure, text};
 use super::role::{Launch, Role};
 use super::supervisor::Supervisor;
 use crate::mount::fuse::mountinfo::MountEntry;
-use crate::mount::link::Link;
+use crate::mount::ipc::IpcStream;
 use crate::mount::service::Service;
 use crate::mount::{status, table};
 use crate::net::UnixSocket;
@@ -85,7 +85,7 @@ async fn ask(mounted: &MountEntry) -> io::Result<u32> {
             ),
         })
     })?;
-    let link = Link::new(stream, Some(ANSWER_TIMEOUT))?;
+    let link = IpcStream::new(stream, Some(ANSWER_TIMEOUT))?;
     link.send(&OsString::from(program)).await?;
     link.receive().await
 }
@@ -103,11 +103,11 @@ impl Requests {
     }
 
     /// The next command. Dropping the future loses nothing.
-    pub(super) async fn next(&self) -> Link {
+    pub(super) async fn next(&self) -> IpcStream {
         let Some(socket) = &self.0 else { return std::future::pending().await };
         loop {
             let stream = socket.next_connection().await.into_std();
-            match stream.and_then(|stream| Link::new(stream, Some(REQUEST_TIMEOUT))) {
+            match stream.and_then(|stream| IpcStream::new(stream, Some(REQUEST_TIMEOUT))) {
                 Ok(link) => return link,
                 Err(error) => logs::warn!(%error, "cannot take a request to replace this program"),
             }
@@ -126,14 +126,14 @@ pub(super) struct Old<'a> {
 
 impl Old<'_> {
     /// Answers a command. Returns only if this program goes on.
-    pub(super) async fn hand_over(&self, command: &Link) {
+    pub(super) async fn hand_over(&self, command: &IpcStream) {
         let Err(error) = self.try_to_end(command).await;
         self.service.go_on().await;
         logs::warn!(%error, "the mount is not handed over: this program goes on");
         command.fail(format!("{error}; the old program goes on")).await;
     }
 
-    async fn try_to_end(&self, command: &Link) -> io::Result<std::convert::Infallible> {
+    async fn try_to_end(&self, command: &IpcStream) -> io::Result<std::convert::Infallible> {
         let program = PathBuf::from(command.receive::<OsString>().await?);
         logs::info!(program = %program.display(), "handing the mount over");
         let started = self.start(&program);
@@ -167,9 +167,9 @@ impl Old<'_> {
         std::process::exit(i32::from(self.is_awaited))
     }
 
-    fn start(&self, program: &Path) -> io::Result<(Child, Link)> {
+    fn start(&self, program: &Path) -> io::Result<(Child, IpcStream)> {
         let (ours, theirs) = UnixStream::pair()?;
-        let link = Link::new(ours, None)?;
+        let link = IpcStream::new(ours, None)?;
         let mut command = self.launch.command(program, &Role::Successor, &self.service.servers())?;
         if self.is_awaited {
             // All later successors stay in this group, and become children of this process.

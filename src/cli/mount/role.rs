@@ -10,8 +10,8 @@ use std::{env, io};
 use serde::{Deserialize, Serialize};
 
 use super::super::Failure;
-use crate::mount::link::Link;
-use crate::mount::service::revival::Served;
+use crate::mount::ipc::IpcStream;
+use crate::mount::service::crash_recovery::Served;
 use crate::types::NodeAddress;
 
 const ROLE: &str = "POHMELFS_MOUNT_ROLE";
@@ -90,8 +90,8 @@ impl Launch {
 }
 
 /// The link to the program that has started this one.
-pub(super) fn parent() -> io::Result<Link> {
-    Link::new(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), None)
+pub(super) fn parent() -> io::Result<IpcStream> {
+    IpcStream::new(UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?), None)
 }
 
 #[cfg(test)]

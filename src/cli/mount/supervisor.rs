@@ -15,10 +15,10 @@ use std::time::Duration;
 use super::super::Failure;
 use super::daemon::Outcome;
 use super::role::{self, Launch, Role};
-use crate::mount::link::Link;
+use crate::mount::ipc::IpcStream;
 use crate::mount::service::Service;
-use crate::mount::service::inner::InnerMounts;
-use crate::mount::service::revival::{AtStake, Served};
+use crate::mount::service::crash_recovery::{AtStake, Served};
+use crate::mount::service::submounts::Submounts;
 use crate::runtime;
 
 /// Pause between two reports.
@@ -31,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The program's side.
 #[derive(Default)]
 pub(super) struct Supervisor {
-    link: Option<Link>,
+    link: Option<IpcStream>,
     told: AtStake,
 }
 
@@ -43,7 +43,7 @@ impl Supervisor {
             let mut command =
                 launch.command(&std::env::current_exe()?, &Role::Supervisor(served), &service.servers())?;
             command.arg0("pohmelfs-supervisor").stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).spawn()?;
-            Link::new(ours, Some(REPORT_PERIOD))
+            IpcStream::new(ours, Some(REPORT_PERIOD))
         };
         let link =
             start().inspect_err(|error| logs::warn!(%error, "no supervisor: after a crash, mount again"));
@@ -75,14 +75,14 @@ impl Supervisor {
 pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Failure> {
     // Ask now: after an upgrade, the answer would name a deleted file.
     let program = std::env::current_exe().map_err(Failure::new)?;
-    let (link, inner) = (role::parent().map_err(Failure::new)?, served.inner_mounts());
+    let (link, submounts) = (role::parent().map_err(Failure::new)?, served.submounts());
     let last = tokio::select! {
         biased;
         last = last_report(&link) => last,
-        never = inner.follow() => match never {},
+        never = submounts.follow() => match never {},
     };
     let Some(last) = last else { return Ok(ExitCode::SUCCESS) };
-    inner.look(true).await;
+    submounts.look(true).await;
     logs::error!(
         open_files = last.open_files,
         files = ?last.names,
@@ -98,7 +98,7 @@ pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Fa
             return Ok(ExitCode::SUCCESS);
         }
         let command = launch.command(&program, &Role::Reviver(served.clone()), &last.servers);
-        match async { revive(command?, &inner).await }.await {
+        match async { recover(command?, &submounts).await }.await {
             Ok(()) => {
                 logs::warn!("mounted anew: programs must open their files and enter their directories again")
             }
@@ -108,13 +108,13 @@ pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Fa
             return Ok(ExitCode::SUCCESS);
         }
         // Some directories are still dead. Let go of what the others had.
-        inner.look(true).await;
+        submounts.look(true).await;
         pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
 /// Returns when the program has ended. `None` if it has dismissed its supervisor.
-async fn last_report(link: &Link) -> Option<AtStake> {
+async fn last_report(link: &IpcStream) -> Option<AtStake> {
     let mut last = AtStake::default();
     while let Ok(report) = link.receive::<Option<AtStake>>().await {
         last = report?;
@@ -122,14 +122,14 @@ async fn last_report(link: &Link) -> Option<AtStake> {
     Some(last)
 }
 
-async fn revive(mut command: Command, inner: &InnerMounts) -> io::Result<()> {
+async fn recover(mut command: Command, submounts: &Submounts) -> io::Result<()> {
     let (ours, theirs) = UnixStream::pair()?;
-    let link = Link::new(ours, None)?;
+    let link = IpcStream::new(ours, None)?;
     let mut child = command.stdin(OwnedFd::from(theirs)).stdout(Stdio::piped()).spawn()?;
     // The command has the child's end of the link, and would keep a send to a dead child waiting.
     drop(command);
-    if let Err(error) = inner.send(&link).await {
-        logs::debug!(%error, "the new program has not taken the inner mounts");
+    if let Err(error) = submounts.send(&link).await {
+        logs::debug!(%error, "the new program has not taken the submounts");
     }
     drop(link);
     runtime::blocking("mount anew", move || {

@@ -15,10 +15,10 @@ use futures::future::join_all;
 use super::super::{Failure, Global, progress, text, tool};
 use super::detach::Way;
 use super::helper;
-use crate::mount::ending::{self, NotStored, Program, Stored};
 use crate::mount::fs::Backlog;
 use crate::mount::fuse::Errno;
 use crate::mount::fuse::mountinfo::MountEntry;
+use crate::mount::unmount::{self, NotStored, Program, Stored};
 use crate::mount::{status, table};
 use crate::runtime;
 
@@ -88,9 +88,9 @@ async fn shut_down(keep: bool) -> Result<ExitCode, Failure> {
     let mounts = table::all();
     let mut outcomes = join_all(mounts.iter().map(|mounted| end_one(mounted, keep))).await;
     let is_listed =
-        |socket: &PathBuf| keep && mounts.iter().any(|mounted| ending::socket_of(mounted) == *socket);
+        |socket: &PathBuf| keep && mounts.iter().any(|mounted| unmount::socket_of(mounted) == *socket);
     let unlisted =
-        ending::sockets_of_root().into_iter().filter(|socket| !is_listed(socket)).map(|socket| async move {
+        unmount::sockets_of_root().into_iter().filter(|socket| !is_listed(socket)).map(|socket| async move {
             // A killed program leaves its socket behind.
             let Ok(mut program) = Program::connect(&socket).await else { return Ok(()) };
             let name = "a detached mount";
@@ -142,7 +142,7 @@ async fn unmount(mounted: &MountEntry, way: &Way) -> Result<(), String> {
 
 /// Has everything stored that was written so far. Also returns the connection to the mount's program.
 pub(super) async fn store(mounted: &MountEntry) -> (Option<Program>, Stored) {
-    match Program::connect(&ending::socket_of(mounted)).await {
+    match Program::connect(&unmount::socket_of(mounted)).await {
         Ok(mut program) => {
             let stored = program.store(show_progress(&mounted.dir.to_string_lossy())).await;
             (Some(program), stored)

@@ -189,7 +189,7 @@ impl MountFs {
             None => self.shared.client.getattr(inode).await,
         };
         let attr = attr.map_err(|e| errno(&e))?;
-        let is_own = self.shared.size_limits.asker.thread() == Some(caller.pid);
+        let is_own = self.shared.size_limits.refresh.thread() == Some(caller.pid);
         if attr.kind == FileKind::Dir || attr.mode & SET_IDS == 0 || is_own {
             return Ok(attr);
         }

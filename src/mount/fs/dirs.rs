@@ -1,8 +1,8 @@
 //! Reads directories in pages of names; the next page is fetched while the current one is read.
 //!
-//! Holds: a reader can continue from every place that it was given (`places`). A reader that rewinds to the
-//! start sees the directory as it is then. Attributes are current when the kernel gets them, because they
-//! come from the client's records, not from the fetched page.
+//! Holds: a reader can continue from every position that it was given (`dir_cookies`). A reader that rewinds
+//! to the start sees the directory as it is then. Attributes are current when the kernel gets them, because
+//! they come from the client's records, not from the fetched page.
 
 use std::collections::VecDeque;
 
@@ -11,8 +11,8 @@ use tokio::sync::Mutex;
 
 use super::super::fuse::{Answer, Caller, DirPage, Errno, Opened};
 use super::convert::{errno, flag};
+use super::dir_cookies::{DirCookies, Next};
 use super::kernel::Arrival;
-use super::places::{Next, Places};
 use super::{MountFs, caller};
 use crate::client::{Client, ClientError};
 use crate::runtime::{self, Task};
@@ -22,7 +22,7 @@ use crate::types::{Access, Cookie, FileKind, InodeId, Name};
 const PAGE: u32 = 1000;
 /// The next page is fetched when only this many entries of the current page are unread.
 const LEFT: usize = 500;
-/// The places after `.` and `..`, which have no cookies.
+/// The positions after `.` and `..`, which have no cookies.
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
 
@@ -41,7 +41,8 @@ pub(super) struct OpenDir {
 pub(super) struct HandedDir {
     inode: InodeId,
     no_atime: bool,
-    places: Places,
+    #[serde(rename = "places")]
+    cookies: DirCookies,
     at: u64,
     after: u64,
 }
@@ -49,19 +50,19 @@ pub(super) struct HandedDir {
 impl OpenDir {
     /// `None` while the directory is being read.
     pub(super) fn handed(&self) -> Option<HandedDir> {
-        let Reader { places, at, ahead } = &*self.reader.try_lock().ok()?;
+        let Reader { cookies, at, ahead } = &*self.reader.try_lock().ok()?;
         Some(HandedDir {
             inode: self.inode,
             no_atime: self.no_atime,
-            places: places.clone(),
+            cookies: cookies.clone(),
             at: *at,
             after: ahead.after,
         })
     }
 
     pub(super) fn inherit(handed: HandedDir, client: &Client) -> Self {
-        let HandedDir { inode, no_atime, places, at, after } = handed;
-        let reader = Mutex::new(Reader { places, at, ahead: Ahead { after, ..Ahead::default() } });
+        let HandedDir { inode, no_atime, cookies, at, after } = handed;
+        let reader = Mutex::new(Reader { cookies, at, ahead: Ahead { after, ..Ahead::default() } });
         Self { inode, no_atime, reader, sync_mark: client.sync_mark() }
     }
 }
@@ -69,8 +70,8 @@ impl OpenDir {
 /// How far a directory was read.
 #[derive(Debug)]
 struct Reader {
-    places: Places,
-    /// The last place (see `places`) that the reader was given.
+    cookies: DirCookies,
+    /// The last position (see `dir_cookies`) that the reader was given.
     at: u64,
     ahead: Ahead,
 }
@@ -121,10 +122,10 @@ struct Ahead {
     next: Option<(u64, Task<Result<Page, ClientError>>)>,
 }
 
-/// True for a reader that gets a place from one open of a directory, and continues from that place in a later
-/// open of the same directory. The kernel's NFS server does so, because it opens the directory anew for each
-/// page. The mount recognizes such a reader by two signs: the caller may be a kernel thread, and the open
-/// lacks `O_DIRECTORY`. The C library and most programs set that flag.
+/// True for a reader that gets a position from one open of a directory, and continues from that position in a
+/// later open of the same directory. The kernel's NFS server does so, because it opens the directory anew for
+/// each page. The mount recognizes such a reader by two signs: the caller may be a kernel thread, and the
+/// open lacks `O_DIRECTORY`. The C library and most programs set that flag.
 pub(super) fn goes_on_elsewhere(caller: &Caller, flags: u32) -> bool {
     flags & flag::DIRECTORY == 0 && caller::may_be_kernel(caller.pid)
 }
@@ -176,8 +177,8 @@ impl MountFs {
             client.access(inode, Access::READ).await.map_err(|e| errno(&e))?;
         }
         let is_long = self.shared.options.long_cookies || goes_on_elsewhere(&caller, flags);
-        let places = if is_long { Places::long() } else { Places::default() };
-        let reader = Mutex::new(Reader { places, at: 0, ahead: Ahead::default() });
+        let cookies = if is_long { DirCookies::long() } else { DirCookies::default() };
+        let reader = Mutex::new(Reader { cookies, at: 0, ahead: Ahead::default() });
         let (no_atime, sync_mark) = (flags & flag::NO_ATIME != 0, self.shared.client.sync_mark());
         let handle = self.shared.dirs.insert(OpenDir { inode, no_atime, reader, sync_mark });
         self.shared.kernel.opened_dir(inode);
@@ -218,12 +219,12 @@ impl MountFs {
             }
         }
         let mut reader = dir.reader.lock().await;
-        let Reader { places, at, ahead } = &mut *reader;
-        // Start again from the place `offset` only if the reader has seeked or rewound. Any other reader
-        // continues after its last cookie. A place can stand for a whole group of cookies, so continuing
-        // after the place could skip names that were created since.
+        let Reader { cookies, at, ahead } = &mut *reader;
+        // Start again from the position `offset` only if the reader has seeked or rewound. Any other reader
+        // continues after its last cookie. A position can stand for a whole group of cookies, so continuing
+        // after the position could skip names that were created since.
         if *at != offset || offset == 0 {
-            let after = places.cookie(offset).ok_or(Errno::INVAL)?;
+            let after = cookies.cookie(offset).ok_or(Errno::INVAL)?;
             *at = offset.max(DOT_DOT);
             *ahead = Ahead { after: after.max(DOT_DOT), ..Ahead::default() };
         }
@@ -235,11 +236,11 @@ impl MountFs {
         while let Some(line) = current.lines.front()
             && page.fits(line.name.as_bytes())
         {
-            let place = places.number(line.cookie.0, current.second());
-            if !self.push(arrival, &mut page, dir.inode, line, place) {
+            let position = cookies.number(line.cookie.0, current.second());
+            if !self.push(arrival, &mut page, dir.inode, line, position) {
                 break;
             }
-            (*at, ahead.after) = (place, line.cookie.0);
+            (*at, ahead.after) = (position, line.cookie.0);
             current.lines.pop_front();
         }
         // Keep the page for the next request, unless it is used up and another page follows. Either way,
@@ -277,9 +278,9 @@ impl MountFs {
         }
     }
 
-    /// Adds an entry to `page`. `place` is where a reader continues after this entry. Returns false if the
+    /// Adds an entry to `page`. `position` is where a reader continues after this entry. Returns false if the
     /// page has no room.
-    fn push(&self, arrival: Arrival, page: &mut DirPage, dir: InodeId, line: &Line, place: u64) -> bool {
+    fn push(&self, arrival: Arrival, page: &mut DirPage, dir: InodeId, line: &Line, position: u64) -> bool {
         let name = line.name.as_bytes();
         // Leave the attributes out if other clients are changing them, or if the file is open on this mount,
         // where writes change them. The kernel then asks for the attributes later.
@@ -293,9 +294,9 @@ impl MountFs {
         {
             Some(mut entry) => {
                 self.prolong(arrival, &mut entry);
-                page.push_plus(&entry, place, name)
+                page.push_plus(&entry, position, name)
             }
-            None => page.push(self.number(line.inode), place, line.kind, name),
+            None => page.push(self.number(line.inode), position, line.kind, name),
         }
     }
 

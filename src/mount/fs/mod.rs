@@ -3,7 +3,7 @@
 //! The transport calls [`MountFs::call`]. Reading order: `caller`, `convert`, `open_files`, then one file for
 //! each family of operations: `names`, `attrs`, `space`, `opening`, `data`, `dirs`, `locks`. `kernel` has
 //! the workarounds for what the kernel caches and does by itself; `background_flush`, `access_times` and
-//! `echoes` run in the background.
+//! `inotify` run in the background.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
 //! that the client keeps under leases. The kernel keeps such an answer for some milliseconds. During that
@@ -16,24 +16,24 @@ mod access_times;
 mod attrs;
 mod background_flush;
 mod caller;
+mod control;
 mod convert;
 mod data;
+mod dir_cookies;
 mod dirs;
-mod echoes;
-mod errands;
 pub(crate) mod handover;
+mod inotify;
 mod kernel;
 mod locks;
 mod names;
 mod open_files;
 mod opening;
-mod places;
-mod removers;
 mod snapshots;
 mod space;
-mod storing;
+mod syncfs;
 #[cfg(test)]
 mod tests;
+mod trash_removers;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ use super::fuse::{Answer, Entry, Errno, Filesystem, Interrupt, LockKind, Negotia
 use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
 use self::dirs::OpenDir;
-pub(crate) use self::echoes::{Echoes, Feed, OwedEchoes, Paused, Position};
+pub(crate) use self::inotify::{Echoes, Feed, OwedEchoes, Paused, Position};
 use self::kernel::attr_requests::AttrRequests;
 use self::kernel::create_race::CreateRaces;
 use self::kernel::owner_cache::OwnerCache;
@@ -61,7 +61,7 @@ use self::locks::owners::Owners;
 use self::open_files::{Handles, OpenFile, OpenInodes};
 use self::space::LastSpace;
 #[doc(hidden)]
-pub use self::storing::Backlog;
+pub use self::syncfs::Backlog;
 
 /// How long the kernel may keep names and attributes without a lease: not at all.
 const TTL: Duration = Duration::ZERO;
@@ -135,11 +135,11 @@ struct Shared {
     owner_cache: OwnerCache,
     past: snapshots::Past,
     attr_requests: AttrRequests,
-    errands: errands::Errands,
+    control: control::ControlRequests,
     accesses: AccessTimes,
     space: LastSpace,
-    removers: removers::Removers,
-    stage: echoes::Stage,
+    removers: trash_removers::Removers,
+    echo_state: inotify::EchoState,
 }
 
 impl MountFs {
@@ -165,11 +165,11 @@ impl MountFs {
             owner_cache: OwnerCache::default(),
             past: snapshots::Past::default(),
             attr_requests: AttrRequests::default(),
-            errands: errands::Errands::default(),
+            control: control::ControlRequests::default(),
             accesses: AccessTimes::default(),
             space: LastSpace::default(),
-            removers: removers::Removers::default(),
-            stage: echoes::Stage::default(),
+            removers: trash_removers::Removers::default(),
+            echo_state: inotify::EchoState::default(),
             inodes: OpenInodes::default(),
             files: Handles::default(),
             owners: Owners::default(),
@@ -258,7 +258,7 @@ impl MountFs {
                 }
                 Box::pin(self.write_call(unique, caller, handle, offset, data, flags))
             }
-            Op::Statfs if storing::is_umount(&caller) => Box::pin(std::future::ready(Err(Errno::NOTSUP))),
+            Op::Statfs if syncfs::is_umount(&caller) => Box::pin(std::future::ready(Err(Errno::NOTSUP))),
             Op::Statfs => Box::pin(self.statfs(inode)),
             Op::Release { handle, flock_owner, .. } => Box::pin(self.release(handle, flock_owner)),
             Op::Fsync { handle, .. } => Box::pin(self.fsync(handle)),
@@ -398,8 +398,8 @@ impl MountFs {
         self.shared.removers.note(&request.caller, self.inode(request.inode), &request.op);
         let acting = self.acting_for(&request);
         let fs = acting.as_ref().unwrap_or(self);
-        let mut running: BoxFuture<'_, _> = match errands::step_of(&request.op) {
-            Some((name, set)) => Box::pin(fs.errand(request.caller, self.inode(request.inode), name, set)),
+        let mut running: BoxFuture<'_, _> = match control::step_of(&request.op) {
+            Some((name, set)) => Box::pin(fs.control(request.caller, self.inode(request.inode), name, set)),
             None => fs.dispatch(request, arrival),
         };
         // A dropped operation may have an update on its way; the client makes sure that the update takes
@@ -490,7 +490,7 @@ impl MountFs {
 
 impl Filesystem for MountFs {
     async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        if self.shared.stage.is_on() {
+        if self.shared.echo_state.is_on() {
             return Box::pin(self.serve_with_echoes(request, interrupt)).await;
         }
         self.serve(request, interrupt).await

@@ -22,7 +22,7 @@ use super::device::Device;
 use super::error::{Errno, MountError};
 use super::mount_check::{FS_TYPE, SUBTYPE, check, find};
 use super::mountinfo::MountEntry;
-use super::options::{Inner, Options, Shows};
+use super::options::{Options, Shows, Submount};
 use super::sys;
 
 const CLONE: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE.union(OpenTreeFlags::OPEN_TREE_CLOEXEC);
@@ -68,12 +68,12 @@ impl Tree {
         statx(&self.0, "", flags, StatxFlags::empty()).map(|found| found.stx_dev_minor)
     }
 
-    /// Returns a mount tree whose root is `options.subdir`, with the inner mounts. The filesystem must
+    /// Returns a mount tree whose root is `options.subdir`, with the submounts. The filesystem must
     /// already answer requests. `dir` is the absolute path of any directory; the root of the filesystem is
     /// mounted there for a moment.
     pub(super) fn below(self, options: &Options, dir: &Path) -> Result<Self, Errno> {
-        let (subdir, inner, dir) =
-            (Path::new("/").join(&options.subdir), options.inner.clone(), dir.to_owned());
+        let (subdir, submounts, dir) =
+            (Path::new("/").join(&options.subdir), options.submounts.clone(), dir.to_owned());
         let aside = move || {
             sys::own_mounts()?;
             // Make the mounts private. Otherwise the new mount would also appear in the namespace from which
@@ -84,7 +84,7 @@ impl Tree {
             // Make the mounted filesystem the root directory of this thread. Symlinks in `subdir` then lead
             // to directories of that filesystem, not to directories of this machine.
             rustix::process::chroot(&dir)?;
-            fill(&subdir, &inner, &null)?;
+            fill(&subdir, &submounts, &null)?;
             open_tree(CWD, &subdir, CLONE | OpenTreeFlags::AT_RECURSIVE).map(Self)
         };
         let thread = thread::Builder::new().name("fuse-subdir".to_owned()).spawn(aside);
@@ -98,29 +98,29 @@ impl Tree {
     }
 }
 
-/// Attaches the inner mounts below `top`, where no other thread sees them. `null` is `/dev/null`.
-fn fill(top: &Path, all: &[Inner], null: &Result<OwnedFd, Errno>) -> Result<(), Errno> {
-    let tree_of = |inner: &Inner| match &inner.shows {
+/// Attaches the submounts below `top`, where no other thread sees them. `null` is `/dev/null`.
+fn fill(top: &Path, all: &[Submount], null: &Result<OwnedFd, Errno>) -> Result<(), Errno> {
+    let tree_of = |submount: &Submount| match &submount.shows {
         Shows::Tree(tree) => rustix::io::fcntl_dupfd_cloexec(&**tree, 0),
         Shows::Own(own) => open_tree(CWD, Path::new("/").join(&own.subdir), CLONE),
         Shows::Nothing => Err(Errno::NOENT),
     };
-    // Take all trees first: an inner mount may hide the source of another.
+    // Take all trees first: a submount may hide the source of another.
     let trees: Vec<_> = all.iter().map(tree_of).collect();
-    for (inner, tree) in all.iter().zip(trees) {
-        let (path, below) = (top.join(&inner.below), inner.below.display());
+    for (submount, tree) in all.iter().zip(trees) {
+        let (path, below) = (top.join(&submount.below), submount.below.display());
         let kind = match lstat(&path).map(|found| FileType::from_raw_mode(found.st_mode)) {
             Err(Errno::NOENT | Errno::NOTDIR) | Ok(FileType::Symlink) => {
-                logs::error!(%below, "an inner mount is not mounted anew: its directory is gone");
+                logs::error!(%below, "a submount is not mounted anew: its directory is gone");
                 continue;
             }
             kind => kind?,
         };
-        match (tree.and_then(|tree| Tree(tree).attach(&path)), &inner.shows) {
+        match (tree.and_then(|tree| Tree(tree).attach(&path)), &submount.shows) {
             (Ok(()), Shows::Own(own)) => mount_remount(&path, MountFlags::BIND | flags_of(own), "")?,
             (Ok(()), _) => {}
             (Err(_), _) => {
-                logs::error!(%below, "an inner mount is lost, and its path is blocked: unmount it, and mount again");
+                logs::error!(%below, "a submount is lost, and its path is blocked: unmount it, and mount again");
                 let closed = MountFlags::RDONLY | MountFlags::NODEV;
                 if kind == FileType::Directory {
                     rustix::mount::mount("lost", &path, "tmpfs", closed, c"mode=0")?;

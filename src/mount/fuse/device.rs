@@ -17,7 +17,7 @@ use super::abi::{self, notify};
 use super::encode::Encoded;
 use super::error::{DEVICE, Errno};
 use super::filesystem::Filesystem;
-use super::gate::Origin;
+use super::handover_gate::Origin;
 use super::notify::Notification;
 use super::serve::{Server, Sink};
 

@@ -11,18 +11,18 @@
 
 mod abi;
 mod answer;
-mod asker;
 mod attach;
+mod attr_refresh;
 mod connection;
 mod device;
 mod dir_page;
 mod encode;
 mod error;
 mod filesystem;
-mod gate;
+mod handover_gate;
 mod init;
 mod interrupt;
-mod life;
+mod lifecycle;
 mod mount_check;
 pub mod mountinfo;
 mod mountpoint;
@@ -42,13 +42,13 @@ mod sys;
 mod uring;
 
 pub use answer::{Answer, Attr, DirPage, Entry, OpenFlags, Opened, Statfs};
-pub(crate) use asker::Asker;
 pub use attach::{join, remount};
+pub(crate) use attr_refresh::AttrRefresh;
 pub(crate) use connection::Connection;
 pub(crate) use device::Device;
 pub use error::{Errno, MountError};
 pub use filesystem::Filesystem;
-pub(crate) use gate::{HeldCall, Origin};
+pub(crate) use handover_gate::{HeldCall, Origin};
 pub use interrupt::Interrupt;
 #[cfg(test)]
 pub(super) use interrupt::Interrupts;
@@ -59,9 +59,9 @@ pub use mountpoint::receive;
 pub(super) use notify::Next;
 pub use notify::{Notification, Notifier, QUEUE_MAX};
 pub use op::{Caller, Lock, LockCall, LockKind, Op, Request, Seek, SetAttr, XattrMode};
-#[doc(hidden)]
-pub use options::Inner;
 pub(crate) use options::Shows;
+#[doc(hidden)]
+pub use options::Submount;
 pub use options::{Negotiated, Options, Transport};
 pub(crate) use private::{Inside, PrivateMount};
 pub(crate) use request_timeout::may_abort;

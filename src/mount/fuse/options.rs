@@ -93,13 +93,13 @@ pub struct Options {
     pub ring_memory_max: usize,
     /// The mounts inside this one, outer ones first. They appear in the same step as it. Only for root.
     #[doc(hidden)]
-    pub inner: Vec<Inner>,
+    pub submounts: Vec<Submount>,
 }
 
 /// A mount inside another one.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
-pub struct Inner {
+pub struct Submount {
     /// Its path below the root of the outer mount.
     pub(crate) below: PathBuf,
     pub(crate) shows: Shows,
@@ -121,19 +121,19 @@ impl Options {
     pub const RING_RESERVE: u16 = 64;
 
     /// True if the mount has to be put together before it is attached: its root is not that of the
-    /// filesystem, or it has inner mounts.
+    /// filesystem, or it has submounts.
     pub(super) fn needs_tree(&self) -> bool {
-        Path::new("/").join(&self.subdir) != Path::new("/") || !self.inner.is_empty()
+        Path::new("/").join(&self.subdir) != Path::new("/") || !self.submounts.is_empty()
     }
 
     /// These options for `subdir` of a filesystem whose root is the directory `root` of the cluster.
     pub(crate) fn rooted_at(&self, root: &Path, subdir: &Path) -> Self {
         let mut options = Self { subdir: subdir.to_owned(), ..self.clone() };
-        for inner in &mut options.inner {
-            if let Shows::Own(own) = &mut inner.shows {
+        for submount in &mut options.submounts {
+            if let Shows::Own(own) = &mut submount.shows {
                 match own.subdir.strip_prefix(root).map(Path::to_owned) {
                     Ok(below) => own.subdir = below,
-                    Err(_) => inner.shows = Shows::Nothing,
+                    Err(_) => submount.shows = Shows::Nothing,
                 }
             }
         }
@@ -162,7 +162,7 @@ impl Default for Options {
             reader_count: crate::runtime::processor_count().clamp(2, 8),
             ring_depth: 1024,
             ring_memory_max: 64 << 20,
-            inner: Vec::new(),
+            submounts: Vec::new(),
         }
     }
 }

@@ -24,9 +24,9 @@ use super::answer::Answer;
 use super::encode::{Encoded, encode};
 use super::error::Errno;
 use super::filesystem::Filesystem;
-use super::gate::{Gate, Origin, Received, Stage};
+use super::handover_gate::{HandoverGate, Origin, Received, Stage};
 use super::interrupt::{Interrupt, Interrupts};
-use super::life::Until;
+use super::lifecycle::Until;
 use super::op::{Op, Request};
 use super::parse::{Expected, Limits, parse};
 use super::stats::Stats;
@@ -60,7 +60,7 @@ pub struct Server<F> {
 /// The parts that a request keeps until it is answered.
 pub struct Shared {
     /// Holds requests back during a replacement.
-    pub gate: Arc<Gate>,
+    pub gate: Arc<HandoverGate>,
     /// Passes signals on to the handlers.
     pub interrupts: Arc<Interrupts>,
     /// Counts and latencies.
@@ -176,7 +176,7 @@ async fn wait_for_lock<F: Filesystem>(
     filesystem: &F,
     request: &Request,
     signal: &Interrupt,
-    gate: &Gate,
+    gate: &HandoverGate,
 ) -> Option<Result<Answer, Errno>> {
     let either = Arc::<Interrupts>::default();
     let mut call = Box::pin(filesystem.call(request.clone(), either.of(request.unique)));

@@ -25,10 +25,10 @@ use super::device::{self, Device, DeviceSink};
 use super::encode::Encoded;
 use super::error::{Errno, MountError};
 use super::filesystem::Filesystem;
-use super::gate::{Gate, Stage};
+use super::handover_gate::{HandoverGate, Stage};
 use super::init::{self, Init};
 use super::interrupt::Interrupts;
-use super::life::{END_TIMEOUT, Phase, Until, spawn};
+use super::lifecycle::{END_TIMEOUT, Phase, Until, spawn};
 use super::mountpoint::Mountpoint;
 use super::notify::{Next, Notification, Notifier};
 use super::options::{Negotiated, Options, Transport};
@@ -228,7 +228,7 @@ fn run<F: Filesystem>(
     handle: &Handle,
 ) -> Result<Mount, MountError> {
     let Agreed { mountpoint, devices, rings, negotiated } = agreed;
-    let (device, gate) = (devices[0].clone(), Arc::<Gate>::default());
+    let (device, gate) = (devices[0].clone(), Arc::<HandoverGate>::default());
     gate.set(stage);
     filesystem.agreed(negotiated);
     let (phases, watching) = watch::channel(Phase::Mounted);

@@ -24,8 +24,8 @@ use serde::{Deserialize, Serialize};
 use super::super::fs::handover::HandedFs;
 use super::super::fs::{Atime, Feed, MountFs, OwedEchoes, Paused, Position};
 use super::super::fuse::{HandedTransport, HeldCall, Inherited, MountError, Notifier, Origin};
-use super::super::link::Link;
-use super::super::sharing::{self, Turn};
+use super::super::ipc::IpcStream;
+use super::super::shared_superblock::{self, Turn};
 use super::{Behind, MountOptions, Server, Service, StartError, fs_options, fuse_options};
 use crate::client::Client;
 use crate::client::handover::{Frozen, HandedClient};
@@ -82,7 +82,7 @@ pub struct Offered {
 impl Offered {
     /// Gives the mount away. Whatever the result, this process must then end without dropping the service,
     /// which would unmount.
-    pub async fn complete(self, link: &Link) -> io::Result<()> {
+    pub async fn complete(self, link: &IpcStream) -> io::Result<()> {
         // The next program would take an echo of this one for a real change.
         std::mem::forget(self.paused);
         link.set_patience(Some(LAST_STEP_TIMEOUT))?;
@@ -100,7 +100,7 @@ impl Service {
     /// Leads the program at `link` up to the last step. After an error, end that program, and then call
     /// [`Service::go_on`].
     #[doc(hidden)]
-    pub async fn offer(&self, link: &Link) -> io::Result<Offered> {
+    pub async fn offer(&self, link: &IpcStream) -> io::Result<Offered> {
         let Behind::Own(server) = &self.behind else {
             return Err(io::Error::other("another program serves it"));
         };
@@ -143,7 +143,7 @@ impl Service {
     pub(super) async fn take_over(
         client: &Client,
         options: MountOptions,
-        link: &Link,
+        link: &IpcStream,
     ) -> Result<Self, StartError> {
         let server = Server::take_over(client, options, link).await;
         let server = server.map_err(|error| MountError::Protocol(error.to_string()))?;
@@ -152,12 +152,12 @@ impl Service {
 }
 
 impl Server {
-    async fn send_outline(&self, link: &Link) -> io::Result<()> {
+    async fn send_outline(&self, link: &IpcStream) -> io::Result<()> {
         let (client, (transport, devices)) = (self.fs.client(), self.mount.handed().await?);
         let outline = Outline {
             format: FORMAT,
             cluster: client.map().cluster.to_string(),
-            key: sharing::key_serial(client),
+            key: shared_superblock::key_serial(client),
             dir: self.mount.dir().into(),
             subdir: self.options.subdir.clone().into(),
             root: self.fs.root(),
@@ -214,11 +214,13 @@ impl Server {
         }))
     }
 
-    async fn take_over(client: &Client, mut options: MountOptions, link: &Link) -> io::Result<Self> {
+    async fn take_over(client: &Client, mut options: MountOptions, link: &IpcStream) -> io::Result<Self> {
         client.close_session().await.map_err(io::Error::other)?;
         link.send(&[FORMAT]).await?;
         let (outline, devices) = (link.receive::<Outline>().await?, link.receive_descriptors().await?);
-        if outline.cluster != client.map().cluster.to_string() || outline.key != sharing::key_serial(client) {
+        if outline.cluster != client.map().cluster.to_string()
+            || outline.key != shared_superblock::key_serial(client)
+        {
             return Err(io::Error::other("its key or its cluster has changed: unmount, and mount again"));
         }
         options.subdir = outline.subdir.into();

@@ -13,7 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::fs::caller::{self, Descriptor, LOOK_MAX, SystemCall};
-use crate::fuse::Asker;
+use crate::fuse::AttrRefresh;
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 
@@ -24,7 +24,7 @@ const START_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
 pub(in crate::fs) struct SizeLimits {
-    pub(in crate::fs) asker: Arc<Asker>,
+    pub(in crate::fs) refresh: Arc<AttrRefresh>,
     spared: Mutex<Option<(u32, Instant)>>,
 }
 
@@ -50,23 +50,23 @@ impl SizeLimits {
             && let Some(descriptor) = Descriptor::of(thread, fd, inode.0).await
         {
             // The thread for the previous append may have done its work, and not have ended yet.
-            self.let_asker_run().await;
-            if self.asker.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0) {
-                self.let_asker_run().await;
+            self.let_refresh_run().await;
+            if self.refresh.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0) {
+                self.let_refresh_run().await;
             }
         }
     }
 
     /// Returns when the thread has ended, or waits for the lock.
-    async fn let_asker_run(&self) {
+    async fn let_refresh_run(&self) {
         let began = runtime::now();
-        while self.asker.is_running() && began.elapsed() < START_MAX && !self.asker_waits().await {
+        while self.refresh.is_running() && began.elapsed() < START_MAX && !self.refresh_waits().await {
             runtime::sleep(Duration::from_millis(1)).await;
         }
     }
 
-    async fn asker_waits(&self) -> bool {
-        let Some(thread) = self.asker.thread() else { return false };
+    async fn refresh_waits(&self) -> bool {
+        let Some(thread) = self.refresh.thread() else { return false };
         let status = caller::look(LOOK_MAX, move || caller::proc_file(thread, "status")).await;
         status.is_some_and(|status| status.contains("\nState:\tD"))
     }

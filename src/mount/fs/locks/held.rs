@@ -19,9 +19,9 @@ struct Piece {
 
 /// What one owner has locked in one file, and has not unlocked. `losses` is always the file's current count.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Held(Vec<Piece>);
+pub(super) struct HeldLocks(Vec<Piece>);
 
-impl Held {
+impl HeldLocks {
     fn lost(&self, losses: u64) -> impl Iterator<Item = &Piece> {
         self.0.iter().filter(move |piece| piece.losses < losses)
     }

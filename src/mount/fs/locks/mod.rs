@@ -261,7 +261,7 @@ impl MountFs {
         }
     }
 
-    fn note_held(&self, open: &OpenFile, call: &LockCall, change: impl FnOnce(&mut held::Held)) {
+    fn note_held(&self, open: &OpenFile, call: &LockCall, change: impl FnOnce(&mut held::HeldLocks)) {
         if !call.flock {
             self.shared.owners.note(call.owner, open.file.inode(), change);
         }

@@ -20,22 +20,22 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::super::super::fuse::Errno;
-use super::held::{Held, around};
+use super::held::{HeldLocks, around};
 use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange, Unlock};
 
 /// A lock owner to which the kernel has given a number.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Known {
+struct OwnerLocks {
     id: u64,
     /// Files on which the owner has requested locks since it opened them. Each handle that the owner used
     /// maps to a range that covers all its requests through that handle.
     files: HashMap<InodeId, BTreeMap<u64, LockRange>>,
     /// The locks that were granted on these files.
     #[serde(default)]
-    held: HashMap<InodeId, Held>,
+    held: HashMap<InodeId, HeldLocks>,
 }
 
-fn leave(known: &mut HashMap<u64, Known>, number: u64, inode: InodeId) -> Option<LockOwner> {
+fn leave(known: &mut HashMap<u64, OwnerLocks>, number: u64, inode: InodeId) -> Option<LockOwner> {
     let owner = known.get_mut(&number)?;
     owner.files.remove(&inode)?;
     owner.held.remove(&inode);
@@ -50,14 +50,14 @@ fn leave(known: &mut HashMap<u64, Known>, number: u64, inode: InodeId) -> Option
 #[derive(Debug, Default)]
 pub(in crate::fs) struct Owners {
     last: AtomicU64,
-    known: Mutex<HashMap<u64, Known>>,
+    known: Mutex<HashMap<u64, OwnerLocks>>,
 }
 
 /// [`Owners`] on their way to the next program.
 #[derive(Debug, Serialize, Deserialize)]
 pub(in crate::fs) struct HandedOwners {
     last: u64,
-    known: HashMap<u64, Known>,
+    known: HashMap<u64, OwnerLocks>,
 }
 
 impl Owners {
@@ -79,14 +79,15 @@ impl Owners {
     /// wait for each other.
     pub(super) fn locking(&self, number: u64, inode: InodeId, handle: u64, range: LockRange) -> LockOwner {
         let mut known = self.known.lock();
-        let owner = known.entry(number).or_insert_with(|| Known { id: self.new_id(), ..Known::default() });
+        let owner =
+            known.entry(number).or_insert_with(|| OwnerLocks { id: self.new_id(), ..OwnerLocks::default() });
         let asked = owner.files.entry(inode).or_default().entry(handle).or_insert(range);
         *asked = around(*asked, range);
         LockOwner { kind: LockKind::Posix, id: owner.id }
     }
 
     /// Changes the record of the locks that the owner has on a file, unless it has closed the file.
-    pub(super) fn note(&self, number: u64, inode: InodeId, change: impl FnOnce(&mut Held)) {
+    pub(super) fn note(&self, number: u64, inode: InodeId, change: impl FnOnce(&mut HeldLocks)) {
         if let Some(owner) = self.known.lock().get_mut(&number)
             && owner.files.get(&inode).is_some_and(|through| !through.is_empty())
         {
@@ -116,7 +117,8 @@ impl Owners {
     /// locks the file again before that unlock, the owner keeps its id.
     pub(super) fn stay(&self, number: u64, owner: LockOwner, inode: InodeId) {
         let mut known = self.known.lock();
-        let same = known.entry(number).or_insert_with(|| Known { id: owner.id, ..Known::default() });
+        let same =
+            known.entry(number).or_insert_with(|| OwnerLocks { id: owner.id, ..OwnerLocks::default() });
         if same.id == owner.id {
             same.files.entry(inode).or_default();
         }

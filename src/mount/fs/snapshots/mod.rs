@@ -6,7 +6,7 @@
 mod numbers;
 mod opens;
 mod uses;
-mod ways;
+mod visibility;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,9 +25,9 @@ use super::super::fuse::{
 use super::convert::flag;
 use super::convert::{IO_LEN, errno};
 use super::data::HOLE_UNIT;
+use super::dir_cookies::Next;
 use super::dirs::goes_on_elsewhere;
 use super::kernel::pinned_reads::Piece;
-use super::places::Next;
 use super::{MountFs, caller, name};
 use crate::client::backup::SnapshotReader;
 use crate::client::{ClientError, SeekFor};
@@ -37,7 +37,7 @@ use crate::types::{Attr, Cookie, FileKind, FsError, InodeId};
 const NAME: &[u8] = b".snapshot";
 /// How long the kernel keeps names and attributes within a snapshot. Only its removal outdates them.
 const TTL: Duration = Duration::from_secs(10);
-/// The place in a directory after `.` and `..`.
+/// The position in a directory after `.` and `..`.
 const DOTS: u64 = 2;
 
 /// All that a mount keeps about snapshots.
@@ -233,7 +233,7 @@ impl MountFs {
                 Answer::Lock(held.unwrap_or(Lock { kind: LockKind::Unlock, ..call.lock }))
             }
             Op::Fsync { .. } | Op::Fsyncdir { .. } | Op::Syncfs | Op::Destroy => Answer::Done,
-            Op::Statfs if super::storing::is_umount(&request.caller) => return Err(Errno::NOTSUP),
+            Op::Statfs if super::syncfs::is_umount(&request.caller) => return Err(Errno::NOTSUP),
             Op::Statfs => self.statfs(self.shared.options.root).await?,
             // As between two filesystems: the kernel or the program then copies the bytes.
             Op::CopyFileRange { .. } => return Err(Errno::XDEV),
@@ -273,10 +273,11 @@ impl MountFs {
                     dots(&mut page, offset, [self.shared.past.shown((None, dir))?, self.number(dir)]);
                 let [open, _] = self.snapshots_in(dir, None, caller).await?;
                 for (tree, name) in open {
-                    let (number, place) =
+                    let (number, position) =
                         (self.shared.past.shown((Some(tree), dir))?, DOTS + 1 + u64::from(tree.snapshot));
                     has_room = has_room
-                        && (place <= offset || page.push(number, place, FileKind::Dir, name.as_bytes()));
+                        && (position <= offset
+                            || page.push(number, position, FileKind::Dir, name.as_bytes()));
                 }
                 Ok(Answer::Directory(page))
             }
@@ -337,12 +338,12 @@ impl MountFs {
                 for (index, entry) in entries.iter().enumerate() {
                     let behind = if end { Next::End } else { Next::Unknown };
                     let next = entries.get(index + 1).map_or(behind, |next| Next::Cookie(next.cookie.0));
-                    let place = past.opens.lock().place(handle, entry.cookie.0, next);
+                    let position = past.opens.lock().position(handle, entry.cookie.0, next);
                     let (attr, name) = (&entry.seen.attr, entry.name.as_bytes());
                     let has_room = if plus {
-                        page.fits(name) && page.push_plus(&past.entry(Some(tree), attr)?, place, name)
+                        page.fits(name) && page.push_plus(&past.entry(Some(tree), attr)?, position, name)
                     } else {
-                        page.push(past.shown((Some(tree), attr.inode))?, place, attr.kind, name)
+                        page.push(past.shown((Some(tree), attr.inode))?, position, attr.kind, name)
                     };
                     if !has_room {
                         break;
@@ -379,7 +380,7 @@ impl MountFs {
         }
         let mut hidden = Vec::new();
         if self.acting.is_none() && caller.uid != 0 {
-            let barred = told(Box::pin(ways::barred(self, caller, dir, name, &all)).await)?;
+            let barred = told(Box::pin(visibility::barred(self, caller, dir, name, &all)).await)?;
             hidden.extend(named.extract_if(.., |(tree, _)| barred.contains(&tree.snapshot)));
         }
         named.sort_by_key(|(tree, _)| tree.snapshot);

@@ -1,4 +1,4 @@
-//! What open files and directories of snapshots have: places in listings, and locks.
+//! What open files and directories of snapshots have: positions in listings, and locks.
 //!
 //! Holds: locks conflict as on a local disk, among the programs of this machine. The cluster does not know
 //! them, because it would take them for locks on the live file.
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::super::super::fuse::{Lock, LockCall, LockKind};
-use super::super::places::{Next, Places};
+use super::super::dir_cookies::{DirCookies, Next};
 use super::uses::Uses;
 use crate::types::LockRange;
 
@@ -16,15 +16,16 @@ use crate::types::LockRange;
 pub(in super::super) struct Opens {
     last_handle: u64,
     /// By handle. A directory that is not here gives out the cookies themselves.
-    places: BTreeMap<u64, Places>,
+    #[serde(rename = "places")]
+    cookies: BTreeMap<u64, DirCookies>,
     /// By node.
-    locks: BTreeMap<u64, Vec<Held>>,
+    locks: BTreeMap<u64, Vec<LocalLock>>,
     #[serde(default, skip_serializing_if = "Uses::is_empty")]
     pub(super) uses: Uses,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Held {
+struct LocalLock {
     handle: u64,
     owner: u64,
     pid: u32,
@@ -38,18 +39,18 @@ fn range(call: &LockCall) -> LockRange {
 }
 
 impl Opens {
-    /// The handle of a new opener. `has_short_places` is for a directory.
-    pub(super) fn open(&mut self, has_short_places: bool) -> u64 {
+    /// The handle of a new opener. `has_short_cookies` is for a directory.
+    pub(super) fn open(&mut self, has_short_cookies: bool) -> u64 {
         self.last_handle += 1;
-        if has_short_places {
-            self.places.insert(self.last_handle, Places::default());
+        if has_short_cookies {
+            self.cookies.insert(self.last_handle, DirCookies::default());
         }
         self.last_handle
     }
 
     /// Ends an opener of `node`, with its locks.
     pub(super) fn release(&mut self, node: u64, handle: u64) {
-        self.places.remove(&handle);
+        self.cookies.remove(&handle);
         self.uses.release(handle);
         self.change(node, |held| held.retain(|lock| lock.handle != handle));
     }
@@ -59,20 +60,20 @@ impl Opens {
         self.change(node, |held| held.retain(|lock| lock.is_flock || lock.owner != owner));
     }
 
-    /// See [`Places::cookie`].
-    pub(super) fn cookie(&self, handle: u64, place: u64) -> Option<u64> {
-        self.places.get(&handle).map_or(Some(place), |places| places.cookie(place))
+    /// See [`DirCookies::cookie`].
+    pub(super) fn cookie(&self, handle: u64, position: u64) -> Option<u64> {
+        self.cookies.get(&handle).map_or(Some(position), |cookies| cookies.cookie(position))
     }
 
-    /// See [`Places::number`].
-    pub(super) fn place(&mut self, handle: u64, cookie: u64, next: Next) -> u64 {
-        self.places.get_mut(&handle).map_or(cookie, |places| places.number(cookie, next))
+    /// See [`DirCookies::number`].
+    pub(super) fn position(&mut self, handle: u64, cookie: u64, next: Next) -> u64 {
+        self.cookies.get_mut(&handle).map_or(cookie, |cookies| cookies.number(cookie, next))
     }
 
     /// A lock on `node` that conflicts with the call.
     pub(super) fn conflict(&self, node: u64, call: &LockCall) -> Option<Lock> {
         let (wanted, is_exclusive) = (range(call), call.lock.kind == LockKind::Exclusive);
-        let Held { range, is_exclusive, pid, .. } = *self.locks.get(&node)?.iter().find(|lock| {
+        let LocalLock { range, is_exclusive, pid, .. } = *self.locks.get(&node)?.iter().find(|lock| {
             let is_other = lock.is_flock == call.flock && lock.owner != call.owner;
             is_other && lock.range.overlaps(wanted) && (is_exclusive || lock.is_exclusive)
         })?;
@@ -85,7 +86,7 @@ impl Opens {
     pub(super) fn lock(&mut self, node: u64, call: &LockCall) -> bool {
         let LockCall { handle, owner, flock: is_flock, lock: Lock { kind, pid, .. } } = *call;
         let is_free = kind == LockKind::Unlock || self.conflict(node, call).is_none();
-        let new = Held {
+        let new = LocalLock {
             handle,
             owner,
             pid,
@@ -98,7 +99,7 @@ impl Opens {
                 let own: Vec<_> =
                     held.extract_if(.., |old| (old.owner, old.is_flock) == (owner, is_flock)).collect();
                 for old in own {
-                    held.extend(old.range.without(new.range).map(|range| Held { range, ..old }));
+                    held.extend(old.range.without(new.range).map(|range| LocalLock { range, ..old }));
                 }
                 held.extend((is_free && kind != LockKind::Unlock).then_some(new));
             });
@@ -106,7 +107,7 @@ impl Opens {
         is_free
     }
 
-    fn change(&mut self, node: u64, change: impl FnOnce(&mut Vec<Held>)) {
+    fn change(&mut self, node: u64, change: impl FnOnce(&mut Vec<LocalLock>)) {
         let mut held = self.locks.remove(&node).unwrap_or_default();
         change(&mut held);
         if !held.is_empty() {

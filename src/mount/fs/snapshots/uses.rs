@@ -77,17 +77,17 @@ impl Uses {
 }
 
 impl MountFs {
-    /// The handle of a new opener of `node`. `has_short_places` is for a directory.
-    pub(super) async fn open_in_past(&self, node: u64, has_short_places: bool) -> Result<u64, Errno> {
+    /// The handle of a new opener of `node`. `has_short_cookies` is for a directory.
+    pub(super) async fn open_in_past(&self, node: u64, has_short_cookies: bool) -> Result<u64, Errno> {
         let past = &self.shared.past;
         let (tree, _) = past.numbers.lock().node(node)?;
         let Some(tree) = tree.filter(|_| self.shown_snapshot().is_none()) else {
-            return Ok(past.opens.lock().open(has_short_places));
+            return Ok(past.opens.lock().open(has_short_cookies));
         };
         let hold = past.opens.lock().uses.of(tree.snapshot).hold.clone();
         self.take_hold(tree.snapshot, &hold).await.map_err(|e| errno(&e))?;
         let mut opens = past.opens.lock();
-        let handle = opens.open(has_short_places);
+        let handle = opens.open(has_short_cookies);
         opens.uses.of(tree.snapshot).handles.insert(handle);
         Ok(handle)
     }

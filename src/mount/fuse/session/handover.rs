@@ -18,7 +18,7 @@ use super::super::abi::InHeader;
 use super::super::connection::Connection;
 use super::super::device::{Device, DeviceSink};
 use super::super::filesystem::Filesystem;
-use super::super::gate::{Gate, HeldCall, Origin, Received, Stage};
+use super::super::handover_gate::{HandoverGate, HeldCall, Origin, Received, Stage};
 use super::super::interrupt::Interrupts;
 use super::super::mountpoint::Mountpoint;
 use super::super::notify::Notifier;
@@ -37,7 +37,7 @@ const ENTERING_TIME: Duration = Duration::from_millis(50);
 
 /// The ways by which requests come in.
 pub(super) struct Intake {
-    gate: Arc<Gate>,
+    gate: Arc<HandoverGate>,
     interrupts: Arc<Interrupts>,
     devices: Vec<Device>,
     queues: Queues,

@@ -12,8 +12,8 @@ use super::super::super::fuse::{
 use super::super::convert::{errno, flag};
 use super::super::kernel::{Dentry, number_of};
 use super::super::{MountFs, TTL};
-use super::cue::{REFUSED, Role};
-use super::ghosts;
+use super::dummies;
+use super::state::{REFUSED, Role};
 use crate::runtime;
 use crate::types::FileKind;
 
@@ -51,19 +51,19 @@ impl MountFs {
         request: Request,
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
-        let stage = &self.shared.stage;
+        let state = &self.shared.echo_state;
         // The kernel may send these for other programs from any thread.
         let is_foreign = matches!(
             request.op,
             Op::Write { from_cache: true, .. } | Op::Release { .. } | Op::Releasedir { .. }
         );
-        if is_foreign || !stage.is_echo(request.caller.pid) {
+        if is_foreign || !state.is_echo(request.caller.pid) {
             return self.serve_beside_echoes(request, interrupt).await;
         }
         let is_named = matches!(&request.op, Op::Lookup { name } if name != ".");
         match runtime::timeout(PATIENCE, Box::pin(self.serve_echo(request, interrupt))).await {
             Err(_) | Ok(Err(Errno::TIMEDOUT)) => {
-                stage.has_stalled.store(true, SeqCst);
+                state.has_stalled.store(true, SeqCst);
                 Err(REFUSED)
             }
             Ok(Err(error)) if is_named && error != Errno::NOENT => Err(REFUSED),
@@ -72,30 +72,30 @@ impl MountFs {
     }
 
     async fn serve_beside_echoes(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        let stage = &self.shared.stage;
-        let (node, rename_count) = (request.inode, stage.rename_count.load(SeqCst));
+        let state = &self.shared.echo_state;
+        let (node, rename_count) = (request.inode, state.rename_count.load(SeqCst));
         let runs = matches!(request.op, Op::Open { flags, .. } if flags & flag::TO_RUN != 0);
         if let Op::Release { handle, .. } = request.op {
-            stage.programs.lock().remove(&handle);
+            state.programs.lock().remove(&handle);
         }
         let scans = matches!(request.op, Op::Lookup { .. } | Op::Getattr { .. } | Op::Readdir { .. });
-        stage.scan_counts[0].fetch_add(scans.into(), SeqCst);
+        state.scan_counts[0].fetch_add(scans.into(), SeqCst);
         let answer = self.serve_moving(request, interrupt).await;
-        stage.scan_counts[1].fetch_add(scans.into(), SeqCst);
+        state.scan_counts[1].fetch_add(scans.into(), SeqCst);
         let mut answer = answer?;
         match &mut answer {
             // A file that is open for writing cannot be run.
             Answer::Open(opened) if runs => {
-                stage.programs.lock().insert(opened.handle, node);
-                wait_for(&stage.writing, node).await;
+                state.programs.lock().insert(opened.handle, node);
+                wait_for(&state.writing, node).await;
             }
             Answer::Attr { attr, ttl } => {
-                *ttl = if wait_for(&stage.withheld, attr.inode).await { TTL } else { *ttl };
+                *ttl = if wait_for(&state.withheld, attr.inode).await { TTL } else { *ttl };
             }
             Answer::Entry(entry) => {
-                let is_late = wait_for(&stage.withheld, entry.attr.inode).await;
+                let is_late = wait_for(&state.withheld, entry.attr.inode).await;
                 // A rename would carry the time to live to another name.
-                if is_late || stage.rename_count.load(SeqCst) != rename_count & !1 {
+                if is_late || state.rename_count.load(SeqCst) != rename_count & !1 {
                     (entry.entry_ttl, entry.attr_ttl) = (TTL, TTL);
                 }
             }
@@ -105,19 +105,19 @@ impl MountFs {
     }
 
     async fn serve_echo(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        let (node, is_ghost) = (request.inode, ghosts::is_ghost(request.inode));
+        let (node, is_dummy) = (request.inode, dummies::is_dummy(request.inode));
         match &request.op {
             Op::Statfs => Ok(self.hear_knock().await),
             Op::Lookup { name } => self.look_up_for_echo((node, name[..].into()), request, interrupt).await,
-            Op::Getattr { .. } | Op::Setattr(_) if is_ghost => Ok(ghosts::attributes(node)),
-            Op::GetXattr { .. } if is_ghost => Err(Errno::NODATA),
+            Op::Getattr { .. } | Op::Setattr(_) if is_dummy => Ok(dummies::attributes(node)),
+            Op::GetXattr { .. } if is_dummy => Err(Errno::NODATA),
             Op::Getattr { .. } => {
                 self.true_attr(node, request, interrupt).await.map(|(attr, ttl)| Answer::Attr { attr, ttl })
             }
             Op::Setattr(_) => {
                 // The kernel takes this answer however late it is. So others wait until the echo has asked
                 // once more.
-                self.shared.stage.withheld.store(number_of(node), SeqCst);
+                self.shared.echo_state.withheld.store(number_of(node), SeqCst);
                 let (attr, _) = self.true_attr(node, request, interrupt).await?;
                 if let Some(pages) = self.shared.inodes.open_pages(self.inode(node)) {
                     pages.mask();
@@ -137,13 +137,13 @@ impl MountFs {
 
     /// Answers a request for a change without making it.
     fn pretend(&self, request: &Request) -> Result<Answer, Errno> {
-        let (call, cue) = (self.shared.kernel.begin(request), self.shared.stage.cue.lock());
-        let is_granted = !cue.names.is_empty() && cue.granted.len() == cue.names.len();
+        let (call, plan) = (self.shared.kernel.begin(request), self.shared.echo_state.plan.lock());
+        let is_granted = !plan.names.is_empty() && plan.granted.len() == plan.names.len();
         match request.op {
-            Op::Mknod { .. } | Op::Mkdir { .. } if is_granted => Ok(ghosts::entry(cue.ghost)),
+            Op::Mknod { .. } | Op::Mkdir { .. } if is_granted => Ok(dummies::entry(plan.dummy)),
             Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } if is_granted => {
-                // Another caller may have found a real inode under a ghost's name by now. That one lives on.
-                if cue.is_real {
+                // Another caller may have found a real inode under a dummy's name by now. That one lives on.
+                if plan.is_real {
                     call.end(&mut Ok(Answer::Done));
                 }
                 Ok(Answer::Done)
@@ -159,14 +159,14 @@ impl MountFs {
     }
 
     async fn hear_knock(&self) -> Answer {
-        let prunes = self.shared.stage.cue.lock().prunes.take();
+        let prunes = self.shared.echo_state.plan.lock().prunes.take();
         // Older kernels refuse this.
         if let Some((device, node)) = prunes
             && runtime::blocking("mount-prune", move || device.prune(node)).await.is_ok()
         {
             wait_while(FORGET_PATIENCE, || self.shared.kernel.has(self.inode(node))).await;
         }
-        self.shared.stage.cue.lock().is_heard = true;
+        self.shared.echo_state.plan.lock().is_heard = true;
         Answer::Statfs(Statfs::default())
     }
 
@@ -189,7 +189,7 @@ impl MountFs {
 
     /// The `st_ino` of the inode that has a name now, and whether that is a file with several names.
     async fn true_child(&self, (dir, name): &Dentry) -> Result<Option<(u64, bool)>, Errno> {
-        if ghosts::is_ghost(*dir) {
+        if dummies::is_dummy(*dir) {
             return Ok(None);
         }
         let found = Box::pin(self.client().shown_child_at(self.inode(*dir), super::super::name(name)?)).await;
@@ -208,12 +208,12 @@ impl MountFs {
         request: Request,
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
-        let (stage, kernel) = (&self.shared.stage, &self.shared.kernel);
-        let (role, number, ghost, fetches) = {
-            let mut cue = stage.cue.lock();
-            cue.granted.retain(|other| *other != name);
-            let role = cue.names.iter().find(|(other, _)| *other == name).map(|(_, role)| *role);
-            (role, cue.number, cue.ghost, cue.fetches)
+        let (state, kernel) = (&self.shared.echo_state, &self.shared.kernel);
+        let (role, number, dummy, fetches) = {
+            let mut plan = state.plan.lock();
+            plan.granted.retain(|other| *other != name);
+            let role = plan.names.iter().find(|(other, _)| *other == name).map(|(_, role)| *role);
+            (role, plan.number, plan.dummy, plan.fetches)
         };
         let role = match role {
             // Nobody watches an inode that the kernel does not have.
@@ -233,10 +233,10 @@ impl MountFs {
         };
         match (role, held, now) {
             (Role::Real, _, Some((now, _))) if now == number => return self.serve(request, interrupt).await,
-            (Role::Real, ..) | (Role::Ghost, Some(_), _) => return Err(REFUSED),
-            (Role::Ghost, None, _) => {
+            (Role::Real, ..) | (Role::Dummy, Some(_), _) => return Err(REFUSED),
+            (Role::Dummy, None, _) => {
                 let is_free = now.is_none_or(|(now, _)| now == number) && !kernel.has(self.inode(number));
-                return if is_free { Ok(ghosts::entry(ghost)) } else { Err(REFUSED) };
+                return if is_free { Ok(dummies::entry(dummy)) } else { Err(REFUSED) };
             }
             (_, Some(held), Some((now, _))) if number_of(held) == now => return Err(REFUSED),
             // A name this new would still be noted.
@@ -251,9 +251,9 @@ impl MountFs {
                     Box::pin(self.check_target(number)).await?;
                 }
                 kernel.count(held, &attr);
-                let mut cue = stage.cue.lock();
-                cue.granted.push(name);
-                cue.is_real = true;
+                let mut plan = state.plan.lock();
+                plan.granted.push(name);
+                plan.is_real = true;
                 return Ok(Answer::Entry(Entry {
                     inode: held,
                     generation: 0,
@@ -266,15 +266,15 @@ impl MountFs {
             (_, None, None) => {}
         }
         call.end(&mut Err(Errno::NOENT));
-        stage.cue.lock().granted.push(name);
-        if role == Role::Target { Err(Errno::NOENT) } else { Ok(ghosts::entry(ghost)) }
+        state.plan.lock().granted.push(name);
+        if role == Role::Target { Err(Errno::NOENT) } else { Ok(dummies::entry(dummy)) }
     }
 
     /// Fails unless a directory has the name to which the echo moves it. The next lookup of a wrong name
     /// would detach the mounts inside.
     async fn check_target(&self, number: u64) -> Result<(), Errno> {
-        let stage = &self.shared.stage;
-        let target = stage.cue.lock().names.iter().find(|(_, role)| *role == Role::Target).cloned();
+        let state = &self.shared.echo_state;
+        let target = state.plan.lock().names.iter().find(|(_, role)| *role == Role::Target).cloned();
         if self.true_child(&target.ok_or(REFUSED)?.0).await?.is_some_and(|(now, _)| now == number) {
             return Ok(());
         }
@@ -282,7 +282,7 @@ impl MountFs {
         if let Ok(Ok(place)) =
             runtime::timeout(SEARCH_MAX, Box::pin(self.place_of_dir(self.inode(number)))).await
         {
-            *stage.true_place.lock() = place;
+            *state.true_place.lock() = place;
         }
         Err(REFUSED)
     }
@@ -292,7 +292,7 @@ impl MountFs {
     async fn check_unneeded(&self, node: u64, name: &Dentry) -> Result<(), Errno> {
         let (kernel, inode) = (&self.shared.kernel, self.inode(node));
         let is_unneeded = if kernel.last_attr(node).is_some_and(|attr| attr.kind != FileKind::Dir) {
-            !self.shared.inodes.is_open(inode) || self.shared.stage.cue.lock().loser == Some(node)
+            !self.shared.inodes.is_open(inode) || self.shared.echo_state.plan.lock().loser == Some(node)
         } else {
             kernel.is_at(node, name) == Some(false)
         };

@@ -20,9 +20,9 @@ use super::fuse;
 use crate::runtime;
 
 #[derive(Clone, Debug)]
-pub struct Link(Arc<UnixStream>);
+pub struct IpcStream(Arc<UnixStream>);
 
-impl Link {
+impl IpcStream {
     pub fn new(stream: UnixStream, patience: Option<Duration>) -> io::Result<Self> {
         stream.set_nonblocking(false)?;
         let link = Self(Arc::new(stream));
@@ -39,7 +39,7 @@ impl Link {
         self.send_bytes(serde_json::to_vec(&Ok::<_, ()>(message))?.into()).await
     }
 
-    /// Makes the peer's next [`Link::receive`] fail with `reason`.
+    /// Makes the peer's next [`IpcStream::receive`] fail with `reason`.
     pub async fn fail(&self, reason: String) {
         let message = serde_json::json!({ "Err": reason }).to_string();
         if let Err(error) = self.send_bytes(message.into()).await {

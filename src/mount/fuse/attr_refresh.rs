@@ -14,24 +14,24 @@ use super::sys;
 
 /// The thread that asks. Its states are flags, because waking a task would need a descriptor.
 #[derive(Debug, Default)]
-pub(crate) struct Asker {
+pub(crate) struct AttrRefresh {
     is_running: AtomicBool,
     /// The id of the thread, from right before its call. Otherwise 0.
     thread: AtomicU32,
 }
 
-impl Asker {
+impl AttrRefresh {
     /// Asks for the file at `path`, if it has this device and inode number. False if no thread was started.
     pub(crate) fn start(self: &Arc<Self>, path: String, device: (u32, u32), number: u64) -> bool {
         if self.is_running.swap(true, Ordering::SeqCst) {
             return false;
         }
-        let asker = self.clone();
+        let refresh = self.clone();
         let started = std::thread::Builder::new().name("fuse-asker".to_owned()).spawn(move || {
             // The thread cannot write to the log. After a failure, the next append starts another one.
-            let _ = asker.ask(&path, device, number);
-            asker.thread.store(0, Ordering::SeqCst);
-            asker.is_running.store(false, Ordering::SeqCst);
+            let _ = refresh.ask(&path, device, number);
+            refresh.thread.store(0, Ordering::SeqCst);
+            refresh.is_running.store(false, Ordering::SeqCst);
         });
         if started.is_err() {
             self.is_running.store(false, Ordering::SeqCst);

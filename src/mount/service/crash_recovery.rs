@@ -1,7 +1,7 @@
 //! Mounts anew where a program has died, on all directories of its filesystem.
 //!
 //! Holds: only a mount that answers "not connected" is detached, and only after the cluster has answered.
-//! Each directory gets what it showed, wherever that has moved, with its flags and its inner mounts. One that
+//! Each directory gets what it showed, wherever that has moved, with its flags and its submounts. One that
 //! cannot have them stays dead, and does not hold up the others.
 //! Not here: noticing the death (the supervisor, in `cli`).
 
@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 
 use super::super::fs::Backlog;
 use super::super::fuse::mountinfo::{self, Line, MountEntry};
-use super::super::fuse::{self, Connection, Errno, Inner, MountError, Request, Shows};
-use super::super::link::Link;
-use super::super::sharing::Others;
+use super::super::fuse::{self, Connection, Errno, MountError, Request, Shows, Submount};
+use super::super::ipc::IpcStream;
+use super::super::shared_superblock::Others;
 use super::super::table;
-use super::inner::{self, InnerMounts, Noted, Shown};
+use super::submounts::{self, NotedSubmount, Shown, Submounts};
 use super::{Behind, HOPELESS_CLOSE_TIMEOUT, MountOptions, Server, Service, StartError, not_stored};
 use crate::client::{Client, ClientError};
 use crate::runtime;
@@ -60,14 +60,14 @@ impl Served {
     }
 
     /// A new record of the mounts inside it.
-    pub fn inner_mounts(&self) -> InnerMounts {
-        InnerMounts::new(self.device())
+    pub fn submounts(&self) -> Submounts {
+        Submounts::new(self.device())
     }
 
     /// Its mounts that lie in no other mount of it.
     fn outermost(&self) -> Vec<Line> {
         let (table, device) = (mountinfo::lines(), self.device());
-        let lines = table.iter().zip(inner::outer_mounts(&table, &device));
+        let lines = table.iter().zip(submounts::outer_mounts(&table, &device));
         let outermost = lines.filter(|(line, outer)| line.entry.device == device && outer.is_none());
         let outermost = outermost.map(|(line, _)| line.clone()).collect();
         if self.connection.has_its_number() { outermost } else { Vec::new() }
@@ -80,7 +80,7 @@ struct Plan<'a> {
     options: &'a MountOptions,
     is_snapshot: bool,
     dead: &'a Served,
-    inner: Vec<Noted>,
+    submounts: Vec<NotedSubmount>,
 }
 
 impl Plan<'_> {
@@ -91,7 +91,7 @@ impl Plan<'_> {
         let mut fuse = self.fuse_options(&shown.ok_or_else(|| refuse("another mount hides it"))?).await?;
         (fuse.source, fuse.sync) =
             (line.entry.source.clone(), line.entry.options.split(',').any(|o| o == "sync"));
-        for noted in self.inner.iter().filter(|noted| noted.outer == line.entry.id) {
+        for noted in self.submounts.iter().filter(|noted| noted.outer == line.entry.id) {
             if !rustix::process::geteuid().is_root() {
                 return Err(refuse("it had mounts inside, which only root can bring back: unmount it"));
             }
@@ -100,9 +100,9 @@ impl Plan<'_> {
                 (None, Some(tree)) => Shows::Tree(tree.clone()),
                 (None, None) => Shows::Nothing,
             };
-            fuse.inner.push(Inner { below: noted.below.clone().into(), shows });
+            fuse.submounts.push(Submount { below: noted.below.clone().into(), shows });
         }
-        fuse.inner.sort_by_key(|inner| inner.below.components().count());
+        fuse.submounts.sort_by_key(|submount| submount.below.components().count());
         let write_back = self.dead.live.as_ref().map(|live| live.write_back).or(self.options.write_back);
         let subdir = std::mem::replace(&mut fuse.subdir, "/".into());
         Ok(MountOptions { subdir, fuse, write_back, ..self.options.clone() })
@@ -232,12 +232,12 @@ impl Service {
     #[doc(hidden)]
     pub async fn abandon(self) -> Result<(), MountError> {
         let Behind::Own(server) = self.behind else { return Ok(()) };
-        let Server { mount, fs, tasks, ending, .. } = *server;
+        let Server { mount, fs, tasks, unmount, .. } = *server;
         // A drop would unmount.
         std::mem::forget(mount);
         // This closes the sockets, so that the next program does not try to join this filesystem.
         tasks.stop().await;
-        let stored = ending.store().await;
+        let stored = unmount.store().await;
         if runtime::timeout(HOPELESS_CLOSE_TIMEOUT, fs.client().clone().close()).await.is_err() {
             logs::info!("the session is left to expire");
         }
@@ -257,22 +257,22 @@ impl Service {
         AtStake { open_files, backlog: fs.backlog(), names, progress: log.progress, servers }
     }
 
-    pub(super) async fn revive(
+    pub(super) async fn recover(
         client: &Client,
         options: &MountOptions,
         snapshot: Option<&str>,
         (own_dir, notify): (&Path, &[PathBuf]),
         dead: &Served,
-        supervisor: Option<Link>,
+        supervisor: Option<IpcStream>,
     ) -> Result<Self, StartError> {
-        let inner = if let Some(link) = supervisor {
-            inner::receive(&link).await.map_err(|e| MountError::system("hear the supervisor", e))?
+        let submounts = if let Some(link) = supervisor {
+            submounts::receive(&link).await.map_err(|e| MountError::system("hear the supervisor", e))?
         } else {
-            let inner = dead.inner_mounts();
-            inner.look(true).await;
-            inner.noted().await
+            let submounts = dead.submounts();
+            submounts.look(true).await;
+            submounts.noted().await
         };
-        let plan = Plan { client, options, is_snapshot: snapshot.is_some(), dead, inner };
+        let plan = Plan { client, options, is_snapshot: snapshot.is_some(), dead, submounts };
         let mut failure = StartError::from(MountError::Protocol("the dead mount is gone".into()));
         let mut fail = |dir: &Path, error: StartError| {
             logs::error!(dir = %dir.display(), %error, "this directory is not mounted anew");
@@ -292,18 +292,18 @@ impl Service {
         let notify = super::notify::paths(&own.subdir, notify);
         let mut service: Option<Self> = None;
         for (options, dir) in places {
-            let revived = match &service {
-                Some(first) => first.revive_also(client, &dir, options).await,
+            let recovered = match &service {
+                Some(first) => first.recover_also(client, &dir, options).await,
                 None => Self::mount(client, &dir, &options, snapshot, &notify, true)
                     .await
                     .map(|s| service = Some(s)),
             };
-            revived.unwrap_or_else(|error| fail(&dir, error));
+            recovered.unwrap_or_else(|error| fail(&dir, error));
         }
         service.ok_or(failure)
     }
 
-    async fn revive_also(
+    async fn recover_also(
         &self,
         client: &Client,
         dir: &Path,

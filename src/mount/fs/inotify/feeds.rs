@@ -314,7 +314,7 @@ impl Echoes {
         }
         self.0.lock().await.positions = feeds.iter().map(|feed| feed.position.clone()).collect();
         fs.shared
-            .stage
+            .echo_state
             .dirs
             .get_or_init(|| feeds.iter().map(|feed| PathBuf::from(&feed.position.path)).collect());
         let (sender, receiver) = mpsc::channel(QUEUE_MAX);
@@ -384,7 +384,7 @@ impl Echoes {
             // ENOTCONN: the filesystem is unmounted.
             if let Err(error) = raised
                 && error != Errno::NOTCONN
-                && !fs.shared.stage.has_stalled.load(SeqCst)
+                && !fs.shared.echo_state.has_stalled.load(SeqCst)
                 && let Some(failures) = failures.failed(error)
             {
                 logs::warn!(%error, failures, "cannot raise all events for -o notify");
@@ -397,7 +397,7 @@ impl Echoes {
 impl MountFs {
     /// The directories of `-o notify`, as paths in the cluster.
     pub(crate) fn notified_dirs(&self) -> &[PathBuf] {
-        self.shared.stage.dirs.get().map_or(&[], Vec::as_slice)
+        self.shared.echo_state.dirs.get().map_or(&[], Vec::as_slice)
     }
 }
 

@@ -70,7 +70,7 @@ pub struct Received {
 }
 
 #[derive(Debug, Default)]
-pub struct Gate {
+pub struct HandoverGate {
     stage: AtomicU8,
     changed: Notify,
     running: AtomicUsize,
@@ -81,7 +81,7 @@ pub struct Gate {
 }
 
 /// A request that has passed. Drop this after the answer.
-pub struct Running<'g>(&'g Gate);
+pub struct Running<'g>(&'g HandoverGate);
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
@@ -89,7 +89,7 @@ impl Drop for Running<'_> {
     }
 }
 
-impl Gate {
+impl HandoverGate {
     pub fn set(&self, stage: Stage) {
         let _readers = self.readers.lock();
         self.stage.store(stage as u8, SeqCst);
@@ -140,7 +140,7 @@ impl Gate {
         self.held.lock().insert(request.header.unique, request.clone());
     }
 
-    /// Like [`Gate::pass`], for a request that has given up its turn and begins anew.
+    /// Like [`HandoverGate::pass`], for a request that has given up its turn and begins anew.
     pub async fn pass_again(&self, running: Running<'_>, request: &Received) -> Running<'_> {
         self.hold(request);
         drop(running);

@@ -24,18 +24,18 @@ const RENAMES: [libc::c_long; 8] = [libc::SYS_renameat2, 38, 82, 264, 302, 329, 
 impl MountFs {
     /// Makes a system call of an echo, after the moves of other callers.
     pub(super) fn call_between_moves<T>(&self, inside: &Inside<'_>, call: impl FnOnce() -> T) -> T {
-        let (stage, kernel, began) = (&self.shared.stage, &self.shared.kernel, runtime::now());
+        let (state, kernel, began) = (&self.shared.echo_state, &self.shared.kernel, runtime::now());
         // Flag first, then look; a lookup does both in the other order.
-        stage.is_calling.store(true, SeqCst);
+        state.is_calling.store(true, SeqCst);
         while began.elapsed() < MOVE_MAX
-            && kernel.is_moving(|lookup, _| !stage.is_echo(lookup.thread) && lookup.at.elapsed() < MOVE_MAX)
+            && kernel.is_moving(|lookup, _| !state.is_echo(lookup.thread) && lookup.at.elapsed() < MOVE_MAX)
         {
-            stage.is_calling.store(false, SeqCst);
+            state.is_calling.store(false, SeqCst);
             inside.sleep(LOOK_PERIOD);
-            stage.is_calling.store(true, SeqCst);
+            state.is_calling.store(true, SeqCst);
         }
         let done = call();
-        stage.is_calling.store(false, SeqCst);
+        state.is_calling.store(false, SeqCst);
         done
     }
 
@@ -67,7 +67,7 @@ impl MountFs {
     /// False if an echo stays in its system call for that long.
     async fn echo_returns(&self, patience: Duration) -> bool {
         let deadline = runtime::now() + patience;
-        while self.shared.stage.is_calling.load(SeqCst) {
+        while self.shared.echo_state.is_calling.load(SeqCst) {
             if runtime::now() >= deadline {
                 return false;
             }

@@ -1,21 +1,21 @@
-//! Decides whether an errand stays within what its caller reaches through the kernel.
+//! Decides whether a control request stays within what its caller reaches through the kernel.
 //!
 //! The kernel has let the caller reach the mount point. Below it, the cluster checks the caller's rights,
 //! so a caller is refused whom the cluster would take for somebody else.
-//! Holds: an errand concerns only its mount point's tree, without what other mounts cover for the caller.
+//! Holds: a request concerns only its mount point's tree, without what other mounts cover for the caller.
 
 use std::path::{Path, PathBuf};
 
-use super::super::super::errand::{Errand, Wish};
+use super::super::super::control::{ControlOp, ControlRequest};
 use super::super::super::fuse::Caller;
 use super::super::super::fuse::mountinfo::{self, MountEntry};
 use super::super::{MountFs, caller};
 use crate::types::space::Account;
 use crate::types::{Cred, InodeId, KeyUsers};
 
-/// An errand that may run.
+/// A request that may run.
 pub(super) struct Admitted {
-    pub(super) errand: Errand,
+    pub(super) request: ControlRequest,
     pub(super) cred: Cred,
     /// The directory at the mount point.
     pub(super) top: InodeId,
@@ -24,14 +24,14 @@ pub(super) struct Admitted {
 }
 
 impl MountFs {
-    pub(super) async fn admit_errand(
+    pub(super) async fn admit_control(
         &self,
         caller: &Caller,
         top: InodeId,
         text: &[u8],
         may_write: bool,
     ) -> Result<Admitted, String> {
-        let errand: Errand = serde_json::from_slice(text)
+        let request: ControlRequest = serde_json::from_slice(text)
             .map_err(|error| format!("the mount may be of an older release: {error}"))?;
         let cred = caller::exact_cred(caller).await.map_err(|why| format!("{why}: give --key FILE"))?;
         if let Some(KeyUsers::Only { uid, gid }) = self.shared.client.key().map(|key| key.info().users)
@@ -39,35 +39,36 @@ impl MountFs {
         {
             return Err(format!("the key of the mount is for user {uid} in group {gid}"));
         }
-        let covered = self.covered(caller.pid, Path::new(&errand.mount_point), top).await?;
-        let mut paths = vec![Path::new(&errand.path)];
-        match &errand.wish {
-            Wish::Restore(_) if !may_write => return Err("the mount is read-only".into()),
-            Wish::Restore(choice) => paths.extend(choice.to.as_ref().map(Path::new)),
-            Wish::Quota(Some(Account::User(uid))) if *uid == cred.uid => {}
-            Wish::Quota(Some(Account::Group(gid))) if cred.in_group(*gid) => {}
-            Wish::Quota(Some(Account::User(_) | Account::Group(_))) if caller::lister(caller).is_root() => {}
-            Wish::Quota(Some(_)) => {
+        let covered = self.covered(caller.pid, Path::new(&request.mount_point), top).await?;
+        let mut paths = vec![Path::new(&request.path)];
+        match &request.op {
+            ControlOp::Restore(_) if !may_write => return Err("the mount is read-only".into()),
+            ControlOp::Restore(choice) => paths.extend(choice.to.as_ref().map(Path::new)),
+            ControlOp::Quota(Some(Account::User(uid))) if *uid == cred.uid => {}
+            ControlOp::Quota(Some(Account::Group(gid))) if cred.in_group(*gid) => {}
+            ControlOp::Quota(Some(Account::User(_) | Account::Group(_)))
+                if caller::lister(caller).is_root() => {}
+            ControlOp::Quota(Some(_)) => {
                 return Err("users see only their own quota, and those of their groups".into());
             }
-            Wish::Quota(None) | Wish::Snapshots | Wish::Trash => {}
+            ControlOp::Quota(None) | ControlOp::Snapshots | ControlOp::Trash => {}
         }
         for path in paths {
-            if !path.starts_with(&errand.mount_point) || path.iter().any(|name| name == "..") {
+            if !path.starts_with(&request.mount_point) || path.iter().any(|name| name == "..") {
                 return Err(format!(
                     "{} is not on the mount {}",
                     path.display(),
-                    errand.mount_point.display()
+                    request.mount_point.display()
                 ));
             }
-            let changes = matches!(errand.wish, Wish::Restore(_));
+            let changes = matches!(request.op, ControlOp::Restore(_));
             if let Some(other) =
                 covered.iter().find(|dir| path.starts_with(dir) || (changes && dir.starts_with(path)))
             {
                 return Err(format!("another mount covers {}: name a path beside it", other.display()));
             }
         }
-        Ok(Admitted { errand, cred, top, covered })
+        Ok(Admitted { request, cred, top, covered })
     }
 
     /// Makes sure that `thread` has `top` mounted at `mount_point`, and finds the mounts below it.

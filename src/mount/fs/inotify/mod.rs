@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! cluster ──> feeds ── Echo ──> calls ── system call ──> kernel ──> answers
-//!                                 └──────────────── cue ───────────────┘
+//!                                 └─────────────── state ──────────────┘
 //! ```
 //!
 //! Holds: an echo sends no update. The kernel gets only true attributes of real inodes, and keeps every name
@@ -13,11 +13,11 @@
 
 mod answers;
 mod calls;
-mod cue;
+mod dummies;
 mod echo;
 mod feeds;
-mod ghosts;
 mod moves;
+mod state;
 
-pub(super) use self::cue::Stage;
 pub(crate) use self::feeds::{Echoes, Feed, OwedEchoes, Paused, Position};
+pub(super) use self::state::EchoState;

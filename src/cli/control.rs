@@ -7,15 +7,15 @@ use serde::de::DeserializeOwned;
 
 use super::places::working_dir;
 use super::{Failure, progress};
-use crate::mount::errand::{Errand, Wish};
+use crate::mount::control::{ControlOp, ControlRequest};
 use crate::mount::table;
 
 /// Asks the mount of a path that is [`real`].
-pub(super) async fn send<T: DeserializeOwned>(path: &Path, wish: Wish) -> Result<T, Failure> {
+pub(super) async fn send<T: DeserializeOwned>(path: &Path, op: ControlOp) -> Result<T, Failure> {
     let mount = table::find(path)
         .ok_or_else(|| Failure::usage(format!("{} is not on a mount of POHMELFS", path.display())))?;
-    let errand = Errand { mount_point: mount.dir.into(), path: path.into(), wish };
-    progress::waiting("waiting for the mount", Box::pin(errand.send())).await.map_err(Failure::new)
+    let request = ControlRequest { mount_point: mount.dir.into(), path: path.into(), op };
+    progress::waiting("waiting for the mount", Box::pin(request.send())).await.map_err(Failure::new)
 }
 
 /// The absolute path, with the symlinks of its directories followed by the kernel. Its end need not exist.

@@ -1,7 +1,7 @@
-//! Ghosts: inodes that stand in for real ones during an echo, and that only the echo sees.
+//! Dummies: inodes that stand in for real ones during an echo, and that only the echo sees.
 //!
-//! Holds: the name of a ghost has no time to live. So any other caller asks for that name again, and the
-//! kernel then drops the ghost.
+//! Holds: the name of a dummy has no time to live. So any other caller asks for that name again, and the
+//! kernel then drops the dummy.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use super::super::super::fuse::{Answer, Attr, Entry};
 use crate::runtime;
 use crate::types::{FileKind, Timestamp};
 
-/// The ghost of everything but a directory. No inode id gets this far, and snapshots begin above the ghosts.
+/// The dummy of everything but a directory. No inode id gets this far, and snapshots begin above the dummies.
 const FILE: u64 = 0xff << 55;
-/// The attributes of a ghost never change.
+/// The attributes of a dummy never change.
 const ATTR_TTL: Duration = Duration::from_secs(60);
 
-/// The node of a ghost. A directory can have only one name, so each gets a new node.
+/// The node of a dummy. A directory can have only one name, so each gets a new node.
 pub(super) fn new(kind: FileKind) -> u64 {
     if kind == FileKind::Dir { FILE + 1 + runtime::random_below(1 << 54) } else { FILE }
 }
 
-pub(super) const fn is_ghost(node: u64) -> bool {
+pub(super) const fn is_dummy(node: u64) -> bool {
     node >> 55 == FILE >> 55
 }
 

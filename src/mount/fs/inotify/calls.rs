@@ -15,9 +15,9 @@ use rustix::fs::{
 use super::super::super::fuse::{Device, Errno, Inside, PrivateMount, Request};
 use super::super::MountFs;
 use super::super::kernel::Dentry;
-use super::cue::{Cue, REFUSED, Role, Stage};
+use super::dummies;
 use super::echo::{Echo, Place, Step, Touch};
-use super::ghosts;
+use super::state::{AnswerPlan, EchoState, REFUSED, Role};
 use crate::runtime::{self, Instant};
 use crate::types::FileKind;
 
@@ -35,7 +35,7 @@ struct Spot {
 /// The echoing thread.
 pub(super) struct Echoer<'e> {
     fs: &'e MountFs,
-    stage: &'e Stage,
+    state: &'e EchoState,
     device: &'e Device,
     inside: Inside<'e>,
     /// The last error that no race with other changes explains.
@@ -43,9 +43,9 @@ pub(super) struct Echoer<'e> {
 }
 
 /// While this value lives, the requests of its thread count as echoes.
-struct Known<'s>(&'s Stage);
+struct EchoThread<'s>(&'s EchoState);
 
-impl Drop for Known<'_> {
+impl Drop for EchoThread<'_> {
     fn drop(&mut self) {
         self.0.thread.store(0, SeqCst);
     }
@@ -68,17 +68,17 @@ impl Echoer<'_> {
         work: impl FnOnce(&Echoer<'_>) -> Result<(), Errno> + Send,
     ) -> Result<(), Errno> {
         PrivateMount::with(device, |mount| {
-            let stage = &fs.shared.stage;
-            *stage.cue.lock() = Cue::default();
-            stage.has_stalled.store(false, SeqCst);
-            stage.thread.store(rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned(), SeqCst);
-            let _known = Known(stage);
+            let state = &fs.shared.echo_state;
+            *state.plan.lock() = AnswerPlan::default();
+            state.has_stalled.store(false, SeqCst);
+            state.thread.store(rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned(), SeqCst);
+            let _echoing = EchoThread(state);
             mount.knock()?;
             // Requests carry the thread's id in the PID namespace in which the filesystem was first mounted.
-            if !stage.cue.lock().is_heard {
+            if !state.plan.lock().is_heard {
                 return Err(Errno::SRCH);
             }
-            let echoer = Echoer { fs, stage, device, inside: mount.enter()?, failure: Cell::new(None) };
+            let echoer = Echoer { fs, state, device, inside: mount.enter()?, failure: Cell::new(None) };
             work(&echoer)?;
             echoer.failure.get().map_or(Ok(()), Err)
         })
@@ -96,7 +96,7 @@ impl Echoer<'_> {
     pub(super) fn wait_for_watcher(&self, deadline: Instant) {
         let mut before = None;
         while runtime::now() < deadline {
-            let [begun, ended] = self.stage.scan_counts.each_ref().map(|count| count.load(SeqCst));
+            let [begun, ended] = self.state.scan_counts.each_ref().map(|count| count.load(SeqCst));
             if before.replace(ended) == Some(begun) {
                 return;
             }
@@ -115,14 +115,14 @@ impl Echoer<'_> {
         }
         echo.advance(|echo| {
             let next = self.take_step(echo);
-            (!self.stage.has_stalled.load(SeqCst)).then_some(next)
+            (!self.state.has_stalled.load(SeqCst)).then_some(next)
         });
         if let Some((file, _)) = echo.loser.filter(|(_, kind)| *kind != FileKind::Dir) {
             for file in self.open_all(file) {
                 self.call(|| refresh(&file).and_then(|()| sys::removexattr(path_of(&file), XATTR)));
             }
         }
-        !self.stage.has_stalled.load(SeqCst)
+        !self.state.has_stalled.load(SeqCst)
     }
 
     /// Returns the next step.
@@ -153,7 +153,7 @@ impl Echoer<'_> {
             Errno::TXTBSY,
             Errno::AGAIN,
         ];
-        if self.stage.has_stalled.load(SeqCst) {
+        if self.state.has_stalled.load(SeqCst) {
             return None;
         }
         let done = self.fs.call_between_moves(&self.inside, call);
@@ -165,20 +165,20 @@ impl Echoer<'_> {
         done.ok()
     }
 
-    /// Makes a system call with a cue, and returns the cue as the answers have left it.
-    fn cued<T>(&self, cue: Cue, call: impl FnOnce() -> Result<T, Errno>) -> Option<(T, Cue)> {
-        *self.stage.cue.lock() = cue;
+    /// Makes a system call with a plan, and returns the plan as the answers have left it.
+    fn cued<T>(&self, plan: AnswerPlan, call: impl FnOnce() -> Result<T, Errno>) -> Option<(T, AnswerPlan)> {
+        *self.state.plan.lock() = plan;
         let done = self.call(call);
-        done.zip(Some(std::mem::take(&mut *self.stage.cue.lock())))
+        done.zip(Some(std::mem::take(&mut *self.state.plan.lock())))
     }
 
-    fn cue(echo: &Echo, names: &[(&Spot, Role)]) -> Cue {
-        Cue {
+    fn plan(echo: &Echo, names: &[(&Spot, Role)]) -> AnswerPlan {
+        AnswerPlan {
             number: echo.number,
             loser: echo.loser.map(|loser| loser.0),
-            ghost: ghosts::new(echo.kind),
+            dummy: dummies::new(echo.kind),
             names: names.iter().map(|(spot, role)| (spot.name.clone(), *role)).collect(),
-            ..Cue::default()
+            ..AnswerPlan::default()
         }
     }
 
@@ -194,18 +194,19 @@ impl Echoer<'_> {
         self.fs.shared.kernel.possible_nodes(*dir).into_iter().filter_map(spot).collect()
     }
 
-    fn open_name(&self, spot: &Spot, cue: Cue) -> Option<OwnedFd> {
+    fn open_name(&self, spot: &Spot, plan: AnswerPlan) -> Option<OwnedFd> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        self.cued(cue, || sys::openat(&spot.dir, &*spot.name.1, flags, Mode::empty())).map(|(file, _)| file)
+        self.cued(plan, || sys::openat(&spot.dir, &*spot.name.1, flags, Mode::empty())).map(|(file, _)| file)
     }
 
-    /// A name in a ghost directory. A rename from or to there raises only one of its two events.
+    /// A name in a dummy directory. A rename from or to there raises only one of its two events.
     fn outside(&self) -> Option<Spot> {
-        let ghost = ghosts::new(FileKind::Dir);
-        let name = format!(".pohmelfs-{ghost:x}").into_bytes().into();
+        let dummy = dummies::new(FileKind::Dir);
+        let name = format!(".pohmelfs-{dummy:x}").into_bytes().into();
         let spot = self.spots(&(Request::ROOT, name)).pop()?;
-        let cue = Cue { ghost, names: vec![(spot.name.clone(), Role::Ghost)], ..Cue::default() };
-        Some(Spot { dir: self.open_name(&spot, cue)?, name: (ghost, spot.name.1) })
+        let plan =
+            AnswerPlan { dummy, names: vec![(spot.name.clone(), Role::Dummy)], ..AnswerPlan::default() };
+        Some(Spot { dir: self.open_name(&spot, plan)?, name: (dummy, spot.name.1) })
     }
 
     /// Makes the kernel drop a name that a program has looked at, but does not use. True if it has done so.
@@ -214,8 +215,8 @@ impl Echoer<'_> {
         let held =
             shared.kernel.named(&spot.name).filter(|node| !shared.inodes.is_open(self.fs.inode(*node)));
         held.is_some_and(|node| {
-            let cue = Cue { prunes: Some((self.device.clone(), node)), ..Cue::default() };
-            self.cued(cue, || self.inside.mount.knock());
+            let plan = AnswerPlan { prunes: Some((self.device.clone(), node)), ..AnswerPlan::default() };
+            self.cued(plan, || self.inside.mount.knock());
             shared.kernel.named(&spot.name).is_none()
         })
     }
@@ -240,25 +241,25 @@ impl Echoer<'_> {
     }
 
     fn create(&self, echo: &Echo, spot: &Spot) -> bool {
-        let made = self.cued(Self::cue(echo, &[(spot, Role::Target)]), || match echo.kind {
+        let made = self.cued(Self::plan(echo, &[(spot, Role::Target)]), || match echo.kind {
             FileKind::Dir => sys::mkdirat(&spot.dir, &*spot.name.1, Mode::empty()),
             _ => sys::mknodat(&spot.dir, &*spot.name.1, FileType::RegularFile, Mode::empty(), 0),
         });
         made.is_some()
     }
 
-    /// Removes a ghost. With the real inode, the kernel would end its watches even if it has other names.
+    /// Removes a dummy. With the real inode, the kernel would end its watches even if it has other names.
     fn remove(&self, echo: &Echo, spot: &Spot) -> bool {
         let flags = if echo.kind == FileKind::Dir { AtFlags::REMOVEDIR } else { AtFlags::empty() };
-        let cue = Self::cue(echo, &[(spot, Role::Source)]);
-        self.cued(cue, || sys::unlinkat(&spot.dir, &*spot.name.1, flags)).is_some()
+        let plan = Self::plan(echo, &[(spot, Role::Source)]);
+        self.cued(plan, || sys::unlinkat(&spot.dir, &*spot.name.1, flags)).is_some()
     }
 
     fn rename(&self, echo: &Echo, from: Option<&Place>, to: Option<&Place>) -> Step {
-        *self.stage.true_place.lock() = None;
+        *self.state.true_place.lock() = None;
         let is_real = from.zip(to).and_then(|(from, to)| {
             self.rename_whole(echo, from, to).or_else(|| {
-                let place = self.stage.true_place.lock().take()?;
+                let place = self.state.true_place.lock().take()?;
                 self.rename_whole(echo, from, &place)
             })
         });
@@ -287,7 +288,8 @@ impl Echoer<'_> {
         let [source] = <[Spot; 1]>::try_from(self.spots(from)).ok()?;
         let mut targets = self.spots(to);
         if targets.is_empty() && self.fs.shared.kernel.named(&source.name).is_some() {
-            let (dir, _) = self.cued(Cue { fetches: true, ..Cue::default() }, || self.inside.open(to.0))?;
+            let (dir, _) =
+                self.cued(AnswerPlan { fetches: true, ..AnswerPlan::default() }, || self.inside.open(to.0))?;
             targets.push(Spot { dir, name: to.clone() });
         }
         let [target] = <[Spot; 1]>::try_from(targets).ok()?;
@@ -296,12 +298,12 @@ impl Echoer<'_> {
     }
 
     fn move_name(&self, echo: &Echo, (from, role): (&Spot, Role), to: &Spot) -> Option<bool> {
-        let cue = Self::cue(echo, &[(from, role), (to, Role::Target)]);
-        self.stage.rename_count.fetch_add(1, SeqCst);
-        let moved = self.cued(cue, || sys::renameat(&from.dir, &*from.name.1, &to.dir, &*to.name.1));
-        self.stage.rename_count.fetch_add(1, SeqCst);
+        let plan = Self::plan(echo, &[(from, role), (to, Role::Target)]);
+        self.state.rename_count.fetch_add(1, SeqCst);
+        let moved = self.cued(plan, || sys::renameat(&from.dir, &*from.name.1, &to.dir, &*to.name.1));
+        self.state.rename_count.fetch_add(1, SeqCst);
         // A rename between two names of one inode succeeds without a request.
-        moved.filter(|(_, cue)| cue.granted.len() == 2).map(|(_, cue)| cue.is_real)
+        moved.filter(|(_, plan)| plan.granted.len() == 2).map(|(_, plan)| plan.is_real)
     }
 
     fn nudge(&self, number: u64) {
@@ -314,7 +316,7 @@ impl Echoer<'_> {
     fn touch(&self, echo: &Echo, at: &Place, touch: Touch) {
         let mut spots = self.spots(at);
         if self.open_all(echo.number).is_empty() && !spots.is_empty() {
-            spots.retain(|spot| !self.touch_ghost(echo, spot, touch));
+            spots.retain(|spot| !self.touch_dummy(echo, spot, touch));
             if spots.is_empty() {
                 return;
             }
@@ -324,7 +326,7 @@ impl Echoer<'_> {
             found.is_ok_and(|found| found.stx_ino == echo.number)
         };
         let named =
-            spots.iter().filter_map(|spot| self.open_name(spot, Self::cue(echo, &[(spot, Role::Real)])));
+            spots.iter().filter_map(|spot| self.open_name(spot, Self::plan(echo, &[(spot, Role::Real)])));
         let named: Vec<_> = named.filter(is_meant).collect();
         for file in if named.is_empty() { self.open_all(echo.number) } else { named } {
             if !self.touch_real(echo.number, &file, touch) {
@@ -333,15 +335,15 @@ impl Echoer<'_> {
         }
     }
 
-    fn touch_ghost(&self, echo: &Echo, spot: &Spot, touch: Touch) -> bool {
-        let Some(file) = self.open_name(spot, Self::cue(echo, &[(spot, Role::Ghost)])) else { return false };
+    fn touch_dummy(&self, echo: &Echo, spot: &Spot, touch: Touch) -> bool {
+        let Some(file) = self.open_name(spot, Self::plan(echo, &[(spot, Role::Dummy)])) else { return false };
         let found = sys::statx(&file, "", AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::INO);
-        // A lookup would drop the ghost's name, and watchers with IN_EXCL_UNLINK would then hear nothing.
-        self.stage.withheld.store(echo.number, SeqCst);
-        let is_touched = found.is_ok_and(|found| ghosts::is_ghost(found.stx_ino))
+        // A lookup would drop the dummy's name, and watchers with IN_EXCL_UNLINK would then hear nothing.
+        self.state.withheld.store(echo.number, SeqCst);
+        let is_touched = found.is_ok_and(|found| dummies::is_dummy(found.stx_ino))
             && !self.fs.shared.kernel.has(self.fs.inode(echo.number))
             && self.touch_file(&file, touch);
-        self.stage.withheld.store(0, SeqCst);
+        self.state.withheld.store(0, SeqCst);
         is_touched
     }
 
@@ -355,15 +357,15 @@ impl Echoer<'_> {
             }
             Touch::Write => {
                 // Flag first, then look; the start of a program does both in the other order.
-                self.stage.writing.store(number, SeqCst);
-                !self.stage.programs.lock().values().any(|program| *program == number)
+                self.state.writing.store(number, SeqCst);
+                !self.state.programs.lock().values().any(|program| *program == number)
             }
         };
         let is_touched = is_harmless && self.touch_file(file, touch);
-        self.stage.writing.store(0, SeqCst);
-        if self.stage.withheld.load(SeqCst) != 0 {
+        self.state.writing.store(0, SeqCst);
+        if self.state.withheld.load(SeqCst) != 0 {
             self.call(|| refresh(file));
-            self.stage.withheld.store(0, SeqCst);
+            self.state.withheld.store(0, SeqCst);
         }
         is_touched
     }

@@ -1,4 +1,4 @@
-//! Does an errand, with the mount's key and the caller's permissions.
+//! Runs a control request, with the mount's key and the caller's permissions.
 //!
 //! It has a client of its own. So the mount and its kernel learn of a restore as of another client's change.
 
@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::super::super::errand::{TrashList, Wish};
-use super::sight::Admitted;
+use super::super::super::control::{ControlOp, TrashList};
+use super::visibility::Admitted;
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::types::Access;
 use crate::types::snapshots::{Snapshot, Which};
@@ -28,32 +28,32 @@ pub(super) async fn run(mount: Client, timeout: Duration, admitted: Result<Admit
 }
 
 async fn connected(mount: &Client, timeout: Duration, admitted: Admitted) -> Result<Bytes, ClientError> {
-    let (label, cred) = (format!("errand of user {}", admitted.cred.uid), admitted.cred.clone());
+    let (label, cred) = (format!("control request of user {}", admitted.cred.uid), admitted.cred.clone());
     let options = ClientOptions { label, cred, call_timeout: timeout, ..ClientOptions::default() };
     let client = Client::connect_with_key(&mount.meta_addresses(), options, mount.key().cloned()).await?;
-    let confined = client.beneath(Path::new(&admitted.errand.mount_point), admitted.top);
+    let confined = client.beneath(Path::new(&admitted.request.mount_point), admitted.top);
     let result = Box::pin(answer(&confined, admitted)).await;
     client.close().await;
     result
 }
 
-async fn answer(client: &Client, Admitted { errand, covered, .. }: Admitted) -> Result<Bytes, ClientError> {
-    let path = Path::new(&errand.path);
-    match errand.wish {
-        Wish::Quota(Some(owner)) => json(&client.quota(owner).await?),
-        Wish::Quota(None) => {
+async fn answer(client: &Client, Admitted { request, covered, .. }: Admitted) -> Result<Bytes, ClientError> {
+    let path = Path::new(&request.path);
+    match request.op {
+        ControlOp::Quota(Some(owner)) => json(&client.quota(owner).await?),
+        ControlOp::Quota(None) => {
             let dir = client.stat(path).await?.inode;
             let mut quota = client.quota(Account::Dir(dir)).await.map_err(|error| error.at(path))?;
-            quota.path = errand.path.as_bytes().to_vec();
+            quota.path = request.path.as_bytes().to_vec();
             json(&quota)
         }
-        Wish::Snapshots => json(&snapshots(client, path).await.map_err(|error| error.at(path))?),
-        Wish::Trash => {
+        ControlOp::Snapshots => json(&snapshots(client, path).await.map_err(|error| error.at(path))?),
+        ControlOp::Trash => {
             let mut list = TrashList::at(client, path).await?;
             list.items.retain(|item| !covered.iter().any(|dir| item.path().starts_with(dir)));
             json(&list)
         }
-        Wish::Restore(choice) => json(&choice.restore(client, path).await?),
+        ControlOp::Restore(choice) => json(&choice.restore(client, path).await?),
     }
 }
 

@@ -114,7 +114,7 @@ pub(super) fn missing_helper() -> Option<String> {
 
 /// The program's side.
 #[derive(Debug)]
-pub(super) struct Ending {
+pub(super) struct UnmountServer {
     fs: MountFs,
     /// How many lost changes an unmount has reported. Each loss fails only one unmount, because no wait
     /// brings it back.
@@ -124,7 +124,7 @@ pub(super) struct Ending {
     outcome: OnceLock<Stored>,
 }
 
-impl Ending {
+impl UnmountServer {
     pub(super) fn new(fs: MountFs) -> Arc<Self> {
         let (lost_told, given_up, outcome) = Default::default();
         Arc::new(Self { fs, lost_told, given_up, outcome })

@@ -24,13 +24,13 @@ use parking_lot::Mutex;
 use rustix::fs::{FlockOperation, flock};
 use rustix::mount::{UnmountFlags, unmount};
 
-use super::ending::{self, Program};
 use super::fs::Atime;
 use super::fuse::mountinfo::{Changes, MountEntry, mounts};
 use super::fuse::{self, Errno, MountError};
-use super::link::send_descriptor;
+use super::ipc::send_descriptor;
 use super::options::MountOptions;
 use super::status::{self, MountStatus};
+use super::unmount::{self, Program};
 use crate::client::Client;
 use crate::net::{ROOT_SOCKETS, UnixSocket, make_own};
 use crate::runtime::{self, StopSignal};
@@ -380,7 +380,7 @@ impl Joined {
 
     /// A connection to the serving program. `None` if it has ended, or is of release 0.2 or older.
     pub(super) async fn connect(&self) -> Option<Program> {
-        Program::connect(&ending::socket_of(&self.entry)).await.ok()
+        Program::connect(&unmount::socket_of(&self.entry)).await.ok()
     }
 
     /// Unmounts this directory only.

@@ -1,15 +1,15 @@
-//! *Errands*: what a mount does in the cluster for a user who has no key (decision 0023).
+//! *Control requests*: what a mount does in the cluster for a user who has no key (decision 0023).
 //!
-//! An errand travels through the kernel, as extended attributes of the mount point that no listing shows:
+//! A request travels through the kernel, as extended attributes of the mount point that no listing shows:
 //!
 //! ```text
-//! getxattr system.pohmelfs.TICKET.add.TEXT      the next piece of the errand's JSON
+//! getxattr system.pohmelfs.TICKET.add.TEXT      the next piece of the request's JSON
 //! setxattr system.pohmelfs.TICKET.write         proves that the caller's mount is writable
 //! getxattr system.pohmelfs.TICKET.read.OFFSET   the next piece of the result; EAGAIN while it runs
 //! ```
 //!
 //! Commands and mounts of different releases meet, so new fields need `#[serde(default)]`.
-//! Not here: who may ask for what (`fs/errands`).
+//! Not here: who may ask for what (`fs/control`).
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -33,14 +33,15 @@ const TEXT_LEN: usize = 200;
 
 /// All paths are absolute, as the caller sees them, without symlinks and `..`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Errand {
+pub struct ControlRequest {
     pub mount_point: OsString,
     pub path: OsString,
-    pub wish: Wish,
+    #[serde(rename = "wish")]
+    pub op: ControlOp,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Wish {
+pub enum ControlOp {
     /// Gives the `Quota` of a user or a group, or else of the path.
     Quota(Option<Account>),
     /// Gives each `Snapshot` that contains the path.
@@ -120,23 +121,23 @@ impl Choice {
     }
 }
 
-impl Errand {
-    /// Hands the errand to the mount, and waits for its result.
+impl ControlRequest {
+    /// Hands the request to the mount, and waits for its result.
     pub async fn send<T: DeserializeOwned>(self) -> Result<T, String> {
         let text = serde_json::to_vec(&self).map_err(|error| error.to_string())?;
         let mount = Path::new(&self.mount_point).display().to_string();
         // The mount knows its caller by the thread.
-        let result =
-            runtime::blocking("errand", move || self.exchange(&text)).await.map_err(|errno| match errno {
-                Errno::NODATA | Errno::NOTSUP => {
-                    format!("the mount {mount} shows a snapshot, or is of an older release: give --key FILE")
-                }
-                Errno::ROFS => format!("the mount {mount} is read-only"),
-                Errno::SRCH => {
-                    format!("the mount {mount} was restarted, or has waited too long: repeat the command")
-                }
-                other => format!("cannot ask the mount {mount}: {other}"),
-            })?;
+        let result = runtime::blocking("control", move || self.exchange(&text)).await;
+        let result = result.map_err(|errno| match errno {
+            Errno::NODATA | Errno::NOTSUP => {
+                format!("the mount {mount} shows a snapshot, or is of an older release: give --key FILE")
+            }
+            Errno::ROFS => format!("the mount {mount} is read-only"),
+            Errno::SRCH => {
+                format!("the mount {mount} was restarted, or has waited too long: repeat the command")
+            }
+            other => format!("cannot ask the mount {mount}: {other}"),
+        })?;
         serde_json::from_slice(&result)
             .map_err(|error| format!("cannot read the answer of the mount {mount}: {error}"))?
     }
@@ -152,7 +153,7 @@ impl Errand {
             }
         };
         text.chunks(TEXT_LEN).try_for_each(|piece| get("add", piece).map(drop))?;
-        if matches!(self.wish, Wish::Restore(_)) {
+        if matches!(self.op, ControlOp::Restore(_)) {
             setxattr(&self.mount_point, format!("{ticket}.write"), b"", XattrFlags::empty())?;
         }
         let mut result = Vec::new();

@@ -17,12 +17,12 @@ use super::echo::Place;
 pub(super) const REFUSED: Errno = Errno::NOMEM;
 
 #[derive(Debug, Default)]
-pub(in super::super) struct Stage {
+pub(in super::super) struct EchoState {
     /// The directories of `-o notify`, as paths in the cluster.
     pub(super) dirs: OnceLock<Vec<PathBuf>>,
     /// The id of the echoing thread, or 0.
     pub(super) thread: AtomicU32,
-    pub(super) cue: Mutex<Cue>,
+    pub(super) plan: Mutex<AnswerPlan>,
     /// Set when the cluster has not answered in time. The echo is then repeated later.
     pub(super) has_stalled: AtomicBool,
     /// How many requests for names and attributes other callers have begun, and how many have ended.
@@ -41,7 +41,7 @@ pub(in super::super) struct Stage {
     pub(super) programs: Mutex<HashMap<u64, u64>>,
 }
 
-impl Stage {
+impl EchoState {
     pub(in super::super) fn is_on(&self) -> bool {
         self.dirs.get().is_some()
     }
@@ -53,12 +53,12 @@ impl Stage {
 
 /// How to answer the system call that the thread is making.
 #[derive(Debug, Default)]
-pub(super) struct Cue {
+pub(super) struct AnswerPlan {
     /// The `st_ino` of the changed inode, and of the one that has lost its name.
     pub(super) number: u64,
     pub(super) loser: Option<u64>,
     /// The node that stands in for the changed inode.
-    pub(super) ghost: u64,
+    pub(super) dummy: u64,
     pub(super) names: Vec<(Dentry, Role)>,
     /// The kernel may get a node that it does not have.
     pub(super) fetches: bool,
@@ -79,12 +79,12 @@ pub(super) struct Cue {
 pub(super) enum Role {
     /// Nothing, so that the name can be made.
     Target,
-    /// The ghost, so that the name can be removed.
+    /// The dummy, so that the name can be removed.
     Source,
-    /// The changed inode if the kernel still has it under this name, and otherwise the ghost.
+    /// The changed inode if the kernel still has it under this name, and otherwise the dummy.
     Mover,
-    /// The ghost. The call does not lock the directory, so it must displace nothing.
-    Ghost,
+    /// The dummy. The call does not lock the directory, so it must displace nothing.
+    Dummy,
     /// The changed inode, if it still has this name.
     Real,
 }

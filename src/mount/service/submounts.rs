@@ -1,7 +1,7 @@
 //! The mounts inside the directories of a filesystem, which must come back with it after a crash.
 //!
-//! The kernel detaches an inner mount as soon as a lookup of its directory fails. So the supervisor notes
-//! them while the program lives, and passes them to `revival`.
+//! The kernel detaches a submount as soon as a lookup of its directory fails. So the supervisor notes
+//! them while the program lives, and passes them to `crash_recovery`.
 //! Holds: no copy of a mount keeps a disk busy that its user has unmounted. Such a mount is copied only after
 //! the crash, if it is still there.
 
@@ -18,7 +18,7 @@ use rustix::mount::{OpenTreeFlags, open_tree};
 use serde::{Deserialize, Serialize};
 
 use super::super::fuse::mountinfo::{self, Changes, Line};
-use super::super::link::Link;
+use super::super::ipc::IpcStream;
 use crate::runtime::{self, Instant};
 
 /// A mount that has left the table is kept for this long, because it may be the first sign of a crash.
@@ -42,9 +42,9 @@ impl Shown {
     }
 }
 
-/// An inner mount. Programs of other versions read this.
+/// A submount. Programs of other versions read this.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Noted {
+pub(super) struct NotedSubmount {
     /// The number of the outermost mount of the filesystem around it.
     pub(super) outer: u64,
     /// Its path below the directory of `outer`.
@@ -57,18 +57,18 @@ pub(super) struct Noted {
 }
 
 #[derive(Debug)]
-struct Kept {
-    noted: Noted,
+struct TrackedSubmount {
+    noted: NotedSubmount,
     line: Line,
     gone: Option<Instant>,
 }
 
 /// The mounts inside the filesystem with one device number.
 #[derive(Clone, Debug)]
-pub struct InnerMounts {
+pub struct Submounts {
     device: String,
     /// Only threads that may block take this lock.
-    kept: Arc<Mutex<Vec<Kept>>>,
+    kept: Arc<Mutex<Vec<TrackedSubmount>>>,
 }
 
 /// For each line of `table`, the outermost mount of `device` that holds it in a subdirectory.
@@ -89,7 +89,7 @@ fn copy_of(line: &Line) -> Option<Arc<OwnedFd>> {
     open_tree(line.open()?.0, "", flags).ok().map(Arc::new)
 }
 
-impl InnerMounts {
+impl Submounts {
     pub(super) fn new(device: String) -> Self {
         Self { device, kept: Arc::default() }
     }
@@ -116,7 +116,7 @@ impl InnerMounts {
     /// Reads the table. True if some noted mounts have left it.
     pub async fn look(&self, is_dead: bool) -> bool {
         let this = self.clone();
-        runtime::blocking("inner mounts", move || this.note(&mountinfo::lines(), is_dead)).await
+        runtime::blocking("submounts", move || this.note(&mountinfo::lines(), is_dead)).await
     }
 
     fn note(&self, table: &[Line], is_dead: bool) -> bool {
@@ -130,7 +130,7 @@ impl InnerMounts {
         for (line, outer) in table.iter().zip(outers) {
             let Some(outer) = outer else { continue };
             let Ok(below) = line.entry.dir.strip_prefix(&outer.entry.dir) else { continue };
-            let is_same = |kept: &Kept| {
+            let is_same = |kept: &TrackedSubmount| {
                 let (was, is) = (&kept.line.entry, &line.entry);
                 (was.id, &was.device, &was.root, &kept.line.flags)
                     == (is.id, &is.device, &is.root, &line.flags)
@@ -142,8 +142,8 @@ impl InnerMounts {
             } else if may_copy(line) {
                 tree = tree.or_else(|| copy_of(line));
             }
-            let noted = Noted { outer: outer.entry.id, below: below.into(), own, tree };
-            all.push(Kept { noted, line: line.clone(), gone: None });
+            let noted = NotedSubmount { outer: outer.entry.id, below: below.into(), own, tree };
+            all.push(TrackedSubmount { noted, line: line.clone(), gone: None });
         }
         for mut kept in before {
             let is_replaced =
@@ -160,26 +160,26 @@ impl InnerMounts {
         all.iter().any(|kept| kept.gone.is_some())
     }
 
-    /// After [`InnerMounts::look`].
-    pub(super) async fn noted(&self) -> Vec<Noted> {
+    /// After [`Submounts::look`].
+    pub(super) async fn noted(&self) -> Vec<NotedSubmount> {
         let kept = self.kept.clone();
-        runtime::blocking("inner mounts", move || kept.lock().iter().map(|kept| kept.noted.clone()).collect())
+        runtime::blocking("submounts", move || kept.lock().iter().map(|kept| kept.noted.clone()).collect())
             .await
     }
 
     /// Passes the mounts to the program that mounts anew.
-    pub async fn send(&self, link: &Link) -> io::Result<()> {
+    pub async fn send(&self, link: &IpcStream) -> io::Result<()> {
         let all = self.noted().await;
         link.send(&Vec::from_iter(all.iter().map(|noted| (noted, noted.tree.is_some())))).await?;
         link.send_descriptors(all.into_iter().filter_map(|noted| noted.tree).collect()).await
     }
 }
 
-/// The counterpart of [`InnerMounts::send`].
-pub(super) async fn receive(link: &Link) -> io::Result<Vec<Noted>> {
-    let all: Vec<(Noted, bool)> = link.receive().await?;
+/// The counterpart of [`Submounts::send`].
+pub(super) async fn receive(link: &IpcStream) -> io::Result<Vec<NotedSubmount>> {
+    let all: Vec<(NotedSubmount, bool)> = link.receive().await?;
     let mut trees = link.receive_descriptors().await?.into_iter().map(Arc::new);
-    let with_tree = |(noted, has_tree): (Noted, bool)| Noted {
+    let with_tree = |(noted, has_tree): (NotedSubmount, bool)| NotedSubmount {
         tree: if has_tree { trees.next() } else { None },
         ..noted
     };
@@ -204,18 +204,18 @@ mod tests {
             line(4, 3, "8:3", "/m/a"),
             line(5, 4, "0:50", "/m/a/b"),
         ];
-        let inner = InnerMounts::new("0:50".into());
-        let noted = async || Vec::from_iter(inner.noted().await.into_iter().map(|n| (n.outer, n.below)));
+        let submounts = Submounts::new("0:50".into());
+        let noted = async || Vec::from_iter(submounts.noted().await.into_iter().map(|n| (n.outer, n.below)));
         let both = vec![(3, OsString::from("a")), (3, "a/b".into())];
-        assert!(!inner.note(&table, false));
+        assert!(!submounts.note(&table, false));
         assert_eq!(noted().await, both);
-        assert!(inner.note(&table[..3], false) && inner.note(&table[..3], true));
+        assert!(submounts.note(&table[..3], false) && submounts.note(&table[..3], true));
         assert_eq!(noted().await, both);
 
-        inner.kept.lock()[1].gone = Some(runtime::now() - GRACE);
-        inner.note(&table[..3], false);
+        submounts.kept.lock()[1].gone = Some(runtime::now() - GRACE);
+        submounts.note(&table[..3], false);
         assert_eq!(noted().await, both[..1], "its user has unmounted the other one");
-        inner.note(&table[..2], true);
+        submounts.note(&table[..2], true);
         assert!(noted().await.is_empty());
     }
 }

@@ -1,10 +1,10 @@
-//! Takes the [errands](crate::errand) of users from the kernel, and keeps them until their results are read.
+//! Takes [control requests](crate::control) from the kernel, and keeps them until their results are read.
 //!
-//! Holds: only the thread that began an errand goes on with it, as the same user at the same directory. No
-//! request waits for the end of an errand, so none holds a directory's lock or delays a handover for long.
-//! Not here: the rights of the caller (`sight`), and the work (`work`).
+//! Holds: only the thread that began a request goes on with it, as the same user at the same directory. No
+//! system call waits for its end, so none holds a directory's lock or delays a handover for long.
+//! Not here: the rights of the caller (`visibility`), and the work (`work`).
 
-mod sight;
+mod visibility;
 mod work;
 
 use std::collections::BTreeMap;
@@ -15,19 +15,19 @@ use futures::FutureExt;
 use futures::future::Shared;
 use parking_lot::Mutex;
 
-use super::super::errand::{PIECE_LEN, PREFIX};
+use super::super::control::{PIECE_LEN, PREFIX};
 use super::super::fuse::{Answer, Caller, Errno, Op};
 use super::{MountFs, caller};
 use crate::runtime::{self, Instant, StopSignal, Task};
 use crate::types::InodeId;
 
-/// Most errands at a time, of one user and of all. Each has a session, and its result in memory. Others wait.
+/// Most requests at a time, of one user and of all. Each keeps a session and its result. Others wait.
 const COUNT_MAX: (usize, usize) = (2, 16);
-/// The longest errand: three paths of 4,096 bytes, as numbers in JSON.
+/// The longest request: three paths of 4,096 bytes, as numbers in JSON.
 const TEXT_LEN_MAX: usize = 64 << 10;
 /// A request waits this long before it says EAGAIN: less than the shortest deadline.
 const WAIT: Duration = Duration::from_millis(500);
-/// An errand ends when its caller has not asked for so long, or has ended.
+/// A request ends when its caller has not asked for so long, or has ended.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
@@ -48,10 +48,10 @@ struct Open {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Errands(Mutex<BTreeMap<Ticket, Open>>);
+pub(super) struct ControlRequests(Mutex<BTreeMap<Ticket, Open>>);
 
-impl Errands {
-    /// False if there are too many errands for a new one.
+impl ControlRequests {
+    /// False if there are too many requests for a new one.
     fn add(&self, ticket: Ticket, piece: &[u8]) -> Result<bool, Errno> {
         let mut all = self.0.lock();
         let own_count = all.keys().filter(|other| other.uid == ticket.uid).count();
@@ -75,15 +75,15 @@ impl Errands {
     }
 }
 
-/// For a step of an errand: the name of its attribute, and whether that is set.
+/// For a step of a request: the name of its attribute, and whether that is set.
 pub(super) fn step_of(op: &Op) -> Option<(Bytes, bool)> {
     let (Op::GetXattr { name, .. } | Op::SetXattr { name, .. }) = op else { return None };
     name.starts_with(PREFIX.as_bytes()).then(|| (name.clone(), matches!(op, Op::SetXattr { .. })))
 }
 
 impl MountFs {
-    /// Answers one step of an errand. `is_set` for `setxattr(2)`, which needs a writable mount.
-    pub(super) async fn errand(
+    /// Answers one step of a request. `is_set` for `setxattr(2)`, which needs a writable mount.
+    pub(super) async fn control(
         &self,
         caller: Caller,
         dir: InodeId,
@@ -98,13 +98,13 @@ impl MountFs {
             dir,
             number: number.parse().map_err(|_| Errno::INVAL)?,
         };
-        let errands = &self.shared.errands;
+        let requests = &self.shared.control;
         match (is_set, step.split_once('.')) {
             (true, None) if step == "write" => {
-                errands.with(ticket, |open| open.may_write = true).map(|()| Answer::Done)
+                requests.with(ticket, |open| open.may_write = true).map(|()| Answer::Done)
             }
             (false, Some(("add", piece))) => {
-                if errands.add(ticket, piece.as_bytes())? {
+                if requests.add(ticket, piece.as_bytes())? {
                     return Ok(Answer::Xattr(Bytes::new()));
                 }
                 runtime::sleep(WAIT).await;
@@ -114,7 +114,7 @@ impl MountFs {
                 let offset: usize = offset.parse().map_err(|_| Errno::INVAL)?;
                 let result = self.result_of(caller, ticket).await?;
                 if offset >= result.len() {
-                    errands.0.lock().remove(&ticket);
+                    requests.0.lock().remove(&ticket);
                     return Ok(Answer::Xattr(Bytes::new()));
                 }
                 Ok(Answer::Xattr(result.slice(offset..result.len().min(offset + PIECE_LEN))))
@@ -123,35 +123,35 @@ impl MountFs {
         }
     }
 
-    /// Begins the errand if it does not run yet.
+    /// Begins the request if it does not run yet.
     async fn result_of(&self, caller: Caller, ticket: Ticket) -> Result<Bytes, Errno> {
-        let errands = &self.shared.errands;
-        let result = match errands.with(ticket, |open| open.result.clone())? {
+        let requests = &self.shared.control;
+        let result = match requests.with(ticket, |open| open.result.clone())? {
             Some(result) => result,
             None => {
-                let (text, may_write) = errands.with(ticket, |open| (open.text.clone(), open.may_write))?;
+                let (text, may_write) = requests.with(ticket, |open| (open.text.clone(), open.may_write))?;
                 // The caller waits in this very request, so it is still who the kernel has named.
-                let admitted = self.admit_errand(&caller, ticket.dir, &text, may_write).await;
+                let admitted = self.admit_control(&caller, ticket.dir, &text, may_write).await;
                 // What the user has just removed may still be in the log.
                 self.shared.client.store_changes().await;
                 let work = work::run(self.shared.client.clone(), self.shared.options.timeout, admitted);
                 let _home = self.shared.home.enter();
-                let result = runtime::spawn("mount-errand", work).shared();
-                errands.with(ticket, |open| open.result.insert(result).clone())?
+                let result = runtime::spawn("mount-control", work).shared();
+                requests.with(ticket, |open| open.result.insert(result).clone())?
             }
         };
         runtime::timeout(WAIT, result).await.map_err(|_| Errno::AGAIN)?.ok_or(Errno::IO)
     }
 
-    /// Ends the errands that nobody waits for, and all of them at `stop`.
-    pub(crate) async fn sweep_errands(self, stop: StopSignal) {
-        let (errands, idle_max) = (&self.shared.errands, IDLE_MAX + self.shared.options.timeout);
+    /// Ends the requests that nobody waits for, and all of them at `stop`.
+    pub(crate) async fn sweep_control_requests(self, stop: StopSignal) {
+        let (requests, idle_max) = (&self.shared.control, IDLE_MAX + self.shared.options.timeout);
         while runtime::timeout(SWEEP_PERIOD, stop.stopped()).await.is_err() {
-            errands.0.lock().retain(|ticket, open| {
+            requests.0.lock().retain(|ticket, open| {
                 open.asked.elapsed() < idle_max
                     && (ticket.thread == 0 || caller::process(ticket.thread).is_some())
             });
         }
-        errands.0.lock().clear();
+        requests.0.lock().clear();
     }
 }

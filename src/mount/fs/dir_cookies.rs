@@ -1,8 +1,8 @@
-//! Places in an open directory, as numbers that are small enough for every program.
+//! Positions in an open directory, as numbers that are small enough for every program.
 //!
-//! A place is the position directly after a name. The cluster identifies it by the name's cookie, which has
-//! 63 bits. A 32-bit program without large-file support has 31 bits for a place (`d_off`, `telldir(3)`); if a
-//! place needs more, its `readdir(3)` fails. So a reader gets a short number:
+//! A position lies directly after a name. The cluster identifies it by the name's cookie, which has
+//! 63 bits. A 32-bit program without large-file support has 31 bits for a position (`d_off`, `telldir(3)`);
+//! if a position needs more, its `readdir(3)` fails. So a reader gets a short number:
 //!
 //! ```text
 //! cookie              group, 30 bits | rest, 33 bits
@@ -15,9 +15,9 @@
 //! group, so the group's number is enough. Only the cookies of the other names are noted in a table: some 500
 //! in a directory of a million names, and one name in 200 in a directory of ten million.
 //!
-//! Holds: a reader that continues from a number of this open directory sees all names after that place, and
-//! none before it, whatever was made and removed meanwhile.
-//! Not here: which readers need the cookies themselves ([`Places::long`]); `dirs` finds that out.
+//! Holds: a reader that continues from a number of this open directory sees all names after that position,
+//! and none before it, whatever was made and removed meanwhile.
+//! Not here: which readers need the cookies themselves ([`DirCookies::long`]); `dirs` finds that out.
 
 use std::collections::VecDeque;
 
@@ -33,7 +33,7 @@ const NOTED_FIRST: u64 = 5 << 28;
 /// 32-bit program can store.
 const NOTED_COUNT: u64 = i32::MAX as u64 + 1 - NOTED_FIRST;
 /// Maximum number of noted cookies in memory. They take 2 MiB, and are enough for a directory of 20 million
-/// names. In a larger directory, a reader cannot go back to the places that were noted first.
+/// names. In a larger directory, a reader cannot go back to the positions that were noted first.
 const KEPT_MAX: usize = 1 << 18;
 
 const _: () = assert!(NOTED_FIRST > GROUP_FIRST + (1 << (63 - REST_BITS)));
@@ -54,9 +54,9 @@ pub(super) enum Next {
     Unknown,
 }
 
-/// The places that readers of one open directory know.
+/// The positions that readers of one open directory know.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Places {
+pub(super) struct DirCookies {
     long: bool,
     /// The newest noted cookies.
     noted: VecDeque<u64>,
@@ -64,14 +64,14 @@ pub(super) struct Places {
     count: u64,
 }
 
-impl Places {
-    /// Creates a `Places` that gives out the cookies themselves as numbers. This is for a reader that
+impl DirCookies {
+    /// Creates a `DirCookies` that gives out the cookies themselves as numbers. This is for a reader that
     /// continues in a later open of the same directory.
     pub(super) fn long() -> Self {
         Self { long: true, ..Self::default() }
     }
 
-    /// The number of the place after the name at `cookie`.
+    /// The number of the position after the name at `cookie`.
     pub(super) fn number(&mut self, cookie: u64, next: Next) -> u64 {
         if self.long {
             return cookie;
@@ -92,8 +92,8 @@ impl Places {
         NOTED_FIRST + (self.count - 1) % NOTED_COUNT
     }
 
-    /// The cookie directly before the place with this number. `None` if no reader got this number, or if its
-    /// cookie was noted too long ago.
+    /// The cookie directly before the position with this number. `None` if no reader got this number, or if
+    /// its cookie was noted too long ago.
     pub(super) fn cookie(&self, number: u64) -> Option<u64> {
         // A number this large is not a short number but a cookie, which the reader got from another open of
         // this directory.
@@ -127,38 +127,38 @@ mod tests {
 
     #[test]
     fn only_names_that_share_a_group_are_noted() {
-        let mut places = Places::default();
-        assert_eq!(places.number(GROUP + 7, Next::Cookie(2 * GROUP)), GROUP_FIRST + 1);
-        assert_eq!(places.number(GROUP + 7, Next::End), GROUP_FIRST + 1);
-        assert_eq!(places.number(u64::MAX >> 1, Next::End), GROUP_FIRST + (1 << 30) - 1);
-        assert_eq!(places.number(GROUP + 7, Next::Cookie(GROUP + 8)), NOTED_FIRST);
-        assert_eq!(places.number(GROUP + 9, Next::Unknown), NOTED_FIRST + 1);
-        let cookies = [GROUP_FIRST + 1, NOTED_FIRST, NOTED_FIRST + 1].map(|number| places.cookie(number));
-        assert_eq!(cookies, [Some(2 * GROUP - 1), Some(GROUP + 7), Some(GROUP + 9)]);
+        let mut cookies = DirCookies::default();
+        assert_eq!(cookies.number(GROUP + 7, Next::Cookie(2 * GROUP)), GROUP_FIRST + 1);
+        assert_eq!(cookies.number(GROUP + 7, Next::End), GROUP_FIRST + 1);
+        assert_eq!(cookies.number(u64::MAX >> 1, Next::End), GROUP_FIRST + (1 << 30) - 1);
+        assert_eq!(cookies.number(GROUP + 7, Next::Cookie(GROUP + 8)), NOTED_FIRST);
+        assert_eq!(cookies.number(GROUP + 9, Next::Unknown), NOTED_FIRST + 1);
+        let found = [GROUP_FIRST + 1, NOTED_FIRST, NOTED_FIRST + 1].map(|number| cookies.cookie(number));
+        assert_eq!(found, [Some(2 * GROUP - 1), Some(GROUP + 7), Some(GROUP + 9)]);
         for unknown in [GROUP_FIRST + (1 << 30), NOTED_FIRST - 1, NOTED_FIRST + 2, i32::MAX as u64] {
-            assert_eq!(places.cookie(unknown), None, "{unknown:x}");
-            assert_eq!(Places::default().cookie(unknown), None, "{unknown:x}");
+            assert_eq!(cookies.cookie(unknown), None, "{unknown:x}");
+            assert_eq!(DirCookies::default().cookie(unknown), None, "{unknown:x}");
         }
-        assert_eq!(places.cookie(5 * GROUP), Some(5 * GROUP), "a cookie");
-        let mut long = Places::long();
+        assert_eq!(cookies.cookie(5 * GROUP), Some(5 * GROUP), "a cookie");
+        let mut long = DirCookies::long();
         assert_eq!(long.number(7, Next::Unknown), 7);
         assert_eq!(long.cookie(7), Some(7));
     }
 
     #[test]
-    fn the_oldest_places_are_forgotten_and_no_number_grows_too_large() {
-        let mut places = Places { count: NOTED_COUNT - 5, ..Places::default() };
-        let numbers: Vec<u64> = (0..KEPT_MAX as u64 + 9).map(|n| places.number(n, Next::Unknown)).collect();
+    fn the_oldest_positions_are_forgotten_and_no_number_grows_too_large() {
+        let mut cookies = DirCookies { count: NOTED_COUNT - 5, ..DirCookies::default() };
+        let numbers: Vec<u64> = (0..KEPT_MAX as u64 + 9).map(|n| cookies.number(n, Next::Unknown)).collect();
         assert!(numbers.iter().all(|number| (NOTED_FIRST..=i32::MAX as u64).contains(number)));
         for (cookie, number) in numbers.into_iter().enumerate() {
             let known = (cookie >= 9).then_some(cookie as u64);
-            assert_eq!(places.cookie(number), known, "{cookie}");
+            assert_eq!(cookies.cookie(number), known, "{cookie}");
         }
     }
 
     proptest! {
-        /// A reader that continues from the number of a place sees all remaining names after that place, and
-        /// no name before it. This holds even if names are made and removed between the pages of the listing.
+        /// A reader that continues from the number of a position sees all remaining names after it, and none
+        /// before it. This holds even if names are made and removed between the pages of the listing.
         #[test]
         fn every_place_is_found_again(
             stays in prop::collection::btree_set((0..40_u64, 0..6_u64), 1..60),
@@ -168,14 +168,14 @@ mod tests {
             let at = |(group, rest): (u64, u64)| 3 + (group << REST_BITS) + rest;
             let stays: BTreeSet<u64> = stays.into_iter().map(at).collect();
             let (mut dir, mut changes) = (stays.clone(), changes.into_iter().map(at));
-            let (mut places, mut told, mut after) = (Places::default(), Vec::new(), 0);
+            let (mut cookies, mut told, mut after) = (DirCookies::default(), Vec::new(), 0);
             loop {
                 let page: Vec<u64> = dir.range(after + 1..).take(page_len).copied().collect();
                 let Some(last) = page.last().copied() else { break };
                 let behind = if dir.range(last + 1..).next().is_some() { Next::Unknown } else { Next::End };
                 for (index, cookie) in page.iter().enumerate() {
                     let next = page.get(index + 1).map_or(behind, |next| Next::Cookie(*next));
-                    told.push((*cookie, places.number(*cookie, next)));
+                    told.push((*cookie, cookies.number(*cookie, next)));
                 }
                 after = last;
                 if let Some(change) = changes.next().filter(|change| !stays.contains(change))
@@ -185,7 +185,7 @@ mod tests {
                 }
             }
             for (cookie, number) in told {
-                let found = places.cookie(number).unwrap();
+                let found = cookies.cookie(number).unwrap();
                 prop_assert!(stays.range(found + 1..).eq(stays.range(cookie + 1..)), "{cookie:x} {found:x}");
             }
         }
