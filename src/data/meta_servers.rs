@@ -19,7 +19,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::net::{Channel, ChannelOptions, Key};
-use crate::runtime::{self, Patience};
+use crate::runtime::{self, AdaptiveTimeout};
 use crate::types::{ClusterId, ClusterMap, Level, NodeAddress, NodeId, NodeSpec, RetryClass, codec};
 use crate::wire::history::HistoryRequest;
 use crate::wire::message::{MetaReply, MetaRequest, kind};
@@ -53,7 +53,7 @@ struct State {
     is_interrupted: bool,
     /// The timeout of each kind of request: some wait for the disks of a majority, others for nothing. The
     /// flag sets signatures, which are committed, apart from the other requests about the history.
-    patience: HashMap<(Discriminant<MetaRequest>, bool), Arc<Patience>>,
+    timeouts: HashMap<(Discriminant<MetaRequest>, bool), Arc<AdaptiveTimeout>>,
 }
 
 fn open(address: &NodeAddress, hello: &Hello, key: Option<&Key>) -> Channel {
@@ -74,7 +74,7 @@ impl MetaChannels {
         let hello = Hello { node: Some(node), cluster, ..Hello::new(Role::Data, name) };
         let channels = given.iter().map(|address| open(address, &hello, key.as_ref())).collect();
         let state =
-            State { hello, given, channels, answerer: None, is_interrupted: false, patience: HashMap::new() };
+            State { hello, given, channels, answerer: None, is_interrupted: false, timeouts: HashMap::new() };
         Self { state: Mutex::new(state), key }
     }
 
@@ -186,16 +186,16 @@ impl MetaChannels {
     /// A round with the timeout that requests of this kind have lately needed.
     async fn growing_round(&self, request: &MetaRequest) -> Result<(MetaReply, NodeAddress), Failed> {
         let max = if matches!(request, MetaRequest::Heartbeat(_)) { HEARTBEAT_MAX } else { ATTEMPT_MAX };
-        let new = || Arc::new(Patience::new(ATTEMPT_TIMEOUT, max));
+        let new = || Arc::new(AdaptiveTimeout::new(ATTEMPT_TIMEOUT, max));
         let kind =
             (discriminant(request), matches!(request, MetaRequest::History(HistoryRequest::Sign { .. })));
-        let patience = self.state.lock().patience.entry(kind).or_insert_with(new).clone();
-        let (timeout, began) = (patience.get(), runtime::now());
+        let adaptive = self.state.lock().timeouts.entry(kind).or_insert_with(new).clone();
+        let (timeout, began) = (adaptive.get(), runtime::now());
         let outcome = self.round(request, timeout).await;
         match (&outcome, began.elapsed()) {
             // A round may include the timeouts of dead servers, so it proves only that the time was enough.
-            (Ok(_), took) => patience.answered(took.min(timeout / 2)),
-            (Err(_), took) if took >= timeout => patience.ran_out(),
+            (Ok(_), took) => adaptive.answered(took.min(timeout / 2)),
+            (Err(_), took) if took >= timeout => adaptive.ran_out(),
             (Err(_), _) => {}
         }
         outcome

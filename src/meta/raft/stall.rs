@@ -14,7 +14,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, ServerState};
 
 use super::{Consensus, Metrics};
-use crate::runtime::{self, Instant, Patience};
+use crate::runtime::{self, AdaptiveTimeout, Instant};
 
 /// Time between two checks.
 const LOOK: Duration = Duration::from_millis(250);
@@ -54,7 +54,7 @@ impl Consensus {
     /// Resigns whenever this node leads and its log stands still. Runs as long as this node takes part in
     /// consensus.
     pub(super) async fn watch_commits(self) {
-        let (network, patience) = (&self.shared.network, Patience::new(STALL_MIN, STALL_MAX));
+        let (network, patience) = (&self.shared.network, AdaptiveTimeout::new(STALL_MIN, STALL_MAX));
         let mut stall: Option<Stall> = None;
         loop {
             runtime::sleep(LOOK).await;

@@ -4,10 +4,11 @@
 //! Everything that waits, draws a random number or spawns a task comes through here. Holds: every task has a
 //! name, an owner and an end; a task that panics is logged with its name, and no other task ends with it.
 //! Also here: memory for blocks that is reused (`buffers`), free memory that threads give back (`heap`), the
-//! disks (`disk`), which repeated failures are logged (`failures`), waits that grow (`patience`), the
+//! disks (`disk`), which repeated failures are logged (`failures`), `adaptive_timeout`, the
 //! addresses of a name (`names`), and which of them to connect to (`addresses`).
 //! Not here: sockets (`net`), and the threads for disk work, which each store starts and owns itself.
 
+mod adaptive_timeout;
 mod addresses;
 mod buffers;
 pub mod disk;
@@ -16,7 +17,6 @@ mod failures;
 mod heap;
 mod local;
 mod names;
-mod patience;
 mod process;
 mod random;
 mod rounds;
@@ -29,13 +29,13 @@ pub use tokio::runtime::Handle;
 
 pub use local::{Local, RuntimeId, current_runtime};
 
+pub use adaptive_timeout::AdaptiveTimeout;
 pub use addresses::connect_any;
 pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM, free_idle_buffers};
 pub use failures::Failures;
 #[cfg(feature = "server")]
 pub use heap::trim_heap;
 pub use names::look_up;
-pub use patience::Patience;
 pub use process::{cannot_listen, probe_threads, processor_count, resident_bytes, umask};
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;

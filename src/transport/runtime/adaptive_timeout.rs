@@ -1,4 +1,4 @@
-//! [`Patience`]: a wait that grows when it has run out in vain.
+//! [`AdaptiveTimeout`]: a timeout that grows when it expires, and shrinks while answers are quick.
 //!
 //! A fixed wait that is shorter than a slow disk or link needs would fail every attempt. Holds: the wait
 //! stays between its bounds, and returns to the shortest one while answers are quick.
@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 /// How long to wait for the next answer.
 #[doc(hidden)]
 #[derive(Debug)]
-pub struct Patience {
+pub struct AdaptiveTimeout {
     min: Duration,
     max: Duration,
     now: Mutex<Duration>,
 }
 
-impl Patience {
+impl AdaptiveTimeout {
     /// Begins with `min`.
     #[must_use]
     pub const fn new(min: Duration, max: Duration) -> Self {
@@ -50,14 +50,14 @@ mod tests {
     #[test]
     fn the_wait_doubles_up_to_its_bound_and_follows_the_answers_back() {
         let second = Duration::from_secs(1);
-        let patience = Patience::new(second, second * 5);
+        let timeout = AdaptiveTimeout::new(second, second * 5);
         for wait in [2, 4, 5, 5] {
-            patience.ran_out();
-            assert_eq!(patience.get(), second * wait);
+            timeout.ran_out();
+            assert_eq!(timeout.get(), second * wait);
         }
         for (took, wait) in [(second * 2, second * 4), (Duration::ZERO, second)] {
-            (0..10).for_each(|_| patience.answered(took));
-            assert_eq!(patience.get(), wait);
+            (0..10).for_each(|_| timeout.answered(took));
+            assert_eq!(timeout.get(), wait);
         }
     }
 }
