@@ -11,7 +11,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::connection::metadata::closes::Creating;
-use super::connection::metadata::retry::Patience;
 use super::connection::metadata::session::{HandedSession, Making, Session};
 use super::connection::unexpected;
 use super::core::losses::LostWrites;
@@ -113,7 +112,7 @@ impl Client {
         let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: Vec::new() });
         let writes_all = core.connection.closes.creating();
         let sent = runtime::now();
-        match core.connection.request(&request, Patience::Short, core.deadline()).await? {
+        match core.connection.request(&request, core.deadline()).await? {
             MetaReply::KeptAlive { .. } => session.confirm(sent),
             MetaReply::SessionGone => {
                 return Err(ClientError::SessionExpired { session: session.id(), applied: Applied::No });

@@ -57,7 +57,7 @@ use crate::types::{ClusterMap, Cred, InodeId, NodeAddress, NodeId, SessionId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest};
 
-use self::connection::metadata::retry::Patience;
+use self::connection::metadata::retry::AttemptLimit;
 use self::connection::metadata::servers::MetaServers;
 use self::core::Core;
 
@@ -363,7 +363,7 @@ impl Client {
     /// If no server answers in time.
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
         let deadline = runtime::now() + timeout;
-        match (self.core.connection.request(request, Patience::Whole, deadline).await?, request) {
+        match (self.core.connection.request_with(request, AttemptLimit::Deadline, deadline).await?, request) {
             // The reply says that another client must publish its changes first. But the caller expects
             // `Answered` as the reply to every query. So `query_since` recalls that client's claims or grants
             // and repeats the query.

@@ -24,7 +24,6 @@ use super::coherence::delegations::sender;
 use super::coherence::leases;
 use super::coherence::updates::ticket::Ticket;
 use super::connection::Connection;
-use super::connection::metadata::retry::Patience;
 use super::connection::metadata::session::Session;
 use super::core::{Core, recalls};
 
@@ -124,7 +123,7 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
         let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: handles.clone() });
         let sent = runtime::now();
         let deadline = sent + session.ttl() / KEEP_ALIVES + 2 * core.connection.servers.lag();
-        match core.connection.request(&request, Patience::Short, deadline).await {
+        match core.connection.request(&request, deadline).await {
             Ok(MetaReply::KeptAlive { ask, epoch }) => {
                 session.confirm(sent);
                 if let Some((failures, lasted)) = failures.ended() {

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::connection::Connection;
-use super::super::connection::metadata::retry::Patience;
 use super::super::error::ClientError;
 use super::transfers::Transfers;
 use crate::runtime::{self, StopSignal};
@@ -66,8 +65,5 @@ fn have_one_session(a: &Unreferenced, b: &Unreferenced) -> bool {
 }
 
 async fn send(connection: &Connection, blocks: &[Unreferenced]) -> Result<(), ClientError> {
-    connection
-        .request(&MetaRequest::Abandon(blocks.to_vec()), Patience::Short, connection.deadline())
-        .await
-        .map(drop)
+    connection.request(&MetaRequest::Abandon(blocks.to_vec()), connection.deadline()).await.map(drop)
 }

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use super::super::ClientError;
-use super::super::connection::metadata::retry::Patience;
 use super::super::connection::metadata::session::Session;
 use super::super::connection::unexpected;
 use super::transfers::Transfers;
@@ -34,7 +33,7 @@ impl Transfers {
         inode: InodeId,
         deadline: Instant,
     ) -> Result<PolicyOf, ClientError> {
-        match self.connection.request(&MetaRequest::Policy(inode), Patience::Short, deadline).await? {
+        match self.connection.request(&MetaRequest::Policy(inode), deadline).await? {
             MetaReply::Policy(policy) => Ok(policy),
             other => Err(unexpected(&other)),
         }

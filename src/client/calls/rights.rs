@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::connection::metadata::retry::Patience;
 use crate::connection::{Connection, unexpected};
 use crate::runtime::{self, StopSignal};
 use crate::types::KeySerial;
@@ -83,9 +82,6 @@ impl Client {
     }
 
     async fn ask_rights(&self, request: RightsRequest) -> Result<MetaReply, ClientError> {
-        self.core
-            .connection
-            .request(&MetaRequest::Rights(request), Patience::Short, self.core.deadline())
-            .await
+        self.core.connection.request(&MetaRequest::Rights(request), self.core.deadline()).await
     }
 }

@@ -5,7 +5,6 @@
 use std::io;
 use std::path::Path;
 
-use crate::connection::metadata::retry::Patience;
 use crate::connection::unexpected;
 use crate::error::At;
 use crate::runtime;
@@ -317,7 +316,7 @@ impl Client {
     }
 
     async fn ask_uncached(&self, request: MetaRequest) -> Result<MetaReply, ClientError> {
-        self.core.connection.request(&request, Patience::Short, self.core.deadline()).await
+        self.core.connection.request(&request, self.core.deadline()).await
     }
 
     pub(crate) async fn update_snapshots(&self, update: SnapshotUpdate) -> Result<UpdateReply, ClientError> {

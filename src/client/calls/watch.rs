@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream, FuturesUnordered, StreamExt};
 
-use crate::connection::metadata::retry::{ATTEMPT_TIMEOUT, Patience};
+use crate::connection::metadata::retry::ATTEMPT_TIMEOUT;
 use crate::connection::unexpected;
 use crate::error::At;
 use crate::runtime::{self, Instant};
@@ -176,7 +176,7 @@ impl Client {
     async fn ask_feed(&self, dir: InodeId, since: Option<Cursor>) -> Result<FeedAnswer, ClientError> {
         let request =
             MetaRequest::Feed(FeedQuery { cred: self.cred().clone(), dir, since, waits: since.is_some() });
-        match self.core.connection.request(&request, Patience::Short, self.core.deadline()).await? {
+        match self.core.connection.request(&request, self.core.deadline()).await? {
             MetaReply::Feed(answer) => Ok(answer?),
             other => Err(unexpected(&other)),
         }

@@ -3,7 +3,6 @@
 //! Not here: the mode itself (`owner`).
 
 use crate::coherence::delegations::{SyncMark, Unstored, WriteBackUse};
-use crate::connection::metadata::retry::Patience;
 use crate::connection::unexpected;
 use crate::types::InodeId;
 use crate::wire::message::{MetaReply, MetaRequest};
@@ -38,7 +37,7 @@ impl Client {
             return Ok(false);
         }
         let request = MetaRequest::Owner(OwnerRequest::WritesBack);
-        match self.core.connection.request(&request, Patience::Short, self.core.deadline()).await {
+        match self.core.connection.request(&request, self.core.deadline()).await {
             Ok(MetaReply::Owner(OwnerReply::WritesBack(writes_back))) => Ok(writes_back),
             Ok(other) => Err(unexpected(&other)),
             Err(e) if e.is_unknown_to_servers() || self.core.connection.is_out_of_bounds(&e) => Ok(false),

@@ -30,7 +30,7 @@ use crate::wire::rights::RightsRequest;
 use crate::wire::{Applied, RpcError};
 
 use super::connection::metadata::majority_read::{Answer, MajorityReads, Question};
-use super::connection::metadata::retry::{Patience, Watch, exchange};
+use super::connection::metadata::retry::{AttemptLimit, Watch, exchange};
 use super::connection::metadata::servers::MetaServers;
 use super::connection::metadata::session::Session;
 use super::connection::tokens::Tokens;
@@ -189,30 +189,35 @@ impl Connection {
         if self.closed.load(Ordering::Relaxed) { Err(ClientError::Closed) } else { Ok(()) }
     }
 
-    /// Sends a request that may be sent any number of times, until a server answers.
-    ///
-    /// # Errors
-    /// When no server answers before `deadline`.
+    /// Sends a request that may be sent any number of times, until a server answers or `deadline` comes.
     pub(super) fn request<'a>(
         &'a self,
         request: &'a MetaRequest,
-        patience: Patience,
+        deadline: Instant,
+    ) -> Boxed<'a, Result<MetaReply, ClientError>> {
+        self.request_with(request, AttemptLimit::Short, deadline)
+    }
+
+    pub(super) fn request_with<'a>(
+        &'a self,
+        request: &'a MetaRequest,
+        limit: AttemptLimit,
         deadline: Instant,
     ) -> Boxed<'a, Result<MetaReply, ClientError>> {
         Box::pin(async move {
             self.check_open()?;
-            Ok(self.exchange(deadline, patience, &mut Plain(request)).await?)
+            Ok(self.exchange(deadline, limit, &mut Plain(request)).await?)
         })
     }
 
     pub(super) async fn exchange(
         &self,
         deadline: Instant,
-        patience: Patience,
+        limit: AttemptLimit,
         watch: &mut impl Watch,
     ) -> Result<MetaReply, super::connection::metadata::retry::Failure> {
         let reply =
-            Box::pin(exchange(&self.servers, deadline, patience, || self.probe_wanted.notify_one(), watch))
+            Box::pin(exchange(&self.servers, deadline, limit, || self.probe_wanted.notify_one(), watch))
                 .await?;
         // A wrapper that cannot be opened stays, and the caller reports it as unexpected.
         if let MetaReply::Unclosed { files, reply } = &reply
@@ -256,7 +261,7 @@ impl Connection {
             }
         }
         let request = question.request(Reading::Exact);
-        let reply = self.request(&request, Patience::Short, deadline).await;
+        let reply = self.request(&request, deadline).await;
         if let Some(inode) = query.subject().filter(|_| reply.as_ref().is_err_and(ClientError::is_about_key))
         {
             self.tokens.denied(inode);
@@ -304,11 +309,11 @@ impl Connection {
             // the first one goes on, in case the disks are slow, while later ones look for a better server.
             let later = async {
                 runtime::sleep(metadata::retry::ATTEMPT_TIMEOUT + self.servers.lag()).await;
-                self.request(&request, Patience::Short, deadline).await
+                self.request(&request, deadline).await
             };
             let reply = tokio::select! {
                 biased;
-                reply = self.request(&request, Patience::Whole, deadline) => reply,
+                reply = self.request_with(&request, AttemptLimit::Deadline, deadline) => reply,
                 Ok(reply) = later => Ok(reply),
             };
             match reply? {
@@ -342,7 +347,7 @@ impl Connection {
             cred: Cred::root(),
             update: Update::CloseSession,
         });
-        if let Err(error) = self.request(&request, Patience::Short, self.deadline()).await {
+        if let Err(error) = self.request(&request, self.deadline()).await {
             logs::debug!(%error, "cannot close the session");
         }
     }
@@ -412,7 +417,7 @@ impl Connection {
 
     async fn ask_tokens(&self, session: &Session, deadline: Instant) -> Result<(), ClientError> {
         let request = MetaRequest::Rights(RightsRequest::Tokens(session.id()));
-        match self.request(&request, Patience::Short, deadline).await {
+        match self.request(&request, deadline).await {
             Ok(MetaReply::Done) => {}
             Ok(MetaReply::SessionGone) => {
                 session.set_gone();

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::super::ClientError;
-use super::super::connection::metadata::retry::Patience;
 use super::super::connection::metadata::session::Session;
 use super::super::connection::{Boxed, unexpected};
 use super::super::reservations::{Expense, Lack, Paid, Purse};
@@ -35,7 +34,7 @@ impl Core {
         deadline: Instant,
     ) -> Result<SpaceAnswer, ClientError> {
         let request = MetaRequest::Space { cred: cred.clone(), query };
-        match self.connection.request(&request, Patience::Short, deadline).await? {
+        match self.connection.request(&request, deadline).await? {
             MetaReply::Space(answer) => Ok(answer?),
             other => Err(unexpected(&other)),
         }

@@ -15,7 +15,6 @@ use crate::types::{
     SetXattr, Unlink, Update, UpdateReply, XattrMode,
 };
 
-use super::super::connection::metadata::retry::Patience;
 use super::super::connection::unexpected;
 use super::super::{Client, ClientError};
 use crate::wire::RpcError;
@@ -419,11 +418,7 @@ impl Client {
     /// # Errors
     /// If no server answers.
     pub async fn files_free(&self) -> Result<Option<u64>, ClientError> {
-        let asked = self
-            .core
-            .connection
-            .request(&MetaRequest::FilesFree, Patience::Short, self.core.deadline())
-            .await;
+        let asked = self.core.connection.request(&MetaRequest::FilesFree, self.core.deadline()).await;
         match asked {
             Ok(MetaReply::FilesFree(count)) => Ok(count),
             Ok(other) => Err(unexpected(&other)),

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use crate::ClientError;
-use crate::connection::metadata::retry::Patience;
 use crate::connection::{Connection, put_off, unexpected};
 use crate::runtime::{self, Instant};
 use crate::types::Claim;
@@ -55,7 +54,7 @@ async fn ask(
     request: ClaimsRequest,
     deadline: Instant,
 ) -> Result<Vec<Claim>, ClientError> {
-    match connection.request(&MetaRequest::Claims(request), Patience::Short, deadline).await? {
+    match connection.request(&MetaRequest::Claims(request), deadline).await? {
         MetaReply::Claims(claims) => Ok(claims),
         other => Err(unexpected(&other)),
     }
@@ -83,7 +82,7 @@ pub(crate) async fn recalled(connection: &Connection) -> Vec<Claim> {
 
 /// Asks a writer about its unpublished writes, or answers such a question.
 pub(crate) async fn peek(connection: &Connection, peek: Peek) -> Result<Option<Written>, ClientError> {
-    match connection.request(&MetaRequest::Peek(peek), Patience::Short, soon(connection)).await? {
+    match connection.request(&MetaRequest::Peek(peek), soon(connection)).await? {
         MetaReply::Peeked(written) => Ok(written),
         other => Err(unexpected(&other)),
     }

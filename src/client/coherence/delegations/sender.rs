@@ -22,7 +22,6 @@ use crate::ClientError;
 use crate::blocks::transfers::Transfers;
 use crate::blocks::upload::BlockIds;
 use crate::coherence::updates::Updates;
-use crate::connection::metadata::retry::Patience;
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, unexpected};
 use crate::runtime::{self, StopSignal};
@@ -384,14 +383,11 @@ impl Sender {
         };
         self.records.forget(&inodes);
         let request = OwnerRequest::Records { session: session.id(), inodes: inodes.clone(), with_cluster };
-        let (records, epoch) = match self
-            .connection
-            .request(&MetaRequest::Owner(request), Patience::Short, self.connection.deadline())
-            .await?
-        {
-            MetaReply::Owner(OwnerReply::Records(records, epoch)) => (records, epoch),
-            other => return Err(unexpected(&other)),
-        };
+        let (records, epoch) =
+            match self.connection.request(&MetaRequest::Owner(request), self.connection.deadline()).await? {
+                MetaReply::Owner(OwnerReply::Records(records, epoch)) => (records, epoch),
+                other => return Err(unexpected(&other)),
+            };
         let state = &mut *self.owner.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
         // Skip the inodes that appear in the log. This client has released or removed them, but has not sent

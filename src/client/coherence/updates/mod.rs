@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use self::ticket::Ticket;
 use crate::coherence::leases::KeptRecords;
-use crate::connection::metadata::retry::{Patience, Watch};
+use crate::connection::metadata::retry::{AttemptLimit, Watch};
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off, unexpected};
 use crate::error::ClientError;
@@ -101,7 +101,7 @@ impl Updates {
     ) -> Result<UpdateReply, ClientError> {
         let began = runtime::now();
         loop {
-            let reply = self.connection.exchange(deadline, Patience::Short, ticket).await;
+            let reply = self.connection.exchange(deadline, AttemptLimit::Short, ticket).await;
             if reply.as_ref().is_err_and(|e| e.is_denial()) && ticket.is_refused_in_doubt(FsError::Denied) {
                 continue;
             }

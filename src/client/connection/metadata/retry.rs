@@ -34,12 +34,12 @@ const BACKOFF_MAX: Duration = Duration::from_millis(400);
 
 /// How long an attempt may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Patience {
+pub(crate) enum AttemptLimit {
     /// Short attempts: if the server does not answer soon, the next server is asked.
     Short,
     /// An attempt may take all the time until the deadline. This is for requests on which the server computes
     /// for long, such as `check`.
-    Whole,
+    Deadline,
 }
 
 /// Why an exchange failed.
@@ -133,7 +133,7 @@ pub(crate) trait Watch {
 pub(crate) async fn exchange(
     servers: &MetaServers,
     deadline: Instant,
-    patience: Patience,
+    limit: AttemptLimit,
     suspected: impl Fn(),
     watch: &mut impl Watch,
 ) -> Result<MetaReply, Failure> {
@@ -149,7 +149,7 @@ pub(crate) async fn exchange(
         let server = servers.pick(start, attempts as usize);
         let server_count = u32::try_from(servers.list().len()).unwrap_or(u32::MAX);
         let left = deadline.saturating_duration_since(now);
-        let timeout = if patience == Patience::Whole { left } else { attempt_timeout(usual, ran_out) };
+        let timeout = if limit == AttemptLimit::Deadline { left } else { attempt_timeout(usual, ran_out) };
         let error = match watch.encode().and_then(|meta| servers.tokens.attach(meta)) {
             Err(e) => RpcError::Refused { reason: e.to_string() },
             Ok(meta) if meta.len() > META_REQUEST_LEN_MAX as usize => {
