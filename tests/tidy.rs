@@ -354,6 +354,25 @@ fn rule_lock_once(source: &Source) -> Vec<String> {
     breaches
 }
 
+/// A wait that doubles comes from `runtime::Backoff`. The rule knows a wait by its name.
+fn rule_backoff(source: &Source) -> Vec<String> {
+    const WAITS: [&str; 7] = ["pause", "wait", "delay", "retry", "backoff", "timeout", "patience"];
+    if source.test || source.path == "src/transport/runtime/backoff.rs" {
+        return Vec::new();
+    }
+    let doubles = |line: &str| {
+        let line = line.to_lowercase().replace(".saturating_mul(", " * (");
+        let words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+        words.filter(|word| WAITS.iter().any(|wait| word.ends_with(wait))).any(|wait| {
+            let is_assigned = line.contains(&format!("{wait} = "));
+            let has = |rest: &str| line.contains(&format!("{wait} {rest}"));
+            has("*= 2") || has("* (1 <<") || (is_assigned && (has("* 2") || has("* (2)")))
+        })
+    };
+    let lines = source.code.lines().enumerate().filter(|(_, line)| doubles(line));
+    lines.map(|(l, _)| source.breach(l, "a wait that doubles is a `runtime::Backoff`")).collect()
+}
+
 fn rule_comment_width(source: &Source) -> Vec<String> {
     let lines = source.text.lines().zip(blank(&source.text).lines().map(str::to_owned).collect::<Vec<_>>());
     let wide = lines.enumerate().filter(|(_, (line, code))| {
@@ -581,6 +600,15 @@ fn no_statement_takes_a_lock_twice() {
     let twice = "let s = S { a: x.leader.borrow().a, b: x\n.leader.borrow().b };";
     assert!(breaks(rule_lock_once, "src/meta/x.rs", twice));
     assert!(!breaks(rule_lock_once, "src/meta/x.rs", "let a = x.a.lock().a; f(x.a.lock().b, x.b.lock().b);"));
+}
+
+#[test]
+fn no_wait_is_doubled_by_hand() {
+    for bad in ["pause = (pause * 2).min(MAX);", "self.delay *= 2;", "FIRST_PAUSE.saturating_mul(1 << n)"] {
+        assert!(breaks(rule_backoff, "src/data/x.rs", bad), "{bad}");
+    }
+    assert!(!breaks(rule_backoff, "src/data/x.rs", "window *= 2;\nlet until = now + timeout * 2;"));
+    hold(rule_backoff);
 }
 
 #[test]

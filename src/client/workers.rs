@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 
-use crate::runtime::{self, Failures, StopSignal};
+use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::feed::FeedUpdate;
 use crate::types::{Cred, InodeId, Query, Update, codec};
 use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading};
@@ -33,8 +33,8 @@ const KEEP_ALIVES: u32 = 4;
 /// Pause between two probes of servers that failed.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
 /// Pause between two checks of which server is the leader. After an election, the client's updates go through
-/// a follower until the next check.
-const LEADER_PERIOD: Duration = Duration::from_secs(1);
+/// a follower until the next check. The first pauses are short, because many programs run for under a second.
+const LEADER_PAUSE: Backoff = Backoff::new(Duration::from_millis(8), Duration::from_secs(1));
 /// Longest wait without progress for the answer to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Longest wait for the cluster to confirm that the session is closed. If the request does not get through,
@@ -267,12 +267,10 @@ async fn report_closed(core: &Core, files: Vec<InodeId>) -> Result<(), ClientErr
 /// Keeps the client's updates going straight to the leader.
 async fn follow_leader(connection: Arc<Connection>, stop: StopSignal) {
     let following = async {
-        // The first pauses are short, so that a program that runs for less than a second also finds the
-        // leader. Many programs are that short.
-        let mut pause = LEADER_PERIOD / 128;
+        let mut pause = LEADER_PAUSE.min;
         loop {
             runtime::sleep(pause).await;
-            pause = (pause * 2).min(LEADER_PERIOD);
+            pause = LEADER_PAUSE.after(pause);
             connection.servers.check_leader().await;
         }
     };

@@ -29,7 +29,7 @@ use super::shards;
 use super::store::{BlockStore, StoreError};
 use super::worker::Woken;
 use crate::placement::newcomers;
-use crate::runtime::{self, StopSignal};
+use crate::runtime::{self, Backoff, StopSignal};
 use crate::types::{BlockRef, Checksum, ClusterMap, DataNode, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
@@ -47,9 +47,9 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) const FETCHES_MAX: usize = 4;
 /// Time between two passes if nothing calls for one earlier.
 const PERIOD: Duration = Duration::from_secs(600);
-/// Pause after a pass that failed or left blocks missing. Doubles, up to [`PERIOD`], after each pass in which
-/// every fetch has failed.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
+/// Pause after a pass that failed or left blocks missing. It grows after each pass in which every fetch has
+/// failed: a block that no server has will fail again.
+const RETRY: Backoff = Backoff::new(Duration::from_secs(5), PERIOD);
 /// Maximum number of blocks that one pass logs as failed; the rest is only counted.
 const FAILURES_TOLD: u64 = 10;
 /// Delay before a pass, so that a burst of triggers starts only one pass. Bursts are common: when the scrub
@@ -68,13 +68,13 @@ pub(super) struct Pass {
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let worker = &core.catch_up;
     let mut pause = PERIOD;
-    let mut retry = RETRY_PAUSE;
+    let mut retry = RETRY.min;
     loop {
         match worker.rest(pause, &stop).await {
             Woken::Stop => return,
             // The worker was woken because something has changed. Blocks that could not be fetched may be
             // available now, so go back to the shortest pause between retries.
-            Woken::Called => retry = RETRY_PAUSE,
+            Woken::Called => retry = RETRY.min,
             Woken::Time => {}
         }
         if core.standing.lock().registered_with.is_none() {
@@ -97,14 +97,12 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 worker.say(format!(
                     "waits; last pass compared {compared} blocks, fetched {fetched}, {failed} failed"
                 ));
-                // If every fetch has failed, double the pause: a block that no server has will fail again in
-                // the next pass.
-                retry = if failed == 0 || fetched > 0 { RETRY_PAUSE } else { (retry * 2).min(PERIOD) };
+                retry = if failed == 0 || fetched > 0 { RETRY.min } else { RETRY.after(retry) };
                 if failed > 0 { retry } else { PERIOD }
             }
             Err(error) => {
                 worker.failed(&error);
-                RETRY_PAUSE
+                RETRY.min
             }
         };
     }

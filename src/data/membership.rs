@@ -13,7 +13,7 @@ use super::core::{Core, REMOVED, Standing};
 use super::meta_servers::unexpected;
 use super::store::StoreError;
 use super::{history, new_store_check};
-use crate::runtime::{self, Failures, StopSignal};
+use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::{
     Capacity, Cred, Epoch, FsError, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query, QueryReply,
 };
@@ -54,7 +54,7 @@ enum Problem {
 /// Runs this task until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let period = Duration::from_millis(core.config.timers.heartbeat_ms);
-    let mut pause = period;
+    let (backoff, mut pause) = (Backoff::new(period, REGISTER_PAUSE_MAX), period);
     let failures = Failures::new();
     loop {
         let registered = core.standing.lock().registered_with.is_some();
@@ -89,7 +89,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 if registered && matches!(problem, Problem::Rpc(RpcError::WrongCluster { .. })) {
                     core.standing.lock().registered_with = None;
                 }
-                if registered { period } else { (pause * 2).min(REGISTER_PAUSE_MAX) }
+                if registered { period } else { backoff.after(pause) }
             }
         };
         tokio::select! {

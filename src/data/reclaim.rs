@@ -30,7 +30,7 @@ use super::history;
 use super::meta_servers::unexpected;
 use super::store::{BlockStore, StoreError};
 use super::worker::Woken;
-use crate::runtime::{self, Instant, StopSignal};
+use crate::runtime::{self, Backoff, Instant, StopSignal};
 use crate::types::{BlockId, ClusterId, Unreferenced};
 use crate::wire::RpcError;
 use crate::wire::message::{BlockFate, Grace, Kept, MetaReply, MetaRequest};
@@ -46,11 +46,9 @@ const UNLINK_PAUSE: Duration = Duration::from_millis(2);
 /// Time between two looks at the reclaim queue. The worker looks sooner if the answer to a heartbeat says
 /// that the queue has blocks.
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
-/// Shortest time between two looks at the reclaim queue.
-const HINT_PAUSE: Duration = Duration::from_secs(1);
-/// The pause doubles up to this while heartbeats say that the queue has blocks, and passes delete nothing:
-/// the queue may hold only blocks that wait for another server to delete its replicas.
-const IDLE_PAUSE: Duration = Duration::from_secs(15);
+/// Least time between two looks at the reclaim queue. It grows while heartbeats say that the queue has blocks
+/// and passes delete nothing: the blocks may all wait for another server to delete its replicas.
+const QUIET: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
 /// Time between two sweeps. It can be long: a sweep seldom finds garbage, and garbage costs only space.
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 
@@ -62,7 +60,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let worker = &core.reclaim;
     let mut next_sweep: Option<Instant> = None;
     let mut swept = None;
-    let (mut pause, mut quiet) = (QUEUE_PERIOD, HINT_PAUSE);
+    let (mut pause, mut quiet) = (QUEUE_PERIOD, QUIET.min);
     loop {
         let rested = runtime::now();
         if worker.rest(pause, &stop).await == Woken::Stop {
@@ -112,12 +110,12 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     core.reclaimed.load(Relaxed),
                     core.store.aside_count()
                 ));
-                let is_futile = deleted == 0 && began < rested + HINT_PAUSE;
-                if is_futile { (quiet * 2).min(IDLE_PAUSE) } else { HINT_PAUSE }
+                let is_futile = deleted == 0 && began < rested + QUIET.min;
+                if is_futile { QUIET.after(quiet) } else { QUIET.min }
             }
             Err(error) => {
                 worker.failed(&error);
-                HINT_PAUSE
+                QUIET.min
             }
         };
         tokio::select! {

@@ -11,16 +11,14 @@ use std::time::Duration;
 use super::core::Core;
 use super::store::{BlockStore, Shift, StoreError};
 use super::worker::Woken;
-use crate::runtime::{self, StopSignal};
+use crate::runtime::{self, Backoff, StopSignal};
 use crate::wire::RpcError;
 use crate::wire::upkeep::{DirectoryDrain, DirectoryOrder};
 
 /// The worker lists this many stored blocks at a time.
 const PAGE: usize = 1024;
-/// Pause between two passes: long enough for the directories to report their space again.
-const PAUSE: Duration = Duration::from_secs(2);
-/// While no block can move, the pause doubles up to this limit.
-const PAUSE_MAX: Duration = Duration::from_secs(64);
+/// Pause between two passes: enough for the directories to report their space. It grows while no block moves.
+const PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(64));
 
 /// Carries out an operator's order for the directory at `path`. Returns the progress of that directory's
 /// drain.
@@ -58,7 +56,7 @@ pub(super) async fn order(
 
 /// Runs this task until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
-    let mut pause = PAUSE;
+    let mut pause = PAUSE.min;
     core.shift.say("waits");
     while core.shift.rest(pause, &stop).await != Woken::Stop {
         let work = async {
@@ -77,7 +75,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             // A stop drops `work`, but a block that is being moved at that moment still finishes its move.
             moved = work => moved,
         };
-        pause = if moved > 0 { PAUSE } else { (pause * 2).min(PAUSE_MAX) };
+        pause = if moved > 0 { PAUSE.min } else { PAUSE.after(pause) };
     }
 }
 

@@ -14,13 +14,11 @@ use super::{files, gateway};
 use crate::cli::signals::Stop;
 use crate::cli::{Failure, Global, key_value, logging, run_to_end};
 use crate::config::{MACHINE_FILE, Part};
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Backoff, Instant};
 
-/// The pause before a server is started again. The pause doubles while the server keeps ending, so that a
-/// dead disk does not flood the log. If a server has run for as long as the longest pause, its next pause is
-/// the shortest again.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The pause before a server is started again. It grows while the server keeps ending, so that a dead disk
+/// does not flood the log, and begins anew once the server has run for as long as the longest pause.
+const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
@@ -91,8 +89,8 @@ struct Schedule {
 
 impl Schedule {
     fn ended(&mut self, now: Instant, is_error: bool) {
-        let is_soon = now - self.start < PAUSE_MAX;
-        self.pause = if is_soon { (self.pause * 2).clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MIN };
+        let is_soon = now - self.start < PAUSE.max;
+        self.pause = if is_soon { PAUSE.after(self.pause) } else { PAUSE.min };
         (self.start, self.cannot_start) = (now + self.pause, is_soon && is_error);
     }
 }

@@ -19,14 +19,12 @@ use crate::mount::ipc::IpcStream;
 use crate::mount::service::Service;
 use crate::mount::service::crash_recovery::{AtStake, Served};
 use crate::mount::service::submounts::Submounts;
-use crate::runtime;
+use crate::runtime::{self, Backoff};
 
 /// Pause between two reports.
 pub(super) const REPORT_PERIOD: Duration = Duration::from_secs(1);
-/// Pause before the first attempt. A script that kills the program and unmounts is done by then.
-const FIRST_PAUSE: Duration = Duration::from_secs(2);
-/// The pause doubles up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// Pause before each attempt. A script that kills the program and unmounts is done before the first.
+const PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
 /// The program's side.
 #[derive(Default)]
@@ -90,7 +88,7 @@ pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Fa
          unsynced writes of the last second may be lost too",
         last.backlog
     );
-    let mut pause = FIRST_PAUSE;
+    let mut pause = PAUSE.min;
     loop {
         runtime::sleep(pause).await;
         if served.mounts().is_empty() {

@@ -17,7 +17,7 @@ use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
 use super::inflow::Inflows;
 use super::spread::{SLOW_FACTOR, SPREAD_LEN_MIN, Spread};
 use crate::placement::coding;
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Backoff, Instant};
 use crate::types::{BlockId, BlockRef, GroupId, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
@@ -26,7 +26,7 @@ use crate::wire::message::{DataReply, DataRequest};
 const STRAGGLER_MIN: Duration = Duration::from_millis(250);
 /// How long an upload waits for the write rule to be met before it tries another group. The wait is longer if
 /// writes usually take long, and doubles whenever it has run out: the disks of all groups may be slow.
-pub(super) const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const GROUP_TIMEOUT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(16));
 /// On a slow link: the longest wait for the servers' answers after the bytes have stopped moving. This limit
 /// is not derived from the usual time of an upload, because that time shows how slow the link is, not how
 /// long the servers need.
@@ -48,14 +48,9 @@ pub(super) struct Target {
 
 impl Target {
     fn patience(&self, rule_met: bool, usual: Option<Duration>) -> Duration {
-        let grown = if rule_met { Duration::ZERO } else { group_timeout(self.ran_out) };
+        let grown = if rule_met { Duration::ZERO } else { GROUP_TIMEOUT.nth(self.ran_out) };
         patience(rule_met, usual).max(grown) + self.lag
     }
-}
-
-/// The least wait for the write rule after `ran_out` waits in vain.
-pub(super) fn group_timeout(ran_out: u32) -> Duration {
-    GROUP_TIMEOUT * (1 << ran_out.min(3))
 }
 
 /// How an attempt ended.
@@ -73,7 +68,7 @@ pub(super) struct Attempt {
 /// already. `usual` is the time that the slowest member usually needs.
 fn patience(rule_met: bool, usual: Option<Duration>) -> Duration {
     let adaptive = usual.unwrap_or_default() * 4;
-    if rule_met { adaptive.max(STRAGGLER_MIN) } else { adaptive.max(GROUP_TIMEOUT) }
+    if rule_met { adaptive.max(STRAGGLER_MIN) } else { adaptive.max(GROUP_TIMEOUT.min) }
 }
 
 /// For a coded block, the shard that each server of the [`Target`] gets; empty for other blocks.
@@ -291,7 +286,7 @@ mod tests {
         assert_eq!(patience(true, None), ms(250));
         assert_eq!(patience(true, Some(ms(10))), ms(250));
         assert_eq!(patience(true, Some(ms(100))), ms(400));
-        assert_eq!(patience(false, Some(ms(100))), GROUP_TIMEOUT);
+        assert_eq!(patience(false, Some(ms(100))), GROUP_TIMEOUT.min);
         assert_eq!(patience(false, Some(ms(900))), ms(3600));
     }
 }

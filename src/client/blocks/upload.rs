@@ -14,21 +14,20 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::placement::{Demand, choose_by_load, choose_in};
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Backoff, Instant};
 use crate::types::{
     BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass, Unreferenced,
 };
 
 use super::super::connection::metadata::session::Session;
 use super::super::error::ClientError;
-use super::attempt::{GROUP_TIMEOUT, Shipment, Target, group_timeout, store};
+use super::attempt::{GROUP_TIMEOUT, Shipment, Target, store};
 use super::data_servers::Abandoned;
 use super::transfers::Transfers;
 
-/// Pause after a failed attempt; each further failure doubles it, up to [`NO_GROUP_PAUSE`]. If a server
-/// refuses connections, an attempt fails at once and never yields to other tasks. Without the pause, such
-/// attempts would keep the writer's thread busy.
-const FAILED_PAUSE: Duration = Duration::from_millis(5);
+/// Pause after a failed attempt. If a server refuses connections, an attempt fails at once and never yields
+/// to other tasks. Without the pause, such attempts would keep the writer's thread busy.
+const FAILED_PAUSE: Backoff = Backoff::new(Duration::from_millis(5), NO_GROUP_PAUSE);
 /// Pause when there is no group to choose.
 const NO_GROUP_PAUSE: Duration = Duration::from_millis(100);
 
@@ -81,10 +80,7 @@ impl BlockIds {
 /// The pause before the next attempt. There is no pause after the first failure, because the next attempt
 /// will most likely succeed in another group.
 fn pause_after(failed_count: u32) -> Duration {
-    match failed_count {
-        0 => Duration::ZERO,
-        n => FAILED_PAUSE.saturating_mul(1 << (n - 1).min(8)).min(NO_GROUP_PAUSE),
-    }
+    failed_count.checked_sub(1).map_or(Duration::ZERO, |count| FAILED_PAUSE.nth(count))
 }
 
 /// True if lack of space is the only obstacle: some group accepts blocks, but no group has room for `len`
@@ -150,7 +146,7 @@ impl Transfers {
                 let shipment = Shipment::new(&target, block, bytes.clone(), &self.inflows).await?;
                 let (target, sent) = (Target { ran_out, ..target }, runtime::now());
                 let attempt = store(&target, &shipment, durable_min, deadline).await;
-                (has_waited, insists) = (sent.elapsed() >= GROUP_TIMEOUT, class == StorageClass::DEFAULT);
+                (has_waited, insists) = (sent.elapsed() >= GROUP_TIMEOUT.min, class == StorageClass::DEFAULT);
                 ran_out += u32::from(has_waited);
                 if attempt.durable_count >= durable_min {
                     self.connection.uplink.carried(shipment.sent_len(), sent.elapsed(), runtime::now());
@@ -186,7 +182,7 @@ impl Transfers {
             } else if runtime::now() < deadline {
                 // Silent servers that a newer map still shows as up may have slow disks. They get a longer
                 // wait, if that leaves the caller as much time for another class.
-                insists |= has_waited && runtime::now() + 2 * group_timeout(ran_out) < deadline;
+                insists |= has_waited && runtime::now() + 2 * GROUP_TIMEOUT.nth(ran_out) < deadline;
                 // A newer map may also show servers that are back.
                 match self.connection.fetch_room(deadline).await {
                     // Servers are up but have no room: waiting would not help.

@@ -11,7 +11,7 @@ use super::super::connection::unexpected;
 use super::super::{Client, ClientError};
 use super::File;
 use super::overlay::Overlay;
-use crate::runtime;
+use crate::runtime::{self, Backoff};
 use crate::types::{Access, Attr, Claim, InodeId, Query, QueryReply};
 use crate::wire::claims::Peek;
 
@@ -22,10 +22,8 @@ const SLOW_PATIENCE: Duration = Duration::from_millis(20);
 /// A peek counts at once if the writer is this many bytes behind. Other writers of a checkpoint pass here on
 /// their way to the file, while their links rest.
 const BEHIND_LEN_MIN: u64 = 4 << 20;
-/// The wait before the first peek.
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// The wait doubles up to this time, because older writers and servers never answer.
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The wait before each peek. It grows, because older writers and servers never answer.
+const PAUSE: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
 
 impl File {
     /// As [`File::attr`], but does not wait for the slow upload of another client.
@@ -78,7 +76,7 @@ impl Client {
         let peeking = async {
             let is_slow = writer.is_some_and(|writer| self.core.claims.is_slow(writer));
             let patience = if is_slow { SLOW_PATIENCE } else { PATIENCE };
-            let (began, mut pause) = (runtime::now(), PAUSE_MIN);
+            let (began, mut pause) = (runtime::now(), PAUSE.min);
             loop {
                 let left = patience.saturating_sub(began.elapsed());
                 runtime::sleep(if left.is_zero() { pause } else { pause.min(left) }).await;
@@ -90,7 +88,7 @@ impl Client {
                     }
                     return attr;
                 }
-                pause = (pause * 2).min(PAUSE_MAX);
+                pause = PAUSE.after(pause);
             }
         };
         // Neither branch changes anything, and a writer that was recalled goes on publishing.

@@ -27,7 +27,7 @@ use super::space::Taken;
 use super::status::DirectoryState;
 use super::{StoredBlock, format, pages};
 use crate::runtime::disk::{Disk, DiskLock, DiskSpace, Way};
-use crate::runtime::{Instant, now};
+use crate::runtime::{Backoff, Instant, now};
 use crate::types::BLOCK_LEN_MAX;
 
 /// The reason that is shown for a *silent* directory: one that has not answered in time.
@@ -44,10 +44,8 @@ pub(super) const OPEN_PATIENCE: Duration = Duration::from_secs(60);
 /// Once a directory has been silent for this long, its blocks get new copies elsewhere. The time is long
 /// enough for a restart of the machine or program that serves the directory's mount.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(60);
-/// Time until a directory that is out of use is tried again. If the directory soon fails again, this time
-/// doubles, up to `AGAIN_MAX`.
-const AGAIN_MIN: Duration = Duration::from_secs(10);
-const AGAIN_MAX: Duration = Duration::from_secs(3600);
+/// Time until a directory that is out of use is tried again. It grows if the directory soon fails again.
+const AGAIN: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(3600));
 
 /// One configured directory.
 #[derive(Debug)]
@@ -128,8 +126,8 @@ impl Directory {
             state: DirectoryState::Missing,
             reason: None,
             since: now,
-            again_at: now + AGAIN_MIN,
-            again: AGAIN_MIN,
+            again_at: now + AGAIN.min,
+            again: AGAIN.min,
         };
         Self {
             path,
@@ -344,12 +342,9 @@ impl Directory {
             return false;
         }
         let now = now();
-        let is_again = now.saturating_duration_since(condition.since) < AGAIN_MAX;
-        condition.again = if is_again && state != DirectoryState::Silent {
-            (condition.again * 2).min(AGAIN_MAX)
-        } else {
-            AGAIN_MIN
-        };
+        let is_again =
+            now.saturating_duration_since(condition.since) < AGAIN.max && state != DirectoryState::Silent;
+        condition.again = if is_again { AGAIN.after(condition.again) } else { AGAIN.min };
         // A silent directory needs no pause before the next try. The store can see when it answers again: the
         // watchdog reports that, or the hanging calls return.
         condition.again_at = if state == DirectoryState::Silent { now } else { now + condition.again };

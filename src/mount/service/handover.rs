@@ -29,7 +29,7 @@ use super::super::shared_superblock::{self, Turn};
 use super::{Behind, MountOptions, Server, Service, StartError, fs_options, fuse_options};
 use crate::client::Client;
 use crate::client::handover::{Frozen, HandedClient};
-use crate::runtime;
+use crate::runtime::{self, Backoff};
 use crate::types::InodeId;
 
 /// The version of the messages, with all types in them. Raise it if an older program would misread them, and
@@ -37,7 +37,7 @@ use crate::types::InodeId;
 const FORMAT: u32 = 1;
 /// How long the first attempt may hold requests back. A running request may wait for a held one, so the gate
 /// opens after this time. Each further attempt gets twice as much.
-const FIRST_PATIENCE: Duration = Duration::from_secs(2);
+const HOLD: Backoff = Backoff::new(Duration::from_secs(2), Duration::MAX);
 /// Pause between two attempts, in which the held requests are served.
 const ATTEMPT_PAUSE: Duration = Duration::from_millis(200);
 /// Longest silence of the new program while requests are held: enough for an election.
@@ -171,7 +171,7 @@ impl Server {
 
     /// Returns when no request runs, and everything is stored.
     async fn come_to_rest(&self) -> io::Result<(Frozen, State)> {
-        let (deadline, mut patience) = (runtime::now() + self.options.timeout, FIRST_PATIENCE);
+        let (deadline, mut patience) = (runtime::now() + self.options.timeout, HOLD.min);
         // Store the bulk while requests are still served. As with a killed caller, no write is lost if one of
         // these waits is dropped.
         while let Ok(stored) = runtime::timeout_at(deadline, Box::pin(self.fs.settle())).await {
@@ -188,7 +188,7 @@ impl Server {
             );
             self.mount.reopen().await;
             runtime::sleep(ATTEMPT_PAUSE).await;
-            patience = (patience * 2).min(deadline.saturating_duration_since(runtime::now()));
+            patience = HOLD.after(patience).min(deadline.saturating_duration_since(runtime::now()));
             if patience.is_zero() {
                 break;
             }

@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
-use crate::runtime::{now, random_below, sleep, sleep_until, timeout};
+use crate::runtime::{Backoff, now, sleep, sleep_until, timeout};
 use crate::types::codec;
 use crate::wire::frame::{Flags, Frame, FrameError};
 use crate::wire::{Applied, Class, RpcError};
@@ -47,10 +47,12 @@ const SWEEP_GAP: Duration = Duration::from_millis(5);
 
 /// Runs as long as the channel exists.
 pub(super) async fn run(shared: Arc<Shared>) {
-    let (mut backoff, mut silences) = (BACKOFF_MIN, 1);
+    let silences =
+        Backoff::new(shared.options.silence_timeout, shared.options.silence_timeout * SILENCES_MAX);
+    let (mut backoff, mut silence) = (BACKOFF_MIN, silences.min);
     loop {
         let Established { mut link, connection, shown } =
-            establish(&shared, &mut backoff, &mut silences).await;
+            establish(&shared, &mut backoff, &mut silence).await;
         let since = now();
         match shared.options.failures.ended() {
             Some((failures, lasted)) => {
@@ -60,7 +62,6 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
         shared.connection_count.fetch_add(1, Ordering::Relaxed);
         shared.standing.send_replace(Standing::Up(connection.clone()));
-        let silence = shared.options.silence_timeout * silences;
         let broken = drive(&shared, &mut link, &connection, shown.as_ref(), silence).await;
         // Change the state before failing the calls, so that a woken caller does not find the broken
         // connection.
@@ -75,9 +76,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
         if broken.is_silence() {
             link.discard();
-            silences = (silences * 2).min(SILENCES_MAX);
+            silence = silences.after(silence);
         } else {
-            silences = 1;
+            silence = silences.min;
         }
         drop(link);
         // A peer that accepts connections and breaks them at once must not be called in a tight loop.
@@ -91,7 +92,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 /// Makes attempts until one succeeds. A late attempt counts as failed, so that calls need not wait and a peer
 /// that comes back is soon found by a new one. But it goes on, because on a slow link every attempt is late.
-async fn establish(shared: &Arc<Shared>, backoff: &mut Duration, silences: &mut u32) -> Established {
+async fn establish(shared: &Arc<Shared>, backoff: &mut Duration, silence: &mut Duration) -> Established {
     let (mut late, mut failures) = (LateAttempts::new(), 0);
     loop {
         let is_idle = matches!(*shared.standing.borrow(), Standing::Idle);
@@ -101,7 +102,7 @@ async fn establish(shared: &Arc<Shared>, backoff: &mut Duration, silences: &mut 
                 return *established;
             }
         }
-        let mut attempt = Attempt::new(shared, failures, shared.options.silence_timeout * *silences);
+        let mut attempt = Attempt::new(shared, failures, *silence);
         if is_idle {
             shared.standing.send_replace(Standing::Connecting);
         }
@@ -122,7 +123,7 @@ async fn establish(shared: &Arc<Shared>, backoff: &mut Duration, silences: &mut 
             }
         };
         // The peer is really gone, so the last connection was not given up in vain.
-        (failures, *silences) = (failures + 1, 1);
+        (failures, *silence) = (failures + 1, shared.options.silence_timeout);
         shared.turn.fetch_add(1, Ordering::Relaxed);
         if let Some(failures) = shared.options.failures.failed(&error) {
             logs::info!(peer = %shared.address, class = ?shared.class, %error, failures, "cannot connect");
@@ -160,12 +161,8 @@ async fn beside<T>(late: &mut LateAttempts, work: impl Future<Output = T>) -> Re
 }
 
 async fn pause(shared: &Shared, backoff: &mut Duration) {
-    // Half of the pause is fixed and half is random, so that the clients of a dead server do not all return
-    // at once.
-    let half = backoff.as_nanos() / 2;
-    let jitter = random_below(u64::try_from(half).unwrap_or(u64::MAX));
-    sleep(*backoff / 2 + Duration::from_nanos(jitter)).await;
-    *backoff = (*backoff * 2).min(shared.options.backoff_max);
+    sleep(Backoff::jitter(*backoff)).await;
+    *backoff = Backoff::new(BACKOFF_MIN, shared.options.backoff_max).after(*backoff);
 }
 
 async fn drive(

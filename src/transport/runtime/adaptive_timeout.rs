@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::Backoff;
+
 /// How long to wait for the next answer.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct AdaptiveTimeout {
-    min: Duration,
-    max: Duration,
+    bounds: Backoff,
     now: Mutex<Duration>,
 }
 
@@ -20,7 +21,7 @@ impl AdaptiveTimeout {
     /// Begins with `min`.
     #[must_use]
     pub const fn new(min: Duration, max: Duration) -> Self {
-        Self { min, max, now: Mutex::new(min) }
+        Self { bounds: Backoff::new(min, max), now: Mutex::new(min) }
     }
 
     /// The wait for the next attempt.
@@ -32,14 +33,14 @@ impl AdaptiveTimeout {
     /// A wait has run out: the next one is twice as long.
     pub fn ran_out(&self) {
         let mut now = self.now.lock();
-        *now = now.saturating_mul(2).min(self.max).max(self.min);
+        *now = self.bounds.after(*now);
     }
 
     /// An answer has come after `took`. The next wait is twice that time, but shrinks by no more than a
     /// quarter, because quick and slow answers may alternate.
     pub fn answered(&self, took: Duration) {
         let mut now = self.now.lock();
-        *now = took.saturating_mul(2).max(*now - *now / 4).min(self.max).max(self.min);
+        *now = self.bounds.after(took).max(*now - *now / 4);
     }
 }
 

@@ -11,12 +11,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::{Instant, now};
+use super::{Backoff, Instant, now};
 
-/// Time until the first reminder. It doubles from one reminder to the next.
-const REMINDER_MIN: Duration = Duration::from_secs(60);
-/// Longest time between two reminders.
-const REMINDER_MAX: Duration = Duration::from_secs(3600);
+/// Time until the next reminder.
+const REMINDER: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 /// Maximum number of new reasons that are logged in quick succession. After that, only one new reason per
 /// [`CHANGE_PERIOD`] is logged. Without this limit, an operation could flood the log: it may fail and succeed
 /// in turns, or its error may name another file each time.
@@ -82,7 +80,7 @@ impl Failures {
             last: now,
             count: 0,
             told: Vec::new(),
-            reminder: (now + REMINDER_MIN, REMINDER_MIN),
+            reminder: (now + REMINDER.min, REMINDER.min),
         });
         row.count += 1;
         row.last = now;
@@ -90,7 +88,7 @@ impl Failures {
         let is_new = !row.told.contains(&reason) && state.pay(now);
         let is_due = now >= row.reminder.0;
         if is_due {
-            let period = (row.reminder.1 * 2).min(REMINDER_MAX);
+            let period = REMINDER.after(row.reminder.1);
             row.reminder = (now + period, period);
         }
         if is_new || (is_due && !row.told.contains(&reason)) {

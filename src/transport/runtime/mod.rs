@@ -4,12 +4,13 @@
 //! Everything that waits, draws a random number or spawns a task comes through here. Holds: every task has a
 //! name, an owner and an end; a task that panics is logged with its name, and no other task ends with it.
 //! Also here: memory for blocks that is reused (`buffers`), free memory that threads give back (`heap`), the
-//! disks (`disk`), which repeated failures are logged (`failures`), `adaptive_timeout`, the
+//! disks (`disk`), which repeated failures are logged (`failures`), `backoff`, `adaptive_timeout`, the
 //! addresses of a name (`names`), and which of them to connect to (`addresses`).
 //! Not here: sockets (`net`), and the threads for disk work, which each store starts and owns itself.
 
 mod adaptive_timeout;
 mod addresses;
+mod backoff;
 mod buffers;
 pub mod disk;
 mod failures;
@@ -31,6 +32,7 @@ pub use local::{Local, RuntimeId, current_runtime};
 
 pub use adaptive_timeout::AdaptiveTimeout;
 pub use addresses::connect_any;
+pub use backoff::Backoff;
 pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM, free_idle_buffers};
 pub use failures::Failures;
 #[cfg(feature = "server")]

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use crate::runtime::Instant;
+use crate::runtime::{Backoff, Instant};
 use crate::types::{InodeId, ROOT_INODE, Version};
 
 /// When the client changes an inode several times in a row, it sends this many of the changes to the cluster
@@ -123,7 +123,7 @@ impl Habits {
         let longer = self
             .avoided
             .get(&inode)
-            .map_or(AVOIDED_FIRST, |(_, span)| (*span * 2).clamp(AVOIDED_MIN, AVOIDED));
+            .map_or(AVOIDED_FIRST, |(_, span)| Backoff::new(AVOIDED_MIN, AVOIDED).after(*span));
         self.avoid_for(inode, now, if has_paid { AVOIDED_MIN } else { longer });
         has_paid
     }

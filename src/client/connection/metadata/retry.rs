@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Backoff, Instant};
 use crate::types::{RetryClass, codec};
 use crate::wire::message::{META_REQUEST_LEN_MAX, MetaReply, kind};
 use crate::wire::{Applied, RpcError};
@@ -27,10 +27,8 @@ const ATTEMPT_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// Timeout of an attempt if the server holds back its answer until some event happens. If the event does not
 /// happen, the server answers after half of this time.
 const WAITING_TIMEOUT: Duration = Duration::from_secs(4);
-/// First pause, once all servers have been tried; doubled in each round.
-const BACKOFF: Duration = Duration::from_millis(10);
-/// Longest pause: an election takes about this long.
-const BACKOFF_MAX: Duration = Duration::from_millis(400);
+/// Pause after each round in which all servers were tried. An election takes about as long as the longest.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(400));
 
 /// How long an attempt may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +76,8 @@ enum Step {
 
 /// Decides whether to try again, and after which pause. `attempts` counts the attempts so far (at least 1).
 /// `strangers` counts the latest attempts in a row that reached a server of another cluster or another
-/// service. `jitter` is a random number from 0 to 1023.
-fn next(error: &RpcError, attempts: u32, strangers: u32, server_count: u32, jitter: u32) -> Step {
+/// service.
+fn next(error: &RpcError, attempts: u32, strangers: u32, server_count: u32) -> Step {
     // One address may lead to another cluster or another service. That is no reason to give up: the other
     // addresses may still be right.
     let may_be_known_elsewhere = error.is_by_stranger() && strangers < server_count;
@@ -90,17 +88,14 @@ fn next(error: &RpcError, attempts: u32, strangers: u32, server_count: u32, jitt
     if round == 0 && !error.is_busy() {
         return Step::Again(Duration::ZERO);
     }
-    let full = BACKOFF.saturating_mul(1 << round.min(8)).min(BACKOFF_MAX);
-    // Half of the pause is fixed and half is random, so that callers that failed together do not return
-    // together.
-    Step::Again(full / 2 + full / 2 * jitter / 1024)
+    Step::Again(Backoff::jitter(BACKOFF.nth(round)))
 }
 
 /// How long an attempt waits without progress. `usual` is the time that such a request has lately needed, and
 /// `ran_out` counts the earlier attempts that have waited in vain.
 fn attempt_timeout(usual: Option<Duration>, ran_out: u32) -> Duration {
     let first = ATTEMPT_TIMEOUT.max(2 * usual.unwrap_or_default());
-    first.saturating_mul(1 << ran_out.min(3)).min(ATTEMPT_TIMEOUT_MAX)
+    Backoff::new(first, ATTEMPT_TIMEOUT_MAX).nth(ran_out)
 }
 
 /// The request of an [`exchange`]. The exchange tells this object about each attempt. So the object knows
@@ -199,9 +194,8 @@ pub(crate) async fn exchange(
             }
             servers.leave(start);
         }
-        let jitter = u32::try_from(runtime::random_below(1024)).unwrap_or(0);
         let failure = |last| Failure { last, attempts, after: began.elapsed(), applied };
-        let Step::Again(pause) = next(&error, attempts, strangers, server_count, jitter) else {
+        let Step::Again(pause) = next(&error, attempts, strangers, server_count) else {
             return Err(failure(error));
         };
         if runtime::now() + pause >= deadline {
@@ -243,35 +237,31 @@ mod tests {
     #[test]
     fn other_servers_are_asked_at_once_and_then_with_growing_pauses() {
         let error = RpcError::NoLeader;
-        assert_eq!(next(&error, 1, 0, 3, 0), Step::Again(Duration::ZERO));
-        assert_eq!(next(&error, 2, 0, 3, 0), Step::Again(Duration::ZERO));
-        let pauses: Vec<_> = (1..20)
-            .map(|round| match next(&error, round * 3, 0, 3, 1023) {
-                Step::Again(pause) => pause,
-                Step::GiveUp => panic!("gave up"),
-            })
-            .collect();
-        assert!(pauses.is_sorted(), "{pauses:?}");
-        assert!(pauses[0] >= BACKOFF && *pauses.last().unwrap() <= BACKOFF_MAX);
+        assert_eq!(next(&error, 1, 0, 3), Step::Again(Duration::ZERO));
+        assert_eq!(next(&error, 2, 0, 3), Step::Again(Duration::ZERO));
+        for (round, ms) in [(1, 20), (2, 40), (19, 400)] {
+            let Step::Again(pause) = next(&error, round * 3, 0, 3) else { panic!("gave up") };
+            assert!((ms / 2..=ms).contains(&pause.as_millis()), "{pause:?} in round {round}");
+        }
     }
 
     #[test]
     fn a_request_is_not_resent_after_a_lasting_error() {
         let error = RpcError::Refused { reason: String::new() };
-        assert_eq!(next(&error, 1, 0, 3, 0), Step::GiveUp);
+        assert_eq!(next(&error, 1, 0, 3), Step::GiveUp);
     }
 
     #[test]
     fn servers_of_another_cluster_are_skipped_and_the_call_fails_if_none_is_left() {
         let error = RpcError::WrongCluster { caller: ClusterId(1), server: ClusterId(2) };
-        assert_eq!(next(&error, 1, 1, 3, 0), Step::Again(Duration::ZERO));
-        assert!(matches!(next(&error, 9, 1, 3, 0), Step::Again(_)), "the others have no leader yet");
-        assert_eq!(next(&error, 3, 3, 3, 0), Step::GiveUp);
-        assert_eq!(next(&error, 1, 1, 1, 0), Step::GiveUp);
+        assert_eq!(next(&error, 1, 1, 3), Step::Again(Duration::ZERO));
+        assert!(matches!(next(&error, 9, 1, 3), Step::Again(_)), "the others have no leader yet");
+        assert_eq!(next(&error, 3, 3, 3), Step::GiveUp);
+        assert_eq!(next(&error, 1, 1, 1), Step::GiveUp);
         // If the only address leads to another kind of service, the call fails at once, not at its deadline.
         let error = RpcError::wrong_service(&Default::default(), "an HTTP server");
         assert_eq!(
-            (next(&error, 1, 1, 1, 0), next(&error, 1, 1, 2, 0)),
+            (next(&error, 1, 1, 1), next(&error, 1, 1, 2)),
             (Step::GiveUp, Step::Again(Duration::ZERO))
         );
     }
