@@ -91,6 +91,7 @@ pub use self::file::{File, Told, Untold};
 pub use self::names::by_inode::ExtentPage;
 pub use self::names::by_path::{Resolved, Spot};
 pub use self::names::directories::{DirStream, RemovedTree};
+#[allow(deprecated, reason = "it is released")]
 pub use self::names::leases::{Lease, Leased};
 pub use self::options::{ClientOptions, OpenOptions, Spread};
 pub use crate::types::SYMLINKS_MAX;

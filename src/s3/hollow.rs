@@ -3,7 +3,7 @@
 
 use crate::client::{Client, ClientError};
 use crate::protocol::error::Result;
-use crate::types::objects::{Clearing, HOLLOW, Listing, ObjectUpdate, UPLOADS};
+use crate::types::objects::{Clearing, Listing, ObjectUpdate, UPLOADS};
 use crate::types::{Cred, FileKind, FsError, InodeId, Name, Unlink};
 
 /// Removes the directory `name` with all in it, if it is hollow and has no settings. Tells whether it is
@@ -12,7 +12,7 @@ pub(crate) async fn make_way(client: &Client, parent: InodeId, name: &Name) -> R
     let (prefix, key) = (name.as_bytes().to_vec().into(), [name.as_bytes(), b"/"].concat());
     let listing = Listing { prefix, from: key.clone().into(), deep: false, limit: 1 };
     let page = client.with_cred(Cred::root()).list_objects(parent, listing).await?;
-    let Some(dir) = page.keys.first().filter(|first| first.key == [&key[..], &[HOLLOW]].concat()) else {
+    let Some(dir) = page.keys.first().filter(|first| first.as_hollow() == Some(&key[..])) else {
         return Ok(false);
     };
     let removed = async {

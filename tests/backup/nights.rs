@@ -134,7 +134,9 @@ async fn unreadable_files_and_bad_targets_are_named_and_stop_no_later_night() {
     }
     // An incomplete night does not silence the alert.
     let dir = client.mkdir("/watched", 0o755).await.unwrap().inode;
-    for (at, lower, last) in [(1_u8, Snapshot::INCOMPLETE, 0), (2, 0, 2), (3, Snapshot::INCOMPLETE, 2)] {
+    for (at, lower, last) in
+        [(1_u8, Snapshot::incomplete_id(0), 0), (2, 0, 2), (3, Snapshot::incomplete_id(0), 2)]
+    {
         let origin = ((u128::from(at) << 64) | lower, Timestamp(at.into()));
         client.create_snapshot_of(dir, &at.to_string(), Some(origin)).await.unwrap();
         let all = Vec::from_iter(client.snapshots("/watched").await.unwrap().into_iter().rev());

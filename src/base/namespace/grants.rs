@@ -71,7 +71,7 @@ pub fn checked_grants(view: &dyn View) -> Result<Vec<Claim>, ViewError> {
     let mut all = Vec::new();
     scan(view, &keys::all_grants(), |key, value| {
         let number = Grant::decode(value)?.number;
-        let session = keys::first(key).filter(|_| number >= OwnerUpdate::CHECKED_MIN);
+        let session = keys::first(key).filter(|_| OwnerUpdate::is_checked(number));
         all.extend(session.map(|session| Claim::of_grant(SessionId(session), number, Claim::ALL_INODES)));
         Ok(ControlFlow::Continue(()))
     })?;

@@ -17,10 +17,10 @@ use super::store::view::scan;
 use super::txn::Step;
 use super::{View, access, dentry, extents, notes};
 use crate::types::objects::{
-    Answer, DEPTH_MAX, EMPTIED, HEAD_LISTED, HOLLOW, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note,
-    ObjectQuery, PAGE_MAX, Trail, UPLOADS, flags_in,
+    Answer, DEPTH_MAX, EMPTIED, HEAD_LISTED, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note, ObjectQuery,
+    PAGE_MAX, Trail, UPLOADS, flags_in,
 };
-use crate::types::{Access, Cookie, Cred, FileKind, FsError, InodeId, Name, QueryReply, codec};
+use crate::types::{Access, Cookie, Cred, FileKind, FsError, InodeId, Name, QueryReply};
 
 /// Most extents in a [`Trail`]: 64 MiB in full blocks.
 const EXTENTS_MAX: usize = 16;
@@ -31,13 +31,13 @@ const NOTES_MAX: usize = 8;
 const SEARCHED_MAX: u32 = 16_384;
 
 pub(crate) fn answer(view: &dyn View, cred: &Cred, dir: InodeId, query: &ObjectQuery) -> Step<QueryReply> {
-    let encoded = match query {
+    let reply = match query {
         ObjectQuery::Find { path, notes, extents } => {
-            codec::encode(&find(view, cred, dir, path, notes, *extents)?)
+            QueryReply::of_objects(&find(view, cred, dir, path, notes, *extents)?)
         }
-        ObjectQuery::List(listing) => codec::encode(&list(view, cred, dir, listing)?),
+        ObjectQuery::List(listing) => QueryReply::of_objects(&list(view, cred, dir, listing)?),
     };
-    Ok(QueryReply::Xattr(encoded.map_err(|_| FsError::TooBig)?.into()))
+    Ok(reply.map_err(|_| FsError::TooBig)?)
 }
 
 fn find(
@@ -97,8 +97,7 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
         if id != top && &key[..] >= from {
             match is_hollow(view, id, &inode, &mut effort)? {
                 Some(true) => {
-                    let key = [&key[..], &[HOLLOW]].concat().into();
-                    page.keys.push(ListedKey { key, attr: inode.attr(id), head: Bytes::new() });
+                    page.keys.push(ListedKey::hollow(&key, inode.attr(id)));
                     continue;
                 }
                 None if !page.keys.is_empty() => return Ok((page, claims)),

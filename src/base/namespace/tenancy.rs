@@ -121,14 +121,14 @@ impl<'v> Tenancy<'v> {
             Update::Owner(update) => self.narrow_owner(session, update),
             Update::MakeOwned { batch, .. } => self.narrow_owner(session, batch),
             Update::Resend(resend) => {
-                Ok(resend.grant >= OwnerUpdate::CHECKED_MIN && self.narrow_resend(session, resend)?)
+                Ok(OwnerUpdate::is_checked(resend.grant) && self.narrow_resend(session, resend)?)
             }
             _ => Ok(true),
         }
     }
 
     fn narrow_owner(&mut self, session: SessionId, update: &mut OwnerUpdate) -> Result<bool, ViewError> {
-        if update.grant() < OwnerUpdate::CHECKED_MIN {
+        if !OwnerUpdate::is_checked(update.grant()) {
             return Ok(false);
         }
         let steps = match update {

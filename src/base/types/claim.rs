@@ -29,11 +29,10 @@ impl Claim {
     pub const GRANT: u64 = 1 << 63;
     /// The inode id that stands for all inodes of a grant in a recall.
     pub const ALL_INODES: InodeId = InodeId(0);
-
-    /// Readers see the claims of several sessions on one file as one *joint* claim, which has this session.
-    /// It stands as long as one of these claims does.
-    #[doc(hidden)]
-    pub const JOINT: SessionId = SessionId(u64::MAX);
+    pub(crate) const JOINT: SessionId = SessionId(u64::MAX);
+    const PEEK: u64 = 1 << 62;
+    const FLUSH: u64 = 1 << 61;
+    const FLUSHED: InodeId = InodeId(u64::MAX);
 
     /// The claim that represents a session's grant on one inode.
     #[must_use]
@@ -47,11 +46,24 @@ impl Claim {
         self.number & Self::GRANT != 0
     }
 
-    /// The highest bit of `number` in a request to store all changes and keep all claims. The client ends it
-    /// with the inode [`Claim::FLUSHED`]. One that fails, or is too old, ends it unchanged.
-    const FLUSH: u64 = 1 << 61;
+    /// What this value stands for. The highest bit of `number` decides.
     #[doc(hidden)]
-    pub const FLUSHED: InodeId = InodeId(u64::MAX);
+    #[must_use]
+    pub const fn kind(&self) -> ClaimKind {
+        match self.number {
+            Self::GRANT.. => ClaimKind::Delegation { number: self.number - Self::GRANT },
+            Self::PEEK.. => ClaimKind::Peek,
+            Self::FLUSH.. => ClaimKind::Flush { is_done: self.inode.0 == Self::FLUSHED.0 },
+            _ => ClaimKind::Writes,
+        }
+    }
+
+    /// A peek at the file under this claim. `random` tells it from other peeks.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn peek(self, random: u64) -> Self {
+        Self { number: (random % Self::PEEK) | Self::PEEK, ..self }
+    }
 
     #[doc(hidden)]
     #[must_use]
@@ -59,11 +71,34 @@ impl Claim {
         Self { session, number: (round % Self::FLUSH) | Self::FLUSH, inode: Self::ALL_INODES }
     }
 
+    /// The answer to this flush once it is done.
     #[doc(hidden)]
     #[must_use]
-    pub const fn is_flush(&self) -> bool {
-        self.number / Self::FLUSH == 1
+    pub const fn flushed(self) -> Self {
+        Self { inode: Self::FLUSHED, ..self }
     }
+
+    /// Readers see the claims of several sessions on one file as one *joint* claim. It stands as long as one
+    /// of these claims does.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_joint(&self) -> bool {
+        self.session.0 == Self::JOINT.0
+    }
+}
+
+/// What a recalled [`Claim`] stands for.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClaimKind {
+    /// Unpublished writes to a file.
+    Writes,
+    /// The delegation with this number.
+    Delegation { number: u64 },
+    /// A question for the size and the time of a claimed file. An older writer ends it, to no effect.
+    Peek,
+    /// A request to store all changes and keep all claims. A client that fails, or is too old, ends it undone.
+    Flush { is_done: bool },
 }
 
 /// A step in the life of a claim on ranges of a file (decision 0057). New variants go to the end.
@@ -104,4 +139,27 @@ impl RangeClaim {
 #[must_use]
 pub fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
     one.start.max(other.start) < one.end.min(other.end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Released programs send and expect these numbers.
+    #[test]
+    fn the_highest_bit_of_the_number_tells_the_kind() {
+        let (session, inode) = (SessionId(3), InodeId(9));
+        let (writes, flush) = (Claim { session, number: (1 << 61) - 1, inode }, Claim::of_flush(session, !0));
+        for (claim, number, inode, kind) in [
+            (writes, (1 << 61) - 1, 9, ClaimKind::Writes),
+            (flush, (1 << 62) - 1, 0, ClaimKind::Flush { is_done: false }),
+            (flush.flushed(), (1 << 62) - 1, u64::MAX, ClaimKind::Flush { is_done: true }),
+            (writes.peek(0), 1 << 62, 9, ClaimKind::Peek),
+            (writes.peek(!0), (1 << 63) - 1, 9, ClaimKind::Peek),
+            (Claim::of_grant(session, 0, inode), 1 << 63, 9, ClaimKind::Delegation { number: 0 }),
+            (Claim::of_grant(session, 1 << 62, inode), 3 << 62, 9, ClaimKind::Delegation { number: 1 << 62 }),
+        ] {
+            assert_eq!((claim.number, claim.inode.0, claim.kind()), (number, inode, kind));
+        }
+    }
 }

@@ -11,10 +11,28 @@ use super::{Cred, FileKind, InodeId, Name, RequestId, SessionId};
 pub const RENEW_MS: u64 = 5 * 60_000;
 /// So a mark outlives its reader by at least an hour.
 pub const MARK_MS: u64 = 60 * 60_000 + RENEW_MS;
-/// The request id of an `OpenSession` whose client reports its closes. Older servers ignore that id.
-pub const REPORTS_CLOSES: RequestId = RequestId(0xc105e);
 /// The most files in one [`FeedUpdate::Closed`]: as many as a batch can write.
 pub const CLOSED_MAX: usize = super::OwnerUpdate::STEPS_MAX;
+
+/// What a client promises with the request id of its `OpenSession`. Older servers ignore that id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SessionPromise {
+    Nothing = 0,
+    /// It reports when it closes a watched file.
+    ReportsCloses = 0xc105e,
+}
+
+impl SessionPromise {
+    #[must_use]
+    pub const fn encode(self) -> RequestId {
+        RequestId(self as u64)
+    }
+
+    #[must_use]
+    pub fn decode(id: RequestId) -> Self {
+        if id == Self::ReportsCloses.encode() { Self::ReportsCloses } else { Self::Nothing }
+    }
+}
 
 /// A log index, and the number of an event among those of that entry.
 pub type Position = (u64, u64);

@@ -44,6 +44,13 @@ impl OwnerUpdate {
     #[doc(hidden)]
     pub const CHECKED_MIN: u64 = 1 << 31;
 
+    /// See [`OwnerUpdate::CHECKED_MIN`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_checked(number: u64) -> bool {
+        number >= Self::CHECKED_MIN
+    }
+
     /// The number of the grant.
     #[doc(hidden)]
     #[must_use]

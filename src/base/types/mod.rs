@@ -50,7 +50,7 @@ pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
 pub use block::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, PAGE_LEN, SECTOR_LEN};
 pub use claim::Claim;
 #[doc(hidden)]
-pub use claim::{RangeClaim, overlap};
+pub use claim::{ClaimKind, RangeClaim, overlap};
 pub use class::{Code, StorageClass};
 pub use cluster::{
     Capacity, ClusterMap, DataNode, DomainLabel, Group, Layout, MetaNode, NodeAddress, NodeLoad, NodeState,
@@ -79,6 +79,8 @@ pub use params::{
     OpenSession, Publish, RangeChange, RemoveXattr, Rename, RenameMode, Replace, SetAttrs, SetLabel,
     SetXattr, Unlink, XattrMode,
 };
+#[doc(hidden)]
+pub use policy::CodingTime;
 pub use policy::{Copied, Erasure, FilesOrder, Policy, PolicyOf, RewriteStep, SwapPiece};
 pub use records::{RecordRange, Records};
 #[doc(hidden)]

@@ -6,9 +6,11 @@
 use std::fmt;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{Attr, Claim, Extent, InodeId, Name, Unlink, Version};
+use super::codec::{self, CodecError};
+use super::{Attr, Claim, Extent, FileKind, InodeId, Name, QueryReply, Unlink, Version};
 
 /// Longest key, in bytes, as in S3.
 pub const KEY_LEN_MAX: usize = 1024;
@@ -33,7 +35,7 @@ pub const IMPLIED: u8 = 1;
 pub const EMPTIED: u8 = 2;
 /// A listing appends this byte to the key of a hollow directory. The result is no UTF-8, so gateways of all
 /// releases skip it, and it sorts behind all that is in the directory.
-pub const HOLLOW: u8 = 0xff;
+const HOLLOW: u8 = 0xff;
 
 /// The flags in the bytes of a [`Note::Implied`].
 #[must_use]
@@ -160,7 +162,7 @@ pub enum ObjectUpdate {
     Clear(Unlink, Clearing),
 }
 
-/// A question about objects. The answer is encoded in a `QueryReply::Xattr`. New variants go to the end.
+/// A question about objects. The answer is a [`QueryReply::of_objects`]. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectQuery {
     /// The [`Trail`] of a path. Symlinks are not followed.
@@ -213,6 +215,36 @@ pub struct ListedKey {
     pub attr: Attr,
     /// The first [`HEAD_LISTED`] bytes of its head, if the caller may read the inode.
     pub head: Bytes,
+}
+
+impl ListedKey {
+    /// The entry for the hollow directory with this key.
+    #[must_use]
+    pub fn hollow(key: &[u8], attr: Attr) -> Self {
+        Self { key: [key, &[HOLLOW]].concat().into(), attr, head: Bytes::new() }
+    }
+
+    /// The key of the directory, if the entry is [`ListedKey::hollow`].
+    #[must_use]
+    pub fn as_hollow(&self) -> Option<&[u8]> {
+        self.key.strip_suffix(&[HOLLOW]).filter(|_| self.attr.kind == FileKind::Dir)
+    }
+}
+
+/// `QueryReply` cannot gain variants, so the answers for S3 travel encoded in [`QueryReply::Xattr`].
+#[doc(hidden)]
+impl QueryReply {
+    pub fn of_objects(answer: &impl Serialize) -> Result<Self, CodecError> {
+        Ok(Self::Xattr(codec::encode(answer)?.into()))
+    }
+
+    /// The error says why this is no such answer of the type `T`.
+    pub fn objects<T: DeserializeOwned>(&self) -> Result<T, String> {
+        match self {
+            Self::Xattr(bytes) => codec::decode(bytes).map_err(|error| error.to_string()),
+            other => Err(format!("{other:?} to a query about objects")),
+        }
+    }
 }
 
 /// Keys in the order of their bytes.

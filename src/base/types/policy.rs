@@ -39,6 +39,21 @@ impl Erasure {
     /// Fewer bytes than this are not coded: each shard takes at least a page of a disk.
     #[doc(hidden)]
     pub const LEN_MIN: u64 = 64 << 10;
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn on(class: StorageClass, time: CodingTime) -> Self {
+        Self::On { class, cold_ms: if let CodingTime::AfterMs(ms) = time { ms } else { Self::ON_WRITE } }
+    }
+}
+
+/// When a file is erasure-coded: the meaning of `cold_ms`.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CodingTime {
+    OnWrite,
+    /// This long after its last modification.
+    AfterMs(u64),
 }
 
 impl Policy {
@@ -63,13 +78,21 @@ impl Policy {
         self.replica_count.and_then(StorageClass::replicas).unwrap_or_default()
     }
 
+    /// The erasure code, and when files get it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn coding(self) -> Option<(StorageClass, CodingTime)> {
+        let Erasure::On { class, cold_ms } = self.erasure? else { return None };
+        Some((
+            class,
+            if cold_ms == Erasure::ON_WRITE { CodingTime::OnWrite } else { CodingTime::AfterMs(cold_ms) },
+        ))
+    }
+
     /// The erasure code that writers apply themselves, if any.
     #[must_use]
     pub fn code_on_write(self) -> Option<StorageClass> {
-        match self.erasure {
-            Some(Erasure::On { class, cold_ms: Erasure::ON_WRITE }) => Some(class),
-            _ => None,
-        }
+        self.coding().and_then(|(class, time)| (time == CodingTime::OnWrite).then_some(class))
     }
 
     /// The layout of new blocks in a cluster with the layout `cluster`.

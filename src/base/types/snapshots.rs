@@ -57,8 +57,14 @@ impl Snapshot {
     /// The running time of a received snapshot: this cluster has not taken it.
     pub(crate) const ELSEWHERE: u64 = u64::MAX;
     /// The lower half of the id of a copy that lacks files.
+    const INCOMPLETE: u128 = u64::from_be_bytes(*b"LACKING!") as u128;
+
+    /// The id of a copy that lacks files of the snapshot `id`. Only the id of such a copy stays the same.
     #[doc(hidden)]
-    pub const INCOMPLETE: u128 = u64::from_be_bytes(*b"LACKING!") as u128;
+    #[must_use]
+    pub const fn incomplete_id(id: u128) -> u128 {
+        (id >> 64 << 64) | Self::INCOMPLETE
+    }
 
     /// True if a stream has brought it, at format level 5 or later.
     #[doc(hidden)]
@@ -79,7 +85,7 @@ impl Snapshot {
         let mut last = BTreeMap::new();
         for one in all.chain(received) {
             let time = last.entry(one.dir).or_default();
-            if one.id << 64 != Self::INCOMPLETE << 64 {
+            if one.id != Self::incomplete_id(one.id) {
                 *time = one.taken;
             }
         }

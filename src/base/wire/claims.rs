@@ -27,8 +27,7 @@ impl ClaimsRequest {
 
 /// A *peek* gets the size and the time of a claimed file from its writer, while the bytes are on their way.
 ///
-/// The leader passes the question on in its answer to [`ClaimsRequest::Watch`]: as a claim whose number is
-/// random, and has the bit [`Peek::BIT`]. An older writer ends that claim, which changes nothing.
+/// The leader passes the question on in its answer to [`ClaimsRequest::Watch`], as a [`Claim::peek`].
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Peek {
@@ -36,11 +35,6 @@ pub enum Peek {
     Ask(Claim),
     /// The writer answers this question. `None`: it has no unpublished writes under a claim.
     Tell(Claim, Option<Written>),
-}
-
-impl Peek {
-    /// Marks a question among recalled claims.
-    pub const BIT: u64 = 1 << 62;
 }
 
 /// The unpublished writes to a file.

@@ -23,9 +23,14 @@ pub enum Applied {
     Maybe,
 }
 
-/// A request that a server cannot decode is that of a later release.
+/// True if the `reason` of a refusal says that the request is of a later release than the server. Released
+/// servers tell that only by the text of their `CodecError`.
+pub(super) fn is_unknown_request(reason: &str) -> bool {
+    reason.starts_with("cannot decode")
+}
+
 fn refusal(reason: &str) -> String {
-    if reason.starts_with("cannot decode") {
+    if is_unknown_request(reason) {
         "the server does not know this request: upgrade the servers".into()
     } else {
         format!(
@@ -431,6 +436,13 @@ pub(crate) mod tests {
             assert!(codes.insert(error.code()), "{error} shares its code");
             assert!(!error.to_string().is_empty());
         }
+    }
+
+    #[test]
+    fn a_request_that_cannot_be_decoded_asks_for_an_upgrade() {
+        let reason = codec::decode::<Applied>(&[9]).unwrap_err().to_string();
+        assert!(RpcError::Refused { reason }.to_string().ends_with("upgrade the servers"));
+        assert!(!is_unknown_request("more than 4096 claims"));
     }
 
     /// If a peer of a newer version answers with an error that this version does not have, the caller still

@@ -18,7 +18,8 @@ use crate::client::{Client, ClientOptions};
 use crate::config::units;
 use crate::placement::{Exposure, exposure};
 use crate::types::{
-    Erasure, FileKind, FilesOrder, InodeId, Layout, Level, Policy, PolicyOf, ROOT_INODE, StorageClass,
+    CodingTime, Erasure, FileKind, FilesOrder, InodeId, Layout, Level, Policy, PolicyOf, ROOT_INODE,
+    StorageClass,
 };
 use crate::wire::upkeep::{Order, Ordered};
 
@@ -191,16 +192,14 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
 
 /// What a new policy does to the files that exist, and when.
 fn effect(policy: Policy) -> String {
-    let coding = match policy.erasure {
-        Some(Erasure::On { cold_ms: Erasure::ON_WRITE, .. }) => {
+    let coding = match policy.coding() {
+        Some((_, CodingTime::OnWrite)) => {
             "new files are coded while they are written, and existing ones".to_owned()
         }
-        Some(Erasure::On { cold_ms: cold_ms @ 1.., .. }) => {
-            format!(
-                "a file is coded once it has been unchanged for {}; other changes reach existing files",
-                time(cold_ms)
-            )
-        }
+        Some((_, CodingTime::AfterMs(ms @ 1..))) => format!(
+            "a file is coded once it has been unchanged for {}; other changes reach existing files",
+            time(ms)
+        ),
         _ => "existing files are converted".to_owned(),
     };
     format!("{coding} in the background: see `pohmelfs workers`")
@@ -211,14 +210,12 @@ fn no_directory(path: &Path) -> Failure {
 }
 
 fn with(old: PolicyOf, values: Values) -> Result<Policy, Failure> {
-    let before = old.effective().erasure;
-    let when = values.cold_after.or(values.code_on_write.then_some(Erasure::ON_WRITE));
-    let cold_ms = when.unwrap_or(match before {
-        Some(Erasure::On { cold_ms, .. }) => cold_ms,
-        _ => COLD_MS,
-    });
-    let erasure = match values.erasure.or(when.and(before)) {
-        Some(Erasure::On { class, .. }) => Some(Erasure::On { class, cold_ms }),
+    let before = old.effective();
+    let when =
+        values.cold_after.map(CodingTime::AfterMs).or(values.code_on_write.then_some(CodingTime::OnWrite));
+    let time = when.or(before.coding().map(|(_, time)| time)).unwrap_or(CodingTime::AfterMs(COLD_MS));
+    let erasure = match values.erasure.or(when.and(before.erasure)) {
+        Some(Erasure::On { class, .. }) => Some(Erasure::on(class, time)),
         _ if when.is_some() => {
             let flag = if values.code_on_write { "--code-on-write" } else { "--cold-after" };
             return Err(Failure::usage(format!(
@@ -275,10 +272,12 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
 
 fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
     let Layout { replica_count, durable_min, block_len } = policy.effective().layout(cluster);
-    let on_write = policy.effective().code_on_write().is_some();
-    let coded = match policy.effective().erasure {
-        Some(Erasure::On { class, cold_ms }) => Some((class.to_string(), if on_write { 0 } else { cold_ms })),
-        _ => None,
+    let (erasure, cold_ms, in_words) = match policy.effective().coding() {
+        None => (None, None, "off".to_owned()),
+        Some((class, CodingTime::OnWrite)) => (Some(class), Some(0), format!("{class} on write")),
+        Some((class, CodingTime::AfterMs(ms))) => {
+            (Some(class), Some(ms), format!("{class} after {}", time(ms)))
+        }
     };
     let given = |p: Policy| {
         [p.replica_count.is_some(), p.durable_min.is_some(), p.block_len.is_some(), p.erasure.is_some()]
@@ -289,26 +288,24 @@ fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
         _ => "cluster",
     });
     if json {
-        let (erasure, cold_ms) = coded.unzip();
         let from =
             json!({ "replicas": from[0], "write_rule": from[1], "block_size": from[2], "erasure": from[3] });
         let all = json!({
             "replicas": replica_count,
             "write_rule": durable_min,
             "block_size": block_len,
-            "erasure": erasure,
+            "erasure": erasure.map(|class| class.to_string()),
             "cold_after_ms": cold_ms,
-            "code_on_write": on_write,
+            "code_on_write": policy.effective().code_on_write().is_some(),
             "from": from,
         });
         return all.to_string() + "\n";
     }
-    let when = |ms| if on_write { "on write".into() } else { format!("after {}", time(ms)) };
     let lines = [
         ("replicas", replica_count.to_string()),
         ("write rule", durable_min.to_string()),
         ("block size", text::size(block_len.into(), false)),
-        ("erasure", coded.map_or_else(|| "off".into(), |(code, ms)| format!("{code} {}", when(ms)))),
+        ("erasure", in_words),
     ];
     lines.iter().zip(from).map(|((name, value), from)| format!("{name:<11} {value:<15} {from}\n")).collect()
 }

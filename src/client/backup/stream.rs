@@ -51,7 +51,7 @@ impl Origin {
     /// True for a copy that lacks files, because `pohmelfs backup` could not read them.
     #[must_use]
     pub const fn is_incomplete(&self) -> bool {
-        self.id << 64 == Snapshot::INCOMPLETE << 64
+        self.id == Snapshot::incomplete_id(self.id)
     }
 
     /// Such a copy has an id of its own, so that no stream takes it for the whole snapshot.
@@ -59,7 +59,7 @@ impl Origin {
     #[must_use]
     pub fn incomplete(&self) -> Self {
         let name = if self.is_incomplete() { self.name.clone() } else { format!("{}-incomplete", self.name) };
-        Self { id: (self.id >> 64 << 64) | Snapshot::INCOMPLETE, name, at: self.at }
+        Self { id: Snapshot::incomplete_id(self.id), name, at: self.at }
     }
 
     /// The file at the top of such a copy that names what it lacks. The snapshot itself has no file of this

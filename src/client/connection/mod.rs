@@ -18,7 +18,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use crate::runtime::{self, Handle, Instant, Tasks};
-use crate::types::feed::REPORTS_CLOSES;
+use crate::types::feed::SessionPromise;
 use crate::types::{
     BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, OpenSession, Query, QueryReply, RequestId,
     SessionId, Token, Update, UpdateReply, codec,
@@ -299,7 +299,7 @@ impl Connection {
             // first one gets no keep-alives and expires.
             let request = MetaRequest::Update(UpdateRequest {
                 session: SessionId(0),
-                request: REPORTS_CLOSES,
+                request: SessionPromise::ReportsCloses.encode(),
                 lowest_unanswered: RequestId(0),
                 cred: Cred::root(),
                 update: Update::OpenSession(open),

@@ -13,7 +13,7 @@ use super::super::coherence::claims::exchange;
 use super::super::coherence::delegations::sender;
 use super::Core;
 use crate::runtime::StopSignal;
-use crate::types::Claim;
+use crate::types::{Claim, ClaimKind};
 use crate::wire::claims::Peek;
 
 /// Gives claims back when they are recalled, dropped or idle.
@@ -48,27 +48,30 @@ async fn answer_recalls(core: &Core) {
 }
 
 async fn give_back(core: &Core, claim: Claim) -> Claim {
-    if claim.is_grant() {
-        sender::give_back(&core.owner, &core.updates, claim).await;
-    } else if claim.number & Peek::BIT != 0 {
-        let answer = Peek::Tell(claim, core.claims.written(claim.inode));
-        if let Err(error) = exchange::peek(&core.connection, answer).await {
-            logs::debug!(%error, "cannot tell a reader the size of a file: it will ask again");
+    match claim.kind() {
+        ClaimKind::Delegation { number } => {
+            sender::give_back(&core.owner, &core.updates, claim, number).await
         }
-    } else if claim.is_flush() {
-        // `quota set` waits for this answer too: no later change may go by the old limits.
-        let has_limits = Box::pin(core.learn_limits()).await.is_ok();
-        // The files come first, because a file of an owner publishes into the log.
-        let has_files = core.claims.store_all().await;
-        let has_log = core.owner.flush_log(Some(core.deadline())).await.is_ok();
-        let inode = if has_limits && has_files && has_log && core.connection.is_own(claim.session) {
-            Claim::FLUSHED
-        } else {
-            claim.inode
-        };
-        exchange::end(&core.connection, vec![Claim { inode, ..claim }]).await;
-    } else if core.claims.give_back(claim.number).await {
-        exchange::end(&core.connection, vec![claim]).await;
+        ClaimKind::Peek => {
+            let answer = Peek::Tell(claim, core.claims.written(claim.inode));
+            if let Err(error) = exchange::peek(&core.connection, answer).await {
+                logs::debug!(%error, "cannot tell a reader the size of a file: it will ask again");
+            }
+        }
+        ClaimKind::Flush { .. } => {
+            // `quota set` waits for this answer too: no later change may go by the old limits.
+            let has_limits = Box::pin(core.learn_limits()).await.is_ok();
+            // The files come first, because a file of an owner publishes into the log.
+            let has_files = core.claims.store_all().await;
+            let has_log = core.owner.flush_log(Some(core.deadline())).await.is_ok();
+            let is_done = has_limits && has_files && has_log && core.connection.is_own(claim.session);
+            exchange::end(&core.connection, vec![if is_done { claim.flushed() } else { claim }]).await;
+        }
+        ClaimKind::Writes => {
+            if core.claims.give_back(claim.number).await {
+                exchange::end(&core.connection, vec![claim]).await;
+            }
+        }
     }
     claim
 }

@@ -14,8 +14,8 @@ use crate::types::objects::{
     AccessKey, AccessKeyUpdate, Answer, Body, KeyPage, Listing, Note, ObjectQuery, ObjectUpdate, Put, Trail,
 };
 use crate::types::{
-    Attr, Claim, CloneRange, Extent, ExtentSource, FsError, InodeId, Name, Query, QueryReply, SetAttr,
-    Update, UpdateReply, codec,
+    Attr, Claim, CloneRange, Extent, ExtentSource, FsError, InodeId, Name, Query, SetAttr, Update,
+    UpdateReply,
 };
 
 use super::super::blocks::budget;
@@ -275,7 +275,7 @@ impl Client {
 
     /// All access keys of S3, with their secrets.
     pub async fn access_keys(&self) -> Result<Vec<AccessKey>, ClientError> {
-        self.ask_encoded(Query::AccessKeys).await
+        self.core.query(&self.cred, Query::AccessKeys).await?.objects().map_err(ClientError::Protocol)
     }
 
     /// Adds or revokes an access key.
@@ -290,7 +290,8 @@ impl Client {
     ) -> Result<T, ClientError> {
         let (query, mut recalled, mut rounds) = (Query::Object(dir, Box::new(query)), BTreeSet::new(), 0);
         loop {
-            let (answer, mut claims): Answer<T> = self.ask_encoded(query.clone()).await?;
+            let reply = self.core.query(&self.cred, query.clone()).await?;
+            let (answer, mut claims): Answer<T> = reply.objects().map_err(ClientError::Protocol)?;
             claims
                 .retain(|claim| !self.core.connection.is_own(claim.session) && recalled.insert(claim.inode));
             if claims.is_empty() || rounds == RECALL_ROUNDS_MAX {
@@ -300,15 +301,6 @@ impl Client {
                 exchange::recall(&self.core.connection, part.to_vec(), self.core.deadline()).await?;
             }
             rounds += 1;
-        }
-    }
-
-    async fn ask_encoded<T: DeserializeOwned>(&self, query: Query) -> Result<T, ClientError> {
-        match self.core.query(&self.cred, query).await? {
-            QueryReply::Xattr(bytes) => {
-                codec::decode(&bytes).map_err(|e| ClientError::Protocol(e.to_string()))
-            }
-            other => Err(ClientError::Protocol(format!("{other:?} to a query about objects"))),
         }
     }
 }

@@ -109,7 +109,7 @@ impl Client {
         // have joined since began after this call.
         let (still, mut attr) = self.claimed(query).await?;
         Overlay::of(written).apply(&mut attr);
-        ((still == claim || still.session == Claim::JOINT) && attr.version == before.version).then_some(attr)
+        ((still == claim || still.is_joint()) && attr.version == before.version).then_some(attr)
     }
 
     /// The published attributes of a file that another client has claimed.

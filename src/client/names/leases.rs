@@ -1,6 +1,8 @@
 //! Queries whose answer has room for a lease. None is given, so the caller must not cache the answer; the
 //! client's own cache (`client/coherence/leases`) answers a repeated query instead (decision 0026).
 
+#![allow(deprecated, reason = "these released calls name `Lease`")]
+
 use std::time::Duration;
 
 use crate::runtime::Instant;
@@ -10,6 +12,7 @@ use super::super::connection::unexpected;
 use super::super::{Client, ClientError};
 
 /// The time for which an answer stays true.
+#[deprecated(note = "no call gives a lease: the client caches answers itself")]
 #[derive(Clone, Copy, Debug)]
 pub struct Lease {
     /// When the question was sent.
@@ -80,5 +83,18 @@ impl Client {
     pub async fn leased_here_at(&self, start: InodeId, _span: Duration) -> Result<Leased<Seen>, ClientError> {
         let (steps, _) = self.here_at(start, Vec::new()).await?;
         Ok((steps[0].clone(), None))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_lease_is_old_after_half_of_its_time() {
+        let asked = crate::runtime::now();
+        let after = |secs| asked + Duration::from_secs(secs);
+        let lease = Lease { asked, until: after(10) };
+        assert_eq!([0, 5, 6, 11].map(|secs| lease.is_old(after(secs))), [false, false, true, true]);
     }
 }

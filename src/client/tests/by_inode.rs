@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use super::{name, pattern};
-use crate::runtime;
 use crate::testing::Fake;
 use crate::types::{FsError, ROOT_INODE, Seen};
-use crate::{ClientError, Lease, OpenOptions, SeekFor};
+use crate::{ClientError, OpenOptions, SeekFor};
 
 /// A seek finds the edges of the flushed data, and fails at the end of the file.
 #[tokio::test]
@@ -56,12 +55,4 @@ async fn steps_end_before_the_first_missing_name() {
     let (here, lease) = client.leased_here_at(made[1], Duration::ZERO).await.unwrap();
     assert_eq!(here.attr, steps[1].attr);
     assert!(lease.is_none());
-}
-
-#[tokio::test]
-async fn a_lease_is_old_after_half_of_its_time() {
-    let asked = runtime::now();
-    let after = |secs| asked + Duration::from_secs(secs);
-    let lease = Lease { asked, until: after(10) };
-    assert_eq!([0, 5, 6, 11].map(|secs| lease.is_old(after(secs))), [false, false, true, true]);
 }

@@ -28,7 +28,7 @@ use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::snapshots::Flush;
-use crate::types::{Claim, InodeId, RangeClaim, SessionId, Update};
+use crate::types::{Claim, ClaimKind, InodeId, RangeClaim, SessionId, Update};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::claims::{ClaimsRequest, Peek, Written};
@@ -108,7 +108,9 @@ impl Claims {
                 self.linearizer.linearize(until).await?;
                 self.recall(claims, until).await
             }
-            ClaimsRequest::End(claims) if claims.len() == 1 && claims[0].is_flush() => {
+            ClaimsRequest::End(claims)
+                if claims.len() == 1 && matches!(claims[0].kind(), ClaimKind::Flush { .. }) =>
+            {
                 let mut flushed = self.flushed.lock();
                 flushed.push_front(claims[0]);
                 flushed.truncate(Claim::BATCH_MAX);
@@ -117,7 +119,7 @@ impl Claims {
             }
             ClaimsRequest::End(mut claims) => {
                 // A key may end only the claims of its own sessions, and a joint claim stands for others.
-                claims.retain(|claim| claim.session != Claim::JOINT);
+                claims.retain(|claim| !claim.is_joint());
                 self.end(self.standing(claims)?.0).await.map(|()| Vec::new())
             }
         }
@@ -127,7 +129,7 @@ impl Claims {
     /// an answer is never older than its question.
     pub(crate) async fn peek(&self, peek: Peek) -> Option<Written> {
         match peek {
-            Peek::Ask(joint) if joint.session == Claim::JOINT => {
+            Peek::Ask(joint) if joint.is_joint() => {
                 // After an error the reader waits for its recall, which reports it.
                 let claims = self.reader.read(|view, _| namespace::claims_behind(view, joint)).ok()?;
                 let answers = join_all(claims.into_iter().map(|claim| self.ask_writer(claim))).await;
@@ -150,7 +152,7 @@ impl Claims {
 
     /// The answer of one writer to a peek, if it comes in time.
     async fn ask_writer(&self, claim: Claim) -> Option<Option<Written>> {
-        let question = [Claim { number: Peek::BIT | runtime::random_below(Peek::BIT), ..claim }];
+        let question = [claim.peek(runtime::random_u64())];
         let (tell, told) = oneshot::channel();
         self.peeks.lock().retain(|_, tell| !tell.is_closed());
         self.peeks.lock().insert(question[0], tell);
@@ -181,9 +183,8 @@ impl Claims {
             for answer in
                 self.flushed.lock().iter().filter(|a| a.number == Claim::of_flush(a.session, round).number)
             {
-                flush.failed.extend(
-                    flush.waiting.remove_entry(&answer.session).filter(|_| answer.inode != Claim::FLUSHED),
-                );
+                let has_failed = answer.kind() == ClaimKind::Flush { is_done: false };
+                flush.failed.extend(flush.waiting.remove_entry(&answer.session).filter(|_| has_failed));
             }
             // A session that ends at once was being closed. One that ends after a silence has expired.
             let gone = flush.waiting.extract_if(.., |session, _| !writers.contains_key(session));

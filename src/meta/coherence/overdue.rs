@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::runtime::Instant;
-use crate::types::{Claim, InodeId, OwnerUpdate, SessionId};
+use crate::types::{Claim, ClaimKind, InodeId, OwnerUpdate, SessionId};
 
 /// An owner has this long for a recall: several times what its log takes, also on a slow link.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -27,7 +27,9 @@ impl Overdue {
             now < *seen + if *seen < *began + PATIENCE { PAUSE_MAX } else { KEPT_FOR }
         });
         let earlier = BTreeMap::from_iter(wanted.iter().filter_map(|claim| self.0.remove_entry(claim)));
-        for grant in standing.iter().filter(|claim| claim.number >= Claim::GRANT + OwnerUpdate::CHECKED_MIN) {
+        let is_checked =
+            |kind| matches!(kind, ClaimKind::Delegation { number } if OwnerUpdate::is_checked(number));
+        for grant in standing.iter().filter(|claim| is_checked(claim.kind())) {
             self.0.insert(*grant, (earlier.get(grant).map_or(now, |(began, _)| *began), now));
         }
     }

@@ -13,7 +13,7 @@ use crate::head::{self, Head};
 use crate::protocol::error::{Code, Result};
 use crate::protocol::response::{Response, xml_time};
 use crate::protocol::xml::Xml;
-use crate::types::objects::{HOLLOW, KEY_LEN_MAX, ListedKey, Listing, Note, PAGE_MAX};
+use crate::types::objects::{KEY_LEN_MAX, ListedKey, Listing, Note, PAGE_MAX};
 use crate::types::{FileKind, FsError, InodeId};
 
 /// Entries that are fetched beyond the wanted ones, because some may be no objects.
@@ -60,8 +60,7 @@ impl<'c> Entries<'c> {
             while let Some(entry) = self.page.find(|entry| entry.key >= self.listing.from) {
                 self.listing.from = [&entry.key[..], &[0]].concat().into();
                 self.used += 1;
-                let is_wanted = self.with_hollow && entry.attr.kind == FileKind::Dir;
-                let key = entry.key.strip_suffix(&[HOLLOW]).filter(|_| is_wanted).unwrap_or(&entry.key[..]);
+                let key = entry.as_hollow().filter(|_| self.with_hollow).unwrap_or(&entry.key[..]);
                 if let Ok(key) = String::from_utf8(key.to_vec()) {
                     return Ok(Some((key, entry)));
                 }

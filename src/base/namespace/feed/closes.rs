@@ -12,7 +12,7 @@ use super::super::store::records::{Record, Superblock, read};
 use super::super::store::view::page;
 use super::super::{Txn, View, ViewError};
 use super::{marks, ways};
-use crate::types::feed::{ChangeKind, REPORTS_CLOSES};
+use crate::types::feed::{ChangeKind, SessionPromise};
 use crate::types::{InodeId, Level, RequestId, SessionId, UpdateReply};
 
 /// One command closes all files of a session that ends. Further files count as written with each publish.
@@ -49,7 +49,8 @@ pub(crate) fn session_opened(
     request: RequestId,
     reply: &UpdateReply,
 ) -> Result<(), ViewError> {
-    if let (REPORTS_CLOSES, UpdateReply::Session { session, .. }) = (request, reply)
+    if let (SessionPromise::ReportsCloses, UpdateReply::Session { session, .. }) =
+        (SessionPromise::decode(request), reply)
         && level_record::level(&txn.records)?.0 >= Level::FEED
     {
         txn.records.put_fresh(&closer_key(*session), &Closer(0));

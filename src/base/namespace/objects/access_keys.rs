@@ -31,7 +31,7 @@ fn all(view: &dyn View) -> Result<Vec<AccessKey>, ViewError> {
 /// # Errors
 /// When the view cannot be read.
 pub fn access_keys(view: &dyn View) -> Result<QueryReply, ViewError> {
-    Ok(QueryReply::Xattr(codec::encode(&all(view)?).map_err(|e| corrupt(e.to_string()))?.into()))
+    QueryReply::of_objects(&all(view)?).map_err(|e| corrupt(e.to_string()))
 }
 
 pub(crate) fn update(txn: &mut Txn<'_>, update: &AccessKeyUpdate) -> Step<UpdateReply> {

@@ -12,7 +12,7 @@ use super::super::{Txn, View, ViewError};
 use super::share;
 use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply};
 
-/// The claim on a file, if it has one. Several claims count as one: see [`Claim::JOINT`].
+/// The claim on a file, if it has one. Several claims count as one: see [`Claim::is_joint`].
 ///
 /// # Errors
 /// When the view cannot be read.
@@ -27,7 +27,7 @@ pub fn claim_on(view: &dyn View, inode: InodeId) -> Result<Option<Claim>, ViewEr
 pub fn claims_behind(view: &dyn View, claim: Claim) -> Result<Vec<Claim>, ViewError> {
     let Some(file) = claimed(view, claim.inode)? else { return Ok(Vec::new()) };
     let of_file = |(session, number)| Claim { session, number, ..claim };
-    Ok(if claim.session == Claim::JOINT {
+    Ok(if claim.is_joint() {
         let older = file.standing_shares().filter(|share| share.rank <= claim.number);
         older.map(|share| of_file(share.claim)).collect()
     } else {

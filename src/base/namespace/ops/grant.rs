@@ -31,7 +31,7 @@ enum Sequel {
 
 /// See [`OwnerUpdate::CHECKED_MIN`].
 pub(crate) fn is_checked(txn: &Txn<'_>, number: u64) -> Result<bool, ViewError> {
-    Ok(number >= OwnerUpdate::CHECKED_MIN && super::level::is_reached(txn, Level::TENANTS)?)
+    Ok(OwnerUpdate::is_checked(number) && super::level::is_reached(txn, Level::TENANTS)?)
 }
 
 /// The session and the number of the grant that covers an inode.

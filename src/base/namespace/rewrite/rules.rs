@@ -5,7 +5,9 @@
 
 use super::super::policies::losses_max;
 use super::super::store::records::Inode;
-use crate::types::{BlockRef, Erasure, Extent, ExtentSource, Layout, Policy, StorageClass, Timestamp};
+use crate::types::{
+    BlockRef, CodingTime, Erasure, Extent, ExtentSource, Layout, Policy, StorageClass, Timestamp,
+};
 
 /// Folding must save at least this many extents.
 const SAVED_MIN: u64 = 8;
@@ -47,19 +49,15 @@ pub(super) struct Target {
 
 impl Target {
     pub(super) fn of(file: &Inode, policy: Policy, cluster: Layout, now: Timestamp) -> Self {
-        let (class, also, cold_at) = match policy.erasure {
-            Some(Erasure::On { class: coded, cold_ms: Erasure::ON_WRITE })
-                if file.used >= Erasure::LEN_MIN =>
-            {
-                (coded, coded, None)
-            }
-            Some(Erasure::On { class: coded, cold_ms }) if file.used >= Erasure::LEN_MIN => {
+        let (class, also, cold_at) = match policy.coding().filter(|_| file.used >= Erasure::LEN_MIN) {
+            Some((coded, CodingTime::OnWrite)) => (coded, coded, None),
+            Some((coded, CodingTime::AfterMs(cold_ms))) => {
                 // Count from the earlier of the two times, because a program may have set the mtime to the
                 // far future.
                 let cold_at = file.mtime.min(file.ctime).plus_millis(cold_ms);
                 if now < cold_at { (policy.class(), coded, Some(cold_at)) } else { (coded, coded, None) }
             }
-            _ => (policy.class(), policy.class(), None),
+            None => (policy.class(), policy.class(), None),
         };
         let block_len = policy.layout(cluster).block_len;
         Self { class, also, block_len, is_len_chosen: policy.block_len.is_some(), cold_at, cluster }

@@ -6,6 +6,7 @@ use utoipa::ToSchema;
 
 use super::{ClusterStatus, PathStatus, ServerStatus};
 use crate::types::RetryClass;
+use crate::wire::error::is_unknown_request;
 use crate::wire::message::{MetaReply, Topic};
 use crate::wire::{PageTopic, RpcError};
 
@@ -39,7 +40,7 @@ impl StatusError {
     #[must_use]
     pub fn no_report(error: &RpcError) -> Self {
         match error {
-            RpcError::Refused { reason } if reason.starts_with("cannot decode") => {
+            RpcError::Refused { reason } if is_unknown_request(reason) => {
                 let what = "the metadata server runs an older program, which does not have these figures";
                 Self::unavailable(error.code(), what, "upgrade the metadata servers")
             }

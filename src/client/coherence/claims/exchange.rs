@@ -30,11 +30,12 @@ pub(crate) async fn recall(
     deadline: Instant,
 ) -> Result<(), ClientError> {
     let began = runtime::now();
-    while let Some(Claim { session, inode, .. }) = claims.first() {
+    while let Some(claim @ Claim { session, inode, .. }) = claims.first() {
         if runtime::now() >= deadline {
-            let reason = match *session {
-                Claim::JOINT => format!("several sessions are still storing their writes to inode {inode}"),
-                _ => format!("session {session} is still storing its writes to inode {inode}"),
+            let reason = if claim.is_joint() {
+                format!("several sessions are still storing their writes to inode {inode}")
+            } else {
+                format!("session {session} is still storing its writes to inode {inode}")
             };
             return Err(put_off(reason, began, Applied::No));
         }

@@ -226,10 +226,10 @@ impl Ownership {
 
     /// Carries out a recall. Returns false if the recall is for a grant that this client may have lost. The
     /// caller must then ask the cluster to end that grant.
-    fn recall(&self, recalled: Claim) -> bool {
+    fn recall(&self, recalled: Claim, number: u64) -> bool {
         let state = &mut *self.state.write();
         let Some(grant) = state.grant.as_mut().filter(|grant| grant.is_recalled_by(recalled)) else {
-            return state.lost_number < Some(recalled.number & !Claim::GRANT);
+            return state.lost_number < Some(number);
         };
         let is_new = grant.records.has(recalled.inode);
         if is_new && !grant.strays.contains(&recalled.inode) {
@@ -300,7 +300,7 @@ mod tests {
             state.grant = Some(Grant::new(session.clone(), number));
             state.lose(&"refused");
         }
-        let is_done = |number| owner.recall(Claim::of_grant(session.id(), number, InodeId(9)));
+        let is_done = |number| owner.recall(Claim::of_grant(session.id(), number, InodeId(9)), number);
         assert_eq!([1, 2, 3].map(is_done), [false, false, true]);
     }
 }

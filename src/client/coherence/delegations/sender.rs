@@ -410,19 +410,15 @@ impl Sender {
 }
 
 /// Carries out the recall of an owned inode.
-pub(crate) async fn give_back(owner: &Ownership, updates: &Updates, recalled: Claim) {
-    if owner.recall(recalled) {
+pub(crate) async fn give_back(owner: &Ownership, updates: &Updates, recalled: Claim, number: u64) {
+    if owner.recall(recalled, number) {
         return;
     }
     // This client has lost the grant, but the cluster still counts the grant as valid. That happens when
     // the cluster refuses a batch without ending the grant. The kernel may still cache answers from that
     // grant, so wait for them to expire before ending the grant.
     runtime::sleep(KEPT_MAX).await;
-    let end = OwnerUpdate::Batch {
-        grant: recalled.number & !Claim::GRANT,
-        block: None,
-        steps: vec![Logged::Abandon],
-    };
+    let end = OwnerUpdate::Batch { grant: number, block: None, steps: vec![Logged::Abandon] };
     if let Some(session) =
         updates.connection.live_session().filter(|session| session.id() == recalled.session)
         && let Err(error) = updates.send_for_sure(&session, &Cred::root(), Update::Owner(end)).await

@@ -172,7 +172,7 @@ impl<'c> Resender<'c> {
         let Some(done) = sent? else { return Ok(()) };
         self.finish(done.min(count));
         // Only the first change of a request tells a conflict from a lack of room.
-        let may_lack_room = done > 0 && self.ended.1 >= OwnerUpdate::CHECKED_MIN;
+        let may_lack_room = done > 0 && OwnerUpdate::is_checked(self.ended.1);
         if done < count && !may_lack_room { self.resolve_conflict().await } else { Ok(()) }
     }
 
