@@ -52,16 +52,16 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     if connection.tokens.is_confined() {
         tasks.spawn("client-tokens", rights::renew(connection.clone(), tasks.stopping()));
     }
-    tasks.spawn("client-abandoned", abandoned::report(core.transfers.clone(), tasks.stopping()));
+    tasks.spawn_until_stop("client-abandoned", abandoned::report(core.transfers.clone()));
     tasks.spawn("client-map", follow_map(connection.clone(), tasks.stopping()));
     tasks.spawn("client-settle", settle(core.clone(), settling, tasks.stopping()));
     tasks.spawn("client-recalls", leases::watch(connection.clone(), core.records.clone(), tasks.stopping()));
-    tasks.spawn("client-claims", recalls::serve(core.clone(), tasks.stopping()));
+    tasks.spawn_until_stop("client-claims", recalls::serve(core.clone()));
     tasks.spawn("client-write-back", sender::serve(core.sender(), tasks.stopping()));
-    tasks.spawn("client-loans", super::core::quotas::repay(core.clone(), tasks.stopping()));
+    tasks.spawn_until_stop("client-loans", super::core::quotas::repay(core.clone()));
     tasks.spawn("client-probe", probe(connection.clone(), tasks.stopping()));
-    tasks.spawn("client-leader", follow_leader(connection.clone(), tasks.stopping()));
-    tasks.spawn("client-closes", report_closes(core.clone(), tasks.stopping()));
+    tasks.spawn_until_stop("client-leader", follow_leader(connection.clone()));
+    tasks.spawn_until_stop("client-closes", report_closes(core.clone()));
 }
 
 /// Keeps the current session alive. If files are open but there is no session, opens a session. Closes the
@@ -90,11 +90,7 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
             Some(session) if heard => session.ttl() / KEEP_ALIVES,
             Some(_) => RETRY_PAUSE,
         };
-        tokio::select! {
-            () = stop.stopped() => break,
-            // Only a stop cancels this sleep, and no work is lost with it.
-            () = runtime::sleep(pause.max(Duration::from_millis(50))) => {}
-        }
+        let Some(()) = stop.until(runtime::sleep(pause.max(Duration::from_millis(50)))).await else { break };
         let Some(session) = core.connection.live_session() else { continue };
         tokio::select! {
             () = stop.stopped() => break,
@@ -178,17 +174,9 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
 /// Fetches the map whenever an answer showed a newer epoch.
 async fn follow_map(connection: Arc<Connection>, stop: StopSignal) {
     let failures = Failures::default();
-    loop {
-        tokio::select! {
-            () = stop.stopped() => return,
-            // Only the stop signal cancels this wait. The client is then closing, and needs no newer map.
-            () = connection.map_wanted.notified() => {}
-        }
-        let fetched = tokio::select! {
-            () = stop.stopped() => return,
-            // It is safe to cancel the fetch: it changes nothing on the server.
-            fetched = connection.refresh_map(connection.deadline()) => fetched,
-        };
+    while stop.until(connection.map_wanted.notified()).await.is_some() {
+        // It is safe to cancel the fetch: it changes nothing on the server.
+        let Some(fetched) = stop.until(connection.refresh_map(connection.deadline())).await else { return };
         if let Err(error) = fetched {
             // The client was closed a moment before this task got the stop signal.
             if matches!(error, ClientError::Closed) {
@@ -233,23 +221,16 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
     ticket.answered();
 }
 
-/// Tells the cluster which watched files this client has closed.
-async fn report_closes(core: Arc<Core>, stop: StopSignal) {
-    let reporting = async {
-        loop {
-            if let Some(files) = core.connection.closes.next_due().await
-                && let Err(error) = Box::pin(report_closed(&core, files)).await
-            {
-                logs::debug!(%error, "closes are reported after the next keep-alive");
-            }
-            runtime::sleep(CLOSES_PAUSE).await;
+/// Tells the cluster which watched files this client has closed. Nothing is lost at the stop signal: the end
+/// of a session closes all its files.
+async fn report_closes(core: Arc<Core>) {
+    loop {
+        if let Some(files) = core.connection.closes.next_due().await
+            && let Err(error) = Box::pin(report_closed(&core, files)).await
+        {
+            logs::debug!(%error, "closes are reported after the next keep-alive");
         }
-    };
-    // Nothing is lost at the stop signal: the end of a session closes all its files.
-    tokio::select! {
-        biased;
-        () = stop.stopped() => {}
-        () = reporting => {}
+        runtime::sleep(CLOSES_PAUSE).await;
     }
 }
 
@@ -264,21 +245,14 @@ async fn report_closed(core: &Core, files: Vec<InodeId>) -> Result<(), ClientErr
         .map(drop)
 }
 
-/// Keeps the client's updates going straight to the leader.
-async fn follow_leader(connection: Arc<Connection>, stop: StopSignal) {
-    let following = async {
-        let mut pause = LEADER_PAUSE.min;
-        loop {
-            runtime::sleep(pause).await;
-            pause = LEADER_PAUSE.after(pause);
-            connection.servers.check_leader().await;
-        }
-    };
-    // It is safe to cancel `following`: a check of the leader changes nothing on the servers.
-    tokio::select! {
-        biased;
-        () = stop.stopped() => {}
-        () = following => {}
+/// Keeps the client's updates going straight to the leader. It is safe to cancel this task: a check of the
+/// leader changes nothing on the servers.
+async fn follow_leader(connection: Arc<Connection>) {
+    let mut pause = LEADER_PAUSE.min;
+    loop {
+        runtime::sleep(pause).await;
+        pause = LEADER_PAUSE.after(pause);
+        connection.servers.check_leader().await;
     }
 }
 
@@ -287,19 +261,13 @@ async fn follow_leader(connection: Arc<Connection>, stop: StopSignal) {
 /// (`servers::majority`).
 async fn probe(connection: Arc<Connection>, stop: StopSignal) {
     let mut pause = Duration::ZERO;
-    loop {
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(pause) => {}
-        }
+    while stop.until(runtime::sleep(pause)).await.is_some() {
         pause = PROBE_PERIOD;
         let silent: Vec<_> =
             connection.servers.list().iter().filter(|s| s.is_to_be_probed()).cloned().collect();
         if silent.is_empty() {
-            tokio::select! {
-                () = stop.stopped() => return,
-                () = connection.probe_wanted.notified() => continue,
-            }
+            stop.until(connection.probe_wanted.notified()).await;
+            continue;
         }
         let query = Query::Map { newer_than: connection.epoch() };
         // Probe with a linearizable query, so that a server that is cut off from the majority fails the
@@ -323,10 +291,7 @@ async fn probe(connection: Arc<Connection>, stop: StopSignal) {
                 }
             }
         });
-        tokio::select! {
-            () = stop.stopped() => return,
-            _ = futures::future::join_all(ask) => {}
-        }
+        let Some(_) = stop.until(futures::future::join_all(ask)).await else { return };
         // The probes may have revealed the node ids of servers, so update the list of servers. `learn` may
         // open connections. These must belong to the runtime in which the client was made, so enter that
         // runtime first.

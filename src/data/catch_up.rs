@@ -84,11 +84,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             runtime::sleep(GATHER).await;
             pass(&core).await
         };
-        let outcome = tokio::select! {
-            () = stop.stopped() => return,
-            // An interrupted fetch has stored the whole block or nothing; the next pass sees which.
-            outcome = work => outcome,
-        };
+        // An interrupted fetch has stored the whole block or nothing; the next pass sees which.
+        let Some(outcome) = stop.until(work).await else { return };
         pause = match outcome {
             Ok(Pass { compared, fetched, failed }) => {
                 if fetched + failed > 0 {

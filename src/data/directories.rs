@@ -23,11 +23,8 @@ pub(super) async fn run(core: Arc<Core>, index: usize, stop: StopSignal) {
             runtime::sleep(PERIOD).await;
             core.with_store("directory", move |store| store.look_after(index)).await
         };
-        let is_back = tokio::select! {
-            () = stop.stopped() => return,
-            // If the server stops during a check, the check still runs to its end; its result is ignored.
-            is_back = work => is_back,
-        };
+        // If the server stops during a check, the check still runs to its end; its result is ignored.
+        let Some(is_back) = stop.until(work).await else { return };
         if is_back {
             core.whole.lock().was_away();
             core.catch_up.call();
@@ -39,17 +36,11 @@ pub(super) async fn run(core: Arc<Core>, index: usize, stop: StopSignal) {
     }
 }
 
-/// The task that allows journals once the format level of the cluster has them.
-pub(super) async fn await_level(core: Arc<Core>, stop: StopSignal) {
-    let wait = async {
-        while core.meta.level().await < Some(Level::JOURNALS) {
-            runtime::sleep(PERIOD).await;
-        }
-        core.store.allow_journals();
-    };
-    // An interrupted question changes nothing.
-    tokio::select! {
-        () = stop.stopped() => {}
-        () = wait => {}
+/// The task that allows journals once the format level of the cluster has them. An interrupted question
+/// changes nothing.
+pub(super) async fn await_level(core: Arc<Core>) {
+    while core.meta.level().await < Some(Level::JOURNALS) {
+        runtime::sleep(PERIOD).await;
     }
+    core.store.allow_journals();
 }

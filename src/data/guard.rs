@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 
 use super::meta_servers::{MetaChannels, unexpected};
 use crate::net::{Key, PeerInfo, Proof};
-use crate::runtime::{self, Instant, StopSignal};
+use crate::runtime::{self, Instant};
 use crate::types::{BlockRef, KeyInfo, KeyRole, Scope, Token};
 use crate::wire::RpcError;
 use crate::wire::message::{DataRequest, MetaReply, MetaRequest};
@@ -100,17 +100,11 @@ impl Guard {
 
     /// Keeps asking the metadata servers which keys and tokens are valid, until this server stops. Returns at
     /// once if this server has no key.
-    pub(super) async fn follow(&self, meta: &MetaChannels, stop: StopSignal) {
+    pub(super) async fn follow(&self, meta: &MetaChannels) {
         while self.own.is_some() {
-            let round = async {
-                self.ask(meta).await;
-                runtime::sleep(ASK_PERIOD).await;
-            };
-            tokio::select! {
-                // It is safe to interrupt a round: its request changes nothing on the metadata servers.
-                () = stop.stopped() => return,
-                () = round => {}
-            }
+            // It is safe to interrupt a round: its request changes nothing on the metadata servers.
+            self.ask(meta).await;
+            runtime::sleep(ASK_PERIOD).await;
         }
     }
 }

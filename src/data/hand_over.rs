@@ -56,12 +56,9 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         if core.standing.lock().registered_with.is_none() || !worker.may_begin() || core.went_back() {
             continue;
         }
-        let outcome = tokio::select! {
-            () = stop.stopped() => return,
-            // An interrupted pass leaves blocks in `core.marked`. That is intended: their deletion may still
-            // be running, so no other server may rely on them.
-            outcome = pass(&core) => outcome,
-        };
+        // An interrupted pass leaves blocks in `core.marked`. That is intended: their deletion may still
+        // be running, so no other server may rely on them.
+        let Some(outcome) = stop.until(pass(&core)).await else { return };
         pause = match outcome {
             Ok(left) => {
                 worker.say(format!("waits; {left} blocks stay until their new servers have them"));

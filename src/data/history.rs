@@ -16,7 +16,7 @@ use std::time::Duration;
 use super::core::Core;
 use super::meta_servers::unexpected;
 use super::store::{StoreError, Witness};
-use crate::runtime::{self, Failures, StopSignal};
+use crate::runtime::{self, Failures};
 use crate::types::{Cred, Epoch, LogIndex, Query};
 use crate::wire::RpcError;
 use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
@@ -34,32 +34,26 @@ pub(super) const UNWITNESSED_MAX: usize = 16_384;
 const HINT: &str = "stop the metadata servers, and start them with their newest directories. If they have those, or \
                     if the newer files are to be given up, run `pohmelfs cluster accept-older-state`";
 
-/// Runs this task until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
+/// Runs this task until the server stops. An interrupted round leaves a witness that is older than the state,
+/// which raises no alarm.
+pub(super) async fn run(core: Arc<Core>) {
     let failures = Failures::new();
-    let rounds = async {
-        loop {
-            let signs = runtime::timeout(PERIOD, core.blocks_changed.notified()).await.is_ok();
-            if core.standing.lock().registered_with.is_none() {
-                continue;
-            }
-            if let Err(error) = round(&core, signs).await {
-                if let Some(failures) = failures.failed(&error) {
-                    logs::info!(%error, failures, "cannot note how far the metadata has come; trying again");
-                }
-                if signs {
-                    core.blocks_changed.notify_one();
-                }
+    loop {
+        let signs = runtime::timeout(PERIOD, core.blocks_changed.notified()).await.is_ok();
+        if core.standing.lock().registered_with.is_none() {
+            continue;
+        }
+        if let Err(error) = round(&core, signs).await {
+            if let Some(failures) = failures.failed(&error) {
+                logs::info!(%error, failures, "cannot note how far the metadata has come; trying again");
             }
             if signs {
-                runtime::sleep(PERIOD).await;
+                core.blocks_changed.notify_one();
             }
         }
-    };
-    // An interrupted round leaves a witness that is older than the state, which raises no alarm.
-    tokio::select! {
-        () = stop.stopped() => {}
-        () = rounds => {}
+        if signs {
+            runtime::sleep(PERIOD).await;
+        }
     }
 }
 

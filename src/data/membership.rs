@@ -59,11 +59,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     loop {
         let registered = core.standing.lock().registered_with.is_some();
         let work = async { if registered { heartbeat(&core).await } else { register(&core).await } };
-        let outcome = tokio::select! {
-            () = stop.stopped() => return,
-            // An interrupted heartbeat or registration is sent again at the next start.
-            outcome = work => outcome,
-        };
+        // An interrupted heartbeat or registration is sent again at the next start.
+        let Some(outcome) = stop.until(work).await else { return };
         pause = match outcome {
             Ok(()) => {
                 if let Some((failures, lasted)) = failures.ended() {
@@ -92,10 +89,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 if registered { period } else { backoff.after(pause) }
             }
         };
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(pause) => {}
-        }
+        let Some(()) = stop.until(runtime::sleep(pause)).await else { return };
     }
 }
 

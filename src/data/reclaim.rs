@@ -94,12 +94,9 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             }
             Ok::<u64, RpcError>(deleted)
         };
-        let outcome = tokio::select! {
-            () = stop.stopped() => return,
-            // An interrupted pass may have deleted blocks without reporting them. These blocks stay in the
-            // queue, so the next pass finds that they are gone, and reports them.
-            outcome = work => outcome,
-        };
+        // An interrupted pass may have deleted blocks without reporting them. These blocks stay in the
+        // queue, so the next pass finds that they are gone, and reports them.
+        let Some(outcome) = stop.until(work).await else { return };
         quiet = match outcome {
             Ok(deleted) => {
                 let kept = core.kept.lock().map_or_else(String::new, |kept| {
@@ -118,10 +115,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 QUIET.min
             }
         };
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(quiet) => {}
-        }
+        let Some(()) = stop.until(runtime::sleep(quiet)).await else { return };
         pause = QUEUE_PERIOD.saturating_sub(quiet);
     }
 }

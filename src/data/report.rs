@@ -14,7 +14,7 @@ use super::core::Core;
 use super::meta_servers::unexpected;
 use super::status::spread;
 use super::worker::Worker;
-use crate::runtime::{self, StopSignal};
+use crate::runtime;
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::upkeep::Report;
@@ -23,30 +23,23 @@ use crate::wire::upkeep::Report;
 /// does not understand reports.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
-/// Runs this task until the server stops.
-pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
-    let reports = async {
-        loop {
-            runtime::sleep(Duration::from_millis(core.config.timers.heartbeat_ms)).await;
-            if core.standing.lock().registered_with.is_none() {
-                continue;
-            }
-            match send(&core).await {
-                Ok(()) => {}
-                Err(RpcError::Refused { .. }) => {
-                    core.workers().iter().for_each(|worker| worker.assume_unpaused());
-                    runtime::sleep(REFUSED_PAUSE).await;
-                }
-                // No warning here: heartbeats fail for the same reason, and `membership` warns of that.
-                Err(error) => logs::debug!(%error, "the leader did not get the report"),
-            }
+/// Runs this task until the server stops. The stop signal may interrupt a report. That loses nothing, because
+/// each report contains the whole state.
+pub(super) async fn run(core: Arc<Core>) {
+    loop {
+        runtime::sleep(Duration::from_millis(core.config.timers.heartbeat_ms)).await;
+        if core.standing.lock().registered_with.is_none() {
+            continue;
         }
-    };
-    // The stop signal may interrupt a report. That loses nothing, because each report contains the whole
-    // state.
-    tokio::select! {
-        () = stop.stopped() => {}
-        () = reports => {}
+        match send(&core).await {
+            Ok(()) => {}
+            Err(RpcError::Refused { .. }) => {
+                core.workers().iter().for_each(|worker| worker.assume_unpaused());
+                runtime::sleep(REFUSED_PAUSE).await;
+            }
+            // No warning here: heartbeats fail for the same reason, and `membership` warns of that.
+            Err(error) => logs::debug!(%error, "the leader did not get the report"),
+        }
     }
 }
 

@@ -212,21 +212,21 @@ impl DataServer {
 fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     let stop = || tasks.stopping();
     tasks.spawn("membership", membership::run(core.clone(), stop()));
-    let (guarded, stopping) = (core.clone(), stop());
-    tasks.spawn("guard", async move { guarded.guard.follow(&guarded.meta, stopping).await });
+    let guarded = core.clone();
+    tasks.spawn_until_stop("guard", async move { guarded.guard.follow(&guarded.meta).await });
     let (holder, stopping) = (core.clone(), stop());
     tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });
-    tasks.spawn("history", history::run(core.clone(), stop()));
+    tasks.spawn_until_stop("history", history::run(core.clone()));
     tasks.spawn("skipped", skipped::run(core.clone(), stop()));
     tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));
     tasks.spawn("catch-up", catch_up::run(core.clone(), stop()));
     tasks.spawn("hand-over", hand_over::run(core.clone(), stop()));
-    tasks.spawn("report", report::run(core.clone(), stop()));
+    tasks.spawn_until_stop("report", report::run(core.clone()));
     tasks.spawn("scrub", scrub::run(core.clone(), stop()));
     tasks.spawn("shift", shift::run(core.clone(), stop()));
     tasks.spawn("troubles", troubles::run(core.clone(), stop()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
-    tasks.spawn("level", directories::await_level(core.clone(), stop()));
+    tasks.spawn_until_stop("level", directories::await_level(core.clone()));
     for index in 0..core.store.directory_count() {
         tasks.spawn("directory", directories::run(core.clone(), index, stop()));
     }

@@ -70,11 +70,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
             }
             moved
         };
-        let moved = tokio::select! {
-            () = stop.stopped() => return,
-            // A stop drops `work`, but a block that is being moved at that moment still finishes its move.
-            moved = work => moved,
-        };
+        // A stop drops `work`, but a block that is being moved at that moment still finishes its move.
+        let Some(moved) = stop.until(work).await else { return };
         pause = if moved > 0 { PAUSE.min } else { PAUSE.after(pause) };
     }
 }

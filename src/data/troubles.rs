@@ -70,12 +70,9 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 }
             }
         };
-        tokio::select! {
-            () = stop.stopped() => return,
-            // A stop may interrupt `work` before the troubles are sent. The server then reports them after
-            // its next start.
-            () = work => {}
-        }
+        // A stop may interrupt `work` before the troubles are sent. The server then reports them after
+        // its next start.
+        let Some(()) = stop.until(work).await else { return };
     }
 }
 

@@ -406,11 +406,8 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
     let (mut was_odd, mut was_double) = (false, false);
     loop {
         let asked = join_all(peers.ids().into_iter().map(|node| pulses.ask(node, &peers)));
-        tokio::select! {
-            () = stop.stopped() => return,
-            // The questions are cancelled only when the server stops. Nobody needs the answers then.
-            _ = asked => {}
-        }
+        // The questions are cancelled only when the server stops. Nobody needs the answers then.
+        let Some(_) = stop.until(asked).await else { return };
         let ahead = pulses.odd_clocks(runtime::now()).into_iter().find(|(node, _)| *node == pulses.own.node);
         if let Some((_, ahead)) = ahead.filter(|_| !was_odd) {
             logs::warn!(
@@ -433,10 +430,10 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
         }
         let disks = pulses.disks(&consensus);
         pulses.look_at(&consensus, &disks);
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(if disks.are_tight() { PERIOD_TIGHT } else { PERIOD }) => {}
-        }
+        let pause = if disks.are_tight() { PERIOD_TIGHT } else { PERIOD };
+        let Some(()) = stop.until(runtime::sleep(pause)).await else {
+            return;
+        };
     }
 }
 

@@ -171,25 +171,15 @@ impl MetaServer {
         let local = server.local_addr();
         source.set_listener(server.clone());
 
-        let (watched, stop) = (source.clone(), tasks.stopping());
-        tasks.spawn("watch-lags", async move {
-            // `watch_lags` keeps only what it has seen, in memory.
-            tokio::select! {
-                () = watched.watch_lags() => {}
-                () = stop.stopped() => {}
-            }
-        });
+        let watched = source.clone();
+        // `watch_lags` keeps only what it has seen, in memory.
+        tasks.spawn_until_stop("watch-lags", async move { watched.watch_lags().await });
         let leading = leader_config(&config, configured, is_founding);
         start_tasks(service.clone(), server, identity, leading, tasks);
-        let (stop, founds) = (tasks.stopping(), !config.join);
-        tasks.spawn("bootstrap", async move {
-            tokio::select! {
-                joined = consensus.bootstrap(addresses, founds) => {
-                    if let Err(error) = joined {
-                        logs::error!(%error, "cannot join the cluster");
-                    }
-                }
-                () = stop.stopped() => {}
+        let founds = !config.join;
+        tasks.spawn_until_stop("bootstrap", async move {
+            if let Err(error) = consensus.bootstrap(addresses, founds).await {
+                logs::error!(%error, "cannot join the cluster");
             }
         });
         logs::info!(%node, name = %config.name, address = %local, "metadata server listens");
@@ -212,15 +202,9 @@ impl MetaServer {
     /// asks all others for their figures every few seconds.
     #[must_use]
     pub fn with_history(self) -> Self {
-        let (source, stop) = (self.source.clone(), self.tasks.stopping());
-        self.tasks.spawn("history", async move {
-            // It is safe to cancel `keep_history` at any point: the history is only in memory, and ends with
-            // the server anyway.
-            tokio::select! {
-                () = source.keep_history() => {}
-                () = stop.stopped() => {}
-            }
-        });
+        let source = self.source.clone();
+        // The history is only in memory, and ends with the server anyway.
+        self.tasks.spawn_until_stop("history", async move { source.keep_history().await });
         self
     }
 

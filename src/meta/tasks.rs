@@ -79,14 +79,9 @@ pub(super) fn start_tasks(
 
 /// Runs a job until the server stops.
 fn start_job<W: Worker + 'static>(worker: W, service: &Service, tasks: &Tasks) {
-    let (board, stop) = (service.board.clone(), tasks.stopping());
-    tasks.spawn(W::NAME, async move {
-        // A step may be dropped at any await.
-        tokio::select! {
-            () = runner::run(worker, &board) => {}
-            () = stop.stopped() => {}
-        }
-    });
+    let board = service.board.clone();
+    // A step may be dropped at any await.
+    tasks.spawn_until_stop(W::NAME, async move { runner::run(worker, &board).await });
 }
 
 /// Keeps the channels to the other servers in step with the membership.
@@ -133,10 +128,7 @@ async fn learn_cluster(
         if let Some(cluster) = reader.cluster() {
             break cluster;
         }
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(CLUSTER_LOOK) => {}
-        }
+        let Some(()) = stop.until(runtime::sleep(CLUSTER_LOOK)).await else { return };
     };
     logs::info!(%cluster, "this server belongs to a cluster");
     server.set_cluster(cluster);
@@ -196,9 +188,6 @@ async fn keep_level(
                 }
             }
         }
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(LEVEL_LOOK) => {}
-        }
+        let Some(()) = stop.until(runtime::sleep(LEVEL_LOOK)).await else { return };
     }
 }

@@ -99,12 +99,8 @@ impl DeviceSocket {
     /// Serves until the stop signal. The connections stay open, so the other mounts notice when this program
     /// ends.
     pub(super) async fn serve(self, device: Arc<OwnedFd>, joiners: Joiners, stop: StopSignal) {
-        loop {
-            let stream = tokio::select! {
-                () = stop.stopped() => return,
-                // If the stop signal wins, a connection that is being accepted is closed.
-                stream = self.0.next_connection() => stream,
-            };
+        // If the stop signal wins, a connection that is being accepted is closed.
+        while let Some(stream) = stop.until(self.0.next_connection()).await {
             match send_descriptor(&stream, &device).and_then(|()| stream.into_std()) {
                 Ok(stream) => {
                     logs::info!("another mount on this machine joined this filesystem");

@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::super::connection::Connection;
 use super::super::error::ClientError;
 use super::transfers::Transfers;
-use crate::runtime::{self, StopSignal};
+use crate::runtime;
 use crate::types::{BlockRef, Extent, ExtentSource, FsError, Unreferenced};
 use crate::wire::message::{BLOCKS_MAX, MetaRequest};
 
@@ -36,27 +36,21 @@ impl Transfers {
     }
 }
 
-/// Sends the abandoned blocks until the client closes.
-pub(crate) async fn report(transfers: Arc<Transfers>, stop: StopSignal) {
-    let reports = async {
-        loop {
-            transfers.data.abandoned.added.notified().await;
-            runtime::sleep(PAUSE).await;
-            let blocks = std::mem::take(&mut *transfers.data.abandoned.blocks.lock());
-            // One session at a time, because a request that names an ended session may be refused as a whole.
-            for of_session in blocks.chunk_by(have_one_session) {
-                for page in of_session.chunks(BLOCKS_MAX) {
-                    if let Err(error) = send(&transfers.connection, page).await {
-                        logs::debug!(%error, "the blocks of failed uploads stay until the session ends");
-                    }
+/// Sends the abandoned blocks until the client closes. The session ends with the client, which frees the
+/// blocks that were not reported.
+pub(crate) async fn report(transfers: Arc<Transfers>) {
+    loop {
+        transfers.data.abandoned.added.notified().await;
+        runtime::sleep(PAUSE).await;
+        let blocks = std::mem::take(&mut *transfers.data.abandoned.blocks.lock());
+        // One session at a time, because a request that names an ended session may be refused as a whole.
+        for of_session in blocks.chunk_by(have_one_session) {
+            for page in of_session.chunks(BLOCKS_MAX) {
+                if let Err(error) = send(&transfers.connection, page).await {
+                    logs::debug!(%error, "the blocks of failed uploads stay until the session ends");
                 }
             }
         }
-    };
-    // The session ends with the client, which frees the blocks that were not reported.
-    tokio::select! {
-        () = stop.stopped() => {}
-        () = reports => {}
     }
 }
 

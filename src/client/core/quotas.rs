@@ -11,7 +11,7 @@ use super::super::connection::metadata::session::Session;
 use super::super::connection::{Boxed, unexpected};
 use super::super::reservations::{Expense, Lack, Paid, Purse};
 use super::Core;
-use crate::runtime::{self, Instant, StopSignal};
+use crate::runtime::{self, Instant};
 use crate::types::space::{Amount, Payer, SpaceAnswer, SpaceQuery, SpaceUpdate};
 use crate::types::{
     Attr, Cred, ExtentSource, FileKind, FsError, InodeId, Query, ROOT_INODE, Update, UpdateReply,
@@ -257,25 +257,18 @@ fn is_loggable(update: &Update) -> bool {
         && !extents.iter().any(|extent| matches!(extent.source, ExtentSource::Block { .. }))
 }
 
-/// Repays loans until the client closes.
-pub(crate) async fn repay(core: Arc<Core>, stop: StopSignal) {
-    let repaying = async {
-        core.loans.used.notified().await;
-        let mut due = Vec::new();
-        loop {
-            runtime::sleep(PAUSE).await;
-            due.extend(core.loans.tidy());
-            if !due.is_empty() {
-                match Box::pin(core.repay(&due)).await {
-                    Ok(()) => core.loans.repaid(&std::mem::take(&mut due)),
-                    Err(error) => logs::debug!(%error, "loans are repaid later"),
-                }
+/// Repays loans until the client closes. The session ends with the client, and its loans with it.
+pub(crate) async fn repay(core: Arc<Core>) {
+    core.loans.used.notified().await;
+    let mut due = Vec::new();
+    loop {
+        runtime::sleep(PAUSE).await;
+        due.extend(core.loans.tidy());
+        if !due.is_empty() {
+            match Box::pin(core.repay(&due)).await {
+                Ok(()) => core.loans.repaid(&std::mem::take(&mut due)),
+                Err(error) => logs::debug!(%error, "loans are repaid later"),
             }
         }
-    };
-    // The session ends with the client, and its loans with it.
-    tokio::select! {
-        () = stop.stopped() => {}
-        () = repaying => {}
     }
 }

@@ -12,21 +12,14 @@ use futures::{StreamExt, future};
 use super::super::coherence::claims::exchange;
 use super::super::coherence::delegations::sender;
 use super::Core;
-use crate::runtime::StopSignal;
 use crate::types::{Claim, ClaimKind};
 use crate::wire::claims::Peek;
 
-/// Gives claims back when they are recalled, dropped or idle.
-pub(crate) async fn serve(core: Arc<Core>, stop: StopSignal) {
-    let work = async {
-        core.claims.first_use().await;
-        future::join3(answer_recalls(&core), end_dropped(&core), core.claims.drop_idle()).await
-    };
-    // Nothing is lost at a stop: the session ends, and its claims no longer count.
-    tokio::select! {
-        () = stop.stopped() => {}
-        _ = work => {}
-    }
+/// Gives claims back when they are recalled, dropped or idle. Nothing is lost at a stop: the session ends,
+/// and its claims no longer count.
+pub(crate) async fn serve(core: Arc<Core>) {
+    core.claims.first_use().await;
+    future::join3(answer_recalls(&core), end_dropped(&core), core.claims.drop_idle()).await;
 }
 
 async fn answer_recalls(core: &Core) {

@@ -144,11 +144,7 @@ impl Dumps {
 
 /// The task that deletes copies that nobody reads.
 pub(crate) async fn forget_idle(dumps: Arc<Dumps>, stop: StopSignal) {
-    loop {
-        // The sleep is dropped only when the server stops: nothing is lost.
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(LOOK) => dumps.forget_idle(runtime::now()),
-        }
+    while stop.until(runtime::sleep(LOOK)).await.is_some() {
+        dumps.forget_idle(runtime::now());
     }
 }

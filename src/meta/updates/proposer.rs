@@ -78,16 +78,8 @@ impl Proposer {
     pub fn start(consensus: Consensus, state: State, own_address: NodeAddress, tasks: &Tasks) -> Self {
         let (queue, items) = mpsc::channel(QUEUE_MAX);
         let counts = Arc::new(Counts::default());
-        let stop = tasks.stopping();
-        let task = run(consensus, state.clone(), items, counts.clone());
-        tasks.spawn("proposer", async move {
-            // When the server stops, `task` is cancelled. Entries in flight may still commit; their callers
-            // ask another server again.
-            tokio::select! {
-                () = task => {}
-                () = stop.stopped() => {}
-            }
-        });
+        // Entries that are in flight at the stop may still commit; their callers ask another server again.
+        tasks.spawn_until_stop("proposer", run(consensus, state.clone(), items, counts.clone()));
         Self { queue, own_address, counts, state }
     }
 

@@ -168,10 +168,7 @@ impl MountFs {
                 }
             }
         };
-        tokio::select! {
-            () = stop.stopped() => {}
-            _ = reporting => {}
-        }
+        stop.until(reporting).await;
         if !matches!(runtime::timeout(LAST_PATIENCE, self.report(true)).await, Ok(Ok(()))) {
             logs::debug!("the last access times are not stored");
         }

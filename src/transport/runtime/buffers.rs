@@ -84,11 +84,7 @@ impl Kept {
 /// Frees idle buffers until the stop signal. Without this task, a process that makes only small requests from
 /// some point on would keep the buffers of its last large requests.
 pub async fn free_idle_buffers(stop: StopSignal) {
-    loop {
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = sleep(IDLE_MAX / 2) => {}
-        }
+    while stop.until(sleep(IDLE_MAX / 2)).await.is_some() {
         let gone = KEPT.lock().trim(now());
         drop(gone);
     }

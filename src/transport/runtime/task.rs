@@ -45,6 +45,16 @@ impl StopSignal {
         self.0.cancelled().await;
     }
 
+    /// The outcome of `work`, or `None` if the group stops first. `work` is then dropped where it waits.
+    #[doc(hidden)]
+    pub async fn until<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.stopped() => None,
+            outcome = work => Some(outcome),
+        }
+    }
+
     /// True once the group is stopping.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
@@ -89,6 +99,13 @@ impl Tasks {
     /// the group has stopped already, `future` is dropped and never runs.
     pub fn spawn(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
         self.spawn_boxed(name, Box::pin(future));
+    }
+
+    /// Starts a task that the stop signal cancels, wherever it waits.
+    #[doc(hidden)]
+    pub fn spawn_until_stop(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        let (stop, future) = (self.stopping(), Box::pin(future));
+        self.spawn(name, async move { stop.until(future).await.unwrap_or_default() });
     }
 
     fn spawn_boxed(&self, name: &'static str, future: BoxFuture<'static, ()>) {

@@ -102,11 +102,8 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<KeptRecords>
         let wait = wait.min(WATCH_SPAN).min(RENEWAL_SPAN.saturating_sub(connection.servers.lag()));
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(0) + 1;
         let request = MetaRequest::Watch { holder: asked.holder, wait_ms, prolongs };
-        let told = tokio::select! {
-            () = stop.stopped() => return,
-            // If a reply is lost, the leader repeats its recalls in the next reply.
-            told = ask(&connection, &request) => told,
-        };
+        // If a reply is lost, the leader repeats its recalls in the next reply.
+        let Some(told) = stop.until(ask(&connection, &request)).await else { return };
         match told {
             Some(terms) => records.told(&asked, &terms),
             None => runtime::sleep(RETRY_PAUSE).await,

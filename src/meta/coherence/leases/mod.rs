@@ -323,11 +323,7 @@ impl Recalls {
 
 /// Forgets clients that have fallen silent, and collects old loans.
 pub(crate) async fn forget_silent(recalls: Arc<Recalls>, stop: runtime::StopSignal) {
-    loop {
-        tokio::select! {
-            () = stop.stopped() => return,
-            () = runtime::sleep(FORGET_PERIOD) => {}
-        }
+    while stop.until(runtime::sleep(FORGET_PERIOD)).await.is_some() {
         recalls.table.lock().forget_silent(runtime::now());
         recalls.lender.collect_old(recalls.term());
     }

@@ -120,9 +120,6 @@ impl MountFs {
             }
         };
         // The locks end with the session at the latest.
-        tokio::select! {
-            () = stop.stopped() => {}
-            () = using => {}
-        }
+        stop.until(using).await;
     }
 }
