@@ -8,7 +8,7 @@
 use super::access;
 use super::command::Caller;
 use super::space::{self, Author};
-use super::txn::{Step, Stop};
+use super::txn::{Step, Stop, for_caller};
 use super::{Command, Op, Reply, Txn, ViewError};
 use super::{audit, feed, names, ops, restore, snapshots};
 use crate::types::space::SpaceUpdate;
@@ -25,11 +25,7 @@ const SKEW_MAX: i64 = 60 * Timestamp::NANOS;
 /// When the view cannot be read: the node must stop.
 pub fn apply(txn: &mut Txn<'_>, command: &Command) -> Result<Reply, ViewError> {
     txn.events.ways.clear();
-    match snapshots::saving(txn, &command.op, &|txn| decide(txn, command)) {
-        Ok(reply) => Ok(Ok(reply)),
-        Err(Stop::Fs(e)) => Ok(Err(e)),
-        Err(Stop::View(e)) => Err(e),
-    }
+    for_caller(snapshots::saving(txn, &command.op, &|txn| decide(txn, command)))
 }
 
 fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
@@ -60,11 +56,8 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         ops::grant::admit(txn, update)?;
         let (at, rights) = (later(txn, command.at)?, access::rights_of(&txn.records, cred)?);
         let caller = Caller { at, session: *session, request: *request, cred, rights };
-        let reply = match audit::checked(txn, *session, update, |txn| sent_update(txn, &caller, update)) {
-            Ok(reply) => Ok(reply),
-            Err(Stop::Fs(e)) => Err(e),
-            Err(Stop::View(e)) => return Err(e.into()),
-        };
+        let reply =
+            for_caller(audit::checked(txn, *session, update, |txn| sent_update(txn, &caller, update)))?;
         ops::session::remember(txn, *session, *request, *lowest_unanswered, &reply)?;
         return reply.map_err(Stop::from);
     }

@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 use super::lookup::{hash_rule, usable};
 use super::store::records::Inode;
-use super::txn::{Step, Stop};
+use super::txn::{Step, Stop, for_caller};
 use super::{View, ViewError, access, dentry, grant_on};
 use crate::types::{
     Access, Attr, Claim, Cred, Extent, ExtentSource, FileKind, InodeId, KeyInfo, KeyUsers, Name, QueryReply,
@@ -70,11 +70,7 @@ pub fn judge(
         }
         Ok(Verdict::Allowed)
     };
-    match first_objection() {
-        Ok(verdict) => Ok(verdict),
-        Err(Stop::Fs(_)) => Ok(Verdict::Gone),
-        Err(Stop::View(error)) => Err(error),
-    }
+    Ok(for_caller(first_objection())?.unwrap_or(Verdict::Gone))
 }
 
 /// The grants on the directories above the key's directory. They matter if the key's directory seems to be
@@ -83,11 +79,8 @@ pub fn judge(
 /// # Errors
 /// When the view cannot be read.
 pub fn grants_on_the_way(view: &dyn View, key: &KeyInfo) -> Result<Vec<Claim>, ViewError> {
-    match follow(view, key) {
-        Ok((way, _)) => way.iter().filter_map(|(dir, _)| grant_on(view, *dir).transpose()).collect(),
-        Err(Stop::Fs(_)) => Ok(Vec::new()),
-        Err(Stop::View(error)) => Err(error),
-    }
+    let Ok((way, _)) = for_caller(follow(view, key))? else { return Ok(Vec::new()) };
+    way.iter().filter_map(|(dir, _)| grant_on(view, *dir).transpose()).collect()
 }
 
 /// The directories above the key's directory, each with the next name of the key's path.

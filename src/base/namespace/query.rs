@@ -19,7 +19,7 @@ use super::routes::Routes;
 use super::store::keys;
 use super::store::records::{Healthy, Inode, read};
 use super::store::view::scan;
-use super::txn::{Step, Stop};
+use super::txn::{Step, for_caller};
 use super::usable::require_file;
 use super::{View, ViewError, access, extents, inspect, mount_queries};
 use crate::types::{
@@ -32,11 +32,7 @@ use crate::types::{
 /// # Errors
 /// When the view cannot be read.
 pub fn query(view: &dyn View, cred: &Cred, query: &Query) -> Result<Result<QueryReply, FsError>, ViewError> {
-    match answer(view, cred, query) {
-        Ok(reply) => Ok(Ok(reply)),
-        Err(Stop::Fs(e)) => Ok(Err(e)),
-        Err(Stop::View(e)) => Err(e),
-    }
+    for_caller(answer(view, cred, query))
 }
 
 fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {

@@ -16,7 +16,7 @@ use super::owned::CLUSTER_TABLES;
 use super::routes::Routes;
 use super::store::keys;
 use super::store::records::{Inode, Record, Slot};
-use super::txn::{Step, Stop};
+use super::txn::{Step, for_caller};
 use super::{View, ViewError, dentry, extents, grant_on};
 use crate::types::{
     ExtentSource, FileKind, InodeId, KeyInfo, Logged, Name, OwnerUpdate, Query, ROOT_INODE, Records,
@@ -39,11 +39,7 @@ pub struct Tenancy<'v> {
 
 /// `None` for an error of the namespace.
 fn found<T>(step: Step<T>) -> Result<Option<T>, ViewError> {
-    match step {
-        Ok(value) => Ok(Some(value)),
-        Err(Stop::Fs(_)) => Ok(None),
-        Err(Stop::View(error)) => Err(error),
-    }
+    Ok(for_caller(step)?.ok())
 }
 
 fn retain<T>(

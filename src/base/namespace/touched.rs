@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use super::lookup::hash_rule;
-use super::txn::Stop;
+use super::txn::for_caller;
 use super::{View, ViewError, dentry};
 use crate::types::{Description, InodeId, Name, Payload, Update};
 
@@ -65,12 +65,8 @@ impl Touched {
         if !self.targets {
             return Ok(Vec::new());
         }
-        let rule = match hash_rule(view) {
-            Ok(rule) => rule,
-            // The cluster is not founded yet, so no name exists.
-            Err(Stop::Fs(_)) => return Ok(Vec::new()),
-            Err(Stop::View(e)) => return Err(e),
-        };
+        // Until the cluster is founded, no name exists.
+        let Ok(rule) = for_caller(hash_rule(view))? else { return Ok(Vec::new()) };
         let mut targets = Vec::new();
         for (parent, name) in &self.names {
             targets.extend(dentry::find(view, rule, *parent, name)?.map(|(_, entry)| entry.inode));

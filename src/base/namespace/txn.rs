@@ -47,6 +47,15 @@ impl From<ViewError> for Stop {
 /// Result of a part of an operation.
 pub(super) type Step<T> = Result<T, Stop>;
 
+/// Tells the answer for the caller, which may be an error, from a view that cannot be read.
+pub(super) fn for_caller<T>(step: Step<T>) -> Result<Result<T, FsError>, ViewError> {
+    match step {
+        Ok(answer) => Ok(Ok(answer)),
+        Err(Stop::Fs(error)) => Ok(Err(error)),
+        Err(Stop::View(error)) => Err(error),
+    }
+}
+
 struct Held {
     old: Option<Bytes>,
     now: Option<Bytes>,

@@ -5,7 +5,7 @@
 //! could reach it, and list each directory from there down to that name.
 
 use super::super::events::{Ancestor, Event, Site};
-use super::super::txn::{Step, Stop};
+use super::super::txn::{Step, for_caller};
 use super::super::{Verdict, View, ViewError, access, judge, lookup};
 use super::backlog::Stretch;
 use super::marks::{self, LIST};
@@ -39,11 +39,7 @@ impl Sight {
         key: Option<&KeyInfo>,
         query: &FeedQuery,
     ) -> Result<FsResult<Self>, ViewError> {
-        match Self::judge(view, at, key.filter(|key| key.is_confined()), query) {
-            Ok(sight) => Ok(Ok(sight)),
-            Err(Stop::Fs(error)) => Ok(Err(error)),
-            Err(Stop::View(error)) => Err(error),
-        }
+        for_caller(Self::judge(view, at, key.filter(|key| key.is_confined()), query))
     }
 
     fn judge(view: &dyn View, at: LogIndex, key: Option<&KeyInfo>, query: &FeedQuery) -> Step<Self> {

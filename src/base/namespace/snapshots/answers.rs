@@ -8,7 +8,7 @@ use super::super::lookup::{inode_of, usable_dir};
 use super::super::store::keys::{self, Range};
 use super::super::store::records::{Record, Slot, read};
 use super::super::store::view::page;
-use super::super::txn::{Before, Step, Stop};
+use super::super::txn::{Before, Step, Stop, for_caller};
 use super::super::{Touched, Txn, View, ViewError, access, bounds, notes};
 use super::catalog::Catalog;
 use super::past::Past;
@@ -76,11 +76,7 @@ pub fn answer_with(
         PastQuery::Notes { number, inode } => notes_of(asker, *number, *inode),
         PastQuery::Removed { number, after } => removed(asker, *number, *after),
     };
-    match answer {
-        Ok(answer) => Ok(Ok(answer)),
-        Err(Stop::Fs(error)) => Ok(Err(error)),
-        Err(Stop::View(error)) => Err(error),
-    }
+    for_caller(answer)
 }
 
 fn list(

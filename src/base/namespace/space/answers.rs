@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 
 use super::super::store::records::{Inode, read};
-use super::super::txn::{Step, Stop};
+use super::super::txn::{Step, Stop, for_caller};
 use super::super::{Txn, View, ViewError, access, names};
 use super::records::{
     self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, State, account_key, item_key, key,
@@ -57,11 +57,7 @@ pub fn outlook(view: &dyn View) -> Result<Outlook, ViewError> {
 /// # Errors
 /// When the view cannot be read.
 pub fn answer(view: &dyn View, cred: &Cred, query: SpaceQuery) -> Result<FsResult<SpaceAnswer>, ViewError> {
-    match decide(&mut Txn::new(view), access::rights_of(view, cred)?, query) {
-        Ok(answer) => Ok(Ok(answer)),
-        Err(Stop::Fs(error)) => Ok(Err(error)),
-        Err(Stop::View(error)) => Err(error),
-    }
+    for_caller(decide(&mut Txn::new(view), access::rights_of(view, cred)?, query))
 }
 
 fn decide(txn: &mut Txn<'_>, cred: &Cred, query: SpaceQuery) -> Step<SpaceAnswer> {
