@@ -11,7 +11,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::store::keys;
-use super::store::records::{Record, read};
+use super::store::records::{Record, read, records};
 use super::{View, ViewError};
 use crate::types::Timestamp;
 
@@ -59,9 +59,7 @@ pub struct Backups {
     pub(super) is_dumping: bool,
 }
 
-impl Record for Backups {
-    const NAME: &'static str = "backups";
-}
+records! { Backups = "backups"; }
 
 impl Backups {
     #[doc(hidden)]

@@ -27,7 +27,7 @@ use std::ops::ControlFlow;
 use serde::{Deserialize, Serialize};
 
 use super::store::keys;
-use super::store::records::{Record, read};
+use super::store::records::{Record, read, records};
 use super::store::view::{corrupt, scan};
 use super::txn::Overlay;
 use super::{View, ViewError};
@@ -72,13 +72,9 @@ pub(super) struct LockCount {
     pub(super) count: u64,
 }
 
-impl Record for StoredLock {
-    const NAME: &'static str = "lock";
-}
+records! { StoredLock = "lock"; }
 
-impl Record for LockCount {
-    const NAME: &'static str = "lock count";
-}
+records! { LockCount = "lock count"; }
 
 /// The owner of a lock: a session, and an owner within it.
 pub(super) type Locker = (SessionId, LockOwner);

@@ -13,7 +13,7 @@ use std::ops::ControlFlow;
 use serde::{Deserialize, Serialize};
 
 use super::policies::NO_DIR;
-use super::store::records::{Inode, Record, Slot, read};
+use super::store::records::{Inode, Record, Slot, read, records};
 use super::store::view::{corrupt, page, scan};
 use super::store::{keys, level_record};
 use super::txn::{Naming, Overlay};
@@ -31,17 +31,13 @@ const CRAWL_STEP: usize = if cfg!(test) { 3 } else { 1024 };
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Crawl(pub(super) InodeId, pub(super) Cookie);
 
-impl Record for Crawl {
-    const NAME: &'static str = "crawl of names";
-}
+records! { Crawl = "crawl of names"; }
 
 /// The number of a file's names in one place.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NameCount(pub(super) u32);
 
-impl Record for NameCount {
-    const NAME: &'static str = "place of names";
-}
+records! { NameCount = "place of names"; }
 
 impl Crawl {
     const DONE: Self = Self(InodeId(u64::MAX), Cookie(u64::MAX));

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 
 use super::lookup::inode_of;
 use super::store::keys;
-use super::store::records::{Inode, Record, Superblock, read};
+use super::store::records::{Inode, Record, Superblock, read, records};
 use super::store::view::{corrupt, scan};
 use super::{View, ViewError};
 use crate::types::{Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass};
@@ -24,9 +24,7 @@ pub(super) const NO_DIR: InodeId = InodeId(0);
 /// Longest path to the root. Only a damaged state, in which directories form a cycle, has a longer one.
 const DEPTH_MAX: usize = 1 << 24;
 
-impl Record for Policy {
-    const NAME: &'static str = "policy";
-}
+records! { Policy = "policy"; }
 
 /// The policy of an inode. An inode that is missing, or whose directory is unknown, inherits from the root.
 ///

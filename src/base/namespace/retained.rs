@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backups::{Backups, Completed, expired_at};
 use super::store::keys;
-use super::store::records::{Block, Inode, Record, Superblock, read};
+use super::store::records::{Block, Inode, Record, Superblock, read, records};
 use super::store::view::scan;
 use super::txn::Overlay;
 use super::{Txn, View, ViewError, extents};
@@ -39,21 +39,15 @@ pub(super) struct Dumps {
     pub(super) next_indexes: BTreeMap<SessionId, u64>,
 }
 
-impl Record for Dumps {
-    const NAME: &'static str = "dumps";
-}
+records! { Dumps = "dumps"; }
 
-impl Record for BlockRef {
-    const NAME: &'static str = "retained block";
-}
+records! { BlockRef = "retained block"; }
 
 /// When a rewrite last retained a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RetainedAt(pub(super) Timestamp);
 
-impl Record for RetainedAt {
-    const NAME: &'static str = "time of a retained block";
-}
+records! { RetainedAt = "time of a retained block"; }
 
 impl Dumps {
     pub(super) fn read(view: &dyn View) -> Result<Self, ViewError> {

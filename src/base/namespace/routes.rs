@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::store::keys;
-use super::store::records::{Block, Record, read};
+use super::store::records::{Block, Record, read, records};
 use super::store::view::corrupt;
 use super::{View, ViewError};
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, GroupId};
@@ -32,9 +32,7 @@ pub(super) enum Route {
     Group(GroupId),
 }
 
-impl Record for Route {
-    const NAME: &'static str = "route";
-}
+records! { Route = "route"; }
 
 /// Follows routes from tags to groups. It caches the routes, so each is read from the view only once.
 pub(super) struct Routes<'v> {

@@ -6,7 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::store::keys;
-use super::store::records::{Record, read};
+use super::store::records::{Record, read, records};
 use super::txn::Step;
 use super::{Txn, View, ViewError};
 use crate::types::{FsError, NodeId, UpdateReply};
@@ -14,9 +14,7 @@ use crate::types::{FsError, NodeId, UpdateReply};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Signature(pub(super) u64);
 
-impl Record for Signature {
-    const NAME: &'static str = "signature";
-}
+records! { Signature = "signature"; }
 
 /// The signature of a data server; 0 if it has never signed.
 ///

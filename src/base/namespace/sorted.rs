@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 use serde::{Deserialize, Serialize};
 
 use super::store::keys;
-use super::store::records::{Entry, Record, Slot, read};
+use super::store::records::{Entry, Record, Slot, read, records};
 use super::store::view::scan;
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, InodeId, Name};
@@ -35,17 +35,13 @@ impl Progress {
     }
 }
 
-impl Record for Progress {
-    const NAME: &'static str = "progress of sorting";
-}
+records! { Progress = "progress of sorting"; }
 
 /// The inode that a sorted name leads to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Target(pub(super) InodeId);
 
-impl Record for Target {
-    const NAME: &'static str = "sorted name";
-}
+records! { Target = "sorted name"; }
 
 /// A name as it is sorted.
 pub(super) fn form(name: &Name, kind: FileKind) -> Vec<u8> {

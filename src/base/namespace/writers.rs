@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::store::records::{Record, Session, read};
+use super::store::records::{Record, Session, read, records};
 use super::store::view::page;
 use super::store::{keys, level_record};
 use super::txn::{Overlay, Step};
@@ -15,9 +15,7 @@ use crate::types::{FsError, Level, SessionId};
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Writer;
 
-impl Record for Writer {
-    const NAME: &'static str = "writer";
-}
+records! { Writer = "writer"; }
 
 /// A writer with the number of its latest checked grant.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::store::keys::{self, FEED, Range};
 use super::super::store::level_record;
-use super::super::store::records::{Record, Superblock, read};
+use super::super::store::records::{Record, Superblock, read, records};
 use super::super::store::view::page;
 use super::super::{Txn, View, ViewError};
 use super::{marks, ways};
@@ -22,9 +22,7 @@ const UNCLOSED_MAX: u32 = 16_384;
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct Closer(pub(in crate::namespace) u32);
 
-impl Record for Closer {
-    const NAME: &'static str = "closer";
-}
+records! { Closer = "closer"; }
 
 fn closer_key(session: SessionId) -> Vec<u8> {
     [&[FEED, 2][..], &session.0.to_be_bytes()].concat()

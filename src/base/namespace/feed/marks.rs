@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::command::Caller;
 use super::super::store::keys::{self, FEED, Range};
-use super::super::store::records::{Record, read};
+use super::super::store::records::{Record, read, records};
 use super::super::store::view::page;
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError, access, names};
@@ -28,9 +28,7 @@ pub(in crate::namespace) struct Summary {
     pub(in crate::namespace) swept: InodeId,
 }
 
-impl Record for Summary {
-    const NAME: &'static str = "summary of marks";
-}
+records! { Summary = "summary of marks"; }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct Mark {
@@ -39,9 +37,7 @@ pub(in crate::namespace) struct Mark {
     pub(in crate::namespace) until: Timestamp,
 }
 
-impl Record for Mark {
-    const NAME: &'static str = "mark";
-}
+records! { Mark = "mark"; }
 
 fn key(dir: InodeId) -> Vec<u8> {
     [&MARKS[..], &dir.0.to_be_bytes()].concat()

@@ -6,16 +6,14 @@
 use std::ops::ControlFlow;
 
 use super::super::store::keys;
-use super::super::store::records::Record;
+use super::super::store::records::{Record, records};
 use super::super::store::view::{corrupt, scan};
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError};
 use crate::types::objects::{AccessKey, AccessKeyUpdate};
 use crate::types::{FsError, QueryReply, UpdateReply, codec};
 
-impl Record for AccessKey {
-    const NAME: &'static str = "access key";
-}
+records! { AccessKey = "access key"; }
 
 fn all(view: &dyn View) -> Result<Vec<AccessKey>, ViewError> {
     let mut all = Vec::new();

@@ -14,7 +14,7 @@ use super::super::extents::{self, Edit};
 use super::super::policies::{self, NO_DIR};
 use super::super::routes::Routes;
 use super::super::store::keys;
-use super::super::store::records::{Reclaim, Record, Slot, read};
+use super::super::store::records::{Reclaim, Record, Slot, read, records};
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError, retained};
 use super::{backup, grant, level, nodes};
@@ -28,9 +28,7 @@ use crate::types::{
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct CloneCount(pub(crate) u64);
 
-impl Record for CloneCount {
-    const NAME: &'static str = "clone count";
-}
+records! { CloneCount = "clone count"; }
 
 pub(crate) fn rewrite(txn: &mut Txn<'_>, at: Timestamp, step: &RewriteStep) -> Step<UpdateReply> {
     match step {

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use serde::{Deserialize, Serialize};
 
 use super::super::store::keys;
-use super::super::store::records::{Record, Session, read};
+use super::super::store::records::{Record, Session, read, records};
 use super::super::store::view::{corrupt, scan};
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError};
@@ -20,13 +20,9 @@ pub(crate) struct Revoked {
     pub(crate) at: Timestamp,
 }
 
-impl Record for Revoked {
-    const NAME: &'static str = "revoked key";
-}
+records! { Revoked = "revoked key"; }
 
-impl Record for Signing {
-    const NAME: &'static str = "signing keys";
-}
+records! { Signing = "signing keys"; }
 
 pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &RightsStep) -> Step<UpdateReply> {
     match step {

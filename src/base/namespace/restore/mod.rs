@@ -29,7 +29,7 @@ use super::ops::rights::Revoked;
 use super::retained::{Dumps, RetainedAt};
 use super::routes::Route;
 use super::sorted::{Progress, Target};
-use super::store::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read};
+use super::store::records::{Block, Inode, Label, Orphan, Reclaim, Record, Slot, Superblock, read, records};
 use super::store::view::corrupt;
 use super::store::{keys, level_record};
 use super::{View, ViewError, extents, snapshots};
@@ -64,9 +64,7 @@ pub(super) struct Lineage {
     pub(super) restored: Vec<Restored>,
 }
 
-impl Record for Lineage {
-    const NAME: &'static str = "lineage";
-}
+records! { Lineage = "lineage"; }
 
 /// The restores that led to this state, the newest last.
 ///

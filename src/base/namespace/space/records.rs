@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use super::super::store::keys::Range;
 use super::super::store::level_record;
-use super::super::store::records::{Record, read};
+use super::super::store::records::{Record, read, records};
 use super::super::store::view::{corrupt, scan};
 use super::super::txn::Overlay;
 use super::super::{View, ViewError};
@@ -341,12 +341,6 @@ pub(super) struct Kept {
 pub(super) struct Expiry {
     pub(super) due_ms: u64,
     pub(super) item: ItemId,
-}
-
-macro_rules! records {
-    ($($record:ty = $name:literal;)*) => {
-        $(impl Record for $record { const NAME: &'static str = $name; })*
-    };
 }
 
 records! {

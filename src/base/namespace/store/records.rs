@@ -63,11 +63,13 @@ fn decode<T: DeserializeOwned>(known: u8, name: &str, bytes: &[u8]) -> Result<T,
     }
 }
 
+/// Implements [`Record`] for types that are stored as they are, at version 1.
 macro_rules! records {
     ($($record:ty = $name:literal;)*) => {
         $(impl Record for $record { const NAME: &'static str = $name; })*
     };
 }
+pub(in crate::namespace) use records;
 
 records! {
     StoredInode = "inode";
