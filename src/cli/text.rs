@@ -10,6 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
+use comfy_table::{CellAlignment, Table, presets};
 use indicatif::HumanBytes;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -235,6 +236,14 @@ pub(super) fn span(text: &str) -> Result<Duration, String> {
 pub(super) fn milliseconds(text: &str) -> Result<Duration, String> {
     let wanted = || "give a number of milliseconds, or a time such as 10s".to_owned();
     units::time(text, Duration::from_millis(1)).ok_or_else(wanted)
+}
+
+/// A table with a name and its figures in each row.
+pub(super) fn figures<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING).set_header(header).add_rows(rows);
+    table.column_iter_mut().skip(1).for_each(|column| column.set_cell_alignment(CellAlignment::Right));
+    format!("{table}\n")
 }
 
 /// Standard input. Reads run on tokio's threads for blocking work.

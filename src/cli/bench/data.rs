@@ -5,13 +5,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use clap::Args;
-use comfy_table::{Cell, CellAlignment, Table, presets};
 use futures::future::try_join_all;
 use serde::Serialize;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::super::progress::{self, Counted};
-use super::super::text::print;
+use super::super::text::{self, print};
 use super::super::{Failure, Global};
 use super::samples::{Line, Samples};
 use crate::client::{Client, ClientError, PutOptions};
@@ -145,25 +144,17 @@ fn show(lines: &[DataLine], json: bool) -> Result<(), Failure> {
     if json {
         return print(&(serde_json::to_string_pretty(lines).map_err(Failure::new)? + "\n"));
     }
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(["WHAT", "FILES", "MB/S", "SECONDS", "P50 MS", "P99 MS"]);
-    for DataLine { line, bytes_per_second, .. } in lines {
-        table.add_row(
-            [
-                line.what.to_owned(),
-                line.callers.to_string(),
-                format!("{:.0}", bytes_per_second / 1e6),
-                format!("{:.2}", line.seconds),
-                format!("{:.1}", line.p50_ms),
-                format!("{:.1}", line.p99_ms),
-            ]
-            .map(Cell::new),
-        );
-    }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    print(&format!("{table}\n"))
+    let rows = lines.iter().map(|DataLine { line, bytes_per_second, .. }| {
+        [
+            line.what.to_owned(),
+            line.callers.to_string(),
+            format!("{:.0}", bytes_per_second / 1e6),
+            format!("{:.2}", line.seconds),
+            format!("{:.1}", line.p50_ms),
+            format!("{:.1}", line.p99_ms),
+        ]
+    });
+    print(&text::figures(["WHAT", "FILES", "MB/S", "SECONDS", "P50 MS", "P99 MS"], rows))
 }
 
 #[cfg(test)]

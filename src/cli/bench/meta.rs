@@ -9,7 +9,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use comfy_table::{Cell, CellAlignment, Table, presets};
 use futures::future::try_join_all;
 use futures::stream::{self, TryStreamExt as _};
 
@@ -254,23 +253,15 @@ fn show(lines: &[Line], json: bool) -> Result<(), Failure> {
     if json {
         return print(&(serde_json::to_string_pretty(lines).map_err(Failure::new)? + "\n"));
     }
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING).set_header(["WHAT", "CALLERS", "OPS/S", "P50 MS", "P99 MS", "OPS"]);
-    for line in lines {
-        table.add_row(
-            [
-                line.what.to_owned(),
-                line.callers.to_string(),
-                format!("{:.0}", line.rate),
-                format!("{:.2}", line.p50_ms),
-                format!("{:.2}", line.p99_ms),
-                line.count.to_string(),
-            ]
-            .map(Cell::new),
-        );
-    }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    print(&format!("{table}\n"))
+    let rows = lines.iter().map(|line| {
+        [
+            line.what.to_owned(),
+            line.callers.to_string(),
+            format!("{:.0}", line.rate),
+            format!("{:.2}", line.p50_ms),
+            format!("{:.2}", line.p99_ms),
+            line.count.to_string(),
+        ]
+    });
+    print(&text::figures(["WHAT", "CALLERS", "OPS/S", "P50 MS", "P99 MS", "OPS"], rows))
 }

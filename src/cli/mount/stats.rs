@@ -6,7 +6,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use comfy_table::{CellAlignment, Table};
 
 use super::super::Failure;
 use super::super::text;
@@ -111,16 +110,13 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
     );
     let _ = writeln!(out, "writing: {} files claimed, {} recalls", s.claims, s.claim_recalls);
     let _ = writeln!(out, "write-back: {}", write_back_line(s));
-    let mut table = Table::new();
-    table.load_style(comfy_table::presets::NOTHING);
-    table.set_header(["operation", "count", "1/s", "errors", "mean us", "p50 us <", "p99 us <"]);
-    for op in &s.ops {
+    let rows = s.ops.iter().map(|op| {
         let old = before.and_then(|b| b.ops.iter().find(|o| o.name == op.name));
         let rate = match before {
             Some(_) => (op.count - old.map_or(0, |o| o.count.min(op.count))) / WATCH_PERIOD.as_secs().max(1),
             None => op.count / s.uptime_s.max(1),
         };
-        table.add_row([
+        [
             op.name.clone(),
             op.count.to_string(),
             rate.to_string(),
@@ -128,12 +124,10 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
             (op.total_us / op.count.max(1)).to_string(),
             op.p50_us.to_string(),
             op.p99_us.to_string(),
-        ]);
-    }
-    for column in table.column_iter_mut().skip(1) {
-        column.set_cell_alignment(CellAlignment::Right);
-    }
-    format!("{}{table}\n", fold(&out, terminal_width()))
+        ]
+    });
+    let header = ["operation", "count", "1/s", "errors", "mean us", "p50 us <", "p99 us <"];
+    fold(&out, terminal_width()) + &text::figures(header, rows)
 }
 
 fn metrics_of_ops(out: &mut Exposition, s: &MountStatus) {
