@@ -33,6 +33,16 @@ pub struct Tally {
 }
 
 impl Tally {
+    /// The last bytes of a dump or a snapshot file that has these records in `block_count` blocks.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trailer(&self, block_count: u32) -> Vec<u8> {
+        let mut bytes = [[0; 4], block_count.to_le_bytes()].concat();
+        bytes.extend(self.records.to_le_bytes().into_iter().chain(self.hash.0.to_le_bytes()));
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        bytes
+    }
+
     /// Adds one record.
     pub fn add(&mut self, key: &[u8], value: &[u8]) {
         self.hash.0 = self.hash.0.wrapping_add(record_hash(key, value));

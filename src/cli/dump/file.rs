@@ -21,7 +21,7 @@ use std::io::{self, Read, Write};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::types::{DUMP_BLOCK_LEN_MAX, DumpStamp, StateHash, Tally, codec, unpack_records};
+use crate::types::{DUMP_BLOCK_LEN_MAX, DumpStamp, Tally, codec, unpack_records};
 
 const MAGIC: &[u8; 8] = b"PHMLDUMP";
 const VERSION: u32 = 1;
@@ -145,13 +145,7 @@ impl<W: Write> DumpWriter<W> {
                 self.tally.records, self.stamp.tally.records
             )));
         }
-        let mut trailer = Vec::with_capacity(4 + TRAILER_REST);
-        trailer.extend_from_slice(&0u32.to_le_bytes());
-        trailer.extend_from_slice(&self.blocks.to_le_bytes());
-        trailer.extend_from_slice(&self.tally.records.to_le_bytes());
-        trailer.extend_from_slice(&self.tally.hash.0.to_le_bytes());
-        trailer.extend_from_slice(&crc32c::crc32c(&trailer).to_le_bytes());
-        self.put(&trailer)?;
+        self.put(&self.tally.trailer(self.blocks))?;
         self.out.flush()?;
         Ok((self.out, self.len))
     }
@@ -249,14 +243,7 @@ impl<R: Read> DumpReader<R> {
         if u32_at(&rest, 28) != crc32c::crc32c_append(crc32c::crc32c(zero), &rest[..28]) {
             return Err(Fault::Damaged("wrong checksum of the trailer".into()));
         }
-        let (mut records, mut hash) = ([0; 8], [0; 16]);
-        records.copy_from_slice(&rest[4..12]);
-        hash.copy_from_slice(&rest[12..28]);
-        let promised =
-            Tally { hash: StateHash(u128::from_le_bytes(hash)), records: u64::from_le_bytes(records) };
-        let adds_up =
-            u32_at(&rest, 0) == self.blocks && promised == self.tally && promised == self.header.stamp.tally;
-        if !adds_up {
+        if rest != self.tally.trailer(self.blocks)[4..] || self.tally != self.header.stamp.tally {
             return Err(Fault::Damaged("its records do not match its checksum".into()));
         }
         if self.input.read(&mut [0])? != 0 {

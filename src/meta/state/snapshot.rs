@@ -21,7 +21,7 @@ use bytes::Bytes;
 use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::super::{StateHash, StoreError};
+use super::super::StoreError;
 use super::packing::{BLOCK_LEN, Packing};
 use super::record::{KEY_LEN_MAX, Stamp, Tally, show};
 use crate::namespace;
@@ -212,13 +212,7 @@ impl SnapshotWriter {
     /// Ends a file that need not survive a crash.
     pub(super) fn finish_for_now(mut self) -> Result<Box<dyn DiskFile>, StoreError> {
         self.end_block()?;
-        let mut trailer = Vec::with_capacity(36);
-        trailer.extend_from_slice(&0u32.to_le_bytes());
-        trailer.extend_from_slice(&self.blocks.to_le_bytes());
-        trailer.extend_from_slice(&self.tally.records.to_le_bytes());
-        trailer.extend_from_slice(&self.tally.hash.0.to_le_bytes());
-        trailer.extend_from_slice(&crc32c::crc32c(&trailer).to_le_bytes());
-        self.put(&trailer)?;
+        self.put(&self.tally.trailer(self.blocks))?;
         let path = self.path;
         let file = self.file.into_inner();
         file.map(FileStream::into_file).map_err(|e| Fault::Io(e.into_error()).into_error("writing", &path))
@@ -303,13 +297,7 @@ impl SnapshotReader {
         if u32_at(&rest, 24) != crc32c::crc32c_append(crc32c::crc32c(head), &rest[..24]) {
             return Err(Fault::Damaged("wrong checksum of the trailer".into()));
         }
-        let mut records = [0; 8];
-        records.copy_from_slice(&rest[..8]);
-        let mut hash = [0; 16];
-        hash.copy_from_slice(&rest[8..24]);
-        let promised =
-            Tally { hash: StateHash(u128::from_le_bytes(hash)), records: u64::from_le_bytes(records) };
-        if promised != self.tally || promised != self.stamp.tally {
+        if rest != self.tally.trailer(self.blocks)[8..] || self.tally != self.stamp.tally {
             return Err(Fault::Damaged("its records do not add up".into()));
         }
         if self.file.read(&mut [0])? != 0 {
