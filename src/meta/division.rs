@@ -18,7 +18,7 @@ pub(crate) enum Division {
     /// To a borrower: ends its loans. Answered by a list of [`Leases`].
     Collect { book: u64, ranges: Vec<Range> },
     /// From a server to the leader. Answered by [`Assigned`].
-    Rewrite(NodeId, Errand),
+    Rewrite(NodeId, RewriteRequest),
 }
 
 /// Inodes with consecutive ids: one for each bit of a [`Mask`].
@@ -84,7 +84,7 @@ pub(crate) struct Leases {
 
 /// What a rewriter needs from the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Errand {
+pub(crate) enum RewriteRequest {
     /// Asks to get or keep the job. A running rewriter adds its `WorkStatus` as JSON.
     Offer(Option<String>),
     /// Recalls the leases that the step touches, and commits it.
@@ -93,7 +93,7 @@ pub(crate) enum Errand {
     Recall(Vec<Claim>),
 }
 
-/// The answer to an [`Errand`].
+/// The answer to a [`RewriteRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Assigned {
     /// If false, the leader has done nothing.
@@ -113,9 +113,9 @@ mod tests {
     fn golden_division() {
         let (node, index, (range, inodes)) = (NodeId(2), LogIndex(9), Range::of(InodeId(1000)));
         let errands = [
-            Errand::Offer(Some("{}".into())),
-            Errand::Commit(RewriteStep::Adopt(Vec::new())),
-            Errand::Recall(Vec::new()),
+            RewriteRequest::Offer(Some("{}".into())),
+            RewriteRequest::Commit(RewriteStep::Adopt(Vec::new())),
+            RewriteRequest::Recall(Vec::new()),
         ];
         let loans = [
             Division::Borrow { borrower: Borrower { node, book: 3 }, season: Season(4), ranges: vec![range] },

@@ -61,7 +61,7 @@ pub(super) fn start_tasks(
         state: service.state.clone(),
         reader: service.reader.clone(),
         data_servers: service.data_servers.clone(),
-        desk: service.desk(),
+        coordinator: service.coordinator(),
         exposed: service.exposed.clone(),
     };
     tasks.spawn(

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{Service, encode};
 use crate::admission;
 use crate::division::{Division, RANGES_MAX};
-use crate::jobs::rewrite::Desk;
+use crate::jobs::rewrite::Coordinator;
 use crate::net::{PeerInfo, Reply};
 use crate::rights::guard::Admitted;
 use crate::runtime::Instant;
@@ -67,13 +67,13 @@ impl Service {
                 encode(&self.recalls.lend_ranges(borrower, season, &ranges).await?)
             }
             Division::Collect { book, ranges } => encode(&self.recalls.borrowing.hand_over(book, &ranges)?),
-            Division::Rewrite(node, errand) => encode(&self.desk().answer(node, errand).await?),
+            Division::Rewrite(node, request) => encode(&self.coordinator().answer(node, request).await?),
         };
         Ok(Reply { meta: meta?.into(), ..Reply::default() })
     }
 
-    pub(crate) fn desk(&self) -> Desk {
-        Desk {
+    pub(crate) fn coordinator(&self) -> Coordinator {
+        Coordinator {
             consensus: self.consensus.clone(),
             peers: self.peers.clone(),
             reader: self.reader.clone(),
@@ -81,7 +81,7 @@ impl Service {
             recalls: self.recalls.clone(),
             claims: self.claims.clone(),
             upkeep: self.upkeep.clone(),
-            post: self.post.clone(),
+            assignment: self.assignment.clone(),
         }
     }
 }

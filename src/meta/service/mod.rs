@@ -37,7 +37,7 @@ use super::dumps::restore::Restorer;
 use super::failover::{LEADER_POLL, another_leader, while_heard, while_leading};
 use super::jobs::board::Board;
 use super::jobs::retention::Retention;
-use super::jobs::rewrite::Post;
+use super::jobs::rewrite::Assignment;
 use super::jobs::space::SpaceKeeper;
 use super::jobs::upkeep::Upkeep;
 use super::leader::Leader;
@@ -103,7 +103,7 @@ pub struct Service {
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
     /// The leader's upkeep. It is `Some` while the field `leader` is `Some`.
     pub(super) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
-    post: Arc<Mutex<Post>>,
+    assignment: Arc<Mutex<Assignment>>,
     counts: Arc<Counts>,
     catalog: Mutex<namespace::snapshots::Catalog>,
     status: RwLock<Option<Arc<MetaStatusSource>>>,
@@ -187,7 +187,7 @@ impl Service {
             leader: watch::Sender::new(None),
             upkeep: Arc::default(),
             board: Arc::default(),
-            post: Arc::default(),
+            assignment: Arc::default(),
             counts: Arc::default(),
             catalog: Mutex::default(),
             exposed: Arc::default(),

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::desk::Desk;
+use super::coordinator::Coordinator;
 use super::exposed::Exposed;
 use crate::client::{Client, ClientError};
 use crate::data_servers::DataServers;
-use crate::division::Errand;
+use crate::division::RewriteRequest;
 use crate::namespace;
 use crate::namespace::rewrite::{self, Rewrite};
 use crate::reads::reader::StateReader;
@@ -42,7 +42,7 @@ pub(crate) struct Tools {
     pub(crate) state: State,
     pub(crate) reader: Arc<StateReader>,
     pub(crate) data_servers: Arc<DataServers>,
-    pub(crate) desk: Desk,
+    pub(crate) coordinator: Coordinator,
     pub(crate) exposed: Arc<Exposed>,
 }
 
@@ -71,7 +71,7 @@ pub(super) struct Copier<'a> {
 
 impl Copier<'_> {
     pub(super) async fn carry_out(&self, rewrite: Rewrite) -> Result<Outcome, RpcError> {
-        let Tools { state, reader, desk, .. } = self.tools;
+        let Tools { state, reader, coordinator, .. } = self.tools;
         let (orders, retains) =
             reader.read(|view, _| Ok((namespace::orders(view)?, rewrite::retains_blocks(view)?)))?;
         if orders.paused.contains(&Job::Rewrite) || state.changed().as_ref().is_none_or(|c| c.has_new_policy)
@@ -106,7 +106,7 @@ impl Copier<'_> {
             }
         };
         for step in rewrite.swaps(block) {
-            match desk.commit(step).await? {
+            match coordinator.commit(step).await? {
                 Ok(_) => {}
                 // Earlier steps swapped the new block in, but no file uses the block any more, so it is being
                 // deleted.
@@ -139,7 +139,7 @@ impl Copier<'_> {
                 return Ok(true);
             }
             for grants in grants.chunks(Claim::BATCH_MAX) {
-                self.tools.desk.ask(Errand::Recall(grants.to_vec())).await?;
+                self.tools.coordinator.ask(RewriteRequest::Recall(grants.to_vec())).await?;
             }
             runtime::sleep(LOOK_PAUSE).await;
         }

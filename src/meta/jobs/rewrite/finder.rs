@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::agenda::Agenda;
-use super::desk::Desk;
+use super::coordinator::Coordinator;
+use super::scan_queue::ScanQueue;
 use crate::config::resources;
 use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Rewrite, SharedBlocks};
 use crate::namespace::{View, ViewError};
@@ -79,8 +79,8 @@ struct Crawl {
 
 pub(super) struct Finder {
     reader: Arc<StateReader>,
-    desk: Desk,
-    pub(super) agenda: Agenda,
+    coordinator: Coordinator,
+    pub(super) scan_queue: ScanQueue,
     crawl: Option<Crawl>,
     /// Crawls that have begun.
     pub(super) crawl_count: u64,
@@ -105,11 +105,11 @@ pub(super) struct Finder {
 }
 
 impl Finder {
-    pub(super) fn new(reader: Arc<StateReader>, desk: Desk, delay: Duration) -> Self {
+    pub(super) fn new(reader: Arc<StateReader>, coordinator: Coordinator, delay: Duration) -> Self {
         Self {
             reader,
-            desk,
-            agenda: Agenda::begin(delay, runtime::now()),
+            coordinator,
+            scan_queue: ScanQueue::begin(delay, runtime::now()),
             crawl: None,
             crawl_count: 0,
             shared_from: None,
@@ -144,13 +144,13 @@ impl Finder {
     /// Asks for a crawl that checks anew which directory's policy each file follows.
     pub(super) fn doubt_all(&mut self) {
         self.doubtful = None;
-        self.agenda.want_crawl(runtime::now());
+        self.scan_queue.want_crawl(runtime::now());
     }
 
     /// Notes the changes in `changed`, and scans the files that are due.
     pub(super) async fn search(&mut self, changed: Changed) -> Result<(), RpcError> {
         let now = runtime::now();
-        changed.files.iter().for_each(|file| self.agenda.note_change(*file, now));
+        changed.files.iter().for_each(|file| self.scan_queue.note_change(*file, now));
         let mut is_in_doubt = changed.has_new_policy || changed.is_incomplete;
         for (from, to) in changed.moves {
             is_in_doubt = is_in_doubt || !self.read(|view| rewrite::have_same_policy(view, from, to)).await?;
@@ -162,17 +162,19 @@ impl Finder {
         if is_in_doubt {
             self.doubt_all();
         } else if changed.is_thinned {
-            self.agenda.want_crawl(now);
+            self.scan_queue.want_crawl(now);
         }
         if changed.has_new_policy {
             self.shared.clear();
             self.shared_from = None;
         }
         let is_done = self.crawl.is_none() && self.shared.is_empty();
-        if changed.has_new_policy || (is_done && self.agenda.begins_crawl(now)) {
+        if changed.has_new_policy || (is_done && self.scan_queue.begins_crawl(now)) {
             self.begin_crawl(changed.has_new_policy);
         }
-        for file in self.agenda.due_files(resources::fit(QUEUED_MAX).saturating_sub(self.files.len()), now) {
+        for file in
+            self.scan_queue.due_files(resources::fit(QUEUED_MAX).saturating_sub(self.files.len()), now)
+        {
             self.examine(file, None).await?;
         }
         for _ in 0..CRAWL_PAGES {
@@ -213,11 +215,11 @@ impl Finder {
                 self.examine(file, Some(&mut crawl)).await?;
             }
             let Some(next) = next else {
-                self.agenda.crawled(crawl.busy + (self.busy - busy), runtime::now());
+                self.scan_queue.crawled(crawl.busy + (self.busy - busy), runtime::now());
                 self.shared_from = crawl.shared.rest;
                 // If this crawl had to leave out some shared blocks, another crawl follows for them.
                 if crawl.shared.rest.is_some() {
-                    self.agenda.want_crawl(runtime::now());
+                    self.scan_queue.want_crawl(runtime::now());
                 }
                 self.shared.extend(crawl.shared.finish());
                 return Ok(());
@@ -233,7 +235,7 @@ impl Finder {
         let Some(step) = step else { return Ok(()) };
         let refused =
             |error| RpcError::Internal { reason: format!("the namespace refuses the step: {error}") };
-        self.desk.commit(step).await?.map(drop).map_err(refused)
+        self.coordinator.commit(step).await?.map(drop).map_err(refused)
     }
 
     /// Scans a file, and queues it if it has work.
@@ -247,13 +249,13 @@ impl Finder {
                     Some(crawl) => self.shared.extend(crawl.shared.add(found)),
                     None if found.is_suspect => {
                         self.exposed_count += u64::from(found.is_exposed());
-                        self.agenda.want_crawl(runtime::now());
+                        self.scan_queue.want_crawl(runtime::now());
                     }
                     None => {}
                 }
             }
         }
-        let can_wait = crawl.is_some_and(|crawl| !crawl.is_urgent) && self.agenda.is_changing(file);
+        let can_wait = crawl.is_some_and(|crawl| !crawl.is_urgent) && self.scan_queue.is_changing(file);
         if amount.block_count > 0 && !can_wait {
             self.files.entry(file).or_default().1 = amount;
         }
@@ -270,7 +272,7 @@ impl Finder {
             Looked::File(scan) if !(scan.is_linked && is_doubtful) => {
                 if let Some(cold_at) = scan.cold_at() {
                     let wait = Duration::from_nanos(cold_at.0.abs_diff(clock.0));
-                    self.agenda.want_crawl(runtime::now() + wait);
+                    self.scan_queue.want_crawl(runtime::now() + wait);
                 }
                 return Ok(Some(scan));
             }
@@ -279,7 +281,7 @@ impl Finder {
             // file afterwards.
             Looked::File(_) | Looked::Unadopted if !is_adopting => {
                 self.has_unadopted = true;
-                self.agenda.want_crawl(runtime::now());
+                self.scan_queue.want_crawl(runtime::now());
             }
             _ => {}
         }

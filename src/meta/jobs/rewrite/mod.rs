@@ -1,16 +1,16 @@
 //! The rewriter: the job that moves ranges of files into new blocks, to compact the files and to
 //! carry out their policies (decision 0032).
 //!
-//! Every server offers to run it, and the leader picks one (`post`, `desk`). `agenda` says when files are
-//! scanned, `finder` scans them, and `copier` writes the new blocks. Holds: the rewriter may be dropped at
-//! any moment; blocks that it has not swapped in are reclaimed after its session ends.
+//! Every server offers to run it, and the leader picks one (`assignment`, `coordinator`). `scan_queue` says
+//! when files are scanned, `finder` scans them, and `copier` writes the new blocks. Holds: the rewriter may
+//! be dropped at any moment; blocks that it has not swapped in are reclaimed after its session ends.
 
-mod agenda;
+mod assignment;
+mod coordinator;
 mod copier;
-mod desk;
 mod exposed;
 mod finder;
-mod post;
+mod scan_queue;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -20,17 +20,17 @@ use std::time::Duration;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
+pub(crate) use self::assignment::Assignment;
+use self::assignment::SILENCE_MAX;
+pub(crate) use self::coordinator::Coordinator;
 pub(crate) use self::copier::Tools;
 use self::copier::{Copier, Outcome};
-pub(crate) use self::desk::Desk;
 pub(crate) use self::exposed::Exposed;
 use self::finder::{Amount, Finder};
-pub(crate) use self::post::Post;
-use self::post::SILENCE_MAX;
 use super::board::{Board, Line};
 use super::runner::{self, Next, Worker};
 use crate::client::{Client, ClientOptions};
-use crate::division::Errand;
+use crate::division::RewriteRequest;
 use crate::namespace;
 use crate::namespace::rewrite::{Changed, Rewrite};
 use crate::runtime::{self, Instant, StopSignal, Task};
@@ -59,11 +59,11 @@ pub(crate) async fn offer(tools: Tools, board: Arc<Board>, own: MetaNode, delay:
             // A new state of the job is reported at once, its figures with the next tick.
             let _ = runtime::timeout(TICK, line.changed()).await;
             // A server that lags makes no offer, and so loses the job.
-            tools.desk.consensus.wait_applied(needed, runtime::now() + SILENCE_MAX).await?;
+            tools.coordinator.consensus.wait_applied(needed, runtime::now() + SILENCE_MAX).await?;
             let json = is_running.then(|| serde_json::to_string(&line.borrow().work())).transpose();
             tools
-                .desk
-                .ask(Errand::Offer(json.map_err(|e| RpcError::Internal { reason: e.to_string() })?))
+                .coordinator
+                .ask(RewriteRequest::Offer(json.map_err(|e| RpcError::Internal { reason: e.to_string() })?))
                 .await
         });
         // A dropped offer is harmless: the leader gives the job away when no other follows.
@@ -160,7 +160,7 @@ impl Worker for Rewriter {
 impl Rewriter {
     fn new(tools: Tools, own: MetaNode, delay: Duration) -> Self {
         Self {
-            finder: Finder::new(tools.reader.clone(), tools.desk.clone(), delay),
+            finder: Finder::new(tools.reader.clone(), tools.coordinator.clone(), delay),
             tools,
             own,
             client: None,
@@ -193,7 +193,7 @@ impl Rewriter {
             (self.progress.stuck, self.progress.waits_for) = Default::default();
         } else if seen != self.seen && self.progress.stuck.block_count > 0 {
             // Allow the next crawl at once: the server that the work waits for may be back.
-            self.finder.agenda.crawled(Duration::ZERO, runtime::now());
+            self.finder.scan_queue.crawled(Duration::ZERO, runtime::now());
         }
         let batch =
             if orders.paused.contains(&Job::Rewrite) { Vec::new() } else { self.finder.batch().await? };
@@ -209,7 +209,8 @@ impl Rewriter {
     async fn connect(&self) -> Result<Client, RpcError> {
         let label = format!("rewriter of {}", self.own.node);
         let options = ClientOptions { label, ..ClientOptions::default() };
-        let (servers, key) = (std::slice::from_ref(&self.own.address), self.tools.desk.peers.key().cloned());
+        let (servers, key) =
+            (std::slice::from_ref(&self.own.address), self.tools.coordinator.peers.key().cloned());
         let connected = Box::pin(Client::connect_with_key(servers, options, key)).await;
         connected
             .map_err(|error| RpcError::Internal { reason: format!("the rewriter cannot connect: {error}") })
@@ -250,10 +251,10 @@ impl Rewriter {
             if let Some(waits_for) = waits_for {
                 progress.stuck = progress.stuck.plus(amount);
                 progress.waits_for = waits_for;
-                finder.agenda.want_crawl(runtime::now());
+                finder.scan_queue.want_crawl(runtime::now());
             } else {
                 // Check these files again later, because the swap may have skipped some or all ranges.
-                files.into_iter().for_each(|file| finder.agenda.note_change(file, runtime::now()));
+                files.into_iter().for_each(|file| finder.scan_queue.note_change(file, runtime::now()));
             }
             let rate = done_len * 1000 / began.elapsed().as_millis().max(1);
             progress.rate = u64::try_from(rate).unwrap_or(u64::MAX);

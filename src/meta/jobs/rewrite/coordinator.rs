@@ -2,17 +2,17 @@
 //! commits.
 //!
 //! Holds: when a commit returns, the rewriter's own server has applied it, so the next scan sees the step.
-//! Not here: who gets the job (`post`).
+//! Not here: who gets the job (`assignment`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 
-use super::post::{Post, SILENCE_MAX};
+use super::assignment::{Assignment, SILENCE_MAX};
 use crate::coherence::claims::Claims;
 use crate::coherence::leases::Recalls;
-use crate::division::{Assigned, Division, Errand};
+use crate::division::{Assigned, Division, RewriteRequest};
 use crate::failover::while_leading;
 use crate::jobs::upkeep::Upkeep;
 use crate::namespace::{Op, Touched};
@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Both ends of the rewriter's errands.
 #[derive(Clone)]
-pub(crate) struct Desk {
+pub(crate) struct Coordinator {
     pub(crate) consensus: Consensus,
     pub(crate) peers: Arc<Peers>,
     pub(crate) reader: Arc<StateReader>,
@@ -37,26 +37,26 @@ pub(crate) struct Desk {
     pub(crate) recalls: Arc<Recalls>,
     pub(crate) claims: Arc<Claims>,
     pub(crate) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
-    pub(crate) post: Arc<Mutex<Post>>,
+    pub(crate) assignment: Arc<Mutex<Assignment>>,
 }
 
-impl Desk {
+impl Coordinator {
     pub(super) async fn commit(&self, step: RewriteStep) -> Result<UpdateResult, RpcError> {
-        let Assigned { result, index, .. } = self.ask(Errand::Commit(step)).await?;
+        let Assigned { result, index, .. } = self.ask(RewriteRequest::Commit(step)).await?;
         self.consensus.wait_applied(index, runtime::now() + SILENCE_MAX).await?;
         result.ok_or_else(|| RpcError::NotReady { reason: "another server rewrites now".into() })
     }
 
     /// Takes an errand to the leader, which may be this server.
-    pub(super) async fn ask(&self, errand: Errand) -> Result<Assigned, RpcError> {
+    pub(super) async fn ask(&self, request: RewriteRequest) -> Result<Assigned, RpcError> {
         let (own, leader) = (self.consensus.node(), self.consensus.leader().ok_or(RpcError::NoLeader)?);
         if leader.node == own {
-            return while_leading(&self.consensus, leader, Box::pin(self.answer(own, errand))).await;
+            return while_leading(&self.consensus, leader, Box::pin(self.answer(own, request))).await;
         }
         if !self.may_followers_rewrite()? || !self.consensus.agrees_with(leader.node) {
             return Ok(Assigned { has_job: false, result: None, index: self.consensus.applied() });
         }
-        let request = Division::Rewrite(own, errand);
+        let request = Division::Rewrite(own, request);
         while_leading(&self.consensus, leader, self.peers.divide(leader.node, &request, PATIENCE)).await
     }
 
@@ -66,23 +66,23 @@ impl Desk {
     }
 
     /// On the leader: does an errand for `node`.
-    pub(crate) async fn answer(&self, node: NodeId, errand: Errand) -> Result<Assigned, RpcError> {
+    pub(crate) async fn answer(&self, node: NodeId, request: RewriteRequest) -> Result<Assigned, RpcError> {
         let leader = self.consensus.leader().filter(|leader| leader.node == self.consensus.node());
         let (leader, upkeep) = leader.zip(self.upkeep.read().clone()).ok_or(RpcError::NoLeader)?;
-        if matches!(errand, Errand::Offer(_)) {
+        if matches!(request, RewriteRequest::Offer(_)) {
             let is_alone = self.peers.ids().is_empty() || !self.may_followers_rewrite()?;
-            self.post.lock().offer(node, leader.node, leader.term, is_alone, runtime::now());
+            self.assignment.lock().offer(node, leader.node, leader.term, is_alone, runtime::now());
         }
-        let has_job = self.post.lock().holder == Some(node);
+        let has_job = self.assignment.lock().holder == Some(node);
         let mut result = None;
-        match errand {
+        match request {
             _ if !has_job => {}
-            Errand::Offer(None) => {}
-            Errand::Offer(Some(line)) => upkeep.show_rewrite(
+            RewriteRequest::Offer(None) => {}
+            RewriteRequest::Offer(Some(line)) => upkeep.show_rewrite(
                 serde_json::from_str(&line).map_err(|e| RpcError::Refused { reason: e.to_string() })?,
             ),
-            Errand::Commit(step) => result = Some(self.propose(step).await?),
-            Errand::Recall(grants) => grants.into_iter().for_each(|grant| self.claims.tell(grant)),
+            RewriteRequest::Commit(step) => result = Some(self.propose(step).await?),
+            RewriteRequest::Recall(grants) => grants.into_iter().for_each(|grant| self.claims.tell(grant)),
         }
         Ok(Assigned { has_job, result, index: self.reader.read_at(|at, _, _| Ok(at))? })
     }

@@ -18,7 +18,7 @@ const RESTLESS: u32 = 10;
 /// The pause after a crawl is the time that the crawl spent reading the state, multiplied by this factor.
 const CRAWL_REST: u32 = 100;
 
-pub(super) struct Agenda {
+pub(super) struct ScanQueue {
     /// How long a file must be unchanged before it is looked at.
     delay: Duration,
     /// The first and the last change of each file since it was looked at.
@@ -27,7 +27,7 @@ pub(super) struct Agenda {
     rests_until: Instant,
 }
 
-impl Agenda {
+impl ScanQueue {
     pub(super) fn begin(delay: Duration, now: Instant) -> Self {
         Self { delay, changed: BTreeMap::new(), crawl_at: Some(now + delay), rests_until: now }
     }
@@ -80,12 +80,12 @@ mod tests {
     #[test]
     fn a_file_is_due_when_its_changes_stop_or_after_a_long_wait() {
         let start = crate::runtime::now();
-        let mut agenda = Agenda::begin(2 * SECOND, start);
-        agenda.note_change(InodeId(1), start);
+        let mut scan_queue = ScanQueue::begin(2 * SECOND, start);
+        scan_queue.note_change(InodeId(1), start);
         let mut due = Vec::new();
         for second in 0..30 {
-            agenda.note_change(InodeId(2), start + second * SECOND);
-            due.extend(agenda.due_files(9, start + second * SECOND).iter().map(|file| (second, file.0)));
+            scan_queue.note_change(InodeId(2), start + second * SECOND);
+            due.extend(scan_queue.due_files(9, start + second * SECOND).iter().map(|file| (second, file.0)));
         }
         assert_eq!(due, [(2, 1), (20, 2)]);
     }
@@ -93,13 +93,13 @@ mod tests {
     #[test]
     fn an_idle_cluster_is_crawled_once_and_a_busy_one_after_a_rest() {
         let start = crate::runtime::now();
-        let mut agenda = Agenda::begin(SECOND, start);
-        let begins = |agenda: &mut Agenda| {
-            Vec::from_iter((0..999).filter(|s| agenda.begins_crawl(start + *s * SECOND)))
+        let mut scan_queue = ScanQueue::begin(SECOND, start);
+        let begins = |scan_queue: &mut ScanQueue| {
+            Vec::from_iter((0..999).filter(|s| scan_queue.begins_crawl(start + *s * SECOND)))
         };
-        assert_eq!(begins(&mut agenda), [1_u32]);
-        agenda.crawled(3 * SECOND, start);
-        agenda.want_crawl(start);
-        assert_eq!(begins(&mut agenda), [300]);
+        assert_eq!(begins(&mut scan_queue), [1_u32]);
+        scan_queue.crawled(3 * SECOND, start);
+        scan_queue.want_crawl(start);
+        assert_eq!(begins(&mut scan_queue), [300]);
     }
 }

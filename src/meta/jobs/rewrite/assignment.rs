@@ -1,7 +1,7 @@
 //! Which server has the job of the rewriter: a follower if one offers, otherwise the leader.
 //!
 //! Holds: one server has the job at a time. That only saves work: `apply` checks each step, whoever planned
-//! it. Not here: messages (`desk`), and clocks; methods take `now`.
+//! it. Not here: messages (`coordinator`), and clocks; methods take `now`.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The leader's note of who rewrites.
 #[derive(Debug, Default)]
-pub(crate) struct Post {
+pub(crate) struct Assignment {
     pub(super) holder: Option<NodeId>,
     /// The leader's term, and the holder's last offer in it; without a holder, the first offer.
     heard: Option<(u64, Instant)>,
 }
 
-impl Post {
+impl Assignment {
     /// Notes an offer of `node`. `is_alone` is true if no follower can offer.
     pub(super) fn offer(&mut self, node: NodeId, leader: NodeId, term: u64, is_alone: bool, now: Instant) {
         if self.heard.is_none_or(|(known, _)| known != term) {
@@ -43,11 +43,11 @@ mod tests {
 
     #[test]
     fn the_leader_rewrites_only_while_no_follower_offers() {
-        let (mut post, start) = (Post::default(), crate::runtime::now());
+        let (mut assignment, start) = (Assignment::default(), crate::runtime::now());
         let offers = [(0, 1), (0, 2), (2, 2), (4, 3), (6, 1), (6, 3), (13, 1), (13, 2)];
         let holders = offers.map(|(second, node)| {
-            post.offer(NodeId(node), NodeId(1), 1, false, start + Duration::from_secs(second));
-            post.holder.map_or(0, |holder| holder.0)
+            assignment.offer(NodeId(node), NodeId(1), 1, false, start + Duration::from_secs(second));
+            assignment.holder.map_or(0, |holder| holder.0)
         });
         assert_eq!(holders, [0, 2, 2, 2, 2, 3, 1, 2]);
     }
