@@ -25,6 +25,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_meta::dumps", "pohmelfs::meta::backup"),
     ("pohmelfs_meta::jobs::retention", "pohmelfs::meta::backup::retention"),
     ("pohmelfs_meta::jobs", "pohmelfs::meta"),
+    ("pohmelfs_meta::peer_health", "pohmelfs::meta::pulse"),
     ("pohmelfs_meta::reads", "pohmelfs::meta"),
     ("pohmelfs_meta::rights", "pohmelfs::meta"),
     ("pohmelfs_meta::updates", "pohmelfs::meta"),

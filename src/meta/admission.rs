@@ -4,7 +4,7 @@
 //! why the server refuses.
 //! Not here: the hello of a connection (`net`), which is checked once, when the connection begins.
 
-use super::pulse::{DOUBLE, Pulses};
+use super::peer_health::{DOUBLE, PeerHealth};
 use super::raft::Consensus;
 use super::reads::reader::StateReader;
 use crate::types::ClusterId;
@@ -21,7 +21,7 @@ pub(super) fn admit(
     caller: Option<ClusterId>,
     reader: &StateReader,
     consensus: &Consensus,
-    pulses: &Pulses,
+    peer_health: &PeerHealth,
 ) -> Result<(), RpcError> {
     belongs_here(caller, || reader.cluster())?;
     let not_ready = |reason: &str| Err(RpcError::NotReady { reason: reason.into() });
@@ -31,7 +31,7 @@ pub(super) fn admit(
     if consensus.is_stranger() {
         return not_ready("it is not a member of the cluster yet");
     }
-    if pulses.is_double() { not_ready(DOUBLE) } else { Ok(()) }
+    if peer_health.is_double() { not_ready(DOUBLE) } else { Ok(()) }
 }
 
 /// Checks the caller's cluster at each request. The check of the hello is not enough, because this server may

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::pulse::seconds;
+use super::peer_health::seconds;
 use crate::types::{Layout, Timestamp};
 
 /// [`of_times`] makes a note only if the newest time is more than this many nanoseconds ahead of the clock.

@@ -17,7 +17,7 @@ use super::raft::Consensus;
 use super::reads::reader::StateReader;
 use super::rights::trust::{Revocations, Signer};
 use super::service::Service;
-use super::{notes, pulse};
+use super::{notes, peer_health};
 use crate::net::Server;
 use crate::runtime::{self, Failures, StopSignal, Tasks};
 use crate::types::{Layout, Level, NodeId};
@@ -44,9 +44,9 @@ pub(super) fn start_tasks(
     };
     let last = service.program.levels.last;
     tasks.spawn("learn-cluster", learn_cluster(parts, identity, layout, last, tasks.stopping()));
-    let (pulses, consensus, peers) =
-        (service.pulses.clone(), service.consensus.clone(), service.peers.clone());
-    tasks.spawn("pulse", pulse::run(pulses, consensus, peers, tasks.stopping()));
+    let (peer_health, consensus, peers) =
+        (service.peer_health.clone(), service.consensus.clone(), service.peers.clone());
+    tasks.spawn("peer-health", peer_health::run(peer_health, consensus, peers, tasks.stopping()));
     if let Some(key) = service.peers.key() {
         let (trustee, consensus) = (service.trustee.clone(), service.consensus.clone());
         start_job(Revocations::new(trustee.clone(), key.clone()), &service, tasks);

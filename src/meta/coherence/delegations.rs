@@ -15,7 +15,7 @@ use super::claims::Claims;
 use super::leases::Turn;
 use crate::namespace;
 use crate::net::{PeerInfo, Proof};
-use crate::pulse::Pulses;
+use crate::peer_health::PeerHealth;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
@@ -50,7 +50,7 @@ pub(crate) struct Owners {
     reader: Arc<StateReader>,
     linearizer: Arc<Linearizer>,
     claims: Arc<Claims>,
-    pulses: Arc<Pulses>,
+    peer_health: Arc<PeerHealth>,
     /// False until this server meets an owner. While it is false, updates enter the log without a search for
     /// grants.
     has_owners: AtomicBool,
@@ -62,9 +62,9 @@ impl Owners {
         reader: Arc<StateReader>,
         linearizer: Arc<Linearizer>,
         claims: Arc<Claims>,
-        pulses: Arc<Pulses>,
+        peer_health: Arc<PeerHealth>,
     ) -> Self {
-        Self { settings, reader, linearizer, claims, pulses, has_owners: AtomicBool::new(false) }
+        Self { settings, reader, linearizer, claims, peer_health, has_owners: AtomicBool::new(false) }
     }
 
     /// Notes that the cluster may have grants. From now on, each update is checked against them.
@@ -93,7 +93,7 @@ impl Owners {
     pub(crate) fn admit(&self, request: &mut UpdateRequest) -> bool {
         // A batch must pass even if its create must not. The client then sends the create by itself.
         if let Update::MakeOwned { batch, make, .. } = &request.update
-            && (self.pulses.is_full() || !make.content.is_empty())
+            && (self.peer_health.is_full() || !make.content.is_empty())
         {
             request.update = Update::Owner((**batch).clone());
         }
@@ -103,7 +103,7 @@ impl Owners {
         // changes are done. Accept the batch, and recall the whole grant so that the owner stops making
         // changes by itself.
         if let OwnerUpdate::Batch { grant, .. } = update
-            && self.pulses.is_full()
+            && self.peer_health.is_full()
         {
             self.claims.tell(Claim::of_grant(request.session, *grant, Claim::ALL_INODES));
         }

@@ -14,7 +14,7 @@ use super::stopwatch::{LOOK_MS_MAX, Stopwatch};
 use crate::dumps::grace;
 use crate::namespace::space::{Outlook, outlook};
 use crate::namespace::{self, Burden, Op, burdens, is_being_freed};
-use crate::pulse::Pulses;
+use crate::peer_health::PeerHealth;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::space::{Amount, SpaceStep, TrashTotals};
@@ -42,7 +42,7 @@ struct Settling {
 pub(crate) struct SpaceKeeper {
     reader: Arc<StateReader>,
     proposer: Proposer,
-    pulses: Arc<Pulses>,
+    peer_health: Arc<PeerHealth>,
     grace_ms: u64,
     /// The time to keep, in milliseconds, for a cluster that never had a trash.
     pub(crate) first_trash: OnceLock<u64>,
@@ -52,10 +52,10 @@ impl SpaceKeeper {
     pub(crate) const fn new(
         reader: Arc<StateReader>,
         proposer: Proposer,
-        pulses: Arc<Pulses>,
+        peer_health: Arc<PeerHealth>,
         grace_ms: u64,
     ) -> Self {
-        Self { reader, proposer, pulses, grace_ms, first_trash: OnceLock::new() }
+        Self { reader, proposer, peer_health, grace_ms, first_trash: OnceLock::new() }
     }
 
     /// The job of the trash, for one term.
@@ -75,7 +75,7 @@ impl SpaceKeeper {
         shortage: &mut Shortage,
         settling: &mut Option<Settling>,
     ) -> Result<bool, RpcError> {
-        let (seen, is_full, now) = (self.look()?, self.pulses.is_full(), runtime::now());
+        let (seen, is_full, now) = (self.look()?, self.peer_health.is_full(), runtime::now());
         let want = if seen.trash.inodes > 0 {
             let (layout, level) = (self.reader.map()?.layout, self.reader.level()?);
             // The map's figures of free space are as old as its epoch.
@@ -212,7 +212,7 @@ impl Worker for Sums<'_> {
 
     async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
         let seen = self.0.look()?;
-        if !(seen.is_counting || seen.is_recounting) || self.0.pulses.is_full() {
+        if !(seen.is_counting || seen.is_recounting) || self.0.peer_health.is_full() {
             return Ok(Next::IDLE);
         }
         self.0.commit(if seen.is_counting { SpaceStep::Count } else { SpaceStep::Recount }).await?;

@@ -33,7 +33,7 @@ impl Service {
         deadline: Instant,
     ) -> Result<Reply, RpcError> {
         let (mut request, tokens) = detach(&bytes)?;
-        admission::admit(caller.cluster, &self.reader, &self.consensus, &self.pulses)?;
+        admission::admit(caller.cluster, &self.reader, &self.consensus, &self.peer_health)?;
         let pass = match self.guard.admit(&caller.proof, &mut request, &tokens, deadline).await? {
             Admitted::AsItIs | Admitted::Changed => None,
             Admitted::Confined(pass) => Some(pass),

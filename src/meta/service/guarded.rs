@@ -25,7 +25,7 @@ impl Service {
     ) -> Result<Reply, RpcError> {
         let (mut request, tokens) = detach(&bytes)?;
         if request != MetaRequest::Status {
-            admission::admit(caller.cluster, &self.reader, &self.consensus, &self.pulses)?;
+            admission::admit(caller.cluster, &self.reader, &self.consensus, &self.peer_health)?;
         }
         let (bytes, pass) = match self.guard.admit(&caller.proof, &mut request, &tokens, deadline).await? {
             Admitted::AsItIs if tokens.is_empty() => (bytes, None),

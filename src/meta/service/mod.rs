@@ -42,8 +42,8 @@ use super::jobs::space::SpaceKeeper;
 use super::jobs::upkeep::Upkeep;
 use super::leader::Leader;
 use super::membership::execute::{Membership, Tools};
+use super::peer_health::PeerHealth;
 use super::peers::Peers;
-use super::pulse::Pulses;
 use super::raft::Consensus;
 use super::reads::linearizer::Linearizer;
 use super::reads::reader::{RESTORING, StateReader};
@@ -98,7 +98,7 @@ pub struct Service {
     pub(super) claims: Arc<Claims>,
     owners: Owners,
     tenants: Tenants,
-    pub(super) pulses: Arc<Pulses>,
+    pub(super) peer_health: Arc<PeerHealth>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
     /// The leader's upkeep. It is `Some` while the field `leader` is `Some`.
@@ -150,16 +150,22 @@ impl Service {
         let membership = Arc::new(Membership::new(own.clone(), program.clone(), tools));
         let grace_ms = bounds.reclaim_grace_ms;
         let data_servers = DataServers::new(reader.clone(), membership.clone(), proposer.clone(), grace_ms);
-        let pulses = Arc::new(Pulses::new(own.node, own.address.clone()));
+        let peer_health = Arc::new(PeerHealth::new(own.node, own.address.clone()));
         let claims = Arc::new(Claims::new(reader.clone(), linearizer.clone(), proposer.clone()));
         let Bounds { write_back, request_max: wait_max, .. } = bounds;
         let settings = delegations::Settings { address: own.address.clone(), write_back, wait_max };
         Self {
             node: own.node,
-            owners: Owners::new(settings, reader.clone(), linearizer.clone(), claims.clone(), pulses.clone()),
+            owners: Owners::new(
+                settings,
+                reader.clone(),
+                linearizer.clone(),
+                claims.clone(),
+                peer_health.clone(),
+            ),
             tenants: Tenants::new(reader.clone()),
-            keeper: SpaceKeeper::new(reader.clone(), proposer.clone(), pulses.clone(), grace_ms),
-            pulses,
+            keeper: SpaceKeeper::new(reader.clone(), proposer.clone(), peer_health.clone(), grace_ms),
+            peer_health,
             data_servers: Arc::new(data_servers),
             recalls: Arc::new(Recalls::new(
                 consensus.clone(),
@@ -211,7 +217,7 @@ impl Service {
             linearizer: self.linearizer.clone(),
             proposer: self.proposer.clone(),
             peers: self.peers.clone(),
-            pulses: self.pulses.clone(),
+            peer_health: self.peer_health.clone(),
             data_servers: self.data_servers.clone(),
             counts: self.counts.clone(),
             board: self.board.clone(),
@@ -288,11 +294,11 @@ impl Service {
                 self.data_servers.reclaim_list(node, after, limit).await
             }
             MetaRequest::Replaced { node, address } => {
-                self.pulses.replaced(node, address, runtime::now());
+                self.peer_health.replaced(node, address, runtime::now());
                 Ok(MetaReply::Done)
             }
             MetaRequest::FilesFree => {
-                Ok(MetaReply::FilesFree(self.pulses.disks(&self.consensus).files_free()))
+                Ok(MetaReply::FilesFree(self.peer_health.disks(&self.consensus).files_free()))
             }
             MetaRequest::Rights(ask) if !ask.changes() => {
                 Box::pin(self.trustee.tell(caller, &ask, deadline)).await
@@ -506,7 +512,7 @@ impl Service {
                 Ok(MetaReply::Members(self.membership.change_members(&change).await?))
             }
             MetaRequest::Restore(step) => {
-                Ok(MetaReply::Restore(self.restorer.take(step, self.pulses.is_full()).await?))
+                Ok(MetaReply::Restore(self.restorer.take(step, self.peer_health.is_full()).await?))
             }
             MetaRequest::Backup(BackupRequest::Ended { dump, is_complete }) => {
                 Box::pin(self.retention.dump_ended(dump, is_complete)).await.map(|()| MetaReply::Done)
@@ -579,7 +585,7 @@ impl Service {
             },
             PeerRequest::Status => encode(&MetaReply::Status(json(&self.status()?.for_peer())?)),
             PeerRequest::Pulse(process) => {
-                encode(&self.pulses.answer(process, from, &self.consensus, &self.peers))
+                encode(&self.peer_health.answer(process, from, &self.consensus, &self.peers))
             }
             PeerRequest::Introduce => encode(&Introduction {
                 server: self.own.clone(),

@@ -54,7 +54,7 @@ impl Service {
             reply = Box::pin(self.answer_past_owners(answer, deadline)).await?;
         }
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
-            && self.pulses.is_full()
+            && self.peer_health.is_full()
         {
             // Report no free space: while the metadata disks are full, nothing can be written, however much
             // room the data servers have.

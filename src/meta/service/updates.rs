@@ -46,7 +46,7 @@ impl Service {
         let is_owner = self.owners.admit(&mut request);
         let may_narrow = matches!(request.update, Update::ClaimRanges(_, RangeClaim::Change { .. }));
         self.counts.updates.fetch_add(1, Ordering::Relaxed);
-        if self.pulses.is_full() && self.takes_room(&request.update)? && self.is_new(&request)? {
+        if self.peer_health.is_full() && self.takes_room(&request.update)? && self.is_new(&request)? {
             return Ok((Err(FsError::NoSpace), self.map()?.epoch));
         }
         let session = request.session;

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::pulse::{Disks, seconds};
+use super::super::peer_health::{Disks, seconds};
 use super::word;
 use crate::placement;
 use crate::types::{ClusterMap, DataNode, NodeId, NodeState};

@@ -12,9 +12,9 @@ mod lags;
 mod lookup;
 mod observed;
 mod path_walk;
+mod peer_observations;
 mod readiness;
 mod reports;
-mod sightings;
 mod survey;
 mod upkeep;
 mod usage;
@@ -29,11 +29,11 @@ use parking_lot::Mutex;
 
 use self::figures::{data_line, heard};
 pub(super) use self::observed::{Counts, Observed};
+use self::peer_observations::{ForPeer, Observations};
 use self::readiness::{come_so_far, readiness, unheard};
 use self::reports::Reports;
-use self::sightings::{ForPeer, Sightings};
 use super::notes;
-use super::pulse::{DOUBLE, Elsewhere};
+use super::peer_health::{DOUBLE, Elsewhere};
 use super::raft::{Members, RaftState, RaftStatus};
 use crate::config::MetaConfig;
 use crate::namespace::{self, ViewError};
@@ -124,19 +124,19 @@ impl MetaStatusSource {
         self.lags.lock().look(raft, runtime::now())
     }
 
-    /// The status of this server with its sightings, for another metadata server.
+    /// The status of this server with its observations, for another metadata server.
     pub(super) fn for_peer(&self) -> impl serde::Serialize + use<> {
-        ForPeer { status: self.server_now(), sightings: self.sightings() }
+        ForPeer { status: self.server_now(), observations: self.observations() }
     }
 
-    fn sightings(&self) -> Sightings {
+    fn observations(&self) -> Observations {
         let parts = &self.parts;
         let behind =
             self.behind(&parts.consensus.status()).into_iter().filter(|(node, _)| *node != parts.node);
         let millis = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
         let upkeep = parts.upkeep.read().clone();
-        Sightings {
-            unreached: parts.pulses.unreached(runtime::now()),
+        Observations {
+            unreached: parts.peer_health.unreached(runtime::now()),
             behind: behind.map(|(node, age)| (node, age.as_secs())).collect(),
             called_ms_ago: parts
                 .data_servers
@@ -160,15 +160,15 @@ impl MetaStatusSource {
             .then(|| format!("catching up: it has not applied an entry that is {} s old", behind.as_secs()))
     }
 
-    /// Asks the other servers. Returns their answers, and the sightings of all that have answered.
-    async fn ask_others(&self) -> (Vec<(NodeId, Result<ServerStatus, RpcError>)>, sightings::All) {
+    /// Asks the other servers. Returns their answers, and the observations of all that have answered.
+    async fn ask_others(&self) -> (Vec<(NodeId, Result<ServerStatus, RpcError>)>, peer_observations::All) {
         let peers = &self.parts.peers;
         let ask = |id| async move { (id, peers.status(id, PEER_PATIENCE).await) };
         let texts = join_all(peers.ids().into_iter().map(ask)).await;
         let seen = texts
             .iter()
             .filter_map(|(id, text)| Some((*id, serde_json::from_str(text.as_ref().ok()?).ok()?)));
-        let seen = seen.chain([(self.parts.node, self.sightings())]).collect();
+        let seen = seen.chain([(self.parts.node, self.observations())]).collect();
         let parse = |text: String| {
             serde_json::from_str(&text).map_err(|e| RpcError::Internal { reason: e.to_string() })
         };
@@ -268,7 +268,7 @@ impl MetaStatusSource {
             request_rate: self.request_rate(request_count),
             heard: leader.as_ref().map_or_else(Vec::new, |l| heard(&l.reports(), &l.kept())),
             disk_reserve: room.reserve,
-            elsewhere: parts.pulses.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
+            elsewhere: parts.peer_health.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
             upkeep: parts.upkeep.read().clone().and_then(|upkeep| upkeep.status(&parts.board)),
             notes: layout.into_iter().chain(parts.consensus.notes()).chain(retained).collect(),
             troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
@@ -317,11 +317,11 @@ impl MetaStatusSource {
     /// If this server is a member but the other servers do not reach it, returns the reason.
     fn unreached(&self) -> Option<String> {
         let consensus = &self.parts.consensus;
-        if self.parts.pulses.is_double() {
+        if self.parts.peer_health.is_double() {
             return Some(DOUBLE.into());
         }
         let is_led = consensus.leader().is_some();
-        let called = self.parts.pulses.called(runtime::now());
+        let called = self.parts.peer_health.called(runtime::now());
         (is_led && !consensus.hears_leader()).then(|| unheard(&called, &self.address))
     }
 
@@ -344,7 +344,7 @@ impl MetaStatusSource {
         let heard = led.filter(|(_, heard)| !heard.is_empty()).max_by_key(|(term, _)| *term);
         let heard: BTreeMap<NodeId, HeardStatus> =
             heard.map_or_else(BTreeMap::new, |(_, heard)| heard.iter().map(|h| (h.node, *h)).collect());
-        let programs = sightings::programs(&answers, &seen);
+        let programs = peer_observations::programs(&answers, &seen);
         let elsewhere = answers.iter().flat_map(|status| status.meta.iter().flat_map(|meta| &meta.elsewhere));
         let elsewhere: Vec<ElsewhereStatus> = elsewhere.cloned().collect();
         let said = answers.iter().map(|status| {
@@ -395,15 +395,15 @@ impl MetaStatusSource {
         }
         reasons.extend(of_leader.and_then(|seen| upkeep::count_lost(&in_use, &seen.unfetched, &mut groups)));
         reasons.extend(of_servers);
-        reasons.extend(sightings::reasons(&meta, &seen));
+        reasons.extend(peer_observations::reasons(&meta, &seen));
         let now = runtime::now();
         reasons.extend(self.commits.lock().look(leader.and(leads.as_ref()), now));
         reasons.extend(health::of_copies(&map, &meta, &elsewhere));
-        reasons.extend(health::of_clocks(&meta, &parts.pulses.odd_clocks(now)));
+        reasons.extend(health::of_clocks(&meta, &parts.peer_health.odd_clocks(now)));
         reasons.extend(health::of_disks(
             &meta,
-            &parts.pulses.disks(&parts.consensus),
-            parts.pulses.is_full(),
+            &parts.peer_health.disks(&parts.consensus),
+            parts.peer_health.is_full(),
         ));
         let upkeep = leads.and_then(|leader| leader.upkeep);
         reasons.extend(upkeep::reasons(&in_use, upkeep.as_ref()));

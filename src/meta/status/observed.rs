@@ -10,8 +10,8 @@ use crate::data_servers::DataServers;
 use crate::jobs::board::Board;
 use crate::jobs::upkeep::Upkeep;
 use crate::leader::Leader;
+use crate::peer_health::PeerHealth;
 use crate::peers::Peers;
-use crate::pulse::Pulses;
 use crate::raft::Consensus;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
@@ -31,7 +31,7 @@ pub(crate) struct Observed {
     pub linearizer: Arc<Linearizer>,
     pub proposer: Proposer,
     pub peers: Arc<Peers>,
-    pub pulses: Arc<Pulses>,
+    pub peer_health: Arc<PeerHealth>,
     pub data_servers: Arc<DataServers>,
     pub counts: Arc<Counts>,
     /// The tables of the leader, while this server leads.

@@ -2,7 +2,7 @@
 
 use crate::admission::REMOVED;
 use crate::namespace::{RestoringInfo, SuperblockInfo};
-use crate::pulse::{Called, DOUBLE};
+use crate::peer_health::{Called, DOUBLE};
 use crate::raft::{RaftState, RaftStatus};
 
 /// A server is ready if it knows a leader and has applied the entries that it knows to be committed. A voter

@@ -86,7 +86,7 @@ pub(super) struct Called {
 }
 
 /// What this server knows of the others.
-pub(super) struct Pulses {
+pub(super) struct PeerHealth {
     own: Process,
     heard: Mutex<Heard>,
     /// True if this server is a copy: another process with the same id answers at the cluster's address for
@@ -107,7 +107,7 @@ struct Heard {
     replaced: BTreeMap<NodeId, (NodeAddress, Instant)>,
 }
 
-impl Pulses {
+impl PeerHealth {
     pub(super) fn new(node: NodeId, address: NodeAddress) -> Self {
         let own = Process { node, address, life: runtime::random_u64() };
         let no = || AtomicBool::new(false);
@@ -328,7 +328,7 @@ fn own_disk(consensus: &Consensus) -> Option<DiskRoom> {
     consensus.room().map(|room| DiskRoom { disk: room.disk, free: room.free, reserve: room.reserve })
 }
 
-impl Pulses {
+impl PeerHealth {
     /// The disks of the voters, as far as this server knows them.
     pub(super) fn disks(&self, consensus: &Consensus) -> Disks {
         self.disks_of(&consensus.members().voters, own_disk(consensus), runtime::now())
@@ -402,13 +402,13 @@ impl Pulses {
 }
 
 /// Asks all other metadata servers, again and again.
-pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Peers>, stop: StopSignal) {
+pub(super) async fn run(health: Arc<PeerHealth>, consensus: Consensus, peers: Arc<Peers>, stop: StopSignal) {
     let (mut was_odd, mut was_double) = (false, false);
     loop {
-        let asked = join_all(peers.ids().into_iter().map(|node| pulses.ask(node, &peers)));
+        let asked = join_all(peers.ids().into_iter().map(|node| health.ask(node, &peers)));
         // The questions are cancelled only when the server stops. Nobody needs the answers then.
         let Some(_) = stop.until(asked).await else { return };
-        let ahead = pulses.odd_clocks(runtime::now()).into_iter().find(|(node, _)| *node == pulses.own.node);
+        let ahead = health.odd_clocks(runtime::now()).into_iter().find(|(node, _)| *node == health.own.node);
         if let Some((_, ahead)) = ahead.filter(|_| !was_odd) {
             logs::warn!(
                 ahead = %seconds(ahead),
@@ -419,17 +419,17 @@ pub(super) async fn run(pulses: Arc<Pulses>, consensus: Consensus, peers: Arc<Pe
         was_odd = ahead.is_some();
         // This server concludes that it is a copy only if two rounds in a row say so. A single answer may be
         // out of date: it may describe the process that ran here before.
-        let called = pulses.called(runtime::now());
+        let called = health.called(runtime::now());
         let is_double = called.is_double && was_double;
         was_double = called.is_double;
-        if pulses.is_double.swap(is_double, Ordering::Relaxed) != is_double {
+        if health.is_double.swap(is_double, Ordering::Relaxed) != is_double {
             consensus.let_elect(!is_double);
             if is_double {
-                logs::error!(called_at = ?called.addresses, own = %pulses.own.address, reason = DOUBLE, "this server refuses all requests");
+                logs::error!(called_at = ?called.addresses, own = %health.own.address, reason = DOUBLE, "this server refuses all requests");
             }
         }
-        let disks = pulses.disks(&consensus);
-        pulses.look_at(&consensus, &disks);
+        let disks = health.disks(&consensus);
+        health.look_at(&consensus, &disks);
         let pause = if disks.are_tight() { PERIOD_TIGHT } else { PERIOD };
         let Some(()) = stop.until(runtime::sleep(pause)).await else {
             return;
@@ -521,7 +521,7 @@ mod tests {
         let (from, began) = (IpAddr::from([10, 0, 0, 9]), runtime::now());
         let after = |millis| began + Duration::from_millis(millis);
         let process = |life, at: &str| Process { node: NodeId(3), address: NodeAddress(at.into()), life };
-        let pulses = Pulses::new(NodeId(1), NodeAddress("one:1".into()));
+        let health = PeerHealth::new(NodeId(1), NodeAddress("one:1".into()));
         let answers = |life, at: &str, millis| {
             let pulse = Pulse {
                 process: process(life, at),
@@ -531,35 +531,35 @@ mod tests {
                 is_double: false,
                 are_full: false,
             };
-            pulses.answered(NodeId(3), pulse, (Timestamp(0), Timestamp(0)), after(millis));
+            health.answered(NodeId(3), pulse, (Timestamp(0), Timestamp(0)), after(millis));
         };
         answers(7, "three:1", 0);
-        assert!(!pulses.asked(process(7, "three:1"), from, after(10)));
+        assert!(!health.asked(process(7, "three:1"), from, after(10)));
         // A restart.
-        assert!(!pulses.asked(process(8, "three:1"), from, after(500)));
+        assert!(!health.asked(process(8, "three:1"), from, after(500)));
         answers(8, "three:1", 1000);
-        assert_eq!(pulses.elsewhere(after(1100)), []);
+        assert_eq!(health.elsewhere(after(1100)), []);
         // A copy of server 3 asks: first from an address of its own, then with the address of the original.
-        assert!(!pulses.asked(process(9, "copy:1"), from, after(1200)));
+        assert!(!health.asked(process(9, "copy:1"), from, after(1200)));
         answers(8, "three:1", 2000);
-        assert!(pulses.asked(process(9, "copy:1"), from, after(2200)));
+        assert!(health.asked(process(9, "copy:1"), from, after(2200)));
         let of = |address: &str, is_double| Elsewhere {
             node: NodeId(3),
             address: NodeAddress(address.into()),
             is_double,
         };
-        assert_eq!(pulses.elsewhere(after(2300)), [of("copy:1", true)]);
-        pulses.asked(process(10, "three:1"), from, after(2300));
+        assert_eq!(health.elsewhere(after(2300)), [of("copy:1", true)]);
+        health.asked(process(10, "three:1"), from, after(2300));
         answers(8, "three:1", 3000);
-        assert!(pulses.asked(process(10, "three:1"), from, after(3050)));
-        assert!(pulses.elsewhere(after(3100)).contains(&of("three:1 on 10.0.0.9", true)));
+        assert!(health.asked(process(10, "three:1"), from, after(3050)));
+        assert!(health.elsewhere(after(3100)).contains(&of("three:1 on 10.0.0.9", true)));
         // The original no longer answers.
         for second in 3..20 {
-            pulses.asked(process(9, "copy:1"), from, after(second * 1000));
+            health.asked(process(9, "copy:1"), from, after(second * 1000));
         }
-        assert_eq!(pulses.elsewhere(after(19_100)), [of("copy:1", false)]);
-        pulses.replaced(NodeId(101), NodeAddress("data:1".into()), after(19_000));
+        assert_eq!(health.elsewhere(after(19_100)), [of("copy:1", false)]);
+        health.replaced(NodeId(101), NodeAddress("data:1".into()), after(19_000));
         let data = Elsewhere { node: NodeId(101), address: NodeAddress("data:1".into()), is_double: true };
-        assert!(pulses.elsewhere(after(19_100)).contains(&data));
+        assert!(health.elsewhere(after(19_100)).contains(&data));
     }
 }

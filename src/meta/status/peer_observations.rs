@@ -1,7 +1,7 @@
-//! What one metadata server has lately seen of other servers, and what follows from the sightings of all.
+//! What one metadata server has lately seen of other servers, and what follows from the observations of all.
 //!
-//! Sightings travel between metadata servers as further keys of their status. An older program ignores these
-//! keys, and sends none. Holds: of two sightings of the same thing, the younger one counts.
+//! Observations travel between metadata servers as further keys of their status. An older program ignores
+//! these keys, and sends none. Holds: of two observations of the same thing, the younger one counts.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::wire::status::{Health, HealthReason, MetaNodeStatus, ServerStatus};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Sightings {
+pub(super) struct Observations {
     /// The metadata servers that have not answered this one for some seconds.
     pub(super) unreached: Vec<NodeId>,
     /// On the leader: the voters that have lacked a committed entry for too long, with the seconds.
@@ -33,17 +33,17 @@ pub(super) struct ForPeer {
     #[serde(flatten)]
     pub(super) status: ServerStatus,
     #[serde(flatten)]
-    pub(super) sightings: Sightings,
+    pub(super) observations: Observations,
 }
 
-/// The sightings of the servers that have answered.
-pub(super) type All = BTreeMap<NodeId, Sightings>;
+/// The observations of the servers that have answered.
+pub(super) type All = BTreeMap<NodeId, Observations>;
 
 /// The version that each data server ran at its last call of any metadata server.
 pub(super) fn programs(answers: &[&ServerStatus], all: &All) -> BTreeMap<NodeId, String> {
     let mut seen = Vec::new();
     for status in answers {
-        let ages = all.get(&status.node).into_iter().flat_map(|sightings| &sightings.called_ms_ago);
+        let ages = all.get(&status.node).into_iter().flat_map(|observations| &observations.called_ms_ago);
         let ages: BTreeMap<NodeId, u64> = ages.copied().collect();
         // An older program tells no ages. Data servers call the leader most often.
         let leads = status.meta.as_ref().is_some_and(|meta| meta.leader == Some(status.node));
@@ -63,9 +63,12 @@ pub(super) fn reasons(meta: &[MetaNodeStatus], all: &All) -> Vec<HealthReason> {
     let mut add = |what, hint: &str| {
         reasons.push(HealthReason { health: Health::Degraded, what, hint: hint.to_owned() });
     };
-    for (seer, sightings) in all.iter().filter_map(|(node, sightings)| Some((voter(*node)?, sightings))) {
+    for (seer, observations) in
+        all.iter().filter_map(|(node, observations)| Some((voter(*node)?, observations)))
+    {
         let seer = name_of(seer);
-        for (other, secs) in sightings.behind.iter().filter_map(|(node, secs)| Some((voter(*node)?, secs))) {
+        for (other, secs) in observations.behind.iter().filter_map(|(node, secs)| Some((voter(*node)?, secs)))
+        {
             add(
                 format!("metadata server {} has been behind the leader for {secs} s", name_of(other)),
                 &format!(
@@ -74,7 +77,7 @@ pub(super) fn reasons(meta: &[MetaNodeStatus], all: &All) -> Vec<HealthReason> {
                 ),
             );
         }
-        for other in sightings.unreached.iter().filter_map(|node| voter(*node)) {
+        for other in observations.unreached.iter().filter_map(|node| voter(*node)) {
             add(
                 format!("metadata server {seer} gets no answer from {}, which runs", name_of(other)),
                 "repair the network between the two, or the address in `peers`: they could not elect a leader together",
@@ -98,18 +101,18 @@ mod tests {
             ServerStatus { node: NodeId(node), meta, ..Default::default() }
         };
         let answers = [&saw(1, "new"), &saw(3, "the leader's"), &saw(2, "old")];
-        let ago = |ms| Sightings { called_ms_ago: vec![(data, ms)], ..Default::default() };
+        let ago = |ms| Observations { called_ms_ago: vec![(data, ms)], ..Default::default() };
         assert_eq!(programs(&answers, &[(NodeId(1), ago(20)), (NodeId(2), ago(9000))].into())[&data], "new");
         assert_eq!(programs(&answers, &All::new())[&data], "the leader's");
     }
 
     #[test]
-    fn one_text_gives_both_the_status_and_the_sightings() {
+    fn one_text_gives_both_the_status_and_the_observations() {
         let status = ServerStatus { name: "meta-2".into(), ..Default::default() };
-        let sightings = Sightings { unreached: vec![NodeId(3)], ..Default::default() };
-        let text = serde_json::to_string(&ForPeer { status: status.clone(), sightings }).unwrap();
+        let observations = Observations { unreached: vec![NodeId(3)], ..Default::default() };
+        let text = serde_json::to_string(&ForPeer { status: status.clone(), observations }).unwrap();
         assert_eq!(serde_json::from_str::<ServerStatus>(&text).unwrap(), status);
-        assert_eq!(serde_json::from_str::<Sightings>(&text).unwrap().unreached, [NodeId(3)]);
+        assert_eq!(serde_json::from_str::<Observations>(&text).unwrap().unreached, [NodeId(3)]);
     }
 
     #[test]
@@ -122,8 +125,8 @@ mod tests {
                 reachable: node < 3 || is_third_up,
                 ..Default::default()
             });
-            let leader = Sightings { behind: vec![(NodeId(3), 12)], ..Default::default() };
-            let follower = Sightings { unreached: vec![NodeId(3)], ..Default::default() };
+            let leader = Observations { behind: vec![(NodeId(3), 12)], ..Default::default() };
+            let follower = Observations { unreached: vec![NodeId(3)], ..Default::default() };
             let all = [(NodeId(1), leader), (NodeId(2), follower)].into();
             Vec::from_iter(reasons(&meta, &all).into_iter().map(|reason| reason.what))
         };
