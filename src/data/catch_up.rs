@@ -33,8 +33,8 @@ use crate::runtime::{self, Backoff, StopSignal};
 use crate::types::{BlockRef, Checksum, ClusterMap, DataNode, NodeId, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
+use crate::wire::recovery::Comparison;
 use crate::wire::status::ServerStatus;
-use crate::wire::upkeep::Comparison;
 
 /// For one page of the listing, a metadata server scans this many blocks of the whole cluster. It returns
 /// only those that belong to this server's groups.

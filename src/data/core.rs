@@ -26,7 +26,7 @@ use crate::types::{
     Orders,
 };
 use crate::wire::message::{Kept, Trouble};
-use crate::wire::upkeep::Comparison;
+use crate::wire::recovery::Comparison;
 use crate::wire::{Class, Hello, Role, RpcError};
 
 /// Number of store calls that the background workers may make at a time, in addition to the calls for

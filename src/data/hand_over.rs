@@ -35,7 +35,7 @@ use crate::runtime::{self, StopSignal};
 use crate::types::{BlockId, BlockRef, ClusterId, DataNode, GroupId, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
-use crate::wire::upkeep::Home;
+use crate::wire::recovery::Home;
 
 /// One question to a metadata server names at most `PAGE` blocks, and times out after `PAGE_TIMEOUT`.
 const PAGE: usize = 1024;

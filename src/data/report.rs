@@ -17,7 +17,7 @@ use super::worker::Worker;
 use crate::runtime;
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::upkeep::Report;
+use crate::wire::recovery::Report;
 
 /// The pause after a refused report. A refusal means that the metadata servers run an older release, which
 /// does not understand reports.

@@ -13,7 +13,7 @@ use super::store::{BlockStore, Shift, StoreError};
 use super::worker::Woken;
 use crate::runtime::{self, Backoff, StopSignal};
 use crate::wire::RpcError;
-use crate::wire::upkeep::{DirectoryDrain, DirectoryOrder};
+use crate::wire::recovery::{DirectoryDrain, DirectoryOrder};
 
 /// The worker lists this many stored blocks at a time.
 const PAGE: usize = 1024;

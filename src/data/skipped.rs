@@ -22,7 +22,7 @@ use crate::types::BlockRef;
 use crate::wire::RpcError;
 use crate::wire::history::{HistoryReply, HistoryRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::upkeep::Home;
+use crate::wire::recovery::Home;
 
 /// Time between two questions, and between two attempts to fetch a block.
 const PERIOD: Duration = Duration::from_secs(1);

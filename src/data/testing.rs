@@ -17,7 +17,7 @@ use crate::types::{
     NodeState, QueryReply, SessionId, Timestamp, Unreferenced, codec,
 };
 use crate::wire::message::{BlockFate, DataReply, DataRequest, Grace, Kept, MetaReply, MetaRequest, kind};
-use crate::wire::upkeep::Home;
+use crate::wire::recovery::Home;
 use crate::wire::{Class, Hello, Role, RpcError};
 
 /// The group that all servers of a test are members of.

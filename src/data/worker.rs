@@ -13,8 +13,8 @@ use tokio::sync::Notify;
 
 use crate::runtime::{self, Failures, Instant, StopSignal};
 use crate::types::Job;
+use crate::wire::recovery::Progress;
 use crate::wire::status::WorkerStatus;
-use crate::wire::upkeep::Progress;
 
 /// After [`Worker::call_repeatedly`], the worker rests at most `ECHO_FIRST` before its next pass. Each
 /// further rest may be `ECHO_GROWTH` times as long as the one before.

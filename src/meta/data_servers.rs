@@ -22,7 +22,7 @@ use crate::types::{
     BlockId, BlockRef, ClusterId, ClusterMap, FsError, Level, NodeId, NodeReport, NodeSpec, Unreferenced,
 };
 use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBLES_MAX, Trouble};
-use crate::wire::upkeep::Home;
+use crate::wire::recovery::Home;
 use crate::wire::{Program, RpcError};
 
 /// Maximum number of entries of the reclaim queue that one request looks at. Scanning that many takes some

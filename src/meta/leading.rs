@@ -13,9 +13,9 @@ use futures::FutureExt;
 use futures::future::join_all;
 
 use super::jobs::board::Line;
+use super::jobs::recovery::{Patience, Recovery};
 use super::jobs::schedules::{self, Chores, Schedules};
 use super::jobs::space::Sums;
-use super::jobs::upkeep::{Patience, Upkeep};
 use super::jobs::{rewrite, runner};
 use super::leader::{Leader, NodeTimes};
 use super::notes;
@@ -99,9 +99,9 @@ async fn lead(
     }
     let leader = Arc::new(Leader::begin(runtime::now(), config.times));
     let patience = Patience { down_after: config.times.down_after, repair_after: config.repair_after };
-    let upkeep = Arc::new(Upkeep::new(service.reader.clone(), service.proposer.clone(), patience));
-    upkeep.show_rewrite(rewrite::idle_line());
-    *service.upkeep.write() = Some(upkeep.clone());
+    let recovery = Arc::new(Recovery::new(service.reader.clone(), service.proposer.clone(), patience));
+    recovery.show_rewrite(rewrite::idle_line());
+    *service.recovery.write() = Some(recovery.clone());
     service.leader.send_replace(Some(leader.clone()));
     logs::info!(term, node = %service.node, "this server is now the leader");
     let newest = service.state.read(namespace::superblock).ok().flatten().map(|s| s.newest);
@@ -113,22 +113,22 @@ async fn lead(
             service.membership.raise_when_all_answer().await;
         }
     };
-    // If a step of the upkeep is dropped here, the next leader decides that step again.
+    // If a step of recovery is dropped here, the next leader decides that step again.
     tokio::select! {
         () = tick_through(term, service, config, &leader, stop) => {}
-        ((), ()) = futures::future::join(run_jobs(service, &upkeep), raising) => {}
+        ((), ()) = futures::future::join(run_jobs(service, &recovery), raising) => {}
     }
-    *service.upkeep.write() = None;
+    *service.recovery.write() = None;
     service.leader.send_replace(None);
     logs::info!(term, node = %service.node, "this server is no longer the leader");
 }
 
 /// Runs the leader's jobs until the future is dropped.
-async fn run_jobs(service: &Service, upkeep: &Upkeep) {
+async fn run_jobs(service: &Service, recovery: &Recovery) {
     let Service { reader, proposer, claims, keeper, retention, board, .. } = service;
     let parts = schedules::Parts { reader, proposer, claims };
     let jobs = [
-        runner::run(upkeep.job(), board).boxed(),
+        runner::run(recovery.job(), board).boxed(),
         runner::run(retention.job(), board).boxed(),
         runner::run(keeper.trash(), board).boxed(),
         runner::run(Sums(keeper), board).boxed(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use pohmelfs::client::{Client, ClientError, OpenOptions, Place};
 use pohmelfs::runtime;
 use pohmelfs::types::{Erasure, FilesOrder, InodeId, KeyRole, Policy, StorageClass};
-use pohmelfs::wire::upkeep::{Order, Ordered};
+use pohmelfs::wire::recovery::{Order, Ordered};
 use pohmelfs_kit::content_of;
 use pohmelfs_kit::judges::keys;
 use rand::rngs::StdRng;

@@ -10,7 +10,7 @@ use pohmelfs::net::simulated::Line;
 use pohmelfs::runtime;
 use pohmelfs::types::{ExtentSource, FilesOrder, Policy, ROOT_INODE};
 use pohmelfs::wire::message::{MetaReply, MetaRequest};
-use pohmelfs::wire::upkeep::{Order, Ordered};
+use pohmelfs::wire::recovery::{Order, Ordered};
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::host::{Host, Program};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use pohmelfs::net::simulated::HostId;
 use pohmelfs::types::{Drain, NodeId, NodeState};
-use pohmelfs::wire::upkeep::Order;
+use pohmelfs::wire::recovery::Order;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 

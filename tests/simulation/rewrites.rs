@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pohmelfs::runtime;
 use pohmelfs::types::{Erasure, FilesOrder, Policy, ROOT_INODE, StorageClass};
-use pohmelfs::wire::upkeep::Order;
+use pohmelfs::wire::recovery::Order;
 
 use super::cluster::{meta_addresses, operator_at};
 use super::workload;

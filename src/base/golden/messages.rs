@@ -1,7 +1,7 @@
 //! Frozen bytes of the public types: log entries, and messages on a connection.
 
 use super::samples::*;
-use super::{check, covers, of, rights, upkeep};
+use super::{check, covers, of, recovery, rights};
 use crate::namespace::Command;
 use crate::types::*;
 use crate::wire::claims::ClaimsRequest;
@@ -149,7 +149,7 @@ fn golden_meta_messages() {
         "src/base/wire/message.rs",
         [
             requests,
-            upkeep::requests(),
+            recovery::requests(),
             rights::requests(),
             super::owners::requests(),
             super::owners::peeks(),
@@ -213,7 +213,7 @@ fn golden_meta_messages() {
         "src/base/wire/message.rs",
         [
             replies,
-            upkeep::replies(),
+            recovery::replies(),
             super::owners::replies(),
             vec![MetaReply::Peeked(Some(super::owners::WRITTEN))],
             super::space::replies(),
@@ -311,7 +311,7 @@ fn golden_data_messages() {
         DataRequest::Verify { blocks: vec![block()], deep: true },
         DataRequest::List { after: Some(id), limit: 300 },
         DataRequest::Status,
-        DataRequest::Directory { path: "/a".into(), order: crate::wire::upkeep::DirectoryOrder::Drain },
+        DataRequest::Directory { path: "/a".into(), order: crate::wire::recovery::DirectoryOrder::Drain },
         DataRequest::AcceptState,
         DataRequest::PutChunk { block: block(), index: 3, from: Some(NodeId(300)) },
         DataRequest::GetChunk { block: block(), index: 3 },
@@ -330,7 +330,7 @@ fn golden_data_messages() {
         DataReply::Verified(vec![ReplicaState::Good, ReplicaState::Corrupt]),
         DataReply::List { blocks: vec![(id, 70_000, Checksum(7))], capacity: capacity() },
         DataReply::Status("{}".into()),
-        DataReply::Directory(super::upkeep::directory_drain()),
+        DataReply::Directory(super::recovery::directory_drain()),
         DataReply::StateAccepted(true),
         DataReply::Held,
     ];

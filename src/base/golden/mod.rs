@@ -23,6 +23,8 @@ mod owners;
 #[cfg(test)]
 pub(crate) mod policies;
 #[cfg(test)]
+pub(crate) mod recovery;
+#[cfg(test)]
 pub(crate) mod rights;
 #[cfg(test)]
 mod samples;
@@ -30,8 +32,6 @@ mod samples;
 pub(crate) mod snapshots;
 #[cfg(test)]
 pub(crate) mod space;
-#[cfg(test)]
-pub(crate) mod upkeep;
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};

@@ -360,7 +360,7 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(restore_steps().into_iter().map(Op::Restore));
     all.extend(super::rights::steps().map(Op::Rights));
     all.extend(super::policies::steps().map(Op::Rewrite));
-    all.extend(super::upkeep::steps().map(Op::Upkeep));
+    all.extend(super::recovery::steps().map(Op::Upkeep));
     all.extend(super::space::steps().map(Op::Space));
     all.extend(super::snapshots::steps().map(Op::Snapshots));
     all.push(Op::EndClaims(claims()));

@@ -99,7 +99,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Restore(step) => restore::steps::restore(txn, at, step),
         Op::Backup(step) => ops::backup::backup(txn, at, step),
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
-        Op::Upkeep(step) => ops::upkeep::upkeep(txn, at, step),
+        Op::Upkeep(step) => ops::recovery::recovery(txn, at, step),
         Op::EndClaims(claims) => ops::claim::end(txn, claims),
         &Op::Sign { node, from, to } => super::signatures::sign(txn, node, from, to),
         Op::Abandon(blocks) => super::uploads::abandon(txn, blocks),

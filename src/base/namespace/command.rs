@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::types::space::SpaceStep;
 use crate::types::{
     BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
-    NodeState, Payload, RequestId, RestoreStep, RewriteStep, RightsStep, SessionId, Timestamp, Unreferenced,
-    Update, UpdateResult, UpkeepStep,
+    NodeState, Payload, RecoveryStep, RequestId, RestoreStep, RewriteStep, RightsStep, SessionId, Timestamp,
+    Unreferenced, Update, UpdateResult,
 };
 
 /// One decided change.
@@ -76,7 +76,7 @@ pub enum Op {
     /// One step of filling an empty cluster with the state of a dump.
     Restore(RestoreStep),
     /// A step of the work that keeps blocks on the right data servers.
-    Upkeep(UpkeepStep),
+    Upkeep(RecoveryStep),
     /// Claims that their clients have given back, or whose sessions have ended.
     EndClaims(Vec<Claim>),
     /// A key is revoked, or tokens get a new signing key.

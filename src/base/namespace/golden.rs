@@ -96,12 +96,12 @@ fn samples() -> Vec<Sample> {
         completed: super::backups::Completed { before: Timestamp(5), last: Timestamp(6) },
         is_dumping: false,
     };
-    let upkeep = vec![
+    let recovery = vec![
         of("", &golden::rights::signing()),
         of("", &super::ops::rights::Revoked { at: Timestamp(300) }),
         of("parts", &Route::Parts(vec![GroupId(2), GroupId(300)])),
         of("group", &Route::Group(GroupId(1))),
-        of("", &golden::upkeep::orders()),
+        of("", &golden::recovery::orders()),
         of("", &golden::policies::policy()),
         of("", &golden::policies::BLOCK),
         of("", &super::ops::rewrite::CloneCount(300)),
@@ -109,7 +109,7 @@ fn samples() -> Vec<Sample> {
         of("", &super::retained::RetainedAt(Timestamp(9))),
         of("", &backups),
     ];
-    [of_files_and_servers(), upkeep].concat()
+    [of_files_and_servers(), recovery].concat()
 }
 
 fn of_files_and_servers() -> Vec<Sample> {

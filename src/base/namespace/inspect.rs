@@ -178,7 +178,7 @@ pub fn label(view: &dyn View) -> Result<String, ViewError> {
     ops::label::label(view)
 }
 
-/// The orders that operators have given to the upkeep.
+/// The orders that operators have given to recovery.
 ///
 /// # Errors
 /// When the view cannot be read.

@@ -1,6 +1,6 @@
 //! Choosing the next moves: which group gets which server as a stayer, and which stayer becomes a leaver.
 //!
-//! `meta/jobs/upkeep` commits a [`Plan`] and then asks for the next one.
+//! `meta/jobs/recovery` commits a [`Plan`] and then asks for the next one.
 //! Holds: a plan removes no member from a group that has blocks; a server's fullness is computed from the
 //! bytes that it will keep when all moves have ended, so a plan does not depend on the progress of moves.
 
@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{FULL, Facts, GAP_MAX, Size, domain_count};
 use crate::types::{
-    BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, StorageClass, UpkeepStep,
+    BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, RecoveryStep, StorageClass,
 };
 
 /// A plan has at most this many moves, so that its command stays small.
@@ -340,7 +340,7 @@ impl<'a> Planner<'a> {
         }
         // The parts will differ in size, so aim at half of `step` bytes for each part.
         let wanted = u8::try_from((2 * len).div_ceil(step).min(block_count)).unwrap_or(u8::MAX);
-        self.plan.splits.push((group.group, wanted.min(UpkeepStep::PARTS_MAX)));
+        self.plan.splits.push((group.group, wanted.min(RecoveryStep::PARTS_MAX)));
         self.planned.insert(group.group);
         true
     }

@@ -33,6 +33,7 @@ mod params;
 pub mod past;
 mod policy;
 mod records;
+mod recovery;
 mod resend;
 mod room;
 mod shard;
@@ -42,7 +43,6 @@ mod tally;
 mod time;
 mod token;
 mod update;
-mod upkeep;
 mod uses;
 
 pub use address::AddressError;
@@ -83,6 +83,7 @@ pub use params::{
 pub use policy::CodingTime;
 pub use policy::{Copied, Erasure, FilesOrder, Policy, PolicyOf, RewriteStep, SwapPiece};
 pub use records::{RecordRange, Records};
+pub use recovery::{Drain, Job, Orders, RecoveryStep};
 #[doc(hidden)]
 pub use resend::Resend;
 #[doc(hidden)]
@@ -97,5 +98,4 @@ pub use update::{
     DirEntry, Found, FsTotals, Listed, Query, QueryReply, Seen, Unreferenced, Update, UpdateReply,
     UpdateResult,
 };
-pub use upkeep::{Drain, Job, Orders, UpkeepStep};
 pub use uses::Use;

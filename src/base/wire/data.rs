@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::upkeep::{DirectoryDrain, DirectoryOrder};
+use super::recovery::{DirectoryDrain, DirectoryOrder};
 use crate::types::{BlockId, BlockRef, Capacity, Checksum, NodeId};
 
 /// Requests to a data server. New variants go to the end.

@@ -18,9 +18,9 @@ use super::claims::ClaimsRequest;
 pub use super::data::{DataReply, DataRequest, ReplicaState};
 use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
+use super::recovery::{Duties, Home, Order, Ordered, Report};
 use super::rights::{RightsRequest, Trust};
 pub use super::topic::Topic;
-use super::upkeep::{Duties, Home, Order, Ordered, Report};
 
 /// Kinds of frames. Each range of numbers belongs to one kind of sender.
 pub mod kind {

@@ -17,12 +17,12 @@ pub mod metric;
 pub mod needs;
 pub mod owners;
 mod program;
+pub mod recovery;
 pub mod rights;
 #[cfg(feature = "server")]
 pub mod status;
 mod topic;
 pub mod traffic;
-pub mod upkeep;
 mod versions;
 
 #[cfg(test)]
@@ -31,5 +31,7 @@ pub use error::{Applied, RpcError};
 pub use hello::{Class, Greeting, HELLO_NAME_LEN_MAX, Hello, Role};
 pub use program::{PROGRAM_VERSION_LEN_MAX, Program};
 #[doc(hidden)]
+#[doc(hidden)]
+pub use recovery as upkeep;
 pub use topic::PageTopic;
 pub use versions::{PROTOCOL_VERSION, PROTOCOL_VERSION_FIRST, VersionRange};

@@ -16,13 +16,14 @@ use crate::types::{ClusterId, LevelRange, NodeId, NodeState};
 
 #[doc(hidden)]
 pub mod holdings;
+mod jobs;
 mod key;
 mod path;
 mod reports;
 mod source;
 mod space;
-mod upkeep;
 
+pub use jobs::{UpkeepStatus, WorkStatus, WorkerStatus};
 pub use key::KeyStatus;
 pub use path::{AttrStatus, ExtentStatus, PathStatus, ServerAddress, kind_word, percent_encode};
 pub use reports::{
@@ -32,7 +33,6 @@ pub use source::{StatusError, StatusSource, report_in, report_reply};
 #[doc(hidden)]
 pub use space::Disks;
 pub use space::SpaceStatus;
-pub use upkeep::{UpkeepStatus, WorkStatus, WorkerStatus};
 
 /// The role of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

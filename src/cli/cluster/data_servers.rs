@@ -14,8 +14,8 @@ use super::operator::Operator;
 use super::orders::{progress, tell};
 use crate::runtime::{self, Instant};
 use crate::types::{Drain, Job, NodeId};
+use crate::wire::recovery::{Order, Ordered};
 use crate::wire::status::{ClusterStatus, DataNodeStatus};
-use crate::wire::upkeep::{Order, Ordered};
 
 /// Pause between two checks of a drain's progress.
 pub(super) const LOOK: Duration = Duration::from_millis(300);

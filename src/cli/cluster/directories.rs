@@ -17,7 +17,7 @@ use crate::runtime;
 use crate::types::{Job, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
-use crate::wire::upkeep::{DirectoryDrain, DirectoryOrder, Ordered};
+use crate::wire::recovery::{DirectoryDrain, DirectoryOrder, Ordered};
 
 /// Longest wait for an answer: the server may have to write into each of its directories.
 const ANSWER_MAX: Duration = Duration::from_secs(30);

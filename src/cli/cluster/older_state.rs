@@ -14,7 +14,7 @@ use crate::client::ClientOptions;
 use crate::types::NodeState;
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
-use crate::wire::upkeep::Ordered;
+use crate::wire::recovery::Ordered;
 
 /// Longest wait for an answer: the server commits a command, and writes into each of its directories.
 const ANSWER_MAX: Duration = Duration::from_secs(30);

@@ -18,9 +18,9 @@ use crate::types::{NodeAddress, NodeId, codec};
 use crate::wire::RpcError;
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
+use crate::wire::recovery::{Order, Ordered};
 use crate::wire::rights::Denial;
 use crate::wire::status::ClusterStatus;
-use crate::wire::upkeep::{Order, Ordered};
 
 /// Longest wait for the outcome of a change, elections included.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,6 +1,6 @@
 //! `pohmelfs workers`: shows and directs the background work.
 //!
-//! The leader judges each order (`meta/jobs/upkeep/orders.rs`). Holds: every command can be repeated.
+//! The leader judges each order (`meta/jobs/recovery/orders.rs`). Holds: every command can be repeated.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,8 +17,8 @@ use super::operator::{Operator, PAUSE};
 use crate::config::units;
 use crate::runtime;
 use crate::types::Job;
+use crate::wire::recovery::{Order, Ordered};
 use crate::wire::status::{UpkeepStatus, WorkStatus};
-use crate::wire::upkeep::{Order, Ordered};
 
 /// Longest wait for a leader that reports the background work. This is enough time for several elections.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);

@@ -1,6 +1,6 @@
 //! `pohmelfs policy`: how the files of the cluster, or those below a directory, are stored.
 //!
-//! The leader judges each change (`meta/jobs/upkeep`). Holds: every command can be repeated.
+//! The leader judges each change (`meta/jobs/recovery`). Holds: every command can be repeated.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -21,7 +21,7 @@ use crate::types::{
     CodingTime, Erasure, FileKind, FilesOrder, InodeId, Layout, Level, Policy, PolicyOf, ROOT_INODE,
     StorageClass,
 };
-use crate::wire::upkeep::{Order, Ordered};
+use crate::wire::recovery::{Order, Ordered};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 /// The age at which a file is cold, unless an operator says otherwise.

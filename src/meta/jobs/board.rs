@@ -1,6 +1,6 @@
 //! The status lines of this server's background jobs.
 //!
-//! `runner` and the jobs write them; `status` and the upkeep show them.
+//! `runner` and the jobs write them; `status` and recovery show them.
 //! Holds: errors stay on the board until the server stops, also when their job ends or works again.
 
 use std::collections::BTreeMap;

@@ -1,6 +1,7 @@
 //! The background jobs of the metadata servers. `runner` runs each of them, and `board` has their status.
 
 pub(crate) mod board;
+pub(crate) mod recovery;
 pub(crate) mod retention;
 pub(crate) mod rewrite;
 pub(crate) mod runner;
@@ -8,4 +9,3 @@ pub(crate) mod schedules;
 mod shortage;
 pub(crate) mod space;
 mod stopwatch;
-pub(crate) mod upkeep;

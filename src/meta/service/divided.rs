@@ -80,7 +80,7 @@ impl Service {
             proposer: self.proposer.clone(),
             recalls: self.recalls.clone(),
             claims: self.claims.clone(),
-            upkeep: self.upkeep.clone(),
+            recovery: self.recovery.clone(),
             assignment: self.assignment.clone(),
         }
     }

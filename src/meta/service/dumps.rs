@@ -16,7 +16,7 @@ use crate::types::{FilesOrder, Level};
 use crate::wire::RpcError;
 use crate::wire::dump::{BackupRequest, DumpRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::upkeep::{Order, Ordered};
+use crate::wire::recovery::{Order, Ordered};
 
 /// Longest wait for the leader: enough for an election, or for a commit behind others with syncs of 2 s.
 const TELL_MAX: Duration = Duration::from_secs(8);

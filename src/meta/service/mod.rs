@@ -36,10 +36,10 @@ use super::dumps::dump::Dumps;
 use super::dumps::restore::Restorer;
 use super::failover::{LEADER_POLL, another_leader, while_heard, while_leading};
 use super::jobs::board::Board;
+use super::jobs::recovery::Recovery;
 use super::jobs::retention::Retention;
 use super::jobs::rewrite::Assignment;
 use super::jobs::space::SpaceKeeper;
-use super::jobs::upkeep::Upkeep;
 use super::leader::Leader;
 use super::membership::execute::{Membership, Tools};
 use super::peer_health::PeerHealth;
@@ -101,8 +101,8 @@ pub struct Service {
     pub(super) peer_health: Arc<PeerHealth>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
     pub(super) leader: watch::Sender<Option<Arc<Leader>>>,
-    /// The leader's upkeep. It is `Some` while the field `leader` is `Some`.
-    pub(super) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
+    /// The leader's recovery. It is `Some` while the field `leader` is `Some`.
+    pub(super) recovery: Arc<RwLock<Option<Arc<Recovery>>>>,
     assignment: Arc<Mutex<Assignment>>,
     counts: Arc<Counts>,
     catalog: Mutex<namespace::snapshots::Catalog>,
@@ -191,7 +191,7 @@ impl Service {
             peers,
             membership,
             leader: watch::Sender::new(None),
-            upkeep: Arc::default(),
+            recovery: Arc::default(),
             board: Arc::default(),
             assignment: Arc::default(),
             counts: Arc::default(),
@@ -223,7 +223,7 @@ impl Service {
             board: self.board.clone(),
             exposed: self.exposed.clone(),
             leader: self.leader.subscribe(),
-            upkeep: self.upkeep.clone(),
+            recovery: self.recovery.clone(),
         }
     }
 
@@ -526,18 +526,18 @@ impl Service {
             }
             MetaRequest::History(Sign { node, from, to }) => self.sign(node, from, to).await,
             MetaRequest::Abandon(blocks) => self.abandon(blocks).await,
-            MetaRequest::Report(report) => self.upkeep()?.report(report).map(MetaReply::Duties),
+            MetaRequest::Report(report) => self.recovery()?.report(report).map(MetaReply::Duties),
             MetaRequest::Order(order) => {
                 self.allowed(Level::UPKEEP)?;
-                Box::pin(self.upkeep()?.take_order(order)).await.map(MetaReply::Ordered)
+                Box::pin(self.recovery()?.take_order(order)).await.map(MetaReply::Ordered)
             }
             other => Err(RpcError::Refused { reason: format!("{other:?} is not for the leader") }),
         }
     }
 
-    /// The upkeep, if this server leads.
-    fn upkeep(&self) -> Result<Arc<Upkeep>, RpcError> {
-        self.upkeep.read().clone().ok_or(RpcError::NoLeader)
+    /// Recovery, if this server leads.
+    fn recovery(&self) -> Result<Arc<Recovery>, RpcError> {
+        self.recovery.read().clone().ok_or(RpcError::NoLeader)
     }
 
     async fn keep_alive(&self, leader: &Leader, keep_alive: &KeepAlive) -> Result<MetaReply, RpcError> {
@@ -603,7 +603,7 @@ fn level_of(request: &MetaRequest) -> Level {
             update.update.level()
         }
         MetaRequest::Rights(request) if request.changes() => Level::RIGHTS,
-        MetaRequest::Order(order) => Upkeep::level_of(*order),
+        MetaRequest::Order(order) => Recovery::level_of(*order),
         MetaRequest::Flush(_) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
         MetaRequest::Feed(_) => Level::FEED,
         _ => Level::FIRST,

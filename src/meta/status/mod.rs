@@ -14,9 +14,9 @@ mod observed;
 mod path_walk;
 mod peer_observations;
 mod readiness;
+mod redundancy;
 mod reports;
 mod survey;
-mod upkeep;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -134,7 +134,7 @@ impl MetaStatusSource {
         let behind =
             self.behind(&parts.consensus.status()).into_iter().filter(|(node, _)| *node != parts.node);
         let millis = |at: Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-        let upkeep = parts.upkeep.read().clone();
+        let recovery = parts.recovery.read().clone();
         Observations {
             unreached: parts.peer_health.unreached(runtime::now()),
             behind: behind.map(|(node, age)| (node, age.as_secs())).collect(),
@@ -144,8 +144,8 @@ impl MetaStatusSource {
                 .iter()
                 .map(|(node, (_, at))| (*node, millis(*at)))
                 .collect(),
-            unfetched: upkeep.as_ref().map(|upkeep| upkeep.unfetched()).unwrap_or_default(),
-            unheard: upkeep.map(|upkeep| upkeep.blocks_of_unheard()).unwrap_or_default(),
+            unfetched: recovery.as_ref().map(|recovery| recovery.unfetched()).unwrap_or_default(),
+            unheard: recovery.map(|recovery| recovery.blocks_of_unheard()).unwrap_or_default(),
         }
     }
 
@@ -236,7 +236,7 @@ impl MetaStatusSource {
         });
         let room = parts.consensus.room().unwrap_or_default();
         let leader = parts.leader.borrow().clone();
-        let retained = parts.upkeep.read().clone().and_then(|upkeep| upkeep.retained_note());
+        let retained = parts.recovery.read().clone().and_then(|recovery| recovery.retained_note());
         let meta = MetaStatus {
             raft_state: word(&raft.state),
             term: raft.term,
@@ -269,7 +269,7 @@ impl MetaStatusSource {
             heard: leader.as_ref().map_or_else(Vec::new, |l| heard(&l.reports(), &l.kept())),
             disk_reserve: room.reserve,
             elsewhere: parts.peer_health.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
-            upkeep: parts.upkeep.read().clone().and_then(|upkeep| upkeep.status(&parts.board)),
+            upkeep: parts.recovery.read().clone().and_then(|recovery| recovery.status(&parts.board)),
             notes: layout.into_iter().chain(parts.consensus.notes()).chain(retained).collect(),
             troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
                 leader.troubles().into_iter().map(|(node, what)| TroubleStatus::new(node, what)).collect()
@@ -379,7 +379,7 @@ impl MetaStatusSource {
             parts.reader.disks.count_once(view, map.layout, &mut totals).ok().map(|()| totals)
         });
         let totals = totals.unwrap_or_default();
-        let in_use = upkeep::in_use(&map, leads.as_ref().and_then(|leader| leader.upkeep.as_ref()));
+        let in_use = redundancy::in_use(&map, leads.as_ref().and_then(|leader| leader.upkeep.as_ref()));
         let mut groups = group_totals(&in_use);
         let own_meta = own.meta.unwrap_or_default();
         let leader = if self.has_majority(&meta).await { leader } else { None };
@@ -393,7 +393,8 @@ impl MetaStatusSource {
         } else if leader.is_some() {
             reasons.push(health::of_no_state(&self.name));
         }
-        reasons.extend(of_leader.and_then(|seen| upkeep::count_lost(&in_use, &seen.unfetched, &mut groups)));
+        reasons
+            .extend(of_leader.and_then(|seen| redundancy::count_lost(&in_use, &seen.unfetched, &mut groups)));
         reasons.extend(of_servers);
         reasons.extend(peer_observations::reasons(&meta, &seen));
         let now = runtime::now();
@@ -406,8 +407,8 @@ impl MetaStatusSource {
             parts.peer_health.is_full(),
         ));
         let upkeep = leads.and_then(|leader| leader.upkeep);
-        reasons.extend(upkeep::reasons(&in_use, upkeep.as_ref()));
-        notes.extend(upkeep::of_domains(&map));
+        reasons.extend(redundancy::reasons(&in_use, upkeep.as_ref()));
+        notes.extend(redundancy::of_domains(&map));
         notes.extend(notes::of_spares(map.layout, data.iter().filter(|server| server.state == "up").count()));
         let superblock = parts.state.read(namespace::superblock).ok().flatten();
         notes.extend(superblock.as_ref().and_then(|s| notes::of_times(s.newest, runtime::wall_clock())));

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::data_servers::DataServers;
 use crate::jobs::board::Board;
-use crate::jobs::upkeep::Upkeep;
+use crate::jobs::recovery::Recovery;
 use crate::leader::Leader;
 use crate::peer_health::PeerHealth;
 use crate::peers::Peers;
@@ -36,8 +36,8 @@ pub(crate) struct Observed {
     pub counts: Arc<Counts>,
     /// The tables of the leader, while this server leads.
     pub leader: watch::Receiver<Option<Arc<Leader>>>,
-    /// The upkeep, while this server leads.
-    pub upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
+    /// Recovery, while this server leads.
+    pub recovery: Arc<RwLock<Option<Arc<Recovery>>>>,
     pub board: Arc<Board>,
     pub exposed: Arc<crate::jobs::rewrite::Exposed>,
 }

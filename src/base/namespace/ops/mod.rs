@@ -18,6 +18,7 @@ pub(super) mod orphans;
 mod parent;
 pub(super) mod publish;
 pub(super) mod range;
+pub(super) mod recovery;
 pub(super) mod rename;
 pub(super) mod replace;
 pub(super) mod resend;
@@ -28,7 +29,6 @@ pub(super) mod set_attrs;
 pub(super) mod share;
 pub(super) mod unlink;
 pub(super) mod unnamed;
-pub(super) mod upkeep;
 pub(super) mod xattr;
 pub(super) mod xattr_record;
 

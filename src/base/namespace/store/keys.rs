@@ -23,7 +23,7 @@
 //! 13                                label of the cluster, once it has one
 //! 14                                clusters whose state was restored into this one
 //! 15 tag:4                          route from a tag to groups, once a group was split
-//! 16                                orders of operators for the upkeep, once there are any
+//! 16                                orders of operators for recovery, once there are any
 //! 17                                signing keys of tokens, in a cluster with keys
 //! 18 serial:8                       revoked key
 //! 19 session:8                      grant of a session that owns inodes

@@ -14,7 +14,7 @@ use crate::coherence::claims::Claims;
 use crate::coherence::leases::Recalls;
 use crate::division::{Assigned, Division, RewriteRequest};
 use crate::failover::while_leading;
-use crate::jobs::upkeep::Upkeep;
+use crate::jobs::recovery::Recovery;
 use crate::namespace::{Op, Touched};
 use crate::peers::Peers;
 use crate::raft::Consensus;
@@ -36,7 +36,7 @@ pub(crate) struct Coordinator {
     pub(crate) proposer: Proposer,
     pub(crate) recalls: Arc<Recalls>,
     pub(crate) claims: Arc<Claims>,
-    pub(crate) upkeep: Arc<RwLock<Option<Arc<Upkeep>>>>,
+    pub(crate) recovery: Arc<RwLock<Option<Arc<Recovery>>>>,
     pub(crate) assignment: Arc<Mutex<Assignment>>,
 }
 
@@ -68,7 +68,7 @@ impl Coordinator {
     /// On the leader: does an errand for `node`.
     pub(crate) async fn answer(&self, node: NodeId, request: RewriteRequest) -> Result<Assigned, RpcError> {
         let leader = self.consensus.leader().filter(|leader| leader.node == self.consensus.node());
-        let (leader, upkeep) = leader.zip(self.upkeep.read().clone()).ok_or(RpcError::NoLeader)?;
+        let (leader, recovery) = leader.zip(self.recovery.read().clone()).ok_or(RpcError::NoLeader)?;
         if matches!(request, RewriteRequest::Offer(_)) {
             let is_alone = self.peers.ids().is_empty() || !self.may_followers_rewrite()?;
             self.assignment.lock().offer(node, leader.node, leader.term, is_alone, runtime::now());
@@ -78,7 +78,7 @@ impl Coordinator {
         match request {
             _ if !has_job => {}
             RewriteRequest::Offer(None) => {}
-            RewriteRequest::Offer(Some(line)) => upkeep.show_rewrite(
+            RewriteRequest::Offer(Some(line)) => recovery.show_rewrite(
                 serde_json::from_str(&line).map_err(|e| RpcError::Refused { reason: e.to_string() })?,
             ),
             RewriteRequest::Commit(step) => result = Some(self.propose(step).await?),

@@ -1,7 +1,7 @@
-//! Steps of the upkeep: groups change their members or are split, and data servers are drained and removed.
+//! Steps of recovery: groups change their members or are split, and data servers are drained and removed.
 //!
 //! Holds: no group has a removed member; a server with a drain order is never Up. Not here: which step is
-//! right (`placement`, `meta/jobs/upkeep`).
+//! right (`placement`, `meta/jobs/recovery`).
 
 use super::super::Txn;
 use super::super::routes::{Route, Routes};
@@ -10,22 +10,22 @@ use super::super::store::records::read;
 use super::super::txn::Step;
 use super::nodes;
 use crate::types::{
-    Epoch, FsError, Group, GroupId, Layout, NodeId, NodeState, Orders, Timestamp, UpdateReply, UpkeepStep,
+    Epoch, FsError, Group, GroupId, Layout, NodeId, NodeState, Orders, RecoveryStep, Timestamp, UpdateReply,
 };
 
-pub(crate) fn upkeep(txn: &mut Txn<'_>, at: Timestamp, step: &UpkeepStep) -> Step<UpdateReply> {
+pub(crate) fn recovery(txn: &mut Txn<'_>, at: Timestamp, step: &RecoveryStep) -> Step<UpdateReply> {
     match step {
-        UpkeepStep::Regroup { epoch, groups } => {
+        RecoveryStep::Regroup { epoch, groups } => {
             require_epoch(txn, *epoch)?;
             return nodes::put_groups(txn, groups);
         }
-        UpkeepStep::Remove { epoch, node } => {
+        RecoveryStep::Remove { epoch, node } => {
             require_epoch(txn, *epoch)?;
             return remove(txn, at, *node);
         }
-        UpkeepStep::Split { group, part_count } => split(txn, *group, *part_count)?,
-        UpkeepStep::Order(orders) => order(txn, at, orders)?,
-        &UpkeepStep::SetPolicy { replica_count, durable_min } => {
+        RecoveryStep::Split { group, part_count } => split(txn, *group, *part_count)?,
+        RecoveryStep::Order(orders) => order(txn, at, orders)?,
+        &RecoveryStep::SetPolicy { replica_count, durable_min } => {
             if replica_count > Layout::REPLICAS_MAX || !(1..=replica_count).contains(&durable_min) {
                 return Err(FsError::Invalid.into());
             }
@@ -54,7 +54,7 @@ fn remove(txn: &mut Txn<'_>, at: Timestamp, node: NodeId) -> Step<UpdateReply> {
 }
 
 fn split(txn: &mut Txn<'_>, group: GroupId, part_count: u8) -> Step<()> {
-    if !(2..=UpkeepStep::PARTS_MAX).contains(&part_count) {
+    if !(2..=RecoveryStep::PARTS_MAX).contains(&part_count) {
         return Err(FsError::Invalid.into());
     }
     let members = read::<Group>(&txn.records, &keys::group(group))?.ok_or(FsError::NotFound)?.members;
@@ -100,7 +100,7 @@ mod tests {
 
     const FIRST: GroupId = GroupId(1);
 
-    fn step(bench: &mut Bench, step: UpkeepStep) -> Reply {
+    fn step(bench: &mut Bench, step: RecoveryStep) -> Reply {
         bench.command(Op::Upkeep(step))
     }
 
@@ -139,7 +139,7 @@ mod tests {
         let [old, again, late] = ["old", "again", "late"].map(|name| bench.make_file(name));
         publish(&mut bench, old, 0..100);
         for _ in 0..2 {
-            step(&mut bench, UpkeepStep::Split { group: FIRST, part_count: 3 }).unwrap();
+            step(&mut bench, RecoveryStep::Split { group: FIRST, part_count: 3 }).unwrap();
         }
         let groups = groups_of(&bench, old);
         assert_eq!(BTreeSet::from_iter(groups.clone()), [1, 3, 4, 6, 7].into());
@@ -166,10 +166,10 @@ mod tests {
         let mut bench = Bench::new();
         bench.with_groups();
         let epoch = namespace::map(&bench.view).unwrap().epoch;
-        step(&mut bench, UpkeepStep::Split { group: FIRST, part_count: 2 }).unwrap();
+        step(&mut bench, RecoveryStep::Split { group: FIRST, part_count: 2 }).unwrap();
         let group = |id| Group { group: GroupId(id), members: vec![NodeId(11)] };
         assert_eq!(
-            step(&mut bench, UpkeepStep::Regroup { epoch, groups: vec![group(1)] }),
+            step(&mut bench, RecoveryStep::Regroup { epoch, groups: vec![group(1)] }),
             Err(FsError::Busy)
         );
         assert_eq!(bench.command(Op::PutGroups(vec![group(2), group(3)])), Err(FsError::Busy));
@@ -182,13 +182,13 @@ mod tests {
         let node = NodeId(11);
         let map = |bench: &Bench| namespace::map(&bench.view).unwrap();
         let orders = Orders { drains: [(node, Drain::default())].into(), ..Orders::default() };
-        step(&mut bench, UpkeepStep::Order(orders)).unwrap();
+        step(&mut bench, RecoveryStep::Order(orders)).unwrap();
         bench.command(Op::SetNodeState { node, state: NodeState::Down }).unwrap();
         bench.command(Op::RegisterData(node_spec(11))).unwrap();
         assert_eq!(map(&bench).data[&node].state, NodeState::Draining);
         let epoch = map(&bench).epoch;
-        assert_eq!(step(&mut bench, UpkeepStep::Remove { epoch, node }), Err(FsError::Invalid));
-        step(&mut bench, UpkeepStep::Order(Orders::default())).unwrap();
+        assert_eq!(step(&mut bench, RecoveryStep::Remove { epoch, node }), Err(FsError::Invalid));
+        step(&mut bench, RecoveryStep::Order(Orders::default())).unwrap();
         assert_eq!(map(&bench).data[&node].state, NodeState::Up);
     }
 }

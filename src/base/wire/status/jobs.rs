@@ -18,6 +18,7 @@ pub struct WorkerStatus {
 /// The policy of the cluster, and the work that carries it out.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
+#[doc(alias("recovery", "jobs"))]
 pub struct UpkeepStatus {
     /// Replicas of each block.
     pub replicas: u8,

@@ -1,4 +1,4 @@
-//! Messages of the upkeep: reports of data servers, their questions about stored blocks, and orders of
+//! Messages of recovery: reports of data servers, their questions about stored blocks, and orders of
 //! operators (decision 0027).
 //!
 //! `MetaRequest` and `MetaReply` carry these types. Holds: new variants go to the end; every request may be

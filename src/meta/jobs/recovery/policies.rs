@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use indicatif::HumanBytes;
 
-use super::Upkeep;
+use super::Recovery;
 use crate::namespace::{self, Op};
 use crate::runtime;
 use crate::types::{
@@ -15,7 +15,7 @@ use crate::types::{
     QueryReply, ROOT_INODE, RewriteStep,
 };
 use crate::wire::RpcError;
-use crate::wire::upkeep::{Order, Ordered};
+use crate::wire::recovery::{Order, Ordered};
 
 /// The longest time for adding up the sizes of the files below a directory. If the walk ends early and its
 /// sum is too low, the policy may be accepted without enough room; the rewriter then waits for room.
@@ -23,7 +23,7 @@ const WALK_MAX: Duration = Duration::from_millis(500);
 /// Entries that are read under one lock.
 const PAGE: u32 = 128;
 
-impl Upkeep {
+impl Recovery {
     /// The format level that an order needs.
     pub(crate) fn level_of(order: Order) -> Level {
         match order {

@@ -9,13 +9,13 @@ use super::census::Census;
 use crate::placement::{self, Facts};
 use crate::types::snapshots::Snapshot;
 use crate::types::{
-    ClusterMap, DataNode, Drain, Group, Layout, NodeId, NodeState, Orders, StorageClass, UpkeepStep,
+    ClusterMap, DataNode, Drain, Group, Layout, NodeId, NodeState, Orders, RecoveryStep, StorageClass,
 };
-use crate::wire::upkeep::Order;
+use crate::wire::recovery::Order;
 
 /// `Ok(Some(..))`: the groups to change first, and the step to commit afterwards. `Ok(None)`: nothing
 /// changes. `Err`: the refusal.
-type Verdict = Result<Option<(Vec<Group>, UpkeepStep)>, String>;
+type Verdict = Result<Option<(Vec<Group>, RecoveryStep)>, String>;
 
 pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict {
     let mut orders = facts.orders.clone();
@@ -62,7 +62,7 @@ pub(super) fn judge(order: Order, map: &ClusterMap, mut facts: Facts) -> Verdict
     if orders.drains.len() > Orders::DRAINS_MAX {
         return Err(format!("{} data servers are being drained: wait for one of them", Orders::DRAINS_MAX));
     }
-    Ok((orders != facts.orders).then_some((groups, UpkeepStep::Order(orders))))
+    Ok((orders != facts.orders).then_some((groups, RecoveryStep::Order(orders))))
 }
 
 /// Adds to the refusal of `order` what blocks that are retained for dumps have to do with it.
@@ -108,7 +108,7 @@ fn add_class(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Verdict {
     let Some(width) = class.width() else { return Ok(None) };
     require_servers(map, facts, class, width)?;
     let groups = new_groups(map, facts, class);
-    Ok((!groups.is_empty()).then_some((Vec::new(), UpkeepStep::Regroup { epoch: map.epoch, groups })))
+    Ok((!groups.is_empty()).then_some((Vec::new(), RecoveryStep::Regroup { epoch: map.epoch, groups })))
 }
 
 fn server(map: &ClusterMap, node: NodeId) -> Result<&DataNode, String> {
@@ -201,7 +201,7 @@ fn policy(map: &ClusterMap, facts: &Facts, replica_count: Option<u8>, durable_mi
     }
     Ok(Some((
         placement::thin_out(map, facts, replica_count),
-        UpkeepStep::SetPolicy { replica_count, durable_min },
+        RecoveryStep::SetPolicy { replica_count, durable_min },
     )))
 }
 

@@ -54,7 +54,7 @@ pub(super) fn count_lost(
     })
 }
 
-/// The reasons that upkeep adds to the health: groups that lack servers, codes that do not survive the loss
+/// The reasons that recovery adds to the health: groups that lack servers, codes that do not survive the loss
 /// of a failure domain, unfinished repairs, and work that is paused or waits.
 pub(super) fn reasons(map: &ClusterMap, upkeep: Option<&UpkeepStatus>) -> Vec<HealthReason> {
     let reason = |health, what| HealthReason { health, what, hint: "see `pohmelfs workers`".into() };

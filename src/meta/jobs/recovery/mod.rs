@@ -1,6 +1,6 @@
-//! The leader's part of the upkeep: it begins and ends moves of groups, and removes drained servers.
+//! The leader's part of recovery: it begins and ends moves of groups, and removes drained servers.
 //!
-//! `leading` runs [`Upkeep::job`] while this server leads; `service` passes on reports and orders. `table`
+//! `leading` runs [`Recovery::job`] while this server leads; `service` passes on reports and orders. `table`
 //! holds what data servers reported, `orders` judges what operators ask for, `progress` makes the status,
 //! `census` counts the blocks, `settled` says when a round would only repeat the last one.
 //! Holds: everything that must outlive this leader is in the map and in the orders; no decision here deletes
@@ -32,13 +32,13 @@ use crate::placement::{self, Facts, Plan};
 use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::types::{
-    ClusterMap, Epoch, FsError, Group, GroupId, Job, Level, NodeId, NodeState, Orders, StorageClass,
-    UpkeepStep,
+    ClusterMap, Epoch, FsError, Group, GroupId, Job, Level, NodeId, NodeState, Orders, RecoveryStep,
+    StorageClass,
 };
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
+use crate::wire::recovery::{Duties, Order, Ordered, Report};
 use crate::wire::status::{UpkeepStatus, WorkStatus};
-use crate::wire::upkeep::{Duties, Order, Ordered, Report};
 
 /// Pause between two rounds: about as long as between two reports of a server.
 const ROUND_PAUSE: Duration = Duration::from_millis(300);
@@ -48,8 +48,8 @@ const ROUND_REST: u32 = 10;
 /// Maximum number of groups in one command. Such a command takes a few tens of KiB.
 const GROUPS_MAX: usize = 1024;
 
-/// The upkeep during one term of a leader.
-pub(crate) struct Upkeep {
+/// Recovery during one term of a leader.
+pub(crate) struct Recovery {
     reader: Arc<StateReader>,
     proposer: Proposer,
     table: Mutex<Table>,
@@ -66,7 +66,7 @@ pub(crate) struct Upkeep {
     rewrite: Mutex<Option<WorkStatus>>,
 }
 
-impl Upkeep {
+impl Recovery {
     pub(crate) fn new(reader: Arc<StateReader>, proposer: Proposer, patience: Patience) -> Self {
         Self {
             reader,
@@ -83,7 +83,7 @@ impl Upkeep {
 
     /// The job that runs the rounds.
     pub(crate) const fn job(&self) -> Rounds<'_> {
-        Rounds { upkeep: self, settled: None }
+        Rounds { recovery: self, settled: None }
     }
 
     /// Notes the report of a data server, and tells it what to do.
@@ -239,7 +239,7 @@ impl Upkeep {
         let formed: Vec<_> = classes.flat_map(|class| orders::new_groups(&map, &facts, class)).collect();
         let took = began.elapsed();
         if let Some(node) = drained {
-            if self.commit(UpkeepStep::Remove { epoch: map.epoch, node }).await? {
+            if self.commit(RecoveryStep::Remove { epoch: map.epoch, node }).await? {
                 logs::info!(%node, "a drained data server is removed");
             }
             return Ok(took);
@@ -258,7 +258,7 @@ impl Upkeep {
         self.regroup(map.epoch, &[ended, plan.moves, formed].concat()).await?;
         for (group, part_count) in plan.splits {
             *self.census.lock() = None;
-            self.commit(UpkeepStep::Split { group, part_count }).await?;
+            self.commit(RecoveryStep::Split { group, part_count }).await?;
             logs::info!(%group, part_count, "a group is split");
         }
         Ok(took)
@@ -309,7 +309,7 @@ impl Upkeep {
     /// Commits new members of groups. False if something else has changed the map since `epoch`.
     async fn regroup(&self, mut epoch: Epoch, groups: &[Group]) -> Result<bool, RpcError> {
         for groups in groups.chunks(GROUPS_MAX) {
-            if !self.commit(UpkeepStep::Regroup { epoch, groups: groups.to_vec() }).await? {
+            if !self.commit(RecoveryStep::Regroup { epoch, groups: groups.to_vec() }).await? {
                 return Ok(false);
             }
             for Group { group, members } in groups {
@@ -321,7 +321,7 @@ impl Upkeep {
     }
 
     /// Commits a step. Returns false if the step was decided on an older map.
-    async fn commit(&self, step: UpkeepStep) -> Result<bool, RpcError> {
+    async fn commit(&self, step: RecoveryStep) -> Result<bool, RpcError> {
         match self.proposer.submit(Op::Upkeep(step)).await? {
             Ok(_) => Ok(true),
             Err(FsError::Busy) => Ok(false),
@@ -333,7 +333,7 @@ impl Upkeep {
 }
 
 pub(crate) struct Rounds<'a> {
-    upkeep: &'a Upkeep,
+    recovery: &'a Recovery,
     settled: Option<Settled>,
 }
 
@@ -343,11 +343,11 @@ impl Worker for Rounds<'_> {
     const DELAY: Duration = ROUND_PAUSE;
 
     async fn step(&mut self, _: &Line) -> Result<Next, RpcError> {
-        let took = self.upkeep.round(&mut self.settled).await?;
+        let took = self.recovery.round(&mut self.settled).await?;
         Ok(Next::IDLE.after(took * ROUND_REST))
     }
 
     fn warn(error: &dyn Display, failures: u64) {
-        logs::warn!(%error, failures, "an upkeep step failed: the leader will plan again");
+        logs::warn!(%error, failures, "a recovery step failed: the leader will plan again");
     }
 }

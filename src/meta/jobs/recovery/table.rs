@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::placement::{Facts, Space};
 use crate::runtime::Instant;
 use crate::types::{ClusterMap, DataNode, Epoch, Group, GroupId, NodeId, NodeState, Orders, Timestamp};
-use crate::wire::upkeep::{Comparison, Report};
+use crate::wire::recovery::{Comparison, Report};
 
 /// How long decisions wait for the first report of a server that is up. Older programs never send one.
 const FIRST_REPORT: Duration = Duration::from_secs(3);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::table::{Table, Wait};
 use crate::placement::{Facts, Plan, newcomers};
 use crate::types::{ClusterMap, Group, GroupId, Job, NodeId};
+use crate::wire::recovery::Progress;
 use crate::wire::status::WorkStatus;
-use crate::wire::upkeep::Progress;
 
 /// The jobs that move groups.
 const MOVING: [Job; 3] = [Job::Repair, Job::Drain, Job::Rebalance];

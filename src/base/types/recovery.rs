@@ -1,5 +1,5 @@
-//! Upkeep: the background work that keeps every block on the right data servers. This file has the operators'
-//! orders for the upkeep, and the steps that the leader commits (decision 0027).
+//! Recovery: the background work that keeps every block on the right data servers. This file has the
+//! operators' orders for recovery, and the steps that the leader commits (decision 0027).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +99,7 @@ impl Default for Orders {
 
 /// A change that the leader has decided. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum UpkeepStep {
+pub enum RecoveryStep {
     /// Groups get other members.
     Regroup {
         /// The epoch of the map on which the step was decided. The step is refused if the epoch has changed.
@@ -111,7 +111,7 @@ pub enum UpkeepStep {
     Split {
         /// The group.
         group: GroupId,
-        /// Number of parts, 2 to [`UpkeepStep::PARTS_MAX`].
+        /// Number of parts, 2 to [`RecoveryStep::PARTS_MAX`].
         part_count: u8,
     },
     /// A drained server becomes `Removed`.
@@ -132,7 +132,7 @@ pub enum UpkeepStep {
     },
 }
 
-impl UpkeepStep {
+impl RecoveryStep {
     /// Maximum number of parts of one split. Only parts that have to move are split again, which keeps the
     /// map small.
     pub const PARTS_MAX: u8 = 16;

@@ -1,12 +1,12 @@
-//! Samples of the commands and messages of the upkeep: one of each variant.
+//! Samples of the commands and messages of recovery: one of each variant.
 
 use crate::types::{
     BlockId, BlockRef, Capacity, Checksum, ClusterId, Drain, Epoch, FilesOrder, Group, GroupId, Job,
-    LogIndex, NodeId, Orders, SessionId, Unreferenced, UpkeepStep,
+    LogIndex, NodeId, Orders, RecoveryStep, SessionId, Unreferenced,
 };
 use crate::wire::history::{HistoryReply, HistoryRequest, Mark};
 use crate::wire::message::{MetaReply, MetaRequest};
-use crate::wire::upkeep::{Comparison, DirectoryDrain, Duties, Home, Order, Ordered, Progress, Report};
+use crate::wire::recovery::{Comparison, DirectoryDrain, Duties, Home, Order, Ordered, Progress, Report};
 
 const NODE: NodeId = NodeId(101);
 const BLOCK: BlockId = BlockId { session: SessionId(7), index: 300 };
@@ -20,16 +20,16 @@ pub(crate) fn orders() -> Orders {
     }
 }
 
-pub(super) fn steps() -> [UpkeepStep; 5] {
+pub(super) fn steps() -> [RecoveryStep; 5] {
     [
-        UpkeepStep::Regroup {
+        RecoveryStep::Regroup {
             epoch: Epoch(4),
             groups: vec![Group { group: GroupId(2), members: vec![NODE] }],
         },
-        UpkeepStep::Split { group: GroupId(2), part_count: 3 },
-        UpkeepStep::Remove { epoch: Epoch(4), node: NODE },
-        UpkeepStep::Order(orders()),
-        UpkeepStep::SetPolicy { replica_count: 3, durable_min: 2 },
+        RecoveryStep::Split { group: GroupId(2), part_count: 3 },
+        RecoveryStep::Remove { epoch: Epoch(4), node: NODE },
+        RecoveryStep::Order(orders()),
+        RecoveryStep::SetPolicy { replica_count: 3, durable_min: 2 },
     ]
 }
 
