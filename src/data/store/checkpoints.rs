@@ -129,7 +129,7 @@ impl Directory {
     /// left in the page cache. Nothing waits for it, and other calls notice a disk that hangs.
     pub(super) fn checkpoint_if_due(&self, now: runtime::Instant) {
         if let Some(journal) = self.files.journal().filter(|journal| journal.take_due(now)) {
-            self.crew.begin(Duration::MAX, move || journal.checkpoint());
+            self.io_pool.begin(Duration::MAX, move || journal.checkpoint());
         }
     }
 }

@@ -1,8 +1,8 @@
 //! One directory of a block store: whether it is in use, how much room it has, and the calls to its disk.
 //!
 //! `BlockStore` decides which directories get a block, and calls this module. The threads of the directory
-//! (`crew`) do everything that touches the disk (`files`). Holds: every call has a timeout; an error of the
-//! disk takes the directory out of use.
+//! (`io_pool`) do everything that touches the disk (`files`). Holds: every call has a timeout; an error of
+//! the disk takes the directory out of use.
 //! Not here: which blocks there are (`index`), what becomes of a put when a directory fails, and whether a
 //! failed directory may be used again (`take_back`).
 
@@ -17,11 +17,11 @@ use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use super::aside::Aside;
-use super::crew::{Crew, Silent, Ticket, start_watchdog};
 use super::error::{CopyFault, StoreError};
 use super::files::{Files, SYNC_FOLDER};
 use super::format::{BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, file_len};
 use super::identity::{self, LOCK, Record};
+use super::io_pool::{IoPool, Silent, Ticket, start_watchdog};
 use super::journal::SYNC_JOURNAL;
 use super::space::Taken;
 use super::status::DirectoryState;
@@ -53,7 +53,7 @@ pub(super) struct Directory {
     pub path: PathBuf,
     pub(super) files: Arc<Files>,
     pub(super) aside: Mutex<Aside>,
-    pub(super) crew: Crew,
+    pub(super) io_pool: IoPool,
     /// Held while the journal begins or ends.
     pub(super) tending: Mutex<()>,
     reserve_bytes: u64,
@@ -119,7 +119,7 @@ fn is_silence(error: &io::Error) -> bool {
 
 impl Directory {
     /// A configured directory that has not been opened yet.
-    pub(super) fn new(path: PathBuf, disk: Arc<dyn Disk>, reserve_bytes: u64, crew: Crew) -> Self {
+    pub(super) fn new(path: PathBuf, disk: Arc<dyn Disk>, reserve_bytes: u64, io_pool: IoPool) -> Self {
         let files = Files::new(path.clone(), disk);
         let now = now();
         let condition = Condition {
@@ -133,7 +133,7 @@ impl Directory {
             path,
             files: Arc::new(files),
             aside: Mutex::default(),
-            crew,
+            io_pool,
             tending: Mutex::new(()),
             reserve_bytes,
             condition: Mutex::new(condition),
@@ -155,7 +155,7 @@ impl Directory {
         work: impl FnOnce(&dyn Disk, &Path) -> T + Send + 'static,
     ) -> Result<T, Silent> {
         let files = self.files.clone();
-        self.crew.run(patience, move || work(&*files.disk, &files.path))
+        self.io_pool.run(patience, move || work(&*files.disk, &files.path))
     }
 
     /// Takes the lock of the directory, unless this process has it already.
@@ -171,7 +171,7 @@ impl Directory {
     }
 
     fn take_lock(&self) -> io::Result<()> {
-        if let Some(watchdog) = self.crew.watchdog() {
+        if let Some(watchdog) = self.io_pool.watchdog() {
             return watchdog.lock();
         }
         if self.lock.lock().is_some() {
@@ -185,7 +185,7 @@ impl Directory {
     /// Closes the open files of a directory that is out of use, so that its disk can be unmounted and
     /// repaired. Does nothing while a call runs or hangs. A watchdog is replaced by a new one of `program`.
     pub(super) fn let_go(&self, program: Option<&Path>) {
-        if self.crew.is_silent() || self.running_count() > 0 || !self.is_locked.swap(false, Relaxed) {
+        if self.io_pool.is_silent() || self.running_count() > 0 || !self.is_locked.swap(false, Relaxed) {
             return;
         }
         if self.files.journal().is_some()
@@ -193,7 +193,7 @@ impl Directory {
         {
             logs::warn!(dir = %self.path.display(), %error, "cannot read the journal of a failed directory");
         }
-        if let Some(program) = program.filter(|_| self.crew.watchdog().is_some()) {
+        if let Some(program) = program.filter(|_| self.io_pool.watchdog().is_some()) {
             self.is_locked.store(!self.renew_watchdog(program), Relaxed);
         } else if let Some(lock) = self.take_held_lock() {
             // Even a close may hang. The directory is out of use already, so its silence changes nothing.
@@ -210,20 +210,20 @@ impl Directory {
         let Some(watchdog) = start_watchdog(program, &self.path) else { return false };
         // Keep it even if the directory is silent: it will report when the directory answers.
         let _ = watchdog.first_look();
-        self.crew.set_watchdog(Some(watchdog));
+        self.io_pool.set_watchdog(Some(watchdog));
         *self.taken.lock() = Taken::default();
         true
     }
 
     /// Refuses all further calls to the disk, and releases the lock of the directory.
     pub(super) fn close(&self) {
-        self.crew.close();
+        self.io_pool.close();
         self.take_held_lock();
     }
 
     /// Counts this directory's threads that are in a disk call. The process cannot end until they return.
     pub(super) fn running_count(&self) -> usize {
-        self.crew.running_count()
+        self.io_pool.running_count()
     }
 
     /// The state of the directory, and the reason if the directory is not healthy.
@@ -233,7 +233,7 @@ impl Directory {
     }
 
     pub(super) fn takes_writes(&self) -> bool {
-        self.condition.lock().state == DirectoryState::Healthy && !self.crew.is_silent()
+        self.condition.lock().state == DirectoryState::Healthy && !self.io_pool.is_silent()
     }
 
     /// True while the store relies on the copies in this directory. If the directory falls silent, the store
@@ -254,7 +254,7 @@ impl Directory {
 
     /// True while some call to this directory is slow.
     pub(super) fn is_slow(&self) -> bool {
-        self.crew.is_slow()
+        self.io_pool.is_slow()
     }
 
     pub(super) fn sync_count(&self) -> u64 {
@@ -265,9 +265,9 @@ impl Directory {
     /// space minus the reserve and minus unfinished writes. If there is a watchdog, its last measurement is
     /// used. A directory that does not report its space is taken out of use.
     pub(super) fn space(&self) -> io::Result<(DiskSpace, u64)> {
-        let Some(watchdog) = self.crew.watchdog() else { return self.space_now() };
-        self.crew.look();
-        let Some(seen) = watchdog.seen().filter(|_| !self.crew.is_silent()) else {
+        let Some(watchdog) = self.io_pool.watchdog() else { return self.space_now() };
+        self.io_pool.look();
+        let Some(seen) = watchdog.seen().filter(|_| !self.io_pool.is_silent()) else {
             return Err(self.fall_silent());
         };
         let pending = self.files.pending_bytes.load(Relaxed);
@@ -295,7 +295,7 @@ impl Directory {
     /// measurement; if the estimate is below `need`, the filesystem is asked directly.
     pub(super) fn room_for(&self, need: u64) -> io::Result<u64> {
         let (space, room) = self.space()?;
-        if self.crew.watchdog().is_none() {
+        if self.io_pool.watchdog().is_none() {
             return Ok(room);
         }
         let taken = self.taken.lock().since_look(self.given_bytes());
@@ -398,14 +398,14 @@ impl Directory {
     /// `program`. Returns false if the directory still does not answer.
     pub(super) fn resume(&self, program: Option<&Path>) -> bool {
         if let Some(program) = program
-            && self.crew.watchdog().is_some_and(|watchdog| watchdog.has_ended())
+            && self.io_pool.watchdog().is_some_and(|watchdog| watchdog.has_ended())
         {
-            if !self.renew_watchdog(program) || self.crew.watchdog().and_then(|new| new.seen()).is_none() {
+            if !self.renew_watchdog(program) || self.io_pool.watchdog().and_then(|new| new.seen()).is_none() {
                 return false;
             }
             self.is_locked.store(false, Relaxed);
         }
-        self.crew.resume()
+        self.io_pool.resume()
     }
 
     /// Writes the identity file of the directory, durably.
@@ -443,14 +443,14 @@ impl Directory {
         let pending = Pending { files: self.files.clone(), len };
         self.make_room(0);
         let (head, data) = (head.clone(), data.clone());
-        self.crew.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data, replaces))
+        self.io_pool.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data, replaces))
     }
 
     /// Waits for a write. On success the block is durable, and has replaced any earlier copy in this
     /// directory. A failed write adds no copy, unless the directory fell silent. In that case the
     /// block may have been stored, and the store finds it when it uses the directory again.
     pub(super) fn end_write(&self, writing: Writing) -> io::Result<()> {
-        let written = self.crew.wait(writing).map_err(|Silent| self.fall_silent())?;
+        let written = self.io_pool.wait(writing).map_err(|Silent| self.fall_silent())?;
         self.checkpoint_if_due(now());
         written.map_err(|(what, error)| {
             // A disk that shows free space may still be full: of inodes, or by a quota.
@@ -481,7 +481,7 @@ impl Directory {
         way: Way,
     ) -> Ticket<Result<(Head, Bytes), CopyFault>> {
         let files = self.files.clone();
-        self.crew.begin(BLOCK_PATIENCE, move || files.read(&block, start, end, way))
+        self.io_pool.begin(BLOCK_PATIENCE, move || files.read(&block, start, end, way))
     }
 
     /// Reads and verifies bytes `start..end` of a block. If the range is the whole block, also verifies the
@@ -493,7 +493,7 @@ impl Directory {
         end: u32,
         way: Way,
     ) -> Result<(Head, Bytes), CopyFault> {
-        let read = self.crew.wait(self.begin_read(*block, start, end, way));
+        let read = self.io_pool.wait(self.begin_read(*block, start, end, way));
         read.unwrap_or_else(|Silent| {
             self.fall_silent();
             Err(CopyFault::Silent)
@@ -519,7 +519,7 @@ impl Directory {
 
     /// As [`Directory::unlink`], for any file of `block`.
     pub(super) fn unlink_at(&self, path: PathBuf, block: StoredBlock) -> io::Result<()> {
-        if self.crew.is_silent()
+        if self.io_pool.is_silent()
             || !self.is_locked.load(Relaxed)
             || self.state().0 == DirectoryState::ReadOnly
         {
@@ -606,7 +606,7 @@ impl Directory {
             let file = files.disk.open(&files.block_path(&block))?;
             Ok::<_, io::Error>(Head::decode(&file.read_at(0, HEAD_LEN)?, &block).is_ok())
         };
-        self.files.held(&block).is_some() || matches!(self.crew.run(BLOCK_PATIENCE, read), Ok(Ok(true)))
+        self.files.held(&block).is_some() || matches!(self.io_pool.run(BLOCK_PATIENCE, read), Ok(Ok(true)))
     }
 
     /// Lists all blocks in order of ids, removes leftovers, and makes the listed names durable: an earlier
@@ -622,11 +622,11 @@ impl Directory {
         // All threads of the directory read at once: with a cold cache, each mostly waits for the disk.
         let begin = |index| {
             let files = self.files.clone();
-            self.crew.begin(OPEN_PATIENCE, move || files.scan_folder(index))
+            self.io_pool.begin(OPEN_PATIENCE, move || files.scan_folder(index))
         };
         let tickets: Vec<_> = (0..FANOUT_COUNT).map(begin).collect();
         // Wait for all, also after an error: a scan that went on would remove the files of later puts.
-        let folders: Vec<_> = tickets.into_iter().map(|ticket| self.crew.wait(ticket)).collect();
+        let folders: Vec<_> = tickets.into_iter().map(|ticket| self.io_pool.wait(ticket)).collect();
         for folder in folders {
             blocks.extend(folder.map_err(|Silent| self.fall_silent())??);
         }
@@ -653,6 +653,6 @@ impl Directory {
         work: impl FnOnce(&Files) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let files = self.files.clone();
-        self.crew.run(patience, move || work(&files)).map_err(|Silent| self.fall_silent())?
+        self.io_pool.run(patience, move || work(&files)).map_err(|Silent| self.fall_silent())?
     }
 }

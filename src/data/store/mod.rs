@@ -13,7 +13,7 @@
 //!   taken back when it works again.
 //!
 //! Files in reading order: `format` (the bytes of a block's file), `files` (write, read, shared fsync),
-//! `crew` (the threads of a directory), `aside` (blocks that can come back), `directory` (one directory),
+//! `io_pool` (the threads of a directory), `aside` (blocks that can come back), `directory` (one directory),
 //! `identity` and `open` (which server the directories belong to), `index` (which blocks are stored),
 //! `recent_reads` (which blocks were read recently), this file (open, adopt, list), `space` (how much room
 //! there is), `put`, `delete`, `read` (get, verify, repair), `take_back` (a directory that was away), `shift`
@@ -24,7 +24,6 @@
 mod aside;
 mod checkpoints;
 mod checksums;
-mod crew;
 mod delete;
 mod directory;
 mod error;
@@ -35,6 +34,7 @@ pub mod fuzz;
 mod hot;
 mod identity;
 mod index;
+mod io_pool;
 mod journal;
 mod journal_format;
 mod open;

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use rustix::io::Errno;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::crew::{Crew, Silent, start_watchdog};
 use super::directory::{BLOCK_PATIENCE, Directory, NO_ANSWER, OPEN_PATIENCE};
 use super::error::StoreError;
 use super::format::{BLOCKS, FANOUT_COUNT, fanout_name};
 use super::identity::{self, FILE, LOCK, Member, Record, TEMP};
 use super::index::DIRECTORY_COUNT_MAX;
+use super::io_pool::{IoPool, Silent, start_watchdog};
 use super::{Identity, Lacking, StoreConfig, StoredBlock};
 use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, NodeId};
@@ -266,28 +266,28 @@ fn distinct(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Vec<Directory>
         )));
     }
     // All watchdogs are started first, so that they look at their directories at the same time.
-    let mut crews = Vec::new();
+    let mut io_pools = Vec::new();
     for dir in &config.directories {
         let watchdog = config.watchdog.as_ref().and_then(|program| start_watchdog(program, dir));
         let threads = if disk.has_threads() { config.threads.max(1) } else { 0 };
-        crews.push(Crew::new(threads, watchdog));
+        io_pools.push(IoPool::new(threads, watchdog));
     }
     let mut directories: Vec<Directory> = Vec::new();
-    for (dir, crew) in config.directories.iter().zip(crews) {
-        if let Some(watchdog) = crew.watchdog()
+    for (dir, io_pool) in config.directories.iter().zip(io_pools) {
+        if let Some(watchdog) = io_pool.watchdog()
             && watchdog.first_look().is_none()
         {
-            crew.look();
+            io_pool.look();
         }
         let (called, of) = (disk.clone(), dir.clone());
-        let path = match crew.run(BLOCK_PATIENCE, move || called.canonical(&of)) {
+        let path = match io_pool.run(BLOCK_PATIENCE, move || called.canonical(&of)) {
             Ok(Ok(path)) => path,
             Ok(Err(_)) | Err(Silent) => dir.clone(),
         };
         if directories.iter().any(|other| other.path == path) {
             return Err(refuse(dir, "is given twice; name each directory once"));
         }
-        directories.push(Directory::new(path, disk.clone(), config.reserve_bytes, crew));
+        directories.push(Directory::new(path, disk.clone(), config.reserve_bytes, io_pool));
     }
     Ok(directories)
 }

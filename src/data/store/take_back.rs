@@ -42,7 +42,7 @@ impl BlockStore {
             return false;
         }
         if directory.state().0 == DirectoryState::Healthy {
-            // Its crew has found it silent, and this call notes that.
+            // Its I/O pool has found it silent, and this call notes that.
             let _ = directory.space();
             return false;
         }

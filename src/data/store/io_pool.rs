@@ -1,10 +1,10 @@
-//! [`Crew`]: the threads that do all disk work of one directory, so that no other thread can hang in its
+//! [`IoPool`]: the threads that do all disk work of one directory, so that no other thread can hang in its
 //! filesystem.
 //!
 //! `directory` and `open` run all work that touches the disk on these threads. One piece of such work is a
 //! *call*. Holds: each call has a time limit. If a call takes longer, its caller stops waiting and is told
 //! that the directory is [`Silent`]. New calls are then refused until every hanging call has returned and
-//! [`Crew::resume`] was called. So a dead disk, or a mount whose program has stopped, blocks only a few
+//! [`IoPool::resume`] was called. So a dead disk, or a mount whose program has stopped, blocks only a few
 //! threads of its directory. All other work goes on. A hanging thread cannot be stopped, because the kernel
 //! does not interrupt its system call (decision 0024). If the disk allows no threads (in a simulation), the
 //! caller does the work itself.
@@ -38,7 +38,7 @@ pub(super) struct Silent;
 
 /// The threads of a directory. A thread that hangs in a call lives on after this struct is dropped.
 #[derive(Debug)]
-pub(super) struct Crew {
+pub(super) struct IoPool {
     /// The state that the threads share. `None` if there are no threads: callers then do the work themselves.
     shared: Option<Arc<Shared>>,
     /// The process that watches the directory from outside, if one was started.
@@ -148,7 +148,7 @@ impl<T: Send> Job for Call<T> {
     }
 }
 
-/// A call that has begun. To get its result, a thread calls [`Crew::wait`], and an async task awaits this
+/// A call that has begun. To get its result, a thread calls [`IoPool::wait`], and an async task awaits this
 /// value.
 pub(super) struct Ticket<T>(Begun<T>);
 
@@ -178,9 +178,9 @@ impl<T> Ticket<T> {
     }
 }
 
-/// If a call hangs, its [`Ticket`] becomes ready only when [`Crew::look`] notices the hang. A waiting thread
-/// calls `look` itself, but a task that awaits the ticket does not. The task relies on other callers: if the
-/// directory has a watchdog, each heartbeat calls `look`, through `Directory::space`.
+/// If a call hangs, its [`Ticket`] becomes ready only when [`IoPool::look`] notices the hang. A waiting
+/// thread calls `look` itself, but a task that awaits the ticket does not. The task relies on other callers:
+/// if the directory has a watchdog, each heartbeat calls `look`, through `Directory::space`.
 impl<T> Future for Ticket<T> {
     type Output = Result<T, Silent>;
 
@@ -201,7 +201,7 @@ impl<T> Future for Ticket<T> {
 // It is safe to move a ticket between polls: a running call keeps its state in an `Arc`, not in the ticket.
 impl<T> Unpin for Ticket<T> {}
 
-impl Crew {
+impl IoPool {
     /// Makes up to `size` threads, each when it is needed. If `size` is 0, callers do the work themselves.
     pub(super) fn new(size: usize, watchdog: Option<Watchdog>) -> Self {
         let state = State {
@@ -281,7 +281,7 @@ impl Crew {
         }
     }
 
-    /// True once [`Crew::look`] has marked the directory as silent. Stays true until [`Crew::resume`]
+    /// True once [`IoPool::look`] has marked the directory as silent. Stays true until [`IoPool::resume`]
     /// succeeds.
     pub(super) fn is_silent(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| shared.state.lock().is_silent)
@@ -332,7 +332,7 @@ impl Crew {
     }
 }
 
-impl Drop for Crew {
+impl Drop for IoPool {
     fn drop(&mut self) {
         self.close();
     }
