@@ -74,7 +74,7 @@ pub(super) struct Core {
     pub reclaim: Worker,
     pub scrub: Worker,
     pub hand_over: Worker,
-    pub shift: Worker,
+    pub disk_balancer: Worker,
     /// Replicas that `hand_over` is about to delete: no other server may rely on them.
     pub marked: Mutex<BTreeSet<BlockId>>,
     /// Number of puts that other processes have sent and that the store is carrying out now.
@@ -234,7 +234,7 @@ impl Core {
             reclaim: Worker::new(Job::Reclaim),
             scrub: Worker::new(Job::Scrub),
             hand_over: Worker::new(Job::HandOver),
-            shift: Worker::new(Job::Shift),
+            disk_balancer: Worker::new(Job::Shift),
             marked: Mutex::default(),
             puts: AtomicU64::new(0),
             rate_max: AtomicU64::new(Orders::default().rate_max),
@@ -400,7 +400,7 @@ impl Core {
     }
 
     pub(super) const fn workers(&self) -> [&Worker; 5] {
-        [&self.catch_up, &self.reclaim, &self.scrub, &self.hand_over, &self.shift]
+        [&self.catch_up, &self.reclaim, &self.scrub, &self.hand_over, &self.disk_balancer]
     }
 
     /// Returns how long a transfer of `len` bytes takes at the rate limit for background work.

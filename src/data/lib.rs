@@ -4,9 +4,9 @@
 //!
 //! - Blocks: `store` is the block store, synchronous code over a disk; `service` answers requests; `search`
 //!   reads from other data servers; `shards` reads coded blocks; `chunks` holds blocks while they arrive.
-//! - Background work: the workers `reclaim`, `catch_up`, `hand_over`, `scrub` and `shift`; `directories`
-//!   watches each directory; `skipped` makes the replicas that writers left out; `give_way` lets
-//!   clients go first.
+//! - Background work: the workers `reclaim`, `catch_up`, `hand_over`, `scrub` and `disk_balancer`;
+//!   `directories` watches each directory; `skipped` makes the replicas that writers left out; `give_way`
+//!   lets clients go first.
 //! - Messages to the metadata servers: `membership` keeps the server registered and sends its heartbeats;
 //!   `troubles` says what is wrong; `report` says how far the workers have come; `history` notices
 //!   metadata that went back.
@@ -26,6 +26,7 @@ mod catch_up;
 mod chunks;
 mod core;
 mod directories;
+mod disk_balancer;
 mod give_way;
 mod guard;
 mod hand_over;
@@ -40,7 +41,6 @@ mod search;
 mod server;
 mod service;
 mod shards;
-mod shift;
 mod skipped;
 mod status;
 pub mod store;

@@ -14,7 +14,8 @@ use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
 use super::store::{BlockStore, INDEX_BYTES_PER_BLOCK, Identity, StoreConfig, StoreError, Survey};
 use super::{
-    catch_up, directories, hand_over, history, membership, reclaim, report, scrub, shift, skipped, troubles,
+    catch_up, directories, disk_balancer, hand_over, history, membership, reclaim, report, scrub, skipped,
+    troubles,
 };
 use crate::config::{DataConfig, resources};
 use crate::net::{Key, KeyError, Limits, Server};
@@ -223,7 +224,7 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     tasks.spawn("hand-over", hand_over::run(core.clone(), stop()));
     tasks.spawn_until_stop("report", report::run(core.clone()));
     tasks.spawn("scrub", scrub::run(core.clone(), stop()));
-    tasks.spawn("shift", shift::run(core.clone(), stop()));
+    tasks.spawn("disk-balancer", disk_balancer::run(core.clone(), stop()));
     tasks.spawn("troubles", troubles::run(core.clone(), stop()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
     tasks.spawn_until_stop("level", directories::await_level(core.clone()));

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
-use super::{chunks, history, reclaim, search, shards, shift};
+use super::{chunks, disk_balancer, history, reclaim, search, shards};
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, codec};
@@ -155,7 +155,7 @@ async fn answer(
             DataReply::List { blocks, capacity }
         }
         DataRequest::Directory { path, order } => {
-            DataReply::Directory(shift::order(core, path, order).await?)
+            DataReply::Directory(disk_balancer::order(core, path, order).await?)
         }
         DataRequest::AcceptState => DataReply::StateAccepted(Box::pin(history::accept(core)).await?),
         DataRequest::Status => {

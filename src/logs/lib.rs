@@ -19,6 +19,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::connection::tokens", "pohmelfs::client::tokens"),
     ("pohmelfs_client::prefetch", "pohmelfs::client::trail"),
     ("pohmelfs_client::reservations", "pohmelfs::client::loans"),
+    ("pohmelfs_data::store::disk_balancer", "pohmelfs::data::store::shift"),
     ("pohmelfs_data::store::io_pool", "pohmelfs::data::store::crew"),
     ("pohmelfs_meta::coherence::delegations", "pohmelfs::meta::owners"),
     ("pohmelfs_meta::coherence::leases", "pohmelfs::meta::recalls"),

@@ -13,12 +13,12 @@
 //!   taken back when it works again.
 //!
 //! Files in reading order: `format` (the bytes of a block's file), `files` (write, read, shared fsync),
-//! `io_pool` (the threads of a directory), `aside` (blocks that can come back), `directory` (one directory),
+//! `io_pool`, `aside`, `directory`,
 //! `identity` and `open` (which server the directories belong to), `index` (which blocks are stored),
-//! `recent_reads` (which blocks were read recently), this file (open, adopt, list), `space` (how much room
-//! there is), `put`, `delete`, `read` (get, verify, repair), `take_back` (a directory that was away), `shift`
-//! (moves copies between directories), `witness` (the newest metadata seen). `crate::runtime::disk` defines
-//! the interface to a disk. `journal_format`, `journal`, `replay` and `checkpoints` make short blocks cheap.
+//! `recent_reads`, this file (open, adopt, list), `space` (how much room
+//! there is), `put`, `delete`, `read` (get, verify, repair), `take_back` (a directory that was away),
+//! `disk_balancer`, `witness` (the newest metadata seen). `crate::runtime::disk` defines the interface to a
+//! disk. `journal_format`, `journal`, `replay` and `checkpoints` make short blocks cheap.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
 mod aside;
@@ -26,6 +26,7 @@ mod checkpoints;
 mod checksums;
 mod delete;
 mod directory;
+mod disk_balancer;
 mod error;
 mod files;
 mod format;
@@ -44,7 +45,6 @@ mod read;
 mod recent_reads;
 mod replay;
 mod shared_sync;
-mod shift;
 mod space;
 mod status;
 mod take_back;
@@ -61,12 +61,12 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
+pub use disk_balancer::DiskMove;
 pub use error::{CopyFault, StoreError};
 pub(crate) use identity::owner_of;
 pub use index::INDEX_BYTES_PER_BLOCK;
 pub(crate) use open::Survey;
 pub use read::Verified;
-pub use shift::Shift;
 pub use status::{DirectoryState, DirectoryUsage, StoreCounters};
 pub(crate) use witness::Witness;
 

@@ -3,12 +3,12 @@
 mod crash;
 mod damage;
 mod deleting;
+mod disk_balancer;
 mod faults;
 mod group_commit;
 mod journal;
 mod model;
 mod opening;
-mod shift;
 mod silence;
 mod speed;
 mod ways;

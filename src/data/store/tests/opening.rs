@@ -181,7 +181,7 @@ fn a_disk_that_is_read_only_at_open_is_read_and_drained() {
 
     let store = open(&disk, config(Spread::Spread, 2)).unwrap();
     store.set_leaving(0, true).unwrap();
-    store.shift(block, store.shifts()[0]).unwrap();
+    store.move_copy(block, store.plan_moves()[0]).unwrap();
     store.retire(0).unwrap();
     assert!(store.is_retired(0) && !store.is_corrupt(block));
     assert_eq!(store.get_all(block).unwrap().1, data);

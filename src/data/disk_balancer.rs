@@ -1,15 +1,15 @@
-//! The worker that moves blocks between the directories of this server. This module also carries out an
-//! operator's orders for a directory, such as a drain.
+//! The job `shift`, which moves blocks between the directories of this server. This module also carries out
+//! an operator's orders for a directory, such as a drain.
 //!
 //! Holds: the worker moves one block at a time, at the rate that the leader allows for fetches. Not here:
-//! which copies move, and how (`store/shift`).
+//! which copies move, and how (`store/disk_balancer`).
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::core::Core;
-use super::store::{BlockStore, Shift, StoreError};
+use super::store::{BlockStore, DiskMove, StoreError};
 use super::worker::Woken;
 use crate::runtime::{self, Backoff, StopSignal};
 use crate::wire::RpcError;
@@ -27,7 +27,7 @@ pub(super) async fn order(
     path: String,
     order: DirectoryOrder,
 ) -> Result<DirectoryDrain, RpcError> {
-    let progress = core.shift.progress();
+    let progress = core.disk_balancer.progress();
     let is_change = order != DirectoryOrder::Look;
     let obey = move |store: &BlockStore| {
         let index = store.directory_at(Path::new(&path))?;
@@ -49,7 +49,7 @@ pub(super) async fn order(
     };
     let drain = core.with_store("directory order", obey).await;
     if is_change {
-        core.shift.call();
+        core.disk_balancer.call();
     }
     drain.map_err(|error: StoreError| RpcError::Refused { reason: error.to_string() })
 }
@@ -57,15 +57,15 @@ pub(super) async fn order(
 /// Runs this task until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     let mut pause = PAUSE.min;
-    core.shift.say("waits");
-    while core.shift.rest(pause, &stop).await != Woken::Stop {
+    core.disk_balancer.say("waits");
+    while core.disk_balancer.rest(pause, &stop).await != Woken::Stop {
         let work = async {
             let mut moved = 0;
-            let shifts = core.with_store("shifts", BlockStore::shifts).await;
-            core.shift.begin();
-            for shift in shifts {
-                if moved == 0 || shift.to.is_none() {
-                    moved += pass(&core, shift).await;
+            let plans = core.with_store("plan-moves", BlockStore::plan_moves).await;
+            core.disk_balancer.begin();
+            for plan in plans {
+                if moved == 0 || plan.to.is_none() {
+                    moved += pass(&core, plan).await;
                 }
             }
             moved
@@ -76,25 +76,25 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
     }
 }
 
-/// Moves blocks out of one directory as `shift` plans, and returns the number of bytes that have moved.
-async fn pass(core: &Core, shift: Shift) -> u64 {
-    let worker = &core.shift;
-    let (count, len) = core.store.held_in(shift.from);
-    worker.found(count.min(shift.len / (len / count.max(1)).max(1)));
-    worker.say(if shift.to.is_some() { "evens out the directories" } else { "drains a directory" });
+/// Moves blocks out of one directory as `plan` says, and returns the number of bytes that have moved.
+async fn pass(core: &Core, plan: DiskMove) -> u64 {
+    let worker = &core.disk_balancer;
+    let (count, len) = core.store.held_in(plan.from);
+    worker.found(count.min(plan.len / (len / count.max(1)).max(1)));
+    worker.say(if plan.to.is_some() { "evens out the directories" } else { "drains a directory" });
     let (mut after, mut moved) = (None, 0);
     'pages: loop {
         let page = core.store.list(after, PAGE);
         let Some(last) = page.last() else { break };
         after = Some(last.id);
-        for block in page.into_iter().filter(|block| core.store.is_to_move(block.id, shift)) {
+        for block in page.into_iter().filter(|block| core.store.is_to_move(block.id, plan)) {
             if worker.is_paused() {
                 return moved;
             }
-            if moved + u64::from(block.len) > shift.len {
+            if moved + u64::from(block.len) > plan.len {
                 break 'pages;
             }
-            let moving = core.with_store("shift", move |store| store.shift(block.id, shift));
+            let moving = core.with_store("disk-balancer", move |store| store.move_copy(block.id, plan));
             match futures::join!(moving, runtime::sleep(core.time_for(block.len))).0 {
                 Ok(()) => {
                     moved += u64::from(block.len);
@@ -111,12 +111,12 @@ async fn pass(core: &Core, shift: Shift) -> u64 {
         }
         runtime::yield_now().await;
     }
-    if shift.to.is_some() && moved == 0 {
+    if plan.to.is_some() && moved == 0 {
         // No block could move. That can happen with mirrors: the target directory may already have a copy of
         // every block of the source. Reset the progress, so that the status shows no work left.
         worker.begin();
     }
-    match core.with_store("retire", move |store| store.retire(shift.from)).await {
+    match core.with_store("retire", move |store| store.retire(plan.from)).await {
         Ok(()) => worker.say("waits"),
         Err(error) => worker.failed(error),
     }

@@ -5,8 +5,8 @@ use super::*;
 
 fn drain(store: &BlockStore) -> Result<(), StoreError> {
     store.set_leaving(0, true)?;
-    for shift in store.shifts() {
-        store.list(None, 100).iter().try_for_each(|block| store.shift(block.id, shift))?;
+    for plan in store.plan_moves() {
+        store.list(None, 100).iter().try_for_each(|block| store.move_copy(block.id, plan))?;
     }
     store.retire(0)
 }

@@ -5,8 +5,8 @@
 //! in use --drain--> leaving (marker file, no new copies) --empty--> retired (no identity file lists it)
 //! ```
 //!
-//! `data/shift` calls this module block by block. Holds: a copy is deleted only after its replacement is
-//! durable and was read back; a crash leaves at worst a surplus copy.
+//! `data/disk_balancer` calls this module block by block. Holds: a copy is deleted only after its replacement
+//! is durable and was read back; a crash leaves at worst a surplus copy.
 //! Not here: how fast the copies move.
 
 use std::collections::BTreeMap;
@@ -33,14 +33,14 @@ const MARKER_LEN_MAX: usize = 4096;
 /// Copies move from a fuller directory to an emptier one if their fullness differs by more than
 /// `1 / GAP_PARTS` (4 percentage points). The rebalance between servers uses the same threshold.
 const GAP_PARTS: u128 = 25;
-/// Maximum number of bytes that one shift moves before the free space is measured again.
+/// Maximum number of bytes that one plan moves before the free space is measured again.
 const STEP_MAX: u64 = 1 << 30;
 
 static SUCCESSOR_FAILURES: Failures = Failures::new();
 
 /// A plan to move copies of blocks out of one directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shift {
+pub struct DiskMove {
     /// The directory that the copies leave.
     pub from: usize,
     /// The directory that gets the copies. None: any directory, because `from` is being drained.
@@ -259,20 +259,20 @@ impl BlockStore {
         })
     }
 
-    /// The shifts that are due now. During a drain, there is one for each leaving directory, to empty it.
-    /// Otherwise the shifts lead from fuller directories to emptier ones, the fullest source first.
+    /// The moves that are due now. During a drain, there is one for each leaving directory, to empty it.
+    /// Otherwise the moves lead from fuller directories to emptier ones, the fullest source first.
     ///
-    /// With mirrors, a shift may find nothing to move: its target may already have a copy of every block in
+    /// With mirrors, a plan may find nothing to move: its target may already have a copy of every block in
     /// its source.
     #[must_use]
-    pub fn shifts(&self) -> Vec<Shift> {
+    pub fn plan_moves(&self) -> Vec<DiskMove> {
         let leaving =
             (0..self.directories.len()).filter(|index| self.is_leaving(*index) && !self.is_retired(*index));
-        let drains: Vec<Shift> = leaving.map(|from| Shift { from, to: None, len: u64::MAX }).collect();
+        let drains: Vec<DiskMove> = leaving.map(|from| DiskMove { from, to: None, len: u64::MAX }).collect();
         if drains.is_empty() && self.directories.len() > 1 { self.evenings() } else { drains }
     }
 
-    fn evenings(&self) -> Vec<Shift> {
+    fn evenings(&self) -> Vec<DiskMove> {
         const FULL: u128 = 1 << 32;
         let look = |index: usize| {
             let (space, room) = self.directories[index].space().ok()?;
@@ -282,7 +282,7 @@ impl BlockStore {
         let mut all: Vec<_> =
             (0..self.directories.len()).filter(|index| self.stays(*index)).filter_map(look).collect();
         all.sort_unstable();
-        let mut shifts = Vec::new();
+        let mut plans = Vec::new();
         for &(most, from_total, from_device, from) in all.iter().rev() {
             for &(least, to_total, device, to) in all.iter().take_while(|to| to.0 + FULL / GAP_PARTS < most) {
                 // Move half of the difference in fullness, so that the target never becomes fuller than the
@@ -291,34 +291,34 @@ impl BlockStore {
                 let len =
                     u64::try_from((most - least) * from_total.min(to_total) / FULL / 2).unwrap_or(STEP_MAX);
                 if device != from_device && len >= BLOCK_LEN_MAX.into() && self.held_in(from).0 > 0 {
-                    shifts.push(Shift { from, to: Some(to), len: len.min(STEP_MAX) });
+                    plans.push(DiskMove { from, to: Some(to), len: len.min(STEP_MAX) });
                 }
             }
         }
-        shifts
+        plans
     }
 
-    /// True if `shift` applies to a copy of this block.
+    /// True if `plan` applies to a copy of this block.
     #[must_use]
-    pub fn is_to_move(&self, id: BlockId, shift: Shift) -> bool {
+    pub fn is_to_move(&self, id: BlockId, plan: DiskMove) -> bool {
         let copies = self.index.lock().get(id).map_or(0, |entry| entry.copies);
         let has_target =
-            shift.to.map_or(self.is_leaving(shift.from), |to| copies & 1 << to == 0 && self.stays(to));
-        copies & 1 << shift.from != 0 && has_target
+            plan.to.map_or(self.is_leaving(plan.from), |to| copies & 1 << to == 0 && self.stays(to));
+        copies & 1 << plan.from != 0 && has_target
     }
 
-    /// Moves the copy of a block, if `shift` applies to it.
+    /// Moves the copy of a block, if `plan` applies to it.
     ///
     /// # Errors
     /// - If no copy is good, or if no directory takes the new copy. The old copy then stays.
     /// - If the file of the old copy cannot be deleted after the move.
-    pub fn shift(&self, id: BlockId, shift: Shift) -> Result<(), StoreError> {
+    pub fn move_copy(&self, id: BlockId, plan: DiskMove) -> Result<(), StoreError> {
         let _guard = self.busy.enter(id);
-        if !self.is_to_move(id, shift) {
+        if !self.is_to_move(id, plan) {
             return Ok(());
         }
         let entry = || self.index.lock().get(id).ok_or(StoreError::NotFound(id));
-        let from: DirectorySet = 1 << shift.from;
+        let from: DirectorySet = 1 << plan.from;
         // If the block has other copies, make sure that they are good before deleting this one.
         // `repair_locked` reads all copies, and writes those that are bad or missing. It does not read back
         // what it wrote, so after a write, call it a second time. If that call has to write too, give up.
@@ -331,20 +331,20 @@ impl BlockStore {
         if entry.copies & from != 0 && others.count() < self.config.mode.copy_count().into() {
             let copy_to =
                 |to: Option<usize>| self.copy(id, entry, entry.copies | to.map_or(0, |to| !(1 << to)));
-            let successor = self.successor(shift.from).filter(|to| entry.copies & 1 << to == 0);
+            let successor = self.successor(plan.from).filter(|to| entry.copies & 1 << to == 0);
             entry.copies |= match successor {
-                Some(to) if shift.to.is_none() => copy_to(Some(to)).or_else(|error| {
+                Some(to) if plan.to.is_none() => copy_to(Some(to)).or_else(|error| {
                     if let Some(failures) = SUCCESSOR_FAILURES.failed(&error) {
                         logs::warn!(%error, failures,
                             "the replacement directory cannot take a block; using another directory");
                     }
                     copy_to(None)
                 })?,
-                _ => copy_to(shift.to)?,
+                _ => copy_to(plan.to)?,
             };
         }
         self.index.lock().set(id, Entry { copies: entry.copies & !from, bad: entry.bad & !from, ..entry });
-        let directory = &self.directories[shift.from];
+        let directory = &self.directories[plan.from];
         let failed =
             |source| StoreError::Io { what: "delete a block in", path: directory.path.clone(), source };
         directory
