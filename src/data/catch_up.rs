@@ -229,12 +229,12 @@ pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
     let Some(block) = core.map().share(whole, core.node) else {
         return Err(format!("block={} step=fetch reason=its group has just changed", whole.id));
     };
-    if core.store.is_aside(block.into()) {
+    if core.store.is_quarantined(block.into()) {
         core.with_store("bring back", move |store| {
             displace(store, block).map(|()| store.bring_back(block.into()))
         })
         .await
-        .map_err(|error| format!("block={} step=set_aside reason={error}", block.id))?;
+        .map_err(|error| format!("block={} step=quarantine reason={error}", block.id))?;
     }
     // Skip the fetch in two cases: no directory has room for the block, or this server's replica turns out to
     // be good.
@@ -341,10 +341,10 @@ fn book(core: &Core, len: u32) -> runtime::Instant {
     *due
 }
 
-/// Sets aside other bytes that have the id of `block`, to which the namespace refers.
+/// Quarantines other bytes that have the id of `block`, to which the namespace refers.
 fn displace(store: &BlockStore, block: BlockRef) -> Result<(), StoreError> {
     if store.stat(block.id).is_ok_and(|stored| stored != block.into()) {
-        store.set_aside(block.id)?;
+        store.quarantine(block.id)?;
     }
     Ok(())
 }

@@ -353,9 +353,9 @@ impl Core {
         self.standing.lock().registered_with = None;
     }
 
-    /// Brings a block back for a reader, if it is set aside.
+    /// Brings a block back for a reader, if it is quarantined.
     pub(super) async fn bring_back(&self, block: BlockRef) {
-        if self.store.is_aside(block.into()) {
+        if self.store.is_quarantined(block.into()) {
             self.with_store("bring back", move |store| store.bring_back(block.into())).await;
             if self.is_closed(&self.map()) {
                 self.hand_over.call();

@@ -123,7 +123,7 @@ pub(super) async fn pass(core: &Core) -> Result<u64, RpcError> {
                 Home::Here | Home::Pending => {}
             }
         }
-        reclaim::set_aside(core, pass.cluster, displaced).await?;
+        reclaim::quarantine(core, pass.cluster, displaced).await?;
         if !unused.is_empty() && !std::mem::replace(&mut has_read_queue, true) {
             reclaim::queue(core).await?;
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! queue:  ask for the reclaim queue of our groups          -> delete the blocks stored here -> report them
-//! sweep:  list all stored blocks, ask what becomes of them -> set the garbage aside
+//! sweep:  list all stored blocks, ask what becomes of them -> quarantine the garbage
 //! recent: the same for blocks that were received, and are not known to be published
 //! ```
 //!
@@ -14,7 +14,7 @@
 //! will. That answer must come from a linearizable read; in a sweep, from one made after this server listed
 //! the block. An answer is ignored if it comes from a cluster that this server has left meanwhile, or
 //! from a state that went back (`history`). Only the queue proves that a block was freed. A block that the
-//! namespace merely does not know is set aside, and can come back for a day. So is a block whose id an
+//! namespace merely does not know is quarantined, and can come back for a day. So is a block whose id an
 //! older state may have handed out again: the id was freed in another group, or is `Core::disputed`.
 //!
 //! Two kinds of blocks stay although nothing refers to them (`Pending`). An unpublished block stays while the
@@ -87,10 +87,10 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 swept = cluster;
                 next_sweep = (!worker.is_paused()).then(|| runtime::now() + SWEEP_PERIOD);
             }
-            if core.store.aside_count() > 0 {
+            if core.store.quarantined_count() > 0 {
                 history::confirm(&core).await?;
                 let (now, clock) = (runtime::now(), runtime::wall_clock());
-                core.with_store("expire", move |store| store.expire_aside(now, clock)).await;
+                core.with_store("expire", move |store| store.expire_quarantined(now, clock)).await;
             }
             Ok::<u64, RpcError>(deleted)
         };
@@ -103,9 +103,9 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                     format!("; keeps {} blocks for the grace period after a restore", kept.block_count)
                 });
                 worker.say(format!(
-                    "waits; deleted {deleted} blocks in the last pass, {} since the start{kept}; {} are set aside",
+                    "waits; deleted {deleted} blocks in the last pass, {} since the start{kept}; {} are quarantined",
                     core.reclaimed.load(Relaxed),
-                    core.store.aside_count()
+                    core.store.quarantined_count()
                 ));
                 let is_futile = deleted == 0 && began < rested + QUIET.min;
                 if is_futile { QUIET.after(quiet) } else { QUIET.min }
@@ -181,8 +181,8 @@ async fn grace(core: &Core) -> Result<Option<Grace>, RpcError> {
     }
 }
 
-/// Asks about every block that is stored here, sets garbage aside, and counts the blocks that stay for the
-/// grace period after a restore. Returns how many were set aside.
+/// Asks about every block that is stored here, quarantines garbage, and counts the blocks that stay for the
+/// grace period after a restore. Returns how many were quarantined.
 pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
     let mut after = None;
     let (mut count, mut seen) = (0, 0_u64);
@@ -219,7 +219,7 @@ pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
                 BlockFate::Pending | BlockFate::Queued | BlockFate::Referenced => {}
             }
         }
-        count += set_aside(core, cluster, garbage).await?.1;
+        count += quarantine(core, cluster, garbage).await?.1;
     }
     if core.store.cluster() == cluster {
         *core.kept.lock() = in_grace.map(|_| kept);
@@ -241,7 +241,7 @@ async fn recent(core: &Core) -> Result<u64, RpcError> {
     Ok(count)
 }
 
-/// Sets aside those of `blocks` that nothing will refer to. Call [`queue`] first: it deletes the blocks that
+/// Quarantines those of `blocks` that nothing will refer to. Call [`queue`] first: it deletes the blocks that
 /// were freed in the groups of this server.
 pub(super) async fn remove_unused(
     core: &Core,
@@ -258,19 +258,19 @@ pub(super) async fn remove_unused(
             BlockFate::Pending => {}
         }
     }
-    set_aside(core, cluster, unused).await
+    quarantine(core, cluster, unused).await
 }
 
 /// Called when a writer sends other bytes under the id of a stored block. An older state hands out the ids of
-/// a newer one again. So the stored block is set aside, unless it was received or published under the present
-/// state. True if the id is free now.
+/// a newer one again. So the stored block is quarantined, unless it was received or published under the
+/// present state. True if the id is free now.
 pub(super) async fn free_id(core: &Core, id: BlockId) -> Result<bool, RpcError> {
     let cluster = core.store.cluster();
     let is_received = || core.unpublished.lock().contains(&id);
     if is_received() || fates(core, &[id]).await? != [BlockFate::Pending] || is_received() {
         return Ok(false);
     }
-    Ok(!set_aside(core, cluster, vec![id]).await?.0.is_empty())
+    Ok(!quarantine(core, cluster, vec![id]).await?.0.is_empty())
 }
 
 async fn fates(core: &Core, blocks: &[BlockId]) -> Result<Vec<BlockFate>, RpcError> {
@@ -292,7 +292,7 @@ pub(super) async fn delete(
     remove(core, cluster, blocks, BlockStore::delete).await
 }
 
-/// Deletes the blocks whose ids `cluster` has freed. Disputed ones are set aside.
+/// Deletes the blocks whose ids `cluster` has freed. Disputed ones are quarantined.
 async fn delete_freed(
     core: &Core,
     cluster: Option<ClusterId>,
@@ -301,17 +301,17 @@ async fn delete_freed(
     core.dispute_if_interrupted();
     let (disputed, certain) = blocks.into_iter().partition(|id| core.disputed.lock().contains(id));
     let (deleted, count) = delete(core, cluster, certain).await?;
-    let (aside, aside_count) = set_aside(core, cluster, disputed).await?;
-    Ok(([deleted, aside].concat(), count + aside_count))
+    let (quarantined, quarantined_count) = quarantine(core, cluster, disputed).await?;
+    Ok(([deleted, quarantined].concat(), count + quarantined_count))
 }
 
-/// Sets aside blocks for which `cluster` has no use.
-pub(super) async fn set_aside(
+/// Quarantines blocks for which `cluster` has no use.
+pub(super) async fn quarantine(
     core: &Core,
     cluster: Option<ClusterId>,
     blocks: Vec<BlockId>,
 ) -> Result<Gone, RpcError> {
-    remove(core, cluster, blocks, BlockStore::set_aside).await
+    remove(core, cluster, blocks, BlockStore::quarantine).await
 }
 
 /// Takes blocks out of the store on the word of `cluster`, unless its state went back.

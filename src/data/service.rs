@@ -142,7 +142,7 @@ async fn answer(
             Ok(block) => DataReply::Stat(Some((block.len, block.checksum))),
             // A data server that searches for the block reads it next, which brings it back.
             Err(_) if caller == Role::Data => {
-                DataReply::Stat(core.store.find_aside(id).map(|block| (block.len, block.checksum)))
+                DataReply::Stat(core.store.find_quarantined(id).map(|block| (block.len, block.checksum)))
             }
             Err(_) => DataReply::Stat(None),
         },
@@ -321,7 +321,7 @@ pub(super) fn look(store: &BlockStore, blocks: &[BlockRef], deep: bool) -> (Vec<
 
 /// State of the replica of `wanted` on this server. A replica that is known to be damaged, or lies in a
 /// failed directory, is `Corrupt`. With `deep`, the block is read to its last byte, and is `Good` if its
-/// bytes are intact, even in a failed directory. A replica that is set aside comes back.
+/// bytes are intact, even in a failed directory. A replica that is quarantined comes back.
 pub(super) fn replica_state(store: &BlockStore, wanted: &BlockRef, deep: bool) -> ReplicaState {
     store.bring_back((*wanted).into());
     match store.stat(wanted.id) {

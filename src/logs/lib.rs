@@ -31,6 +31,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_meta::peer_health", "pohmelfs::meta::pulse"),
     ("pohmelfs_meta::reads", "pohmelfs::meta"),
     ("pohmelfs_meta::rights", "pohmelfs::meta"),
+    ("pohmelfs_meta::state::quarantine", "pohmelfs::meta::state::aside"),
     ("pohmelfs_meta::updates", "pohmelfs::meta"),
     ("pohmelfs_mount::fs::inotify", "pohmelfs::mount::fs::echoes"),
     ("pohmelfs_mount::fs::kernel::mapped_writes", "pohmelfs::mount::fs::mapped_writes"),

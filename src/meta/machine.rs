@@ -151,7 +151,7 @@ pub trait Machine: Send + Sync + 'static {
     /// When the directory cannot be read.
     fn current_snapshot(&self) -> Result<Option<SnapshotFile>, StoreError>;
 
-    /// Reads a whole snapshot and returns whether it is good. A damaged one is put aside.
+    /// Reads a whole snapshot and returns whether it is good. A damaged one is quarantined.
     ///
     /// # Errors
     /// When it cannot be read now.
@@ -168,7 +168,7 @@ pub trait Machine: Send + Sync + 'static {
     ///
     /// # Errors
     /// When the disk fails, or the state is damaged.
-    fn set_aside(&self) -> Result<(), StoreError> {
+    fn quarantine(&self) -> Result<(), StoreError> {
         Ok(())
     }
 

@@ -49,7 +49,7 @@ pub(super) async fn accept(global: &Global, json: bool) -> Result<ExitCode, Fail
     if count == 0 {
         return tell(&Ordered::Already, "no data server has seen a newer state", json);
     }
-    let effect = "the blocks of newer files are set aside for a day, or until their space is needed. Restart all \
+    let effect = "the blocks of newer files are quarantined for a day, or until their space is needed. Restart all \
                   mounts, and run `pohmelfs check`";
     tell(&Ordered::Done, effect, json)
 }

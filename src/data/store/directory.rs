@@ -16,13 +16,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
-use super::aside::Aside;
 use super::error::{CopyFault, StoreError};
 use super::files::{Files, SYNC_FOLDER};
 use super::format::{BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, file_len};
 use super::identity::{self, LOCK, Record};
 use super::io_pool::{IoPool, Silent, Ticket, start_watchdog};
 use super::journal::SYNC_JOURNAL;
+use super::quarantine::Quarantine;
 use super::space::Taken;
 use super::status::DirectoryState;
 use super::{StoredBlock, format, pages};
@@ -52,7 +52,7 @@ const AGAIN: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs
 pub(super) struct Directory {
     pub path: PathBuf,
     pub(super) files: Arc<Files>,
-    pub(super) aside: Mutex<Aside>,
+    pub(super) quarantine: Mutex<Quarantine>,
     pub(super) io_pool: IoPool,
     /// Held while the journal begins or ends.
     pub(super) tending: Mutex<()>,
@@ -132,7 +132,7 @@ impl Directory {
         Self {
             path,
             files: Arc::new(files),
-            aside: Mutex::default(),
+            quarantine: Mutex::default(),
             io_pool,
             tending: Mutex::new(()),
             reserve_bytes,
@@ -283,10 +283,10 @@ impl Directory {
         Ok(self.with_room(space.inspect_err(|error| self.note_error("statvfs", error))?))
     }
 
-    /// Blocks that are set aside count as free space: [`Directory::make_room`] deletes them when needed.
+    /// Quarantined blocks count as free space: [`Directory::make_room`] deletes them when needed.
     fn with_room(&self, mut space: DiskSpace) -> (DiskSpace, u64) {
         space.free =
-            space.free.saturating_add(self.aside.lock().file_bytes()).min(space.total.max(space.free));
+            space.free.saturating_add(self.quarantine.lock().file_bytes()).min(space.total.max(space.free));
         let taken = self.reserve_bytes.saturating_add(self.files.pending_bytes.load(Relaxed));
         (space, space.free.saturating_sub(taken))
     }
@@ -455,7 +455,7 @@ impl Directory {
         written.map_err(|(what, error)| {
             // A disk that shows free space may still be full: of inodes, or by a quota.
             if is_full(&error) {
-                self.free_aside(BLOCK_LEN_MAX.into());
+                self.free_quarantined(BLOCK_LEN_MAX.into());
             }
             // After a failed fsync that others share, nobody knows which changes would survive a crash.
             if matches!(what, SYNC_FOLDER | SYNC_JOURNAL) {
@@ -531,14 +531,14 @@ impl Directory {
         }
     }
 
-    /// As [`Directory::unlink`], but keeps the file among those that are set aside.
-    pub(super) fn set_aside(&self, block: StoredBlock) -> io::Result<()> {
+    /// As [`Directory::unlink`], but keeps the file in quarantine.
+    pub(super) fn quarantine(&self, block: StoredBlock) -> io::Result<()> {
         if !self.takes_writes() {
             return Ok(());
         }
-        match self.with_files(BLOCK_PATIENCE, move |files| files.set_aside(&block)) {
+        match self.with_files(BLOCK_PATIENCE, move |files| files.quarantine(&block)) {
             Ok(()) => {
-                self.aside.lock().add(block);
+                self.quarantine.lock().add(block);
                 Ok(())
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -551,9 +551,9 @@ impl Directory {
         }
     }
 
-    /// Makes a block that is set aside here a durable copy again. False if it is not here, or the disk fails.
+    /// Makes a quarantined block a durable copy again. False if it is not here, or the disk fails.
     pub(super) fn bring_back(&self, block: StoredBlock) -> bool {
-        if !self.takes_writes() || !self.aside.lock().has(block) {
+        if !self.takes_writes() || !self.quarantine.lock().has(block) {
             return false;
         }
         let (what, error) = match self.with_files(BLOCK_PATIENCE, move |files| Ok(files.bring_back(&block))) {
@@ -561,42 +561,42 @@ impl Directory {
             Ok(Err(failed)) => failed,
             Err(silence) => ("rename", silence),
         };
-        logs::warn!(block = %block.id, step = what, reason = %error, "cannot bring back a block that was set aside");
+        logs::warn!(block = %block.id, step = what, reason = %error, "cannot bring back a quarantined block");
         if matches!(what, SYNC_FOLDER | SYNC_JOURNAL) {
             self.condemn(what, &error);
         } else if error.kind() == io::ErrorKind::NotFound {
-            self.aside.lock().remove(block);
+            self.quarantine.lock().remove(block);
         }
         false
     }
 
-    /// Deletes as many blocks that are set aside as the reserve and the unfinished writes need.
+    /// Deletes as many quarantined blocks as the reserve and the unfinished writes need.
     /// `more` further bytes are left free too.
     pub(super) fn make_room(&self, more: u64) {
-        let aside = self.aside.lock().file_bytes();
-        if aside > 0
-            && let Ok(room) = self.room_for(aside.saturating_add(more))
+        let quarantined = self.quarantine.lock().file_bytes();
+        if quarantined > 0
+            && let Ok(room) = self.room_for(quarantined.saturating_add(more))
         {
-            self.free_aside(aside.saturating_add(more).saturating_sub(room));
+            self.free_quarantined(quarantined.saturating_add(more).saturating_sub(room));
         }
     }
 
-    fn free_aside(&self, mut len: u64) {
+    fn free_quarantined(&self, mut len: u64) {
         while len > 0
-            && let Some(block) = self.delete_aside(Aside::pop)
+            && let Some(block) = self.delete_quarantined(Quarantine::pop)
         {
             len = len.saturating_sub(file_len(block.len as usize));
         }
     }
 
-    /// Deletes the block that `pop` takes from those that are set aside, and returns it.
-    pub(super) fn delete_aside(
+    /// Deletes the block that `pop` takes from the quarantine, and returns it.
+    pub(super) fn delete_quarantined(
         &self,
-        pop: impl FnOnce(&mut Aside) -> Option<StoredBlock>,
+        pop: impl FnOnce(&mut Quarantine) -> Option<StoredBlock>,
     ) -> Option<StoredBlock> {
-        let block = pop(&mut self.aside.lock())?;
+        let block = pop(&mut self.quarantine.lock())?;
         // After an error the file is a leftover, which the status names.
-        self.unlink_at(self.files.aside_path(&block), block).is_ok().then_some(block)
+        self.unlink_at(self.files.quarantine_path(&block), block).is_ok().then_some(block)
     }
 
     /// True if the header of this block's file is intact. Used to choose between two files with one block id.
@@ -633,8 +633,8 @@ impl Directory {
         let mut blocks = self.with_files(OPEN_PATIENCE, |files| files.with_held(blocks))?;
         // The index takes ascending ids much faster than scattered ones.
         blocks.sort_by_key(|block| block.id);
-        let aside = self.with_files(OPEN_PATIENCE, Files::list_aside)?;
-        *self.aside.lock() = Aside::of(aside);
+        let quarantined = self.with_files(OPEN_PATIENCE, Files::list_quarantined)?;
+        *self.quarantine.lock() = Quarantine::of(quarantined);
         Ok(blocks)
     }
 

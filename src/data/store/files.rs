@@ -41,8 +41,8 @@ use crate::runtime::disk::{Disk, DiskFile, Way, is_full};
 use crate::runtime::{BUFFER_KEPT_MIN, Buffer};
 use crate::types::{BlockId, PAGE_LEN, SECTOR_LEN};
 
-/// The subdirectory for blocks that are set aside. It is made when it is first needed.
-const ASIDE: &str = "aside";
+/// The subdirectory for quarantined blocks. It is made when it is first needed.
+const QUARANTINE: &str = "aside";
 /// Names the last step of a write in error messages. That step makes the name of the new file durable.
 pub(super) const SYNC_FOLDER: &str = "fsync of the folder";
 /// A direct read of a whole block waits at most this long for its turn, and then runs anyway. Such reads take
@@ -210,42 +210,42 @@ impl Files {
     }
 
     /// Moves the file of a block out of its folder. A crash may undo this.
-    pub(super) fn set_aside(&self, block: &StoredBlock) -> io::Result<()> {
-        let folder = self.path.join(ASIDE);
+    pub(super) fn quarantine(&self, block: &StoredBlock) -> io::Result<()> {
+        let folder = self.path.join(QUARANTINE);
         if self.disk.canonical(&folder).is_err() {
             match self.disk.make_dir(&folder) {
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
                 _ => self.disk.sync_dir(&self.path)?,
             }
         }
-        // A replay does not look among the blocks that are set aside, so the file must be durable.
+        // A replay does not look among the quarantined blocks, so the file must be durable.
         if self.journal().is_some_and(|journal| journal.has(block))
             && let Ok((head, data)) = self.read(block, 0, block.len, Way::Cached)
         {
             self.write(&head, &data, true).map_err(|(_, error)| error)?;
         }
         self.forget(block)?;
-        self.disk.rename(&self.block_path(block), &self.aside_path(block))
+        self.disk.rename(&self.block_path(block), &self.quarantine_path(block))
     }
 
-    /// Undoes [`Files::set_aside`], durably.
+    /// Undoes [`Files::quarantine`], durably.
     pub(super) fn bring_back(&self, block: &StoredBlock) -> Result<(), (&'static str, io::Error)> {
         self.journal()
             .map_or(Ok(false), |journal| journal.settle(block.id))
             .map_err(|e| (SYNC_JOURNAL, e))?;
-        self.disk.rename(&self.aside_path(block), &self.block_path(block)).map_err(|e| ("rename", e))?;
+        self.disk.rename(&self.quarantine_path(block), &self.block_path(block)).map_err(|e| ("rename", e))?;
         self.sync_folder(block.id).map_err(|e| (SYNC_FOLDER, e))
     }
 
-    pub(super) fn list_aside(&self) -> io::Result<Vec<StoredBlock>> {
-        match self.disk.list(&self.path.join(ASIDE)) {
+    pub(super) fn list_quarantined(&self) -> io::Result<Vec<StoredBlock>> {
+        match self.disk.list(&self.path.join(QUARANTINE)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
             entries => Ok(entries?.iter().filter_map(|entry| parse_name(entry.name.to_str()?)).collect()),
         }
     }
 
-    pub(super) fn aside_path(&self, block: &StoredBlock) -> PathBuf {
-        self.path.join(ASIDE).join(block_name(block))
+    pub(super) fn quarantine_path(&self, block: &StoredBlock) -> PathBuf {
+        self.path.join(QUARANTINE).join(block_name(block))
     }
 
     pub(super) fn block_path(&self, block: &StoredBlock) -> PathBuf {

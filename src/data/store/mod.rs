@@ -13,7 +13,7 @@
 //!   taken back when it works again.
 //!
 //! Files in reading order: `format` (the bytes of a block's file), `files` (write, read, shared fsync),
-//! `io_pool`, `aside`, `directory`,
+//! `io_pool`, `quarantine`, `directory`,
 //! `identity` and `open` (which server the directories belong to), `index` (which blocks are stored),
 //! `recent_reads`, this file (open, adopt, list), `space` (how much room
 //! there is), `put`, `delete`, `read` (get, verify, repair), `take_back` (a directory that was away),
@@ -21,7 +21,6 @@
 //! disk. `journal_format`, `journal`, `replay` and `checkpoints` make short blocks cheap.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
-mod aside;
 mod checkpoints;
 mod checksums;
 mod delete;
@@ -41,6 +40,7 @@ mod journal_format;
 mod open;
 mod pages;
 mod put;
+mod quarantine;
 mod read;
 mod recent_reads;
 mod replay;

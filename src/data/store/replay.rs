@@ -122,7 +122,7 @@ impl Files {
             }
             _ => true,
         });
-        rivals.iter().try_for_each(|rival| self.set_aside(rival))?;
+        rivals.iter().try_for_each(|rival| self.quarantine(rival))?;
         listed.iter().for_each(|id| drop(unlisted.remove(id)));
         for (id, record) in unlisted {
             if record.is_removed {

@@ -122,7 +122,7 @@ async fn a_block_that_is_freed_without_an_interruption_is_deleted() {
     story.free();
     reclaim::queue(story.server.core()).await.unwrap();
     let store = &story.server.core().store;
-    assert_eq!((store.block_count(), store.aside_count()), (0, 0));
+    assert_eq!((store.block_count(), store.quarantined_count()), (0, 0));
 }
 
 #[tokio::test]

@@ -175,7 +175,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), io::Error> {
         let machine = self.machine.clone();
         let path = file.path.clone();
-        let install = move || machine.set_aside().and_then(|()| machine.install_snapshot(&path));
+        let install = move || machine.quarantine().and_then(|()| machine.install_snapshot(&path));
         let installed = runtime::blocking("install snapshot", install).await.map_err(stop)?;
         let writer = PositionWriter::new(&installed.position, self.members.clone()).map_err(stop)?;
         let (last, _) = writer.current();

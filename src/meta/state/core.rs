@@ -33,7 +33,7 @@ use super::recover::{self, Opened};
 use super::snapshot::{RECORD_HEAD_LEN, SnapshotWriter, verify};
 use super::snapshots::Snapshots;
 use super::writer::{self, Ended, Queue};
-use super::{StateConfig, aside};
+use super::{StateConfig, quarantine};
 use crate::namespace::feed::Backlog;
 use crate::namespace::rewrite::Changed;
 use crate::namespace::{ChangeSet, Memo, Published};
@@ -271,8 +271,8 @@ impl Core {
         }
     }
 
-    /// Writes the applied state into a folder of `aside`, and returns that folder.
-    pub(super) fn set_aside(&self) -> Result<PathBuf, StoreError> {
+    /// Writes the applied state into a folder of the quarantine, and returns that folder.
+    pub(super) fn quarantine(&self) -> Result<PathBuf, StoreError> {
         let last = self.snapshot_work.lock();
         self.copy(
             (Packing::Lz4, &last),
@@ -280,7 +280,7 @@ impl Core {
             |stamp| self.snapshots.building_path(&Snapshots::id(stamp)),
             |out, stamp, path| {
                 out.finish()?;
-                aside::keep(&self.config, path, &Snapshots::id(stamp))
+                quarantine::keep(&self.config, path, &Snapshots::id(stamp))
             },
         )
         .map(|(folder, _)| folder)

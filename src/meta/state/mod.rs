@@ -9,7 +9,6 @@
 //! Reading order: `record`, `memory` (how reads find a record), `overlay`, `engine`, `layer`, `page`,
 //! `writer`, `batch`, `snapshot` and `copy`, `recover`, `core`.
 
-mod aside;
 mod batch;
 mod copy;
 mod core;
@@ -29,6 +28,7 @@ mod merge;
 mod overlay;
 mod packing;
 mod page;
+mod quarantine;
 mod record;
 mod recover;
 mod salvage;
@@ -388,19 +388,19 @@ impl Machine for State {
         if let Err(error) = self.core().snapshots.keep_newest() {
             logs::warn!(%error, "the disk is nearly full, and an older snapshot cannot be removed");
         }
-        // A state that was set aside may be an only copy, so it stays until its room is needed for files.
+        // A quarantined state may be an only copy, so it stays until its room is needed for files.
         if let Some(_work) = self.core().snapshot_work.try_lock()
             && self.core().room_for(0).is_ok_and(|room| room.free < room.reserve)
-            && let Err(error) = aside::remove_but(&self.core().config, 0)
+            && let Err(error) = quarantine::remove_but(&self.core().config, 0)
         {
-            logs::warn!(%error, "the disk is nearly full, and a state that was set aside cannot be removed");
+            logs::warn!(%error, "the disk is nearly full, and a quarantined state cannot be removed");
         }
     }
 
-    fn set_aside(&self) -> Result<(), StoreError> {
+    fn quarantine(&self) -> Result<(), StoreError> {
         if self.core().memory.read().stamp.tally.records > 0 {
-            let folder = self.core().set_aside()?;
-            logs::info!(folder = %folder.display(), "the state is set aside before a snapshot replaces it");
+            let folder = self.core().quarantine()?;
+            logs::info!(folder = %folder.display(), "the state is quarantined before a snapshot replaces it");
         }
         Ok(())
     }

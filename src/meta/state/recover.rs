@@ -217,7 +217,7 @@ fn rebuild(config: &StateConfig, number: u64, snapshots: &Snapshots) -> Result<(
     for path in snapshots.files()? {
         match load(config, number, &path) {
             Ok(Ok(loaded)) => return Ok(loaded),
-            Ok(Err(fault)) => snapshots.put_aside(&path, fault)?,
+            Ok(Err(fault)) => snapshots.quarantine(&path, fault)?,
             Err(e) => return Err(e),
         }
         remove_views(&*config.disk, &config.dir, None)?;

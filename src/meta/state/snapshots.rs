@@ -39,7 +39,7 @@ pub(super) struct Snapshots {
     /// Counts the snapshots that arrive. Each gets a file of its own, because the installation of the
     /// previous snapshot may still be under way.
     incoming: AtomicU64,
-    /// True if a snapshot was put aside, and none has been added since.
+    /// True if a snapshot was quarantined, and none has been added since.
     has_lost: AtomicBool,
 }
 
@@ -201,7 +201,7 @@ impl Snapshots {
     }
 
     /// The newest snapshot that verifies. Verifying reads the whole file, unless this process has done so
-    /// before. Damaged snapshots are put aside.
+    /// before. Damaged snapshots are quarantined.
     pub(super) fn newest(&self) -> Result<Option<SnapshotFile>, StoreError> {
         for path in self.files()? {
             let known = self.known.lock().clone();
@@ -214,19 +214,19 @@ impl Snapshots {
                     *self.known.lock() = Some(file.clone());
                     return Ok(Some(file));
                 }
-                // Another thread was about to send this snapshot, found it damaged, and put it aside.
+                // Another thread was about to send this snapshot, found it damaged, and quarantined it.
                 Err(Fault::Io(e)) if e.kind() == ErrorKind::NotFound => {}
-                Err(fault) => self.put_aside(&path, fault)?,
+                Err(fault) => self.quarantine(&path, fault)?,
             }
         }
         Ok(None)
     }
 
-    /// Reads a snapshot whole. If it is damaged, puts it aside.
+    /// Reads a snapshot whole. If it is damaged, quarantines it.
     pub(super) fn is_whole(&self, path: &Path) -> Result<bool, StoreError> {
         match verify(&*self.disk, path) {
             Ok(_) => Ok(true),
-            Err(fault) => self.put_aside(path, fault).map(|()| false),
+            Err(fault) => self.quarantine(path, fault).map(|()| false),
         }
     }
 
@@ -236,25 +236,25 @@ impl Snapshots {
         Ok(self.files()?.into_iter().filter(|path| claimed(path) > Some(index)).collect())
     }
 
-    /// Moves a snapshot aside that is damaged, or that cannot be read a second time either. After any other
+    /// Quarantines a snapshot that is damaged, or that cannot be read a second time either. After any other
     /// I/O error the file stays, and the error is returned.
-    pub(super) fn put_aside(&self, path: &Path, fault: Fault) -> Result<(), StoreError> {
+    pub(super) fn quarantine(&self, path: &Path, fault: Fault) -> Result<(), StoreError> {
         let fails_again = || verify_checksums(&*self.disk, path).is_err_and(|again| again.is_of_file());
         let reason = match fault {
             Fault::Damaged(reason) => reason,
             fault if fault.is_of_file() && fails_again() => format!("it cannot be read: {fault}"),
             fault => return Err(fault.into_error("reading", path)),
         };
-        logs::error!(path = %path.display(), reason, "a snapshot is damaged: it is put aside and replaced");
-        let failed = |e: std::io::Error| StoreError::new(format!("putting aside {}", path.display()), e);
+        logs::error!(path = %path.display(), reason, "a snapshot is damaged: it is quarantined and replaced");
+        let failed = |e: std::io::Error| StoreError::new(format!("quarantining {}", path.display()), e);
         // Keep only the newest damaged file: one is enough for diagnosis, and recurring damage must not fill
         // the disk.
         for earlier in self.named(DAMAGED)? {
             self.disk.unlink(&earlier).map_err(failed)?;
         }
-        let mut aside = path.as_os_str().to_owned();
-        aside.push(DAMAGED);
-        match self.disk.rename(path, Path::new(&aside)) {
+        let mut damaged = path.as_os_str().to_owned();
+        damaged.push(DAMAGED);
+        match self.disk.rename(path, Path::new(&damaged)) {
             // Two threads have found the damage at the same time.
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             renamed => renamed.map_err(failed)?,

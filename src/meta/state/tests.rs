@@ -618,7 +618,7 @@ fn a_crash_at_any_step_of_an_install_leaves_the_old_or_the_new_state() {
     assert_eq!(
         fs::read_dir(dir.path().join("snapshots")).unwrap().count(),
         2,
-        "the good one, the damaged one aside"
+        "the good one, the damaged one in quarantine"
     );
 
     // Without a crash.

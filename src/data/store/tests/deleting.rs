@@ -51,16 +51,16 @@ fn a_failed_unlink_is_repeated_unless_the_block_is_stored_again() {
 }
 
 #[test]
-fn a_block_stays_aside_until_both_clocks_show_a_day() {
+fn a_block_stays_in_quarantine_until_both_clocks_show_a_day() {
     let disk = plain_disk();
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
     let [wanted, other] = [1, 2].map(|index| stored(&store, index, 100));
-    assert!(store.set_aside(wanted.id).unwrap() && store.set_aside(other.id).unwrap());
+    assert!(store.quarantine(wanted.id).unwrap() && store.quarantine(other.id).unwrap());
     drop(store);
     let store = open(&disk, config(Spread::Spread, 1)).unwrap();
     let expire = |hours: u64, by_clock: u64| {
         let now = runtime::now() + Duration::from_secs(hours * 3600);
-        store.expire_aside(now, runtime::wall_clock().plus_millis(by_clock * 3_600_000));
+        store.expire_quarantined(now, runtime::wall_clock().plus_millis(by_clock * 3_600_000));
         disk.files_below(Path::new("/a/aside")).len()
     };
     assert_eq!((store.block_count(), expire(23, 1000), expire(1000, 23)), (0, 2, 2));
@@ -72,27 +72,27 @@ fn a_block_stays_aside_until_both_clocks_show_a_day() {
 }
 
 #[test]
-fn the_oldest_block_that_is_set_aside_makes_room_for_a_new_one() {
+fn the_oldest_block_that_is_quarantined_makes_room_for_a_new_one() {
     let disk = plain_disk();
     disk.set_total(1 << 20);
     let store = open(&disk, StoreConfig { reserve_bytes: 512 << 10, ..config(Spread::Spread, 1) }).unwrap();
     let free = store.usage()[0].free;
     let blocks = [5, 4, 3, 2, 1].map(|index| stored(&store, index, 100_000));
-    assert!(blocks.iter().all(|block| store.set_aside(block.id).unwrap()));
+    assert!(blocks.iter().all(|block| store.quarantine(block.id).unwrap()));
     assert_eq!(store.usage()[0].free, free);
     stored(&store, 6, 100_000);
-    assert_eq!(blocks.map(|block| store.is_aside(block)), [false, true, true, true, true]);
+    assert_eq!(blocks.map(|block| store.is_quarantined(block)), [false, true, true, true, true]);
 }
 
 #[test]
-fn blocks_that_are_set_aside_leave_twice_the_reserve_to_others() {
+fn blocks_that_are_quarantined_leave_twice_the_reserve_to_others() {
     let disk = plain_disk();
     disk.set_total(1 << 20);
     let store = open(&disk, StoreConfig { reserve_bytes: 400 << 10, ..config(Spread::Spread, 1) }).unwrap();
     let blocks = [1, 2, 3, 4].map(|index| stored(&store, index, 100_000));
-    assert!(blocks.iter().all(|block| store.set_aside(block.id).unwrap()));
-    store.expire_aside(runtime::now(), runtime::wall_clock());
-    assert_eq!(blocks.map(|block| store.is_aside(block)), [false, false, true, true]);
+    assert!(blocks.iter().all(|block| store.quarantine(block.id).unwrap()));
+    store.expire_quarantined(runtime::now(), runtime::wall_clock());
+    assert_eq!(blocks.map(|block| store.is_quarantined(block)), [false, false, true, true]);
 }
 
 #[test]

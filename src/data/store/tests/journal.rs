@@ -221,7 +221,7 @@ fn the_newer_block_of_an_id_wins_after_a_power_cut() {
     for (old, new) in [(5000, 6000), (5000, 140_000), (140_000, 6000)] {
         let (disk, mut store) = with_journal(plain_disk());
         put(&store, id(1, 1), &bytes_of(id(1, 1), old)).unwrap();
-        store.set_aside(id(1, 1)).unwrap();
+        store.quarantine(id(1, 1)).unwrap();
         put(&store, id(1, 1), &bytes_of(id(1, 1), new)).unwrap();
         for _ in 0..2 {
             store = crash(&disk, store, CrashKeeps::Nothing);
@@ -233,14 +233,14 @@ fn the_newer_block_of_an_id_wins_after_a_power_cut() {
 }
 
 #[test]
-fn a_block_that_is_set_aside_no_longer_needs_the_journal() {
+fn a_block_that_is_quarantined_no_longer_needs_the_journal() {
     let (disk, store) = with_journal(plain_disk());
     let data = put_short(&store, 1);
-    store.set_aside(id(1, 1)).unwrap();
+    store.quarantine(id(1, 1)).unwrap();
     let store = crash(&disk, store, CrashKeeps::All);
     store.look_after(0);
     assert_eq!(store.block_count(), 0);
-    store.bring_back(store.find_aside(id(1, 1)).unwrap());
+    store.bring_back(store.find_quarantined(id(1, 1)).unwrap());
     assert_eq!(crash(&disk, store, CrashKeeps::Nothing).get_all(id(1, 1)).unwrap().1, data);
 }
 

@@ -130,7 +130,7 @@ fn the_reserve_outlasts_a_restart_and_falls_when_the_records_are_gone() {
 }
 
 #[test]
-fn a_snapshot_is_put_aside_only_if_it_stays_unreadable() {
+fn a_snapshot_is_quarantined_only_if_it_stays_unreadable() {
     use rustix::io::Errno;
 
     let disk = Arc::new(MemoryDisk::new());
@@ -145,6 +145,6 @@ fn a_snapshot_is_put_aside_only_if_it_stays_unreadable() {
     disk.fail_below(&file.path, None);
     // The first reading has met a bad sector, and so does the second.
     disk.fail_call(0, Errno::IO);
-    snapshots.put_aside(&file.path, snapshot::Fault::Io(Errno::IO.into())).unwrap();
+    snapshots.quarantine(&file.path, snapshot::Fault::Io(Errno::IO.into())).unwrap();
     assert!(snapshots.has_lost() && snapshots.newest().unwrap().is_none());
 }

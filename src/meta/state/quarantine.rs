@@ -36,7 +36,7 @@ pub(super) fn remove_but(config: &StateConfig, kept: usize) -> Result<(), StoreE
     entries.sort_by(|a, b| b.name.cmp(&a.name));
     for entry in entries.iter().filter(|entry| entry.is_dir).skip(kept) {
         let path = dir.join(&entry.name);
-        logs::info!(path = %path.display(), "a state that was set aside is removed");
+        logs::info!(path = %path.display(), "a quarantined state is removed");
         config.disk.remove_tree(&path).map_err(failed)?;
     }
     Ok(())

@@ -1,6 +1,6 @@
-//! The table of the blocks that one directory has set aside, oldest first.
+//! The table of the blocks that one directory has quarantined, oldest first.
 //!
-//! A block is set aside instead of deleted if the only reason is that the namespace does not know it.
+//! A block is quarantined instead of deleted if the only reason is that the namespace does not know it.
 //! Holds: a block expires only when the wall clock and the monotonic clock both say so. The monotonic clock
 //! does not outlast the process, so the time begins anew when the directory is listed.
 //! Not here: the files (`files`), and deleting blocks early to make room (`directory`).
@@ -24,19 +24,19 @@ const fn key(block: StoredBlock) -> Key {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Aside {
+pub(super) struct Quarantine {
     /// The blocks by their order of arrival, each with its expiry on both clocks.
     queue: BTreeMap<u64, (StoredBlock, Instant, Timestamp)>,
     places: BTreeMap<Key, u64>,
     file_bytes: u64,
 }
 
-impl Aside {
+impl Quarantine {
     pub(super) fn of(mut blocks: Vec<StoredBlock>) -> Self {
-        let mut aside = Self::default();
+        let mut quarantine = Self::default();
         blocks.sort_unstable_by_key(|block| key(*block));
-        blocks.into_iter().for_each(|block| aside.add(block));
-        aside
+        blocks.into_iter().for_each(|block| quarantine.add(block));
+        quarantine
     }
 
     pub(super) fn add(&mut self, block: StoredBlock) {
