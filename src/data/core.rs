@@ -16,7 +16,7 @@ use super::chunks::Chunks;
 use super::give_way::GiveWay;
 use super::guard::Guard;
 use super::meta_servers::MetaChannels;
-use super::store::{BlockStore, StoreError, Witness};
+use super::store::{BlockStore, HighWaterMark, StoreError};
 use super::worker::Worker;
 use crate::config::DataConfig;
 use crate::net::{Channel, ChannelOptions, Server};
@@ -99,11 +99,11 @@ pub(super) struct Core {
     pub uncallable: Mutex<Vec<Trouble>>,
     /// Makes `troubles` report now.
     pub troubles_due: Notify,
-    /// The newest state of the metadata that this server has seen (`history`).
-    pub witness: tokio::sync::Mutex<Witness>,
-    /// Set while the metadata is older than the witness: the log index of the witness.
+    /// The newest state of the metadata that this server has seen (`history_check`).
+    pub high_water: tokio::sync::Mutex<HighWaterMark>,
+    /// Set while the metadata is older than the high-water mark: the log index of that mark.
     pub alarm: Mutex<Option<LogIndex>>,
-    /// Makes `history` sign the state.
+    /// Makes `history_check` sign the state.
     pub blocks_changed: Notify,
     /// The log index up to which `skipped` knows the published blocks.
     pub published_until: Mutex<LogIndex>,
@@ -210,7 +210,7 @@ impl Core {
         store: Arc<BlockStore>,
         server: Server,
         meta: MetaChannels,
-        witness: Witness,
+        high_water: HighWaterMark,
     ) -> Self {
         let requests = usize::try_from(config.limits.in_flight).unwrap_or(usize::MAX);
         let threads = requests.saturating_add(WORKERS).min(THREADS_MAX);
@@ -247,7 +247,7 @@ impl Core {
             whole: Mutex::default(),
             uncallable: Mutex::default(),
             troubles_due: Notify::new(),
-            witness: witness.into(),
+            high_water: high_water.into(),
             alarm: Mutex::default(),
             blocks_changed: Notify::new(),
             published_until: Mutex::default(),

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::core::{Core, REMOVED, Standing};
 use super::meta_servers::unexpected;
 use super::store::StoreError;
-use super::{history, new_store_check};
+use super::{history_check, new_store_check};
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::{
     Capacity, Cred, Epoch, FsError, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, Query, QueryReply,
@@ -135,7 +135,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
             core.meta.set_cluster(cluster);
             core.server.set_cluster(cluster);
             // The pass of `catch_up` that follows covers the blocks that were published so far.
-            let index = history::look(core).await?;
+            let index = history_check::look(core).await?;
             *core.published_until.lock() = index;
             core.learn(*map);
             logs::info!(%cluster, %with, "registered");
@@ -197,7 +197,7 @@ async fn capacity(core: &Core) -> Capacity {
 /// because an operator may have paused them. And metadata that went back may have reused the newest ids.
 fn note_absence(core: &Core) {
     core.dispute_if_interrupted();
-    core.dispute_newest(history::UNWITNESSED_MAX);
+    core.dispute_newest(history_check::ABOVE_HIGH_WATER_MAX);
     core.whole.lock().was_away();
     core.workers().iter().for_each(|worker| worker.was_away());
 }

@@ -13,8 +13,8 @@
 //! Holds: a block is deleted only if a metadata server answered that nothing refers to it and nothing ever
 //! will. That answer must come from a linearizable read; in a sweep, from one made after this server listed
 //! the block. An answer is ignored if it comes from a cluster that this server has left meanwhile, or
-//! from a state that went back (`history`). Only the queue proves that a block was freed. A block that the
-//! namespace merely does not know is quarantined, and can come back for a day. So is a block whose id an
+//! from a state that went back (`history_check`). Only the queue proves that a block was freed. A block that
+//! the namespace merely does not know is quarantined, and can come back for a day. So is a block whose id an
 //! older state may have handed out again: the id was freed in another group, or is `Core::disputed`.
 //!
 //! Two kinds of blocks stay although nothing refers to them (`Pending`). An unpublished block stays while the
@@ -26,7 +26,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::core::Core;
-use super::history;
+use super::history_check;
 use super::meta_servers::unexpected;
 use super::store::{BlockStore, StoreError};
 use super::worker::Woken;
@@ -88,7 +88,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 next_sweep = (!worker.is_paused()).then(|| runtime::now() + SWEEP_PERIOD);
             }
             if core.store.quarantined_count() > 0 {
-                history::confirm(&core).await?;
+                history_check::confirm(&core).await?;
                 let (now, clock) = (runtime::now(), runtime::wall_clock());
                 core.with_store("expire", move |store| store.expire_quarantined(now, clock)).await;
             }
@@ -322,7 +322,7 @@ async fn remove(
     how: fn(&BlockStore, BlockId) -> Result<bool, StoreError>,
 ) -> Result<Gone, RpcError> {
     if !blocks.is_empty() {
-        history::confirm(core).await?;
+        history_check::confirm(core).await?;
     }
     let mut gone = Vec::with_capacity(blocks.len());
     let mut count = 0;

@@ -14,8 +14,8 @@ use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
 use super::store::{BlockStore, INDEX_BYTES_PER_BLOCK, Identity, StoreConfig, StoreError, Survey};
 use super::{
-    catch_up, directories, disk_balancer, hand_over, history, membership, reclaim, report, scrub, skipped,
-    troubles,
+    catch_up, directories, disk_balancer, hand_over, history_check, membership, reclaim, report, scrub,
+    skipped, troubles,
 };
 use crate::config::{DataConfig, resources};
 use crate::net::{Key, KeyError, Limits, Server};
@@ -159,9 +159,10 @@ impl DataServer {
         let server = Server::bind(&listen, hello, LateEntrance(late.clone()), limits, tasks)
             .await
             .map_err(|e| StartError::Listen { address: listen, reason: e.to_string() })?;
-        let open =
-            move || BlockStore::open_surveyed(disk, store_config, survey).map(|s| (s.witness(), Arc::new(s)));
-        let (witness, store) = runtime::blocking("open-store", open).await?;
+        let open = move || {
+            BlockStore::open_surveyed(disk, store_config, survey).map(|s| (s.high_water(), Arc::new(s)))
+        };
+        let (high_water, store) = runtime::blocking("open-store", open).await?;
         let local = server.local_addr();
         if config.advertise.is_empty() {
             config.advertise = local.to_string();
@@ -169,7 +170,7 @@ impl DataServer {
         let given = config.meta_servers.iter().cloned().map(NodeAddress).collect();
         let meta = MetaChannels::new(given, store.node(), &config.name, cluster, key);
         let address = config.address();
-        let core = Arc::new(Core::new(config, address, store, server, meta, witness));
+        let core = Arc::new(Core::new(config, address, store, server, meta, high_water));
         if late.set(Entrance(core.clone())).is_err() {
             unreachable!("the entrance is set once, here");
         }
@@ -217,7 +218,7 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     tasks.spawn_until_stop("guard", async move { guarded.guard.follow(&guarded.meta).await });
     let (holder, stopping) = (core.clone(), stop());
     tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });
-    tasks.spawn_until_stop("history", history::run(core.clone()));
+    tasks.spawn_until_stop("history", history_check::run(core.clone()));
     tasks.spawn("skipped", skipped::run(core.clone(), stop()));
     tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));
     tasks.spawn("catch-up", catch_up::run(core.clone(), stop()));

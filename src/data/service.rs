@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
-use super::{chunks, disk_balancer, history, reclaim, search, shards};
+use super::{chunks, disk_balancer, history_check, reclaim, search, shards};
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, codec};
@@ -157,7 +157,7 @@ async fn answer(
         DataRequest::Directory { path, order } => {
             DataReply::Directory(disk_balancer::order(core, path, order).await?)
         }
-        DataRequest::AcceptState => DataReply::StateAccepted(Box::pin(history::accept(core)).await?),
+        DataRequest::AcceptState => DataReply::StateAccepted(Box::pin(history_check::accept(core)).await?),
         DataRequest::Status => {
             let json = super::status::for_servers(core).await;
             DataReply::Status(json.map_err(|e| RpcError::Internal { reason: e.to_string() })?)
@@ -168,7 +168,7 @@ async fn answer(
 
 async fn put(core: &Arc<Core>, id: BlockId, checksum: Checksum, payload: Bytes) -> Result<(), RpcError> {
     // Files that are written into an older state are lost when the newer state comes back.
-    history::refuse_if_back(core)?;
+    history_check::refuse_if_back(core)?;
     let called = core.clone();
     let put = move |store: &BlockStore| {
         called.puts.fetch_add(1, SeqCst);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::core::{Core, Whole};
-use super::history;
+use super::history_check;
 use super::store::{DirectoryState, DirectoryUsage};
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockId, ClusterMap, DataNode, NodeId, NodeState, SessionId, codec};
@@ -80,7 +80,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 pub(super) fn troubles(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
     let mut troubles: Vec<Trouble> =
         usage.iter().filter_map(|u| of_directory(&core.config.name, u)).collect();
-    troubles.extend(history::trouble(core));
+    troubles.extend(history_check::trouble(core));
     let leftover_count = core.store.leftover_count();
     if leftover_count > 0 {
         troubles.push(Trouble {

@@ -27,7 +27,7 @@ fn a_synced_write_of_16_kib_costs_each_of_the_six_servers_one_sync() {
             file.sync().await.unwrap();
         }
     });
-    // Checkpoints, witnesses and the deletion of overwritten blocks count too.
+    // Checkpoints, high-water marks and the deletion of overwritten blocks count too.
     stage.pass(5000);
     let each = (syncs(&stage) - before) as f64 / 200.0;
     assert!((4.0..7.0).contains(&each), "{each} syncs for each write");

@@ -17,8 +17,8 @@
 //! `identity` and `open` (which server the directories belong to), `index` (which blocks are stored),
 //! `recent_reads`, this file (open, adopt, list), `space` (how much room
 //! there is), `put`, `delete`, `read` (get, verify, repair), `take_back` (a directory that was away),
-//! `disk_balancer`, `witness` (the newest metadata seen). `crate::runtime::disk` defines the interface to a
-//! disk. `journal_format`, `journal`, `replay` and `checkpoints` make short blocks cheap.
+//! `disk_balancer`, `high_water_mark` (the newest metadata seen). `crate::runtime::disk` defines the
+//! interface to a disk. `journal_format`, `journal`, `replay` and `checkpoints` make short blocks cheap.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
 mod checkpoints;
@@ -31,6 +31,7 @@ mod files;
 mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod high_water_mark;
 mod hot;
 mod identity;
 mod index;
@@ -50,7 +51,6 @@ mod status;
 mod take_back;
 #[cfg(test)]
 mod tests;
-mod witness;
 
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
@@ -63,12 +63,12 @@ use serde::{Deserialize, Serialize};
 
 pub use disk_balancer::DiskMove;
 pub use error::{CopyFault, StoreError};
+pub(crate) use high_water_mark::HighWaterMark;
 pub(crate) use identity::owner_of;
 pub use index::INDEX_BYTES_PER_BLOCK;
 pub(crate) use open::Survey;
 pub use read::Verified;
 pub use status::{DirectoryState, DirectoryUsage, StoreCounters};
-pub(crate) use witness::Witness;
 
 use crate::runtime;
 #[cfg(test)]

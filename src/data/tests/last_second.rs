@@ -101,11 +101,11 @@ async fn a_refused_writer_abandons_the_id() {
 #[tokio::test]
 async fn the_id_is_used_and_freed_without_a_server_that_stays_up() {
     let mut story = Story::start().await;
-    // No signature is made while the witness is locked.
-    let witness = story.server.core().witness.lock().await;
+    // No signature is made while the high-water mark is locked.
+    let high_water = story.server.core().high_water.lock().await;
     story.write().await;
     story.fake.restart().await;
-    drop(witness);
+    drop(high_water);
     while !story.server.core().unsigned.lock().is_empty() {
         story.fake.heartbeat().await;
     }

@@ -35,17 +35,17 @@ async fn with_image() -> (Cluster, Files) {
     write_file(&client, "/old", content_of("/old", LEN).into()).await.unwrap();
     client.close().await;
     take_image(&mut cluster, 0).await;
-    let before = std::fs::read(witness(&cluster)).ok();
+    let before = std::fs::read(high_water(&cluster)).ok();
     let files = Files(5, LEN).write(&cluster).await;
     until("the data server to note the newer state", async || {
-        let is_noted = before.is_none() || std::fs::read(witness(&cluster)).ok() != before;
+        let is_noted = before.is_none() || std::fs::read(high_water(&cluster)).ok() != before;
         is_noted.then_some(()).ok_or_else(String::new)
     })
     .await;
     (cluster, files)
 }
 
-fn witness(cluster: &Cluster) -> PathBuf {
+fn high_water(cluster: &Cluster) -> PathBuf {
     cluster.nodes[1].dir.join("pohmelfs-data.witness")
 }
 

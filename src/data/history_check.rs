@@ -1,21 +1,21 @@
 //! Recognizes metadata that went back: metadata servers that run on an older copy of their directories.
 //!
 //! ```text
-//! blocks change -> raise this server's signature in the state -> look at the state -> write the witness file
-//! before a deletion, and every second: look at the state, and compare it with the witness
+//! blocks change -> raise this server's signature in the state -> look at the state -> write the mark
+//! before a deletion, and every second: look at the state, and compare it with the high-water mark
 //! ```
 //!
-//! Holds: while the state is older than the witness, this server only serves reads, and does not sign. So the
-//! older state never catches up. The alarm ends when the newer state is back, or when an operator accepts the
-//! older one. If only the log index has shown that the state is older, only an operator ends the alarm,
-//! because that index does catch up. (Decision 0038.)
+//! Holds: while the state is older than the high-water mark, this server only serves reads, and does not
+//! sign. So the older state never catches up. The alarm ends when the newer state is back, or when an
+//! operator accepts the older one. If only the log index has shown that the state is older, only an operator
+//! ends the alarm, because that index does catch up. (Decision 0038.)
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::core::Core;
 use super::meta_servers::unexpected;
-use super::store::{StoreError, Witness};
+use super::store::{HighWaterMark, StoreError};
 use crate::runtime::{self, Failures};
 use crate::types::{Cred, Epoch, LogIndex, Query};
 use crate::wire::RpcError;
@@ -26,16 +26,16 @@ use crate::wire::status::TroubleStatus;
 /// Time between two looks, and shortest time between two signatures. Each signature costs a command and two
 /// fsyncs.
 const PERIOD: Duration = Duration::from_secs(1);
-/// Only one witness in this many goes into all directories, because later directories may be slow or hang.
+/// Only one mark in this many goes into all directories, because later directories may be slow or hang.
 const IN_ALL_EVERY: u64 = 32;
 /// Metadata can lose the last [`PERIOD`] without an alarm. A server stores fewer blocks than this meanwhile.
-pub(super) const UNWITNESSED_MAX: usize = 16_384;
+pub(super) const ABOVE_HIGH_WATER_MAX: usize = 16_384;
 
 const HINT: &str = "stop the metadata servers, and start them with their newest directories. If they have those, or \
                     if the newer files are to be given up, run `pohmelfs cluster accept-older-state`";
 
-/// Runs this task until the server stops. An interrupted round leaves a witness that is older than the state,
-/// which raises no alarm.
+/// Runs this task until the server stops. An interrupted round leaves a high-water mark that is older than
+/// the state, which raises no alarm.
 pub(super) async fn run(core: Arc<Core>) {
     let failures = Failures::new();
     loop {
@@ -58,13 +58,13 @@ pub(super) async fn run(core: Arc<Core>) {
 }
 
 async fn round(core: &Core, signs: bool) -> Result<(), RpcError> {
-    let witness = &mut *core.witness.lock().await;
+    let high_water = &mut *core.high_water.lock().await;
     let covered = if signs { core.unsigned.lock().len() } else { 0 };
     let looked = async {
         if signs && !core.went_back() {
-            sign(core, witness.mark.signature, witness.mark.signature).await?;
+            sign(core, high_water.mark.signature, high_water.mark.signature).await?;
         }
-        compare(core, witness).await
+        compare(core, high_water).await
     };
     let looked = looked.await;
     // The new signature covers the first `covered` blocks. After an interruption, a dispute covers them.
@@ -72,15 +72,15 @@ async fn round(core: &Core, signs: bool) -> Result<(), RpcError> {
     core.unsigned.lock().drain(..covered);
     looked?;
     if signs && !core.went_back() {
-        let in_all = (witness.serial + 1).is_multiple_of(IN_ALL_EVERY);
-        keep(core, witness, in_all).await;
+        let in_all = (high_water.serial + 1).is_multiple_of(IN_ALL_EVERY);
+        keep(core, high_water, in_all).await;
     }
     Ok(())
 }
 
-/// Compares the state with the witness, raises or ends the alarm, and returns the log index of the state.
+/// Compares the state with the high-water mark, raises or ends the alarm, and returns the state's log index.
 pub(super) async fn look(core: &Core) -> Result<LogIndex, RpcError> {
-    compare(core, &mut *core.witness.lock().await).await
+    compare(core, &mut *core.high_water.lock().await).await
 }
 
 /// Succeeds if the state has not gone back. Call this between an answer and the deletion that rests on it.
@@ -110,19 +110,22 @@ pub(super) fn trouble(core: &Core) -> Option<Trouble> {
 
 /// Takes the present state as the right one. False if it was not in question.
 pub(super) async fn accept(core: &Core) -> Result<bool, RpcError> {
-    let witness = &mut *core.witness.lock().await;
-    compare(core, witness).await?;
+    let high_water = &mut *core.high_water.lock().await;
+    compare(core, high_water).await?;
     if !core.went_back() {
         return Ok(false);
     }
     // Sign above the state that is given up, so that its return raises the alarm in turn. That state may have
-    // one signature more than the witness.
-    sign(core, 0, witness.mark.signature.saturating_add(1)).await?;
-    let accepted =
-        Witness { serial: witness.serial + 1, mark: ask(core, witness.mark).await?, is_in_doubt: false };
-    match core.with_store("witness", move |store| store.keep_witness(accepted, true)).await {
+    // one signature more than the high-water mark.
+    sign(core, 0, high_water.mark.signature.saturating_add(1)).await?;
+    let accepted = HighWaterMark {
+        serial: high_water.serial + 1,
+        mark: ask(core, high_water.mark).await?,
+        is_in_doubt: false,
+    };
+    match core.with_store("high-water-mark", move |store| store.keep_high_water(accepted, true)).await {
         // A server whose disks are all read-only must still be able to hand its blocks over.
-        Ok(()) | Err(StoreError::NoDirectory) => *witness = accepted,
+        Ok(()) | Err(StoreError::NoDirectory) => *high_water = accepted,
         Err(error) => return Err(RpcError::StoreFailed { reason: error.to_string() }),
     }
     core.dispute_newest(usize::MAX);
@@ -131,22 +134,22 @@ pub(super) async fn accept(core: &Core) -> Result<bool, RpcError> {
     Ok(true)
 }
 
-/// The caller holds the lock of the witness from before the question, so answers cannot overtake each other.
-async fn compare(core: &Core, witness: &mut Witness) -> Result<LogIndex, RpcError> {
+/// The caller holds the lock of the mark from before the question, so answers cannot overtake each other.
+async fn compare(core: &Core, high_water: &mut HighWaterMark) -> Result<LogIndex, RpcError> {
     let cluster = core.store.cluster().unwrap_or_default();
-    if witness.mark.cluster != cluster {
+    if high_water.mark.cluster != cluster {
         // A restore from a dump begins a new history, and has a grace of its own.
-        (witness.mark, witness.is_in_doubt) = (Mark { cluster, ..Mark::default() }, false);
+        (high_water.mark, high_water.is_in_doubt) = (Mark { cluster, ..Mark::default() }, false);
     }
-    let (seen, now) = (witness.mark, ask(core, witness.mark).await?);
-    if now.signature < seen.signature || witness.is_in_doubt {
+    let (seen, now) = (high_water.mark, ask(core, high_water.mark).await?);
+    if now.signature < seen.signature || high_water.is_in_doubt {
         set_alarm(core, Some(seen.index));
     } else if now.index < seen.index {
-        witness.is_in_doubt = true;
+        high_water.is_in_doubt = true;
         set_alarm(core, Some(seen.index));
-        keep(core, witness, true).await;
+        keep(core, high_water, true).await;
     } else {
-        witness.mark = now;
+        high_water.mark = now;
         set_alarm(core, None);
     }
     Ok(now.index)
@@ -163,12 +166,13 @@ fn set_alarm(core: &Core, alarm: Option<LogIndex>) {
     core.forget_state();
 }
 
-async fn keep(core: &Core, witness: &mut Witness, in_all: bool) {
+async fn keep(core: &Core, high_water: &mut HighWaterMark, in_all: bool) {
     static FAILURES: Failures = Failures::new();
-    witness.serial += 1;
-    let witness = *witness;
-    // A full or failed disk must not stop deletions. The witness in memory still holds.
-    if let Err(error) = core.with_store("witness", move |store| store.keep_witness(witness, in_all)).await
+    high_water.serial += 1;
+    let high_water = *high_water;
+    // A full or failed disk must not stop deletions. The high-water mark in memory still holds.
+    if let Err(error) =
+        core.with_store("high-water-mark", move |store| store.keep_high_water(high_water, in_all)).await
         && let Some(failures) = FAILURES.failed(&error)
     {
         logs::warn!(%error, failures, "cannot store how far the metadata has come");
