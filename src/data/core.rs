@@ -95,10 +95,10 @@ pub(super) struct Core {
     pub fetched: AtomicU64,
     pub whole: Mutex<Whole>,
     /// The other data servers that do not answer at their addresses, with one `Trouble` for each server. The
-    /// module `troubles` fills this list.
+    /// module `health_checks` fills this list.
     pub uncallable: Mutex<Vec<Trouble>>,
-    /// Makes `troubles` report now.
-    pub troubles_due: Notify,
+    /// Makes `health_checks` report now.
+    pub health_checks_due: Notify,
     /// The newest state of the metadata that this server has seen (`history_check`).
     pub high_water: tokio::sync::Mutex<HighWaterMark>,
     /// Set while the metadata is older than the high-water mark: the log index of that mark.
@@ -246,7 +246,7 @@ impl Core {
             fetched: AtomicU64::new(0),
             whole: Mutex::default(),
             uncallable: Mutex::default(),
-            troubles_due: Notify::new(),
+            health_checks_due: Notify::new(),
             high_water: high_water.into(),
             alarm: Mutex::default(),
             blocks_changed: Notify::new(),

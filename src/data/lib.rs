@@ -8,7 +8,7 @@
 //!   `directories` watches each directory; `skipped` makes the replicas that writers left out; `give_way`
 //!   lets clients go first.
 //! - Messages to the metadata servers: `membership` keeps the server registered and sends its heartbeats;
-//!   `troubles` says what is wrong; `report` says how far the workers have come; `history_check` notices
+//!   `health_checks` says what is wrong; `report` says how far the workers have come; `history_check` notices
 //!   metadata that went back.
 //!
 //! Holds: the server starts and serves the blocks it has, even if no other server answers; a block is deleted
@@ -30,6 +30,7 @@ mod disk_balancer;
 mod give_way;
 mod guard;
 mod hand_over;
+mod health_checks;
 mod history_check;
 mod membership;
 mod meta_servers;
@@ -49,7 +50,6 @@ mod succession;
 mod testing;
 #[cfg(test)]
 mod tests;
-mod troubles;
 mod worker;
 
 #[doc(hidden)]

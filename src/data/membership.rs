@@ -142,7 +142,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
             note_absence(core);
             core.standing.lock().registered(with);
             core.blocks_changed.notify_one();
-            core.troubles_due.notify_one();
+            core.health_checks_due.notify_one();
             for worker in core.workers() {
                 worker.call();
             }

@@ -14,8 +14,8 @@ use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
 use super::store::{BlockStore, INDEX_BYTES_PER_BLOCK, Identity, StoreConfig, StoreError, Survey};
 use super::{
-    catch_up, directories, disk_balancer, hand_over, history_check, membership, reclaim, report, scrub,
-    skipped, troubles,
+    catch_up, directories, disk_balancer, hand_over, health_checks, history_check, membership, reclaim,
+    report, scrub, skipped,
 };
 use crate::config::{DataConfig, resources};
 use crate::net::{Key, KeyError, Limits, Server};
@@ -226,7 +226,7 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     tasks.spawn_until_stop("report", report::run(core.clone()));
     tasks.spawn("scrub", scrub::run(core.clone(), stop()));
     tasks.spawn("disk-balancer", disk_balancer::run(core.clone(), stop()));
-    tasks.spawn("troubles", troubles::run(core.clone(), stop()));
+    tasks.spawn("health-checks", health_checks::run(core.clone(), stop()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
     tasks.spawn_until_stop("level", directories::await_level(core.clone()));
     for index in 0..core.store.directory_count() {

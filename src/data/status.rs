@@ -123,7 +123,7 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
     let usage = core.with_store("usage", |store| store.usage()).await;
     let counters = core.store.counters();
     let (ready, reason) = core.readiness(&usage);
-    let troubles = super::troubles::troubles(core, &usage);
+    let troubles = super::health_checks::failing(core, &usage);
     let load = core.load();
     let standing = core.standing.lock().clone();
     let data = DataStatus {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::testing::{Caller, Fake, block, config, damage, node};
-use super::{DataServer, catch_up, reclaim, service, troubles};
+use super::{DataServer, catch_up, health_checks, reclaim, service};
 use crate::runtime::disk::MemoryDisk;
 use crate::types::{BlockId, ClusterId, NodeAddress, NodeState, SessionId, Timestamp};
 use crate::wire::RpcError;
@@ -352,7 +352,8 @@ async fn missing_and_damaged_blocks_are_fetched_from_the_group() {
     assert_eq!(catch_up::pass(second.core()).await.unwrap().failed, 1);
     let lacking = || (second.core().load().compared, second.core().load().lacking);
     assert_eq!(lacking(), (true, 1), "the heartbeat says what is still to be fetched");
-    let is_told = || troubles::troubles(second.core(), &[]).iter().any(|t| t.what.contains("may be lost"));
+    let is_told =
+        || health_checks::failing(second.core(), &[]).iter().any(|t| t.what.contains("may be lost"));
     catch_up::pass(second.core()).await.unwrap();
     assert!(is_told());
     Caller::new(&first).put(lost, &data).await.unwrap();
@@ -466,7 +467,7 @@ async fn an_unreachable_data_server_is_reported_by_the_others() {
     let mut failures = std::collections::BTreeMap::new();
     fake.heartbeat().await;
     for _ in 0..3 {
-        assert_eq!(troubles::call_others(first.core(), &mut failures).await, []);
+        assert_eq!(health_checks::call_others(first.core(), &mut failures).await, []);
     }
     second.stop().await;
     {
@@ -477,8 +478,8 @@ async fn an_unreachable_data_server_is_reported_by_the_others() {
     while first.core().map().data[&node(102)].address != first.core().address {
         fake.heartbeat().await;
     }
-    assert_eq!(troubles::call_others(first.core(), &mut failures).await, [], "it may just be starting");
-    let said = troubles::call_others(first.core(), &mut failures).await;
+    assert_eq!(health_checks::call_others(first.core(), &mut failures).await, [], "it may just be starting");
+    let said = health_checks::call_others(first.core(), &mut failures).await;
     assert!(matches!(&said[..], [trouble] if trouble.what.contains("data-102 is up")), "{said:?}");
     first.stop().await;
     fake.tasks.stop().await;

@@ -19,6 +19,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::connection::tokens", "pohmelfs::client::tokens"),
     ("pohmelfs_client::prefetch", "pohmelfs::client::trail"),
     ("pohmelfs_client::reservations", "pohmelfs::client::loans"),
+    ("pohmelfs_data::health_checks", "pohmelfs::data::troubles"),
     ("pohmelfs_data::history_check", "pohmelfs::data::history"),
     ("pohmelfs_data::store::disk_balancer", "pohmelfs::data::store::shift"),
     ("pohmelfs_data::store::high_water_mark", "pohmelfs::data::store::witness"),

@@ -232,6 +232,7 @@ pub const TROUBLES_MAX: usize = 64;
 
 /// A problem of a server that still runs, worded for people.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias = "HealthCheck")]
 pub struct Trouble {
     /// The problem; names the server.
     pub what: String,

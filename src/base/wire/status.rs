@@ -104,6 +104,7 @@ pub struct ServerStatus {
 /// A problem of a server that runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
+#[doc(alias = "HealthCheck")]
 pub struct TroubleStatus {
     /// The server that reports it.
     #[schema(value_type = u64)]

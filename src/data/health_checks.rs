@@ -1,8 +1,8 @@
-//! Finds the troubles that heartbeats do not show: a directory of this server that is not healthy, files that
+//! Health checks for what heartbeats do not show: a directory of this server that is not healthy, files that
 //! cannot be deleted, blocks that cannot be fetched, metadata that went back, and a data server that does not
 //! answer at its address.
 //!
-//! The troubles appear in this server's status, and are sent to the leader for the status of the cluster.
+//! Each failed check is a `Trouble`. It appears in this server's status, and is sent to the leader.
 //! Holds: each trouble comes with advice; the leader hears of a change within seconds, and a new leader hears
 //! of the current troubles as quickly.
 //! Not here: how troubles affect the health of the cluster (`meta/status/health`).
@@ -42,7 +42,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
         tokio::select! {
             () = stop.stopped() => return,
             () = runtime::sleep(PERIOD) => {}
-            () = core.troubles_due.notified() => {}
+            () = core.health_checks_due.notified() => {}
         }
         if core.standing.lock().registered_with.is_none() {
             continue;
@@ -54,7 +54,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 *core.uncallable.lock() = call_others(&core, &mut failures).await;
             }
             let usage = core.with_store("usage", |store| store.usage()).await;
-            let now = troubles(&core, &usage);
+            let now = failing(&core, &usage);
             // Troubles are repeated, because a new leader would not know them.
             if !is_cleared || !now.is_empty() {
                 is_cleared = false;
@@ -77,7 +77,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 }
 
 /// What is wrong now, given the state of the directories.
-pub(super) fn troubles(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
+pub(super) fn failing(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
     let mut troubles: Vec<Trouble> =
         usage.iter().filter_map(|u| of_directory(&core.config.name, u)).collect();
     troubles.extend(history_check::trouble(core));
