@@ -7,7 +7,7 @@
 //!
 //! A pass runs after registration, after the server was away, when one of its groups has changed, when the
 //! leader asks, and when damage was found. A pass also runs every ten minutes, for metadata servers that
-//! cannot tell `skipped` which blocks are new.
+//! cannot tell `skipped_replicas` which blocks are new.
 //! Holds: a block is stored only if it has the length and checksum that the namespace names; a damaged block
 //! stays in place until good bytes are at hand; few fetches run at once, at a bounded rate, and give way
 //! to clients. A paused worker still compares, so that the status names the missing replicas.
@@ -263,8 +263,8 @@ pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
     let mut last =
         format!("block={} step=fetch reason=no other member of group {} is known", block.id, block.group);
     for member in &members {
-        let gives_way = gives_way(core, block, std::slice::from_ref(member)).await;
-        match core.give_way.run(gives_way, block.len, get_all(core, member, block)).await {
+        let is_throttled = is_throttled(core, block, std::slice::from_ref(member)).await;
+        match core.throttle.run(is_throttled, block.len, get_all(core, member, block)).await {
             Ok(data) => return store(core, block, data, &member.name).await,
             Err(error) => {
                 last = format!("block={} replica={} step=fetch reason={error}", block.id, member.name);
@@ -286,12 +286,12 @@ pub(super) async fn fetch(core: &Core, whole: BlockRef) -> Result<(), String> {
 /// computes the shard from the other shards. As a last resort, searches the servers outside the group.
 async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<(), String> {
     let (members, rest) = search::others(core, &core.map(), shard);
-    let gives_way = gives_way(core, block, &members).await;
+    let is_throttled = is_throttled(core, block, &members).await;
     let finding = async { search::find(core, members, shard, 0, shard.len).await.ok().flatten().ok_or(()) };
-    if let Ok(data) = core.give_way.run(gives_way, shard.len, finding).await {
+    if let Ok(data) = core.throttle.run(is_throttled, shard.len, finding).await {
         return store(core, shard, data, "a member").await;
     }
-    match core.give_way.run(gives_way, block.len, shards::rebuild(core, block, shard)).await {
+    match core.throttle.run(is_throttled, block.len, shards::rebuild(core, block, shard)).await {
         Ok(data) => {
             // To rebuild one shard, the whole block was read, so its full length counts towards the rate
             // limit. `store` charges only the length of the shard; charge the rest here.
@@ -307,7 +307,7 @@ async fn fetch_shard(core: &Core, block: BlockRef, shard: BlockRef) -> Result<()
 
 /// True if clients keep this server or one of the `sources` busy, and the block can wait. It cannot if its
 /// group would not survive the loss of another member.
-async fn gives_way(core: &Core, block: BlockRef, sources: &[DataNode]) -> bool {
+async fn is_throttled(core: &Core, block: BlockRef, sources: &[DataNode]) -> bool {
     let map = core.map();
     let others = map.members(block.group).filter(|m| m.node != core.node && m.state.answers()).count();
     let needed = block.code().map_or(1, |code| usize::from(code.data_count));
@@ -316,7 +316,7 @@ async fn gives_way(core: &Core, block: BlockRef, sources: &[DataNode]) -> bool {
     }
     let servers = sources.iter().chain(map.data.get(&core.node)).filter(|server| server.state.answers());
     let asked =
-        Vec::from_iter(servers.map(|server| core.give_way.is_busy(server.node, client_rate(core, server))));
+        Vec::from_iter(servers.map(|server| core.throttle.is_busy(server.node, client_rate(core, server))));
     futures::future::join_all(asked).await.contains(&true)
 }
 

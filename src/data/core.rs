@@ -13,9 +13,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore};
 
 use super::chunks::Chunks;
-use super::give_way::GiveWay;
 use super::guard::Guard;
 use super::meta_servers::MetaChannels;
+use super::recovery_throttle::Throttle;
 use super::store::{BlockStore, HighWaterMark, StoreError};
 use super::worker::Worker;
 use crate::config::DataConfig;
@@ -83,7 +83,7 @@ pub(super) struct Core {
     pub rate_max: AtomicU64,
     /// The moment when all fetches so far would end if they ran exactly at the rate limit.
     pub fetches_due: Mutex<Instant>,
-    pub give_way: GiveWay,
+    pub throttle: Throttle,
     pub reclaimed: AtomicU64,
     /// How many blocks and bytes this server keeps only because of the grace period after a restore, as
     /// `reclaim` counted them in its last pass over all blocks. `None` if no grace period is running, or if
@@ -105,7 +105,7 @@ pub(super) struct Core {
     pub alarm: Mutex<Option<LogIndex>>,
     /// Makes `history_check` sign the state.
     pub blocks_changed: Notify,
-    /// The log index up to which `skipped` knows the published blocks.
+    /// The log index up to which `skipped_replicas` knows the published blocks.
     pub published_until: Mutex<LogIndex>,
     /// Newly published blocks that this server lacks.
     pub skipped: Mutex<BTreeMap<BlockId, BlockRef>>,
@@ -239,7 +239,7 @@ impl Core {
             puts: AtomicU64::new(0),
             rate_max: AtomicU64::new(Orders::default().rate_max),
             fetches_due: Mutex::new(at),
-            give_way: GiveWay::default(),
+            throttle: Throttle::default(),
             reclaimed: AtomicU64::new(0),
             kept: Mutex::new(None),
             looked_for: Mutex::new(None),

@@ -5,8 +5,8 @@
 //! - Blocks: `store` is the block store, synchronous code over a disk; `service` answers requests; `search`
 //!   reads from other data servers; `shards` reads coded blocks; `chunks` holds blocks while they arrive.
 //! - Background work: the workers `reclaim`, `catch_up`, `hand_over`, `scrub` and `disk_balancer`;
-//!   `directories` watches each directory; `skipped` makes the replicas that writers left out; `give_way`
-//!   lets clients go first.
+//!   `directories` watches each directory; `skipped_replicas` makes the replicas that writers left out;
+//!   `recovery_throttle` lets clients go first.
 //! - Messages to the metadata servers: `membership` keeps the server registered and sends its heartbeats;
 //!   `health_checks` says what is wrong; `report` says how far the workers have come; `history_check` notices
 //!   metadata that went back.
@@ -27,7 +27,6 @@ mod chunks;
 mod core;
 mod directories;
 mod disk_balancer;
-mod give_way;
 mod guard;
 mod hand_over;
 mod health_checks;
@@ -36,16 +35,17 @@ mod membership;
 mod meta_servers;
 mod new_store_check;
 mod reclaim;
+mod recovery_throttle;
+mod replacement_id;
 mod report;
 mod scrub;
 mod search;
 mod server;
 mod service;
 mod shards;
-mod skipped;
+mod skipped_replicas;
 mod status;
 pub mod store;
-mod succession;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -54,6 +54,6 @@ mod worker;
 
 #[doc(hidden)]
 pub use self::core::REMOVED;
-pub use server::{DataServer, StartError};
 #[doc(hidden)]
-pub use succession::succeeding_id;
+pub use replacement_id::succeeding_id;
+pub use server::{DataServer, StartError};

@@ -15,7 +15,7 @@ use super::status::{DataStatusSource, spread};
 use super::store::{BlockStore, INDEX_BYTES_PER_BLOCK, Identity, StoreConfig, StoreError, Survey};
 use super::{
     catch_up, directories, disk_balancer, hand_over, health_checks, history_check, membership, reclaim,
-    report, scrub, skipped,
+    report, scrub, skipped_replicas,
 };
 use crate::config::{DataConfig, resources};
 use crate::net::{Key, KeyError, Limits, Server};
@@ -219,7 +219,7 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     let (holder, stopping) = (core.clone(), stop());
     tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });
     tasks.spawn_until_stop("history", history_check::run(core.clone()));
-    tasks.spawn("skipped", skipped::run(core.clone(), stop()));
+    tasks.spawn("skipped", skipped_replicas::run(core.clone(), stop()));
     tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));
     tasks.spawn("catch-up", catch_up::run(core.clone(), stop()));
     tasks.spawn("hand-over", hand_over::run(core.clone(), stop()));

@@ -4,7 +4,7 @@
 //! (`io_pool`) do everything that touches the disk (`files`). Holds: every call has a timeout; an error of
 //! the disk takes the directory out of use.
 //! Not here: which blocks there are (`index`), what becomes of a put when a directory fails, and whether a
-//! failed directory may be used again (`take_back`).
+//! failed directory may be used again (`reattach`).
 
 use std::io;
 use std::path::{Path, PathBuf};

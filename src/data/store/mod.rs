@@ -13,12 +13,10 @@
 //!   taken back when it works again.
 //!
 //! Files in reading order: `format` (the bytes of a block's file), `files` (write, read, shared fsync),
-//! `io_pool`, `quarantine`, `directory`,
-//! `identity` and `open` (which server the directories belong to), `index` (which blocks are stored),
-//! `recent_reads`, this file (open, adopt, list), `space` (how much room
-//! there is), `put`, `delete`, `read` (get, verify, repair), `take_back` (a directory that was away),
-//! `disk_balancer`, `high_water_mark` (the newest metadata seen). `crate::runtime::disk` defines the
-//! interface to a disk. `journal_format`, `journal`, `replay` and `checkpoints` make short blocks cheap.
+//! `io_pool`, `quarantine`, `directory`, `identity` and `open` (which server the directories belong to),
+//! `index` (which blocks are stored), `recent_reads`, this file (open, adopt, list), `space`, `put`,
+//! `delete`, `read` (get, verify, repair), `reattach`, `disk_balancer`, `high_water_mark`. `journal_format`,
+//! `journal`, `replay` and `checkpoints` make short blocks cheap. `runtime::disk` is the interface to a disk.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
 mod checkpoints;
@@ -32,7 +30,7 @@ mod format;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod high_water_mark;
-mod hot;
+mod hot_cache;
 mod identity;
 mod index;
 mod io_pool;
@@ -43,12 +41,12 @@ mod pages;
 mod put;
 mod quarantine;
 mod read;
+mod reattach;
 mod recent_reads;
 mod replay;
 mod shared_sync;
 mod space;
 mod status;
-mod take_back;
 #[cfg(test)]
 mod tests;
 
@@ -243,7 +241,7 @@ pub struct BlockStore {
     missing: Mutex<Vec<Lacking>>,
     index: Mutex<Index>,
     lately: Mutex<Lately>,
-    hot: hot::HotSectors,
+    hot: hot_cache::HotSectors,
     busy: Busy,
     counters: Counters,
 }
@@ -316,7 +314,7 @@ impl BlockStore {
             missing: Mutex::new(opened.missing),
             index: Mutex::default(),
             lately: Mutex::default(),
-            hot: hot::HotSectors::default(),
+            hot: hot_cache::HotSectors::default(),
             busy: Busy::default(),
             counters: Counters::default(),
         };

@@ -1,4 +1,4 @@
-//! Takes back a directory that was away: it had failed, was silent, or was not mounted when the store was
+//! Reattaches a directory that was away: it had failed, was silent, or was not mounted when the store was
 //! opened.
 //!
 //! The data server calls [`BlockStore::look_after`] every second, in a task for each directory.
@@ -50,7 +50,7 @@ impl BlockStore {
         if !directory.is_due() {
             return false;
         }
-        match self.take_back(directory_index) {
+        match self.reattach(directory_index) {
             Ok(blocks) => {
                 logs::info!(dir = %directory.path.display(), blocks, "data directory is in use again");
                 true
@@ -66,7 +66,7 @@ impl BlockStore {
     }
 
     /// Tries to put a directory into use again. Returns how many blocks it has, or why it cannot be used.
-    fn take_back(&self, directory_index: usize) -> Result<usize, String> {
+    fn reattach(&self, directory_index: usize) -> Result<usize, String> {
         let directory = &self.directories[directory_index];
         if !directory.resume(self.config.watchdog.as_deref()) {
             return Err(NO_ANSWER.into());

@@ -1,4 +1,4 @@
-//! Lets the fetches of repair, drain and rebalance give way to clients.
+//! Throttles the fetches of repair, drain and rebalance in favour of clients.
 //!
 //! While clients keep this server or a source busy, `catch_up` fetches one block at a time, and rests after
 //! each. Holds: fetches keep a third of the time, and none waits for more than twice [`WAIT_MAX`].
@@ -24,7 +24,7 @@ const ASK_EVERY: Duration = Duration::from_secs(1);
 
 /// What the fetches of one server share.
 #[derive(Debug, Default)]
-pub(super) struct GiveWay {
+pub(super) struct Throttle {
     /// When each server was last asked, and the bytes a second of its clients.
     rates: Mutex<BTreeMap<NodeId, (Instant, u64)>>,
     /// The bytes a second of the last fetch.
@@ -33,7 +33,7 @@ pub(super) struct GiveWay {
     turn: tokio::sync::Mutex<Option<Instant>>,
 }
 
-impl GiveWay {
+impl Throttle {
     /// True if clients keep `node` busy. `ask` gives their bytes a second, and is awaited only if it is due.
     pub(super) async fn is_busy(&self, node: NodeId, ask: impl Future<Output = Option<u64>>) -> bool {
         let known = self.rates.lock().get(&node).copied();
@@ -46,14 +46,15 @@ impl GiveWay {
         rate >= BUSY_MIN.max(self.speed.load(Relaxed) / 10)
     }
 
-    /// Runs a `fetch` of `len` bytes: at once, or in its turn if it `gives_way`.
+    /// Runs a `fetch` of `len` bytes: at once, or in its turn if it `is_throttled`.
     pub(super) async fn run<T, E>(
         &self,
-        gives_way: bool,
+        is_throttled: bool,
         len: u32,
         fetch: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
-        let mut turn = if gives_way { runtime::timeout(WAIT_MAX, self.turn.lock()).await.ok() } else { None };
+        let mut turn =
+            if is_throttled { runtime::timeout(WAIT_MAX, self.turn.lock()).await.ok() } else { None };
         if let Some(rested) = turn.as_deref().copied().flatten() {
             runtime::sleep_until(rested).await;
         }
