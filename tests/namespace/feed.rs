@@ -1,6 +1,6 @@
 //! Rules of the feed that need hours, older clients, or very many events.
 
-use pohmelfs_base::namespace::feed::{Backlog, Sight, unclosed};
+use pohmelfs_base::namespace::feed::{Backlog, Visibility, unclosed};
 use pohmelfs_base::namespace::{MemoryView, Op, Txn, apply};
 use pohmelfs_base::types::feed::ChangeKind::{Created, Modified, Removed, Written};
 use pohmelfs_base::types::feed::*;
@@ -39,8 +39,8 @@ fn ask_with(
         backlog.add(LogIndex(index), txn.take_events());
     }
     let query = FeedQuery { cred: Cred::root(), dir, since, waits: false };
-    let sight = Sight::of(&world.view, LogIndex(world.log.len() as u64), key, &query).unwrap()?;
-    sight.answer(|from, until| backlog.read(from, until))
+    let visibility = Visibility::of(&world.view, LogIndex(world.log.len() as u64), key, &query).unwrap()?;
+    visibility.answer(|from, until| backlog.read(from, until))
 }
 
 fn kinds(world: &World, since: Cursor) -> Vec<ChangeKind> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Service, encode};
-use crate::namespace::feed::{self, Sight};
+use crate::namespace::feed::{self, Visibility};
 use crate::net::{PeerInfo, Proof};
 use crate::runtime::{self, Instant};
 use crate::types::feed::{FeedAnswer, FeedQuery};
@@ -83,8 +83,10 @@ impl Service {
         let mut backlog = self.state.backlog();
         loop {
             let looked = runtime::now();
-            let sight = self.reader.read_at(|at, view, _| Sight::of(view, at, key, &query))?;
-            match sight.and_then(|sight| sight.answer(|from, to| backlog.borrow().read(from, to))) {
+            let visibility = self.reader.read_at(|at, view, _| Visibility::of(view, at, key, &query))?;
+            match visibility
+                .and_then(|visibility| visibility.answer(|from, to| backlog.borrow().read(from, to)))
+            {
                 Ok(FeedAnswer::Page { changes, next, has_more: false })
                     if changes.is_empty() && query.waits && looked < until =>
                 {

@@ -10,19 +10,19 @@
 //! 3c 03 session:8 inode:8    watched file that this session has written and not closed
 //! ```
 //!
-//! Reading order: `marks`, `ways`, `closes`, `observe`; for readers `backlog` and `sight`.
+//! Reading order: `marks`, `ways`, `closes`, `observe`; for readers `backlog` and `visibility`.
 
 mod backlog;
 pub(super) mod closes;
 pub(super) mod marks;
 mod observe;
-mod sight;
+mod visibility;
 mod ways;
 
 pub use backlog::Backlog;
 pub use closes::unclosed;
 pub(super) use observe::observed;
-pub use sight::Sight;
+pub use visibility::Visibility;
 
 use super::Txn;
 use super::command::Caller;

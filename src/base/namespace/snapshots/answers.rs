@@ -16,7 +16,7 @@ use super::records::{
     self, COMMON, ENTRY, HEAD, Head, List, OLD, SCHEDULE, STATE, State, old_key, saved_for, settings_key,
     snapshot_key, split_old, wrong,
 };
-use super::sight::{Asker, Sight};
+use super::visibility::{Asker, VisibleTree};
 use super::{olds, rebuilds, walk};
 use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
@@ -123,17 +123,17 @@ fn list(
 }
 
 fn listed(asker: Asker<'_>, which: Which, name: Option<&str>, number: u32) -> Step<Option<Snapshot>> {
-    let (sight, cred) = (asker.open(number)?, asker.cred);
-    if name.is_some_and(|name| name != sight.snapshot.name) {
+    let (tree, cred) = (asker.open(number)?, asker.cred);
+    if name.is_some_and(|name| name != tree.snapshot.name) {
         return Ok(None);
     }
     let dir = match which {
-        Which::All | Which::Of(_) => sight.snapshot.dir,
+        Which::All | Which::Of(_) => tree.snapshot.dir,
         Which::Showing(dir) => dir,
-        Which::Number(_) => sight.top,
+        Which::Number(_) => tree.top,
     };
-    let Some((dir, _)) = sight.reach(dir, cred, 1)? else { return Ok(None) };
-    let Sight { mut snapshot, top, .. } = sight;
+    let Some((dir, _)) = tree.reach(dir, cred, 1)? else { return Ok(None) };
+    let VisibleTree { mut snapshot, top, .. } = tree;
     if which == Which::All && !access::owns(&dir, cred) && snapshot.uid != cred.uid {
         return Ok(None);
     }
@@ -163,14 +163,13 @@ fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAn
         GetAttr { .. } | Query::Access { .. } | ReadLink { .. } | GetXattr { .. } | ListXattr { .. }
     );
     let (id, used) = query.uses().filter(|_| walks || pages || looks).ok_or(FsError::Unsupported)?;
-    let sight = asker.open(number)?;
+    let tree = asker.open(number)?;
     // As in the live tree, the caller's own way to an inode was checked when it was walked.
-    let (inode, _) = sight.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
-    if !bounds::permits(sight.users, &inode, used) {
+    let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
+    if !bounds::permits(tree.users, &inode, used) {
         return Err(FsError::Denied.into());
     }
-    let query =
-        if matches!(query, Parent { .. }) && id == sight.top { &GetAttr { inode: id } } else { query };
+    let query = if matches!(query, Parent { .. }) && id == tree.top { &GetAttr { inode: id } } else { query };
     let mut past = Past::new(asker.live, number, pages.then_some(skipped));
     if matches!(query, Extents { .. }) {
         past.trace_extents(id, &inode)?;
@@ -188,11 +187,11 @@ fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAn
 }
 
 fn notes_of(asker: Asker<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
-    let (sight, mut found) = (asker.open(number)?, Vec::new());
-    let (inode, _) = sight.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
+    let (tree, mut found) = (asker.open(number)?, Vec::new());
+    let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
     if access::may(&inode, asker.cred, Access::READ) {
         for note in Note::ALL {
-            let bytes = notes::get(&sight.past, id, &inode, note)?;
+            let bytes = notes::get(&tree.past, id, &inode, note)?;
             found.extend((!bytes.is_empty()).then_some((note, bytes)));
         }
     }
@@ -200,11 +199,11 @@ fn notes_of(asker: Asker<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
 }
 
 /// All of a snapshot, or all of it below `top`. EACCES if the key sees less.
-fn whole(asker: Asker<'_>, top: Option<InodeId>, number: u32) -> Step<Sight<'_>> {
-    let sight = asker.open(number)?;
+fn whole(asker: Asker<'_>, top: Option<InodeId>, number: u32) -> Step<VisibleTree<'_>> {
+    let tree = asker.open(number)?;
     match top {
-        Some(top) => sight.below(top, asker.cred),
-        None if sight.top == sight.root => Ok(sight),
+        Some(top) => tree.below(top, asker.cred),
+        None if tree.top == tree.root => Ok(tree),
         None => Err(FsError::Denied.into()),
     }
 }
@@ -218,12 +217,12 @@ fn touched(
     newer: u32,
     after: Option<&Bytes>,
 ) -> Step<Touches> {
-    let sights = [whole(asker, top, older)?, whole(asker, top, newer)?];
-    if older > newer || sights[0].root != sights[1].root {
+    let trees = [whole(asker, top, older)?, whole(asker, top, newer)?];
+    if older > newer || trees[0].root != trees[1].root {
         return Err(FsError::Invalid.into());
     }
     let mut entries = Vec::new();
-    for dir in [COMMON, sights[0].snapshot.dir] {
+    for dir in [COMMON, trees[0].snapshot.dir] {
         let [from, to] =
             [newer, older].map(|number| List { dir, number: number.saturating_sub(1) }.key(ENTRY));
         let range = match after {
@@ -240,9 +239,9 @@ fn touched(
     }
     let mut found = Vec::new();
     for (id, slots) in slots {
-        for sight in &sights {
-            let Some((inode, _)) = sight.reach(id, asker.cred, 1)? else { break };
-            found.extend((sight.snapshot.number == older).then_some(Touch::Inode(id)));
+        for tree in &trees {
+            let Some((inode, _)) = tree.reach(id, asker.cred, 1)? else { break };
+            found.extend((tree.snapshot.number == older).then_some(Touch::Inode(id)));
             if slots.is_empty() {
                 break;
             }
@@ -250,7 +249,7 @@ fn touched(
             access::require(&inode, asker.cred, Access::READ)?;
             for key in &slots {
                 found.extend(
-                    read::<Slot>(&sight.past, key)?
+                    read::<Slot>(&tree.past, key)?
                         .and_then(|slot| slot.entry)
                         .map(|entry| Touch::Name(id, entry.name)),
                 );
@@ -261,9 +260,9 @@ fn touched(
 }
 
 fn paths(asker: Asker<'_>, top: Option<InodeId>, number: u32, inodes: &[InodeId]) -> Step<PastAnswer> {
-    let (sight, mut all, mut count) = (whole(asker, top, number)?, Vec::new(), 0);
+    let (tree, mut all, mut count) = (whole(asker, top, number)?, Vec::new(), 0);
     for id in inodes.iter().take(PAGE) {
-        let paths = sight.reach(*id, asker.cred, PATHS_MAX)?.map(|(_, paths)| paths).unwrap_or_default();
+        let paths = tree.reach(*id, asker.cred, PATHS_MAX)?.map(|(_, paths)| paths).unwrap_or_default();
         count += paths.len();
         all.push(paths);
         if count >= PATHS_MAX {
@@ -274,16 +273,16 @@ fn paths(asker: Asker<'_>, top: Option<InodeId>, number: u32, inodes: &[InodeId]
 }
 
 fn removed(asker: Asker<'_>, number: u32, after: InodeId) -> Step<PastAnswer> {
-    let (sight, mut found, mut last) = (whole(asker, None, number)?, Vec::new(), after);
+    let (tree, mut found, mut last) = (whole(asker, None, number)?, Vec::new(), after);
     let range = Range::prefix(&[OLD, STATE]).behind(&old_key(&settings_key(after), u32::MAX));
     let olds = page(asker.live, &range, PAGE)?;
     for (old, _) in &olds {
         let id = saved_for(&split_old(old)?.0).ok_or_else(|| wrong(old))?;
         if std::mem::replace(&mut last, id) != id
-            && sight.past.get(&settings_key(id))?.is_some()
+            && tree.past.get(&settings_key(id))?.is_some()
             && inode_of(asker.live, id)?.is_none_or(|dir| dir.nlink == 0)
         {
-            match sight.reach(id, asker.cred, 1) {
+            match tree.reach(id, asker.cred, 1) {
                 Ok(reached) => found.extend(reached.and_then(|(_, mut paths)| Some((id, paths.pop()?)))),
                 Err(Stop::Fs(_)) => {}
                 Err(unreadable) => return Err(unreadable),

@@ -7,7 +7,7 @@
 //! Holds: a cluster without snapshots pays one cached read for each command.
 //!
 //! Reading order: `records`, `past`, `walk`, `olds`, `rebuilds`, `settings`, `save`, `updates`,
-//! `sight`, `catalog`, `answers`, `verify`.
+//! `visibility`, `catalog`, `answers`, `verify`.
 
 mod answers;
 mod catalog;
@@ -19,11 +19,11 @@ mod rebuilds;
 mod records;
 mod save;
 mod settings;
-mod sight;
 #[cfg(test)]
 mod tests;
 mod updates;
 mod verify;
+mod visibility;
 mod walk;
 
 pub use answers::{all, answer, answer_with, chore, in_the_way, is_delayed, schedules};

@@ -1,7 +1,7 @@
 //! The state as of a snapshot, as one more view.
 //!
 //! Holds: it is right for the inodes that the snapshot contains. Other inodes may show any mix of times, so
-//! `sight` checks first.
+//! `visibility` checks first.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;

@@ -36,7 +36,7 @@ impl<'a> Asker<'a> {
     }
 
     /// ESTALE if the snapshot is gone.
-    pub(super) fn open(self, number: u32) -> Step<Sight<'a>> {
+    pub(super) fn open(self, number: u32) -> Step<VisibleTree<'a>> {
         let snapshot = read::<Snapshot>(self.live, &snapshot_key(number))?.ok_or(FsError::Stale)?;
         let top = match self.key {
             Some(key) if !self.has(snapshot.dir, &snapshot.path)? => {
@@ -45,12 +45,12 @@ impl<'a> Asker<'a> {
             _ => snapshot.dir,
         };
         let users = self.key.map_or(KeyUsers::Any, |key| key.users);
-        Ok(Sight { past: Past::new(self.live, number, None), root: snapshot.dir, snapshot, top, users })
+        Ok(VisibleTree { past: Past::new(self.live, number, None), root: snapshot.dir, snapshot, top, users })
     }
 }
 
 /// One snapshot, as one key sees it.
-pub(super) struct Sight<'a> {
+pub(super) struct VisibleTree<'a> {
     pub(super) past: Past<'a>,
     pub(super) snapshot: Snapshot,
     /// Paths begin here.
@@ -63,8 +63,8 @@ pub(super) struct Sight<'a> {
 /// An inode of a snapshot, and paths to it.
 pub(super) type Reached = (Inode, Vec<Vec<Name>>);
 
-impl Sight<'_> {
-    /// The sight of one directory, as if the snapshot had been taken of it.
+impl VisibleTree<'_> {
+    /// The tree of one directory, as if the snapshot had been taken of it.
     pub(super) fn below(self, top: InodeId, cred: &Cred) -> Step<Self> {
         let (dir, _) = self.reach(top, cred, 1)?.ok_or(FsError::Stale)?;
         if dir.is_dir() { Ok(Self { root: top, top, ..self }) } else { Err(FsError::NotDir.into()) }

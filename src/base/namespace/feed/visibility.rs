@@ -18,7 +18,7 @@ const PAGE_LEN: usize = 128 << 10;
 const CHANGE_LEN: usize = 40;
 
 /// A reader, as judged in the state at one log index.
-pub struct Sight {
+pub struct Visibility {
     dir: InodeId,
     rights: Cred,
     key_path: Option<String>,
@@ -28,7 +28,7 @@ pub struct Sight {
     is_removed: bool,
 }
 
-impl Sight {
+impl Visibility {
     /// Judges a question in `view`, the state at the index `at`.
     ///
     /// # Errors
