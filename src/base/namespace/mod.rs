@@ -10,7 +10,6 @@ mod apply;
 mod audit;
 mod backups;
 mod bounds;
-mod burdens;
 mod check;
 mod command;
 mod dentry;
@@ -48,6 +47,7 @@ pub mod space;
 mod store;
 mod tenancy;
 mod touched;
+mod trash_usage;
 mod txn;
 mod uploads;
 mod usable;
@@ -57,8 +57,6 @@ pub use apply::apply;
 #[doc(hidden)]
 pub use backups::{Backups, Completed};
 pub use bounds::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_update};
-#[doc(hidden)]
-pub use burdens::{Burden, burdens, is_being_freed};
 pub use check::check;
 pub use command::{BackupStep, Command, Op, Reply};
 pub use grants::{GrantFinder, checked_grants, grant_of, grant_on, needed_by};
@@ -98,6 +96,8 @@ pub use store::view::{Change, ChangeSet, View, ViewError};
 #[doc(hidden)]
 pub use tenancy::{Departures, Tenancy};
 pub use touched::Touched;
+#[doc(hidden)]
+pub use trash_usage::{TrashUsage, is_being_freed, trash_usage};
 pub use txn::{Memo, Txn};
 #[doc(hidden)]
 pub use uploads::Published;

@@ -6,6 +6,6 @@ pub(crate) mod retention;
 pub(crate) mod rewrite;
 pub(crate) mod runner;
 pub(crate) mod schedules;
-mod shortage;
 pub(crate) mod space;
 mod stopwatch;
+mod trash_eviction;

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use super::board::Line;
 use super::runner::{Next, Worker};
-use super::shortage::{Census, Disks, Shortage, Want};
 use super::stopwatch::{LOOK_MS_MAX, Stopwatch};
+use super::trash_eviction::{Census, Disks, Shortage, Want};
 use crate::dumps::grace;
 use crate::namespace::space::{Outlook, outlook};
-use crate::namespace::{self, Burden, Op, burdens, is_being_freed};
+use crate::namespace::{self, Op, TrashUsage, is_being_freed, trash_usage};
 use crate::peer_health::PeerHealth;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
@@ -121,8 +121,8 @@ impl SpaceKeeper {
     async fn give_way(&self, mut trash: TrashTotals, want: Want) -> Result<Option<InodeId>, RpcError> {
         let (mut census, mut cursor) = (Census::default(), Some(None));
         while let Some(after) = cursor {
-            let (page, next) = self.burdens(after).await?;
-            page.iter().for_each(|burden| census.count(burden));
+            let (page, next) = self.trash_usage(after).await?;
+            page.iter().for_each(|usage| census.count(usage));
             cursor = next.map(Some);
         }
         if self.reader.level()? < Level::ACCOUNTS {
@@ -144,11 +144,11 @@ impl SpaceKeeper {
         census.apportion(want);
         let (mut last, mut count, mut cursor) = (None, 0, Some(None));
         while let Some(after) = cursor.filter(|_| !census.is_done()) {
-            let (mut page, next) = self.burdens(after).await?;
-            page.retain(|burden| census.takes(burden));
-            if let Some(burden) = page.last() {
-                (last, count) = (Some(burden.inode), count + page.len());
-                self.commit(SpaceStep::GiveUp(page.iter().map(|burden| burden.item).collect())).await?;
+            let (mut page, next) = self.trash_usage(after).await?;
+            page.retain(|usage| census.takes(usage));
+            if let Some(usage) = page.last() {
+                (last, count) = (Some(usage.inode), count + page.len());
+                self.commit(SpaceStep::GiveUp(page.iter().map(|usage| usage.item).collect())).await?;
             }
             cursor = next.map(Some);
         }
@@ -158,9 +158,12 @@ impl SpaceKeeper {
         Ok(last)
     }
 
-    async fn burdens(&self, after: Option<Vec<u8>>) -> Result<(Vec<Burden>, Option<Vec<u8>>), RpcError> {
+    async fn trash_usage(
+        &self,
+        after: Option<Vec<u8>>,
+    ) -> Result<(Vec<TrashUsage>, Option<Vec<u8>>), RpcError> {
         runtime::yield_now().await;
-        self.reader.read(|view, _| burdens(view, after.as_deref()))
+        self.reader.read(|view, _| trash_usage(view, after.as_deref()))
     }
 
     /// False while the room that the trash has given may be missing from the reports of the data servers.

@@ -11,7 +11,7 @@ use super::super::{Txn, View, ViewError, access, names};
 use super::records::{
     self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, State, account_key, item_key, key,
 };
-use super::{charges, guests, trash};
+use super::{charges, cross_quota_links, trash};
 use crate::types::space::{
     Account, ItemId, Limit, Payer, Quota, Removals, Room, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals,
     Trashed,
@@ -45,7 +45,7 @@ pub fn outlook(view: &dyn View) -> Result<Outlook, ViewError> {
     let first = if state.trash.inodes > 0 { records::page(view, EXPIRY, None, 1)?.pop() } else { None };
     Ok(Outlook {
         is_counting: state.has_sums() && !state.is_counted(),
-        is_recounting: state.has_sums() && guests::is_recounting(view)?,
+        is_recounting: state.has_sums() && cross_quota_links::is_recounting(view)?,
         had_trash: state.had_rule,
         trash: state.trash,
         due_in_ms: first.map(|(_, Expiry { due_ms, .. })| due_ms.saturating_sub(state.ran_ms)),
@@ -67,8 +67,9 @@ fn decide(txn: &mut Txn<'_>, cred: &Cred, query: SpaceQuery) -> Step<SpaceAnswer
         SpaceQuery::Payer(id) => {
             let inode = txn.inode(id)?;
             let owner = (state.owner_limit_count > 0).then_some((inode.uid, inode.gid));
-            let is_guest = names::has_several(&inode) && !guests::hosts(&txn.records, id)?.is_empty();
-            let dir = if is_guest { Some(id) } else { limited(txn, id, &inode)?.first().copied() };
+            let is_linked =
+                names::has_several(&inode) && !cross_quota_links::linked_in(&txn.records, id)?.is_empty();
+            let dir = if is_linked { Some(id) } else { limited(txn, id, &inode)?.first().copied() };
             SpaceAnswer::Payer(Some((Payer { dir, owner }, inode.mode)))
         }
         SpaceQuery::Room(id) => SpaceAnswer::Room(room(txn, id)?),

@@ -4,13 +4,13 @@
 //! written: it moves the sums, takes the change back if it exceeds a quota, and keeps the names that were
 //! removed. Holds: a cluster without quotas and trash pays one cached read for each change.
 //!
-//! Reading order: `records`, `attributes`, `charges`, `guests`, `sums`, `quotas`, `markers`, `trash`,
-//! `answers`, `verify`.
+//! Reading order: `records`, `attributes`, `charges`, `cross_quota_links`, `sums`, `quotas`, `markers`,
+//! `trash`, `answers`, `verify`.
 
 mod answers;
 mod attributes;
 mod charges;
-mod guests;
+mod cross_quota_links;
 mod markers;
 #[cfg(test)]
 mod model;
@@ -140,7 +140,7 @@ pub(super) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &SpaceStep) -> Step<U
         SpaceStep::FirstTrash { .. } if State::of(&txn.records)?.had_rule => {}
         SpaceStep::FirstTrash { keep_ms } => trash::set(txn, crate::types::ROOT_INODE, Some(keep_ms))?,
         SpaceStep::GiveUp(ref items) => items.iter().try_for_each(|item| trash::give_up(txn, *item, at))?,
-        SpaceStep::Recount => guests::recount_more(txn)?,
+        SpaceStep::Recount => cross_quota_links::recount_more(txn)?,
     }
     Ok(UpdateReply::Done)
 }

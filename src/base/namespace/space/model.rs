@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::super::ops::fixture::{Bench, name};
-use super::super::{Command, Op, Reply, Txn, apply, burdens, check, lookup, notes, orphans, snapshots};
+use super::super::{Command, Op, Reply, Txn, apply, check, lookup, notes, orphans, snapshots, trash_usage};
 use super::outlook;
 use super::tests::{Dice, at_level, keep, limit, op, quota, removals, restore, tree, unlink, write, xattr};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
@@ -171,8 +171,8 @@ impl World {
             40 => return Some(Op::FreeOrphans(nameless(&self.bench))),
             41 => return Some(Op::Space(SpaceStep::Expire { ran_ms: 50 })),
             42 if is_raised => {
-                let burden = self.dice.of(&burdens(&self.bench.view, None).unwrap().0)?;
-                return Some(Op::Space(SpaceStep::GiveUp(vec![burden.item])));
+                let usage = self.dice.of(&trash_usage(&self.bench.view, None).unwrap().0)?;
+                return Some(Op::Space(SpaceStep::GiveUp(vec![usage.item])));
             }
             42 => return Some(Op::Space(SpaceStep::GiveWay(Amount { bytes: u64::MAX, inodes: 5 }))),
             _ => return is_raised.then_some(Op::Space(SpaceStep::Recount)),
@@ -319,7 +319,10 @@ impl World {
             self.run(Op::Space(SpaceStep::Recount)).unwrap();
         }
         self.run(Op::FreeOrphans(nameless(&self.bench))).unwrap();
-        self.count("guest", self.bench.view.records.keys().any(|key| key.starts_with(super::records::SHARE)));
+        self.count(
+            "link",
+            self.bench.view.records.keys().any(|key| key.starts_with(super::records::LINK_CHARGE)),
+        );
         for (account, (used, inodes)) in self.usages() {
             let walked = walk(&self.bench, account);
             assert!(inodes <= walked.1, "{account:?}");
@@ -365,7 +368,7 @@ fn trash_and_quotas_keep_their_rules_in_random_histories() {
         view.records.iter().for_each(|(key, value)| drop(super::super::dump_record(key, value).unwrap()));
         world.seen.into_iter().for_each(|(what, count)| *seen.entry(what).or_default() += count);
     }
-    for what in ["refusal", "restore", "marker", "recount", "guest", "raise"] {
+    for what in ["refusal", "restore", "marker", "recount", "link", "raise"] {
         assert!(seen.contains_key(what), "no {what} among {seen:?}");
     }
 }

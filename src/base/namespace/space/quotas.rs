@@ -13,7 +13,7 @@ use super::records::{
     self, LENT, LIMIT, LOAN, Lent, Loan, Overdraft, State, Sums, account_key, key, loan_key, overdraft_key,
 };
 use super::sums::{self, Moves};
-use super::{charges, guests};
+use super::{charges, cross_quota_links};
 use crate::types::space::{Account, Amount, Limit, Payer, SpaceUpdate};
 use crate::types::{FsError, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
 
@@ -59,7 +59,7 @@ pub(super) fn set(txn: &mut Txn<'_>, account: Account, limit: Limit, force: bool
     if limit != old && records::has_accounts(&txn.records)? {
         allow_overdraft(txn, account)?;
         if let (Account::Dir(dir), true) = (account, [old, limit].contains(&Limit::default())) {
-            guests::recount(txn, dir)?;
+            cross_quota_links::recount(txn, dir)?;
         }
     }
     Ok(())
@@ -191,9 +191,10 @@ pub(super) fn lend(
 ) -> Step<Option<Amount>> {
     let mut accounts = Vec::from_iter(charges::limited(txn, payer.dir)?.into_iter().map(Account::Dir));
     let records = &txn.records;
-    for host in payer.dir.map(|file| guests::hosts(records, file)).transpose()?.into_iter().flatten() {
-        let host = Account::Dir(host);
-        accounts.extend((records::has_limit(records, host)? && !accounts.contains(&host)).then_some(host));
+    let linked = payer.dir.map(|file| cross_quota_links::linked_in(records, file)).transpose()?;
+    for dir in linked.into_iter().flatten() {
+        let dir = Account::Dir(dir);
+        accounts.extend((records::has_limit(records, dir)? && !accounts.contains(&dir)).then_some(dir));
     }
     for account in payer.owner.into_iter().flat_map(|(uid, gid)| [Account::User(uid), Account::Group(gid)]) {
         accounts.extend(records::has_limit(records, account)?.then_some(account));

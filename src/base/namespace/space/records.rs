@@ -11,7 +11,7 @@
 //! 36 01 dir:8 number:8     item in the trash
 //! 36 02 inode:8            inode that has items
 //! 36 03 inode:8            bytes of its extended attributes that count
-//! 36 04 inode:8 dir:8      share of a file in a quota in which it is a guest
+//! 36 04 inode:8 dir:8      charge of a file in a quota in which it is linked
 //! 36 05 dir:8              all shares in a quota together
 //! 36 06 dir:8              directory that waits for a recount
 //! 36 07 kind:1 id:8        overdraft of an account
@@ -43,8 +43,8 @@ pub(super) const RULE: &[u8] = &[0x36, 0];
 pub(super) const ITEM: &[u8] = &[0x36, 1];
 pub(super) const KEPT: &[u8] = &[0x36, 2];
 pub(super) const ATTRIBUTES: &[u8] = &[0x36, 3];
-pub(super) const SHARE: &[u8] = &[0x36, 4];
-pub(super) const GUESTS: &[u8] = &[0x36, 5];
+pub(super) const LINK_CHARGE: &[u8] = &[0x36, 4];
+pub(super) const LINKED: &[u8] = &[0x36, 5];
 pub(super) const RECOUNT: &[u8] = &[0x36, 6];
 const OVERDRAFT: &[u8] = &[0x36, 7];
 pub(super) const EXPIRY: &[u8] = &[0x37];
@@ -128,7 +128,7 @@ pub(super) fn of<T: Record + Default>(
 pub(super) fn total(view: &dyn View, account: Account) -> Result<Sums, ViewError> {
     let mut total: Sums = of(view, SUMS, account)?;
     if let Account::Dir(dir) = account {
-        total += read(view, &key(GUESTS, dir.0))?.unwrap_or_default();
+        total += read(view, &key(LINKED, dir.0))?.unwrap_or_default();
     }
     Ok(total)
 }
@@ -359,7 +359,7 @@ records! {
     Expiry = "expiry";
 }
 
-/// True from the format level on that has guests, counted attributes, overdrafts and origins.
+/// True from the format level on that has link charges, counted attributes, overdrafts and origins.
 pub(super) fn has_accounts(view: &dyn View) -> Result<bool, ViewError> {
     Ok(level_record::level(view)?.0 >= Level::ACCOUNTS)
 }
@@ -422,7 +422,7 @@ pub(crate) fn survives_restore(key: &[u8], value: &[u8]) -> Result<bool, ViewErr
         () if is(ITEM, 18) => Item::decode(value).map(|_| true),
         () if is(KEPT, 10) => Kept::decode(value).map(|_| true),
         () if is(ATTRIBUTES, 10) => Attributes::decode(value).map(|_| true),
-        () if is(SHARE, 18) || is(GUESTS, 10) => Sums::decode(value).map(|_| true),
+        () if is(LINK_CHARGE, 18) || is(LINKED, 10) => Sums::decode(value).map(|_| true),
         () if is(RECOUNT, 10) => Recount::decode(value).map(|_| true),
         () if is(OVERDRAFT, 11) => Ok(false),
         () if is(EXPIRY, 17) => Expiry::decode(value).map(|_| true),
@@ -471,7 +471,7 @@ mod tests {
         let samples = vec![
             of(&item_key(id), &Item { origin: Some(ORIGIN), ..item }),
             of(&key(ATTRIBUTES, 3), &Attributes(9)),
-            of(&key(&key(SHARE, 3), dir.0), &Sums { used: 1, size: 2, files: 1, dirs: 0 }),
+            of(&key(&key(LINK_CHARGE, 3), dir.0), &Sums { used: 1, size: 2, files: 1, dirs: 0 }),
             of(&key(RECOUNT, dir.0), &Recount(Cookie(4))),
             of(&overdraft_key(Account::User(6)), &Overdraft { until: at, bytes: 9 }),
         ];

@@ -1,7 +1,7 @@
 //! Stories of format level 5: links, attributes and overdrafts in quotas, and the ways back from the trash.
 
 use super::super::ops::fixture::{Bench, name};
-use super::super::{Op, burdens, notes, orphans};
+use super::super::{Op, notes, orphans, trash_usage};
 use super::outlook;
 use super::tests::{at_level, keep, limit, make, quota, removals, restore, run, unlink, write, xattr};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
@@ -181,7 +181,7 @@ fn the_key_of_a_directory_comes_back_although_it_went_before_its_children() {
 }
 
 #[test]
-fn only_blocks_that_nothing_else_keeps_are_a_burden() {
+fn only_blocks_that_nothing_else_keeps_count_as_trash_usage() {
     let (mut bench, [ann, _, scratch]) = homes(5);
     bench.with_groups();
     keep(&mut bench, ROOT_INODE, Some(1_000));
@@ -207,7 +207,8 @@ fn only_blocks_that_nothing_else_keeps_are_a_burden() {
     for update in changes.into_iter().chain(removals) {
         run(&mut bench, 0, update).unwrap();
     }
-    let found =
-        Vec::from_iter(burdens(&bench.view, None).unwrap().0.iter().map(|one| (one.bytes, one.shared.len())));
+    let found = Vec::from_iter(
+        trash_usage(&bench.view, None).unwrap().0.iter().map(|one| (one.bytes, one.shared.len())),
+    );
     assert_eq!(found, [(0, 0), (5_000, 0), (0, 1), (0, 0), (0, 0)]);
 }

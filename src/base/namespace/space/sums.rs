@@ -12,7 +12,7 @@ use super::super::txn::{Before, Overlay};
 use super::super::{Txn, View, ViewError, names};
 use super::attributes::{self, Counted};
 use super::charges::{Charge, limited, place, way_up};
-use super::guests::{self, Growth};
+use super::cross_quota_links::{self, Growth};
 use super::records::{self, LOOSE, Loose, SUMS, State, Sums, account_key, key};
 use crate::types::space::{Account, SpaceUpdate};
 use crate::types::{FileKind, InodeId};
@@ -38,8 +38,8 @@ fn namings(records: &Overlay<'_>, before: &Before) -> Result<Vec<(InodeId, Inode
 #[derive(Default)]
 pub(super) struct Moves {
     pub(super) sums: BTreeMap<Account, Sums>,
-    /// The growth of guests, which is stored already.
-    guests: Growth,
+    /// The growth of linked sums, which is stored already.
+    linked: Growth,
     /// The growth that no quota refuses, because it only counts what was there: a file that has lost a name
     /// and now counts under another one, or links and attributes from before format level 5.
     excused: BTreeMap<Account, Sums>,
@@ -49,7 +49,7 @@ pub(super) struct Moves {
 }
 
 impl Moves {
-    /// What follows from the writes of one change. Writes the records of attributes and guests.
+    /// What follows from the writes of one change. Writes the records of attributes and link charges.
     pub(super) fn of(txn: &mut Txn<'_>, before: &Before, state: &State) -> Result<Self, ViewError> {
         let (mut moves, mut gains, mut trees) = (Self::default(), Vec::new(), BTreeMap::new());
         let (has_accounts, mut named) = (records::has_accounts(&txn.records)?, None);
@@ -122,26 +122,29 @@ impl Moves {
         [lost, gained]: [Option<Charge>; 2],
         named: &[(InodeId, InodeId, bool)],
     ) -> Result<(), ViewError> {
-        let (mut hosts, gained) = (guests::hosts(&txn.records, id)?, gained.unwrap_or_default());
+        let (mut linked_in, gained) =
+            (cross_quota_links::linked_in(&txn.records, id)?, gained.unwrap_or_default());
         if named.iter().any(|(inode, ..)| *inode == id) {
             let (mut left, mut entered) = (BTreeSet::new(), BTreeSet::new());
             for &(_, dir, comes) in named.iter().filter(|(inode, ..)| *inode == id) {
                 if comes { &mut entered } else { &mut left }.extend(limited(txn, Some(dir))?);
             }
-            let mut counted = std::mem::replace(&mut hosts, guests::due_hosts(txn, id, file, &entered)?);
+            let mut counted =
+                std::mem::replace(&mut linked_in, cross_quota_links::due_dirs(txn, id, file, &entered)?);
             counted.extend(way_up(txn, Some(before), lost.and_then(|lost| lost.dir))?);
-            for dir in limited(txn, gained.dir)?.iter().chain(&hosts).filter(|dir| !counted.contains(dir)) {
+            for dir in limited(txn, gained.dir)?.iter().chain(&linked_in).filter(|dir| !counted.contains(dir))
+            {
                 self.entered.insert(Account::Dir(*dir));
                 if !entered.contains(dir) || left.contains(dir) {
                     *self.excused.entry(Account::Dir(*dir)).or_default() += gained.sums;
                 }
             }
         }
-        guests::store(txn, id, gained.sums, &hosts, &mut self.guests)
+        cross_quota_links::store(txn, id, gained.sums, &linked_in, &mut self.linked)
     }
 
-    /// Recounts the guests in a tree that has moved between quotas. A recount that still runs might miss a
-    /// tree that moves, so that is recounted too.
+    /// Recounts the link charges in a tree that has moved between quotas. A recount that still runs might
+    /// miss a tree that moves, so that is recounted too.
     fn follow_tree(
         &mut self,
         txn: &mut Txn<'_>,
@@ -152,10 +155,10 @@ impl Moves {
             return Ok(());
         }
         let (left, entered) = (limited(txn, from)?, limited(txn, to)?);
-        if left != entered || guests::is_recounting(&txn.records)? {
-            for (dir, more) in guests::recount(txn, tree)? {
+        if left != entered || cross_quota_links::is_recounting(&txn.records)? {
+            for (dir, more) in cross_quota_links::recount(txn, tree)? {
                 if entered.contains(&dir) && !left.contains(&dir) {
-                    *self.guests.entry(dir).or_default() += more;
+                    *self.linked.entry(dir).or_default() += more;
                 }
             }
         }
@@ -188,8 +191,8 @@ impl Moves {
         bytes: u64,
     ) -> Result<(), ViewError> {
         let Some(charge) = charge.filter(|_| bytes > 0) else { return Ok(()) };
-        let hosts = guests::hosts(&txn.records, id)?.into_iter().map(Account::Dir);
-        for account in charge.accounts(txn, None)?.into_iter().chain(hosts) {
+        let linked_in = cross_quota_links::linked_in(&txn.records, id)?.into_iter().map(Account::Dir);
+        for account in charge.accounts(txn, None)?.into_iter().chain(linked_in) {
             self.excused.entry(account).or_default().used += i128::from(bytes);
         }
         Ok(())
@@ -198,8 +201,8 @@ impl Moves {
     /// By how much the change has made each account grow, as far as a quota may refuse that.
     pub(super) fn growth(&self) -> BTreeMap<Account, Sums> {
         let mut growth = self.sums.clone();
-        let guests = self.guests.iter().map(|(dir, more)| (Account::Dir(*dir), *more));
-        for (account, more) in guests.chain(self.excused.iter().map(|(account, more)| (*account, -*more))) {
+        let linked = self.linked.iter().map(|(dir, more)| (Account::Dir(*dir), *more));
+        for (account, more) in linked.chain(self.excused.iter().map(|(account, more)| (*account, -*more))) {
             *growth.entry(account).or_default() += more;
         }
         growth

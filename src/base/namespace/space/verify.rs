@@ -53,21 +53,21 @@ fn sums(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), Vie
 }
 
 fn shares(view: &dyn View, bad: &mut Vec<String>) -> Result<(), ViewError> {
-    let mut guests = BTreeMap::<u64, Sums>::new();
-    for (key, share) in all::<Sums>(view, records::SHARE)? {
+    let mut linked = BTreeMap::<u64, Sums>::new();
+    for (key, link_charge) in all::<Sums>(view, records::LINK_CHARGE)? {
         let id = InodeId(keys::first(&key[1..]).unwrap_or_default());
         let file = inode_of(view, id)?.filter(names::has_several);
         let charge = file.map(|file| Charge::stored(view, id, file)).transpose()?.flatten();
-        if charge.map(|charge| charge.sums) != Some(share) {
-            bad.push(format!("inode {id} has a wrong share in the quota of directory {}", last(&key)?));
+        if charge.map(|charge| charge.sums) != Some(link_charge) {
+            bad.push(format!("inode {id} has a wrong link charge in the quota of directory {}", last(&key)?));
         }
-        *guests.entry(last(&key)?).or_default() += share;
+        *linked.entry(last(&key)?).or_default() += link_charge;
     }
-    for (key, stored) in all::<Sums>(view, records::GUESTS)? {
-        *guests.entry(last(&key)?).or_default() += -stored;
+    for (key, stored) in all::<Sums>(view, records::LINKED)? {
+        *linked.entry(last(&key)?).or_default() += -stored;
     }
-    guests.retain(|_, rest| *rest != Sums::default());
-    bad.extend(guests.iter().map(|(dir, rest)| format!("the guests of directory {dir} lack {rest:?}")));
+    linked.retain(|_, rest| *rest != Sums::default());
+    bad.extend(linked.iter().map(|(dir, rest)| format!("the linked sums of directory {dir} lack {rest:?}")));
     for (key, Attributes(counted)) in all(view, records::ATTRIBUTES)? {
         let id = InodeId(last(&key)?);
         if attributes::excess(view, id)? != counted {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use crate::namespace::{self, Burden};
+use crate::namespace::{self, TrashUsage};
 use crate::runtime::Instant;
 use crate::types::space::TrashTotals;
 use crate::types::{BlockId, DataNode, Layout, NodeState};
@@ -133,10 +133,10 @@ pub(super) struct Census {
 }
 
 impl Census {
-    pub(super) fn count(&mut self, burden: &Burden) {
-        let [bytes, items] = self.users.entry(burden.uid).or_default();
-        (*bytes, *items) = (bytes.saturating_add(burden.bytes), *items + 1);
-        for (block, refs, more) in &burden.shared {
+    pub(super) fn count(&mut self, usage: &TrashUsage) {
+        let [bytes, items] = self.users.entry(usage.uid).or_default();
+        (*bytes, *items) = (bytes.saturating_add(usage.bytes), *items + 1);
+        for (block, refs, more) in &usage.shared {
             if self.shared.len() < SHARED_MAX || self.shared.contains_key(block) {
                 let seen = self.shared.entry(*block).or_default();
                 *seen += 1;
@@ -172,10 +172,10 @@ impl Census {
     }
 
     /// True if the item must go.
-    pub(super) fn takes(&mut self, burden: &Burden) -> bool {
-        let goes = burden.shared.iter().filter(|(block, refs, _)| self.shared.get(block) >= Some(refs));
-        let bytes = goes.fold(burden.bytes, |sum, (_, refs, more)| sum.saturating_add(more.div_ceil(*refs)));
-        let Some(due) = self.users.get_mut(&burden.uid).filter(|due| (due[0] > 0 && bytes > 0) || due[1] > 0)
+    pub(super) fn takes(&mut self, usage: &TrashUsage) -> bool {
+        let goes = usage.shared.iter().filter(|(block, refs, _)| self.shared.get(block) >= Some(refs));
+        let bytes = goes.fold(usage.bytes, |sum, (_, refs, more)| sum.saturating_add(more.div_ceil(*refs)));
+        let Some(due) = self.users.get_mut(&usage.uid).filter(|due| (due[0] > 0 && bytes > 0) || due[1] > 0)
         else {
             return false;
         };
@@ -248,7 +248,7 @@ mod tests {
             (1, 0, block(2, 2)),
             (1, 30, vec![]),
         ];
-        let items = items.map(|(uid, bytes, shared)| Burden {
+        let items = items.map(|(uid, bytes, shared)| TrashUsage {
             item: ItemId::default(),
             inode: InodeId(2),
             uid,

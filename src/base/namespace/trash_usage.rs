@@ -1,6 +1,6 @@
 //! What the items of the trash cost, so that the leader gives up only those that make room.
 //!
-//! Not here: when the trash gives way, and whose items go (`meta/jobs/shortage`).
+//! Not here: when the trash gives way, and whose items go (`meta/jobs/trash_eviction`).
 
 use super::space::{self, Candidate};
 use super::store::keys;
@@ -16,7 +16,7 @@ const SAMPLE_LEN: usize = 16;
 
 /// An item that may be given up.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Burden {
+pub struct TrashUsage {
     /// The item.
     pub item: ItemId,
     /// Its inode.
@@ -35,16 +35,19 @@ pub struct Burden {
 ///
 /// # Errors
 /// When the view cannot be read.
-pub fn burdens(view: &dyn View, after: Option<&[u8]>) -> Result<(Vec<Burden>, Option<Vec<u8>>), ViewError> {
+pub fn trash_usage(
+    view: &dyn View,
+    after: Option<&[u8]>,
+) -> Result<(Vec<TrashUsage>, Option<Vec<u8>>), ViewError> {
     let (mut txn, (items, next)) = (Txn::new(view), space::candidates(view, after, PAGE_LEN)?);
-    Ok((items.into_iter().map(|item| burden(&mut txn, item)).collect::<Result<_, _>>()?, next))
+    Ok((items.into_iter().map(|item| usage_of(&mut txn, item)).collect::<Result<_, _>>()?, next))
 }
 
-fn burden(txn: &mut Txn<'_>, (item, inode, item_count): Candidate) -> Result<Burden, ViewError> {
+fn usage_of(txn: &mut Txn<'_>, (item, inode, item_count): Candidate) -> Result<TrashUsage, ViewError> {
     let file = txn.named(inode)?;
-    let mut burden = Burden { item, inode, uid: file.uid, bytes: 0, shared: Vec::new() };
+    let mut usage = TrashUsage { item, inode, uid: file.uid, bytes: 0, shared: Vec::new() };
     if file.nlink > 0 || file.used == 0 || snapshots::may_keep(txn, inode)? {
-        return Ok(burden);
+        return Ok(usage);
     }
     let (sample, _) = extents::touching(&txn.records, inode, 0, u64::MAX, SAMPLE_LEN)?;
     let sampled: u128 = sample.iter().map(|extent| u128::from(extent.len)).sum();
@@ -57,12 +60,12 @@ fn burden(txn: &mut Txn<'_>, (item, inode, item_count): Candidate) -> Result<Bur
         let refs = read::<Block>(&txn.records, &keys::block(block.id))?.map_or(1, |block| block.refs);
         // Small files are packed into one block, and compaction frees their parts.
         if refs > 1 && extent.len == u64::from(block.len) {
-            burden.shared.push((block.id, refs.saturating_mul(item_count), bytes));
+            usage.shared.push((block.id, refs.saturating_mul(item_count), bytes));
         } else {
-            burden.bytes = burden.bytes.saturating_add(bytes);
+            usage.bytes = usage.bytes.saturating_add(bytes);
         }
     }
-    Ok(burden)
+    Ok(usage)
 }
 
 /// True while the blocks of `inode`, which was given up, may still be on the data servers.

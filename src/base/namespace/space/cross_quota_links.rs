@@ -1,8 +1,8 @@
 //! Files with names under several quotas, from format level 5 on.
 //!
 //! The sums count a file in the directory of one name. In every other quota above one of its names, the file
-//! is a *guest*, and has a *share* there. So each quota counts each file once.
-//! Holds: the guests of a directory are the sum of its shares. Shares follow the names of a file at once.
+//! is *linked*, and has a *link charge* there. So each quota counts each file once.
+//! Holds: the linked sums of a directory are the sum of its link charges, which follow the names at once.
 //! After a tree has moved between quotas, or a quota has come or gone, a *recount* visits the files below.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,30 +12,30 @@ use super::super::store::records::{Inode, Record, Slot};
 use super::super::store::view::page;
 use super::super::{Txn, View, ViewError, names};
 use super::charges::{self, Charge};
-use super::records::{self, GUESTS, RECOUNT, Recount, SHARE, Sums, key};
+use super::records::{self, LINK_CHARGE, LINKED, RECOUNT, Recount, Sums, key};
 use crate::types::{Cookie, FileKind, InodeId};
 
-/// Most names of one file that a change looks at. A file with more may stay the guest of a quota that it has
+/// Most names of one file that a change looks at. A file with more may stay linked in a quota that it has
 /// left.
 const PLACES_MAX: usize = 256;
 /// The names that one command of a recount visits: a few milliseconds.
 const RECOUNT_STEP: usize = if cfg!(test) { 6 } else { 1024 };
 
-/// By how much the guests of some directories have grown.
+/// By how much the linked sums of some directories have grown.
 pub(super) type Growth = BTreeMap<InodeId, Sums>;
 
-/// The directories in which a file is a guest.
-pub(super) fn hosts(view: &dyn View, file: InodeId) -> Result<BTreeSet<InodeId>, ViewError> {
-    Ok(shares(view, file)?.into_keys().collect())
+/// The directories in which a file is linked.
+pub(super) fn linked_in(view: &dyn View, file: InodeId) -> Result<BTreeSet<InodeId>, ViewError> {
+    Ok(link_charges(view, file)?.into_keys().collect())
 }
 
-fn shares(view: &dyn View, file: InodeId) -> Result<BTreeMap<InodeId, Sums>, ViewError> {
-    let all = records::page::<Sums>(view, &key(SHARE, file.0), None, usize::MAX)?;
-    all.into_iter().map(|(key, share)| Ok((InodeId(records::last(&key)?), share))).collect()
+fn link_charges(view: &dyn View, file: InodeId) -> Result<BTreeMap<InodeId, Sums>, ViewError> {
+    let all = records::page::<Sums>(view, &key(LINK_CHARGE, file.0), None, usize::MAX)?;
+    all.into_iter().map(|(key, charge)| Ok((InodeId(records::last(&key)?), charge))).collect()
 }
 
-/// The directories in which a file should be a guest. It has just got names below those in `entered`.
-pub(super) fn due_hosts(
+/// The directories in which a file should be linked. It has just got names below those in `entered`.
+pub(super) fn due_dirs(
     txn: &mut Txn<'_>,
     id: InodeId,
     file: &Inode,
@@ -47,7 +47,7 @@ pub(super) fn due_hosts(
     }
     let places = names::places(&txn.records, id, file, PLACES_MAX + 1)?;
     if places.len() > PLACES_MAX {
-        due.extend(hosts(&txn.records, id)?.union(entered));
+        due.extend(linked_in(&txn.records, id)?.union(entered));
     }
     for of_dir in places.chunk_by(|a, b| a.0 == b.0) {
         due.extend(charges::limited(txn, Some(of_dir[0].0))?);
@@ -58,21 +58,23 @@ pub(super) fn due_hosts(
     Ok(due)
 }
 
-/// Gives a file the share `sums` in each of `hosts`, and no other.
+/// Gives a file the link charge `sums` in each of `dirs`, and no other.
 pub(super) fn store(
     txn: &Txn<'_>,
     file: InodeId,
     sums: Sums,
-    hosts: &BTreeSet<InodeId>,
+    dirs: &BTreeSet<InodeId>,
     growth: &mut Growth,
 ) -> Result<(), ViewError> {
-    let old = shares(&txn.records, file)?;
-    for &dir in hosts.iter().chain(old.keys().filter(|dir| !hosts.contains(dir))) {
-        let share = if hosts.contains(&dir) { sums } else { Sums::default() };
-        let mut more = share;
+    let old = link_charges(&txn.records, file)?;
+    for &dir in dirs.iter().chain(old.keys().filter(|dir| !dirs.contains(dir))) {
+        let charge = if dirs.contains(&dir) { sums } else { Sums::default() };
+        let mut more = charge;
         more += -old.get(&dir).copied().unwrap_or_default();
-        records::change(&txn.records, &key(&key(SHARE, file.0), dir.0), |old: &mut Sums| *old = share)?;
-        records::change(&txn.records, &key(GUESTS, dir.0), |guests: &mut Sums| *guests += more)?;
+        records::change(&txn.records, &key(&key(LINK_CHARGE, file.0), dir.0), |old: &mut Sums| {
+            *old = charge
+        })?;
+        records::change(&txn.records, &key(LINKED, dir.0), |linked: &mut Sums| *linked += more)?;
         *growth.entry(dir).or_default() += more;
     }
     Ok(())
@@ -119,9 +121,9 @@ fn visit(txn: &mut Txn<'_>, mut dirs: Vec<(InodeId, Cookie)>) -> Result<Growth, 
             {
                 // A file with very many names may have its last one here.
                 let here = charges::limited(txn, Some(dir))?.into_iter().collect();
-                let hosts = due_hosts(txn, entry.inode, &file, &here)?;
+                let due = due_dirs(txn, entry.inode, &file, &here)?;
                 let sums = Charge::stored(&txn.records, entry.inode, file)?.unwrap_or_default().sums;
-                store(txn, entry.inode, sums, &hosts, &mut growth)?;
+                store(txn, entry.inode, sums, &due, &mut growth)?;
             }
         }
     }
