@@ -164,9 +164,9 @@ impl Look {
     /// The inode of the object, if there is one.
     pub(crate) fn existing(&self) -> Option<&Attr> {
         let [head, flags] = [Note::Head, Note::Implied].map(|note| head::raw(&self.trail, note));
-        let is_hollow = head.is_empty() && flags_in(flags) & EMPTIED != 0;
+        let is_empty_prefix = head.is_empty() && flags_in(flags) & EMPTIED != 0;
         let has_kind = |end: &Attr| self.key.is_dir == (end.kind == FileKind::Dir);
-        self.end().filter(|end| is_object(end, head) && has_kind(end) && !is_hollow)
+        self.end().filter(|end| is_object(end, head) && has_kind(end) && !is_empty_prefix)
     }
 
     pub(crate) fn require_writable(&self) -> Result<()> {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use data_encoding::BASE64;
 
-use crate::ages::Ages;
 use crate::bucket::Key;
 use crate::head;
+use crate::object_age::Ages;
 use crate::protocol::chunks::Chunks;
 use crate::protocol::conditions::{self, Conditions};
 use crate::protocol::form::{Fields, Form};
@@ -179,7 +179,7 @@ pub fn ages(input: &[u8]) {
     let (mut clock, mut is_faultless) = (Timestamp(0), true);
     let (mut ages, mut readings, mut files) = (Ages::new(clock), [(clock, 0); 2], Vec::new());
     for (hour, byte) in (1..100u32).zip(input) {
-        clock.0 += crate::ages::nanos(HOUR * (1 + u32::from(byte >> 2).pow(2)));
+        clock.0 += crate::object_age::nanos(HOUR * (1 + u32::from(byte >> 2).pow(2)));
         files.push((clock, hour));
         let last = std::mem::replace(&mut readings[usize::from(byte & 1)], (clock, hour));
         let (before, then) = if byte & 2 == 0 { last } else { (clock, hour) };

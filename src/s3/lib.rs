@@ -4,22 +4,22 @@
 //! checksums have matched, and that command decides the request's conditions.
 //!
 //! Reading order: `protocol` (S3 on the wire), `head` (what is stored with an object), `settings` (and with a
-//! bucket), `ages`, `credentials`, `bucket` (keys as paths), `hollow` (directories without keys), `calls`
-//! (the operations), `service` (one request), `server` (connections).
+//! bucket), `object_age`, `credentials`, `bucket` (keys as paths), `empty_prefixes` (directories without
+//! keys), `calls` (the operations), `service` (one request), `server` (connections).
 
 use pohmelfs_base::types;
 use pohmelfs_client as client;
 use pohmelfs_transport::{net, runtime};
 
-mod ages;
 mod bucket;
 mod calls;
 mod credentials;
+mod empty_prefixes;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod head;
-mod hollow;
 mod metrics;
+mod object_age;
 mod options;
 mod protocol;
 mod server;

@@ -26,7 +26,7 @@ use crate::calls::expiry::Expiry;
 use crate::client::Client;
 use crate::net::{Lobby, next_connection};
 use crate::options::Options;
-use crate::protocol::spelling;
+use crate::protocol::header_case;
 use crate::runtime::{self, Failures, Tasks};
 use crate::service::Service;
 
@@ -77,7 +77,7 @@ impl Gateway {
         // With leases, each write through another gateway would wait for a recall.
         client.pause_caching(Duration::MAX);
         let (service, spelling) =
-            (Service::new(client, scheme, options.clone()), spelling::extensions().await?);
+            (Service::new(client, scheme, options.clone()), header_case::extensions().await?);
         let shared =
             Arc::new(Shared { options, service, spelling, tls: Mutex::new(tls), tasks: Tasks::new() });
         let (own, stop) = (shared.clone(), shared.tasks.stopping());

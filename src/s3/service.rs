@@ -12,13 +12,13 @@ use hyper::body::Incoming;
 use hyper::http::request::Parts;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::ages::nanos;
 use crate::bucket::{self, Bucket};
 use crate::calls::call::Call;
 use crate::calls::{self, cors, forms, parts, public};
 use crate::client::Client;
 use crate::credentials::Credentials;
 use crate::metrics::{Counted, Metrics};
+use crate::object_age::nanos;
 use crate::options::Options;
 use crate::protocol::body::{Body, Inflow};
 use crate::protocol::error::{Code, Error, Result};

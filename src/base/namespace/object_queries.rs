@@ -95,7 +95,7 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
         }
         let inode = named(view, id)?;
         if id != top && &key[..] >= from {
-            match is_hollow(view, id, &inode, &mut effort)? {
+            match is_empty_prefix(view, id, &inode, &mut effort)? {
                 Some(true) => {
                     page.keys.push(ListedKey::hollow(&key, inode.attr(id)));
                     continue;
@@ -126,8 +126,8 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
     Ok((KeyPage { end: true, ..page }, claims))
 }
 
-/// Whether an inode is a hollow directory. `None` if more than `effort` directories would have to be read.
-fn is_hollow(view: &dyn View, top: InodeId, inode: &Inode, effort: &mut u32) -> Step<Option<bool>> {
+/// Whether an inode is an empty prefix. `None` if more than `effort` directories would have to be read.
+fn is_empty_prefix(view: &dyn View, top: InodeId, inode: &Inode, effort: &mut u32) -> Step<Option<bool>> {
     let may_be = |id, dir: &Inode| -> Step<bool> {
         let has_only_dirs = dir.is_dir() && dir.size + 2 == u64::from(dir.nlink);
         Ok(has_only_dirs

@@ -31,11 +31,11 @@ pub const SOURCES_MAX: usize = 8;
 /// A flag in [`Note::Implied`]: the directory exists only for the keys below it, and goes with the last one.
 pub const IMPLIED: u8 = 1;
 /// A flag in [`Note::Implied`]: a removal has left this directory or one below it without keys. Such a
-/// directory is *hollow* while it has no head, and only hollow directories are in it.
+/// directory is an *empty prefix* while it has no head, and only empty prefixes are in it.
 pub const EMPTIED: u8 = 2;
-/// A listing appends this byte to the key of a hollow directory. The result is no UTF-8, so gateways of all
+/// A listing appends this byte to the key of an empty prefix. The result is no UTF-8, so gateways of all
 /// releases skip it, and it sorts behind all that is in the directory.
-const HOLLOW: u8 = 0xff;
+const EMPTY_PREFIX: u8 = 0xff;
 
 /// The flags in the bytes of a [`Note::Implied`].
 #[must_use]
@@ -221,13 +221,13 @@ impl ListedKey {
     /// The entry for the hollow directory with this key.
     #[must_use]
     pub fn hollow(key: &[u8], attr: Attr) -> Self {
-        Self { key: [key, &[HOLLOW]].concat().into(), attr, head: Bytes::new() }
+        Self { key: [key, &[EMPTY_PREFIX]].concat().into(), attr, head: Bytes::new() }
     }
 
     /// The key of the directory, if the entry is [`ListedKey::hollow`].
     #[must_use]
     pub fn as_hollow(&self) -> Option<&[u8]> {
-        self.key.strip_suffix(&[HOLLOW]).filter(|_| self.attr.kind == FileKind::Dir)
+        self.key.strip_suffix(&[EMPTY_PREFIX]).filter(|_| self.attr.kind == FileKind::Dir)
     }
 }
 

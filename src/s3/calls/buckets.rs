@@ -7,7 +7,7 @@ use super::listings::Entries;
 use super::{acls, parts, public};
 use crate::bucket::{self, Acl, Bucket, is_object};
 use crate::client::ClientError;
-use crate::hollow;
+use crate::empty_prefixes;
 use crate::protocol::body::Body;
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::response::{Response, xml_time};
@@ -35,7 +35,7 @@ pub(super) async fn list(call: &Call<'_>) -> Result<Response> {
     let request = call.request;
     let mut room = request.number("max-buckets")?.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
     let mut entries =
-        Entries::new(&call.client, top(call).await?, request.text("prefix"), false).with_hollow();
+        Entries::new(&call.client, top(call).await?, request.text("prefix"), false).with_empty_prefixes();
     entries.skip_to(request.text("continuation-token").as_bytes());
     let (mut xml, mut next) = (Xml::new("ListAllMyBucketsResult"), None);
     xml.add_user("Owner", call.access.uid).add_all("Prefix", request.param("prefix")).open("Buckets");
@@ -126,7 +126,7 @@ pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
         _ => error.into(),
     };
     // This attempt proves that the caller may remove the bucket, before anything in it goes.
-    match hollow::remove(&call.client, top, name.clone(), Clearing::Bucket).await {
+    match empty_prefixes::remove(&call.client, top, name.clone(), Clearing::Bucket).await {
         Err(ClientError::Fs(FsError::NotEmpty)) => {}
         Err(ClientError::Fs(FsError::Exists)) => {
             return Err(Code::AccessDenied.because(
@@ -136,9 +136,9 @@ pub(super) async fn delete(call: &Call<'_>) -> Result<Response> {
         }
         removed => return removed.map(|()| Response::empty(204)).map_err(refusal),
     }
-    Box::pin(hollow::empty(&call.client, dir, Clearing::InBucket)).await.map_err(refusal)?;
+    Box::pin(empty_prefixes::empty(&call.client, dir, Clearing::InBucket)).await.map_err(refusal)?;
     Box::pin(parts::remove_if(&root, dir, |_, _| true)).await?;
-    hollow::remove(&call.client, top, name, Clearing::Bucket).await.map_err(refusal)?;
+    empty_prefixes::remove(&call.client, top, name, Clearing::Bucket).await.map_err(refusal)?;
     Ok(Response::empty(204))
 }
 

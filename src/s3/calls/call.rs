@@ -14,7 +14,7 @@ use crate::protocol::request::Request;
 use crate::protocol::xml::Element;
 use crate::types::objects::{AccessKey, Note, Trail};
 use crate::types::{Attr, FileKind};
-use crate::{head, hollow};
+use crate::{empty_prefixes, head};
 
 /// Calls that one request has on their way to the cluster.
 pub(crate) const AT_ONCE: usize = 16;
@@ -94,7 +94,9 @@ impl Call<'_> {
         if !look.key.is_dir && look.end().is_some_and(|end| end.kind == FileKind::Dir) {
             let (parent, depth) = look.parent();
             let may_be_new = look.trail.may_change && self.conditions().matches.is_none();
-            if may_be_new && Box::pin(hollow::make_way(&self.client, parent, &look.key.names[depth])).await? {
+            if may_be_new
+                && Box::pin(empty_prefixes::make_way(&self.client, parent, &look.key.names[depth])).await?
+            {
                 look = self.look(&[], false).await?;
             }
         }

@@ -1,7 +1,7 @@
 //! Removes the objects and uploads that lifecycle rules have expired. Each gateway does so, in rounds.
 //!
 //! Holds: an object goes as by a DELETE of the user who set the rules, and only in the state whose age was
-//! checked. That age is over by the gateway's clock, and by the cluster's without its gaps (`ages`).
+//! checked. That age is over by the gateway's clock, and by the cluster's without its gaps (`object_age`).
 //! No directory between the bucket and the object has moved for as long.
 
 use std::collections::BTreeMap;
@@ -12,10 +12,10 @@ use super::call::AT_ONCE;
 use super::lifecycle::Lifecycle;
 use super::listings::Entries;
 use super::parts;
-use crate::ages::{Ages, nanos};
 use crate::bucket::{Bucket, Key, Look, is_outdated};
 use crate::client::ClientError;
 use crate::head::{self, Head};
+use crate::object_age::{Ages, nanos};
 use crate::protocol::error::{Code, Error, Result};
 use crate::protocol::lifecycle::Rule;
 use crate::runtime::{self, Instant};

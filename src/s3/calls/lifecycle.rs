@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::call::Call;
-use crate::ages::Ages;
+use crate::object_age::Ages;
 use crate::protocol::body::Body;
 use crate::protocol::error::{Code, Result};
 use crate::protocol::lifecycle::{self, Rule};

@@ -28,7 +28,7 @@ pub(super) struct Entries<'c> {
     /// How many entries of the last page were not skipped. If few, the next page is short.
     used: usize,
     end: bool,
-    with_hollow: bool,
+    with_empty_prefixes: bool,
 }
 
 impl<'c> Entries<'c> {
@@ -41,13 +41,13 @@ impl<'c> Entries<'c> {
             page: Vec::new().into_iter(),
             used: PAGE_MAX.into(),
             end: false,
-            with_hollow: false,
+            with_empty_prefixes: false,
         }
     }
 
-    /// Includes hollow directories. To another access key, such a directory may be a bucket.
-    pub(super) fn with_hollow(self) -> Self {
-        Self { with_hollow: true, ..self }
+    /// Includes empty prefixes. To another access key, such a directory may be a bucket.
+    pub(super) fn with_empty_prefixes(self) -> Self {
+        Self { with_empty_prefixes: true, ..self }
     }
 
     pub(super) fn skip_to(&mut self, key: &[u8]) {
@@ -60,7 +60,7 @@ impl<'c> Entries<'c> {
             while let Some(entry) = self.page.find(|entry| entry.key >= self.listing.from) {
                 self.listing.from = [&entry.key[..], &[0]].concat().into();
                 self.used += 1;
-                let key = entry.as_hollow().filter(|_| self.with_hollow).unwrap_or(&entry.key[..]);
+                let key = entry.as_hollow().filter(|_| self.with_empty_prefixes).unwrap_or(&entry.key[..]);
                 if let Ok(key) = String::from_utf8(key.to_vec()) {
                     return Ok(Some((key, entry)));
                 }

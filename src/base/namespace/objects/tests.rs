@@ -259,7 +259,7 @@ fn list_for_user_9() -> Bytes {
     [2, 0, 0, 0].into_iter().chain(entries).collect()
 }
 
-/// The keys of a listing, with a question mark behind that of a hollow directory.
+/// The keys of a listing, with a question mark behind that of an empty prefix.
 fn shown(bench: &Bench) -> Vec<String> {
     let text = |listed: &ListedKey| String::from_utf8_lossy(&listed.key).replace('\u{fffd}', "?");
     page(bench, b"", 100).0.keys.iter().map(text).collect()

@@ -6,8 +6,7 @@ use crate::protocol::error::Result;
 use crate::types::objects::{Clearing, Listing, ObjectUpdate, UPLOADS};
 use crate::types::{Cred, FileKind, FsError, InodeId, Name, Unlink};
 
-/// Removes the directory `name` with all in it, if it is hollow and has no settings. Tells whether it is
-/// gone.
+/// Removes the directory `name` with all in it, if it is an empty prefix without settings. True if gone.
 pub(crate) async fn make_way(client: &Client, parent: InodeId, name: &Name) -> Result<bool> {
     let (prefix, key) = (name.as_bytes().to_vec().into(), [name.as_bytes(), b"/"].concat());
     let listing = Listing { prefix, from: key.clone().into(), deep: false, limit: 1 };
@@ -61,7 +60,7 @@ pub(crate) async fn remove(
 ) -> std::result::Result<(), ClientError> {
     let update = ObjectUpdate::Clear(Unlink { parent, name: name.clone(), dir: true }, clearing);
     match Box::pin(client.change_object(update)).await {
-        // Below format level 5, no directory is hollow.
+        // Below format level 5, no directory is an empty prefix.
         Err(error) if error.is_unknown_to_servers() => match clearing {
             Clearing::Bucket => client.rmdir_at(parent, name).await,
             Clearing::ForKey | Clearing::InBucket => Err(FsError::NotEmpty.into()),
