@@ -10,7 +10,7 @@ use super::command::Caller;
 use super::space::{self, Author};
 use super::txn::{Step, Stop, for_caller};
 use super::{Command, Op, Reply, Txn, ViewError};
-use super::{audit, feed, names, ops, restore, snapshots};
+use super::{audit, backrefs, feed, ops, restore, snapshots};
 use crate::types::space::SpaceUpdate;
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
@@ -30,7 +30,7 @@ pub fn apply(txn: &mut Txn<'_>, command: &Command) -> Result<Reply, ViewError> {
 
 fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
     if let Op::Found { cluster, hash_seed, layout } = &command.op {
-        return ops::found::found(txn, command.at, *cluster, *hash_seed, *layout);
+        return ops::founding::found(txn, command.at, *cluster, *hash_seed, *layout);
     }
     if txn.superblock()?.is_none() {
         // Before the first command nothing exists, not even a session.
@@ -207,6 +207,6 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
     if reply.is_ok() {
         ops::share::forget_overwritten(txn, update)?;
     }
-    names::follow(txn)?;
+    backrefs::follow(txn)?;
     reply
 }

@@ -56,7 +56,7 @@ pub fn check(view: &dyn View) -> Result<Vec<String>, ViewError> {
     check.dentries()?;
     check.bad.extend(super::sorted::check(view)?);
     check.tree();
-    check.bad.extend(super::names::verify(view)?);
+    check.bad.extend(super::backrefs::verify(view)?);
     check.bad.extend(super::snapshots::verify(view)?);
     if check.bad.is_empty() {
         check.bad = super::space::verify(view)?;

@@ -23,10 +23,10 @@ pub(super) struct Ancestor {
 }
 
 /// The directories from the root down to that of a name.
-pub(super) type Way = Arc<[Ancestor]>;
+pub(super) type Ancestry = Arc<[Ancestor]>;
 
 /// A name below a marked directory.
-pub(super) type Site = (Way, Name);
+pub(super) type Site = (Ancestry, Name);
 
 /// One change, for all readers.
 #[derive(Debug, PartialEq, Eq)]
@@ -47,5 +47,5 @@ pub struct Event {
 pub(super) struct Events {
     pub(super) made: Vec<Event>,
     /// The ways to directories, until the command ends or changes a directory.
-    pub(super) ways: BTreeMap<InodeId, Option<Way>>,
+    pub(super) ways: BTreeMap<InodeId, Option<Ancestry>>,
 }

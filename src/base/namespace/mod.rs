@@ -8,10 +8,11 @@ mod access;
 mod acl;
 mod apply;
 mod audit;
+mod backrefs;
 mod backups;
-mod bounds;
 mod check;
 mod command;
+mod confinement;
 mod dentry;
 mod events;
 mod extents;
@@ -24,8 +25,7 @@ mod inspect;
 mod locks;
 mod lookup;
 mod mount_queries;
-mod names;
-mod notes;
+mod object_notes;
 mod object_queries;
 mod objects;
 mod ops;
@@ -56,9 +56,9 @@ mod writers;
 pub use apply::apply;
 #[doc(hidden)]
 pub use backups::{Backups, Completed};
-pub use bounds::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_update};
 pub use check::check;
 pub use command::{BackupStep, Command, Op, Reply};
+pub use confinement::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_update};
 pub use grants::{GrantFinder, checked_grants, grant_of, grant_on, needed_by};
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,

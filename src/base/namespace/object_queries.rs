@@ -15,7 +15,7 @@ use super::store::keys;
 use super::store::records::{Inode, Record};
 use super::store::view::scan;
 use super::txn::Step;
-use super::{View, access, dentry, extents, notes};
+use super::{View, access, dentry, extents, object_notes};
 use crate::types::objects::{
     Answer, DEPTH_MAX, EMPTIED, HEAD_LISTED, KEY_LEN_MAX, KeyPage, ListedKey, Listing, Note, ObjectQuery,
     PAGE_MAX, Trail, UPLOADS, flags_in,
@@ -66,7 +66,7 @@ fn find(
     trail.may_read = access::may(&inode, cred, Access::READ);
     if trail.may_read {
         for note in wanted {
-            trail.notes.push((*note, notes::get(view, id, &inode, *note)?));
+            trail.notes.push((*note, object_notes::get(view, id, &inode, *note)?));
         }
         if with_extents && inode.kind == FileKind::File {
             let (mut found, more) = extents::touching(view, id, 0, inode.size, EXTENTS_MAX)?;
@@ -104,7 +104,8 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
                 Some(false) | None => {}
             }
             let may_read = access::may(&inode, cred, Access::READ);
-            let mut head = if may_read { notes::get(view, id, &inode, Note::Head)? } else { Bytes::new() };
+            let mut head =
+                if may_read { object_notes::get(view, id, &inode, Note::Head)? } else { Bytes::new() };
             head.truncate(HEAD_LISTED);
             claims.extend(inode.shown_claim(id));
             page.keys.push(ListedKey { key: key.clone().into(), attr: inode.attr(id), head });
@@ -131,8 +132,8 @@ fn is_empty_prefix(view: &dyn View, top: InodeId, inode: &Inode, effort: &mut u3
     let may_be = |id, dir: &Inode| -> Step<bool> {
         let has_only_dirs = dir.is_dir() && dir.size + 2 == u64::from(dir.nlink);
         Ok(has_only_dirs
-            && flags_in(&notes::get(view, id, dir, Note::Implied)?) & EMPTIED != 0
-            && notes::get(view, id, dir, Note::Head)?.is_empty())
+            && flags_in(&object_notes::get(view, id, dir, Note::Implied)?) & EMPTIED != 0
+            && object_notes::get(view, id, dir, Note::Head)?.is_empty())
     };
     if !may_be(top, inode)? {
         return Ok(Some(false));

@@ -3,14 +3,14 @@
 //!
 //! `meta/rights/guard` narrows a tenant's requests before they run, and the records in their answers.
 //! Holds: only inodes that the key may use enter its grant; no step names a directory that has moved out.
-//! Not here: which inodes a key may use (`bounds`); that a batch keeps to its grant and to the quotas
+//! Not here: which inodes a key may use (`confinement`); that a batch keeps to its grant and to the quotas
 //! (`ops/grant`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::bounds::{self, Bounds, DEPTH_MAX, Verdict};
+use super::confinement::{self, Bounds, DEPTH_MAX, Verdict};
 use super::lookup::{hash_rule, inode_of};
 use super::owned::CLUSTER_TABLES;
 use super::routes::Routes;
@@ -228,7 +228,7 @@ impl<'v> Tenancy<'v> {
             }
         }
         Routes::new(self.view).resolve(&mut stored)?;
-        scopes.extend(stored.iter().filter_map(bounds::bytes_of));
+        scopes.extend(stored.iter().filter_map(confinement::bytes_of));
         scopes.sort_unstable();
         // Files that touch in a block share a token, so that one request reads them all.
         scopes.dedup_by(|next, last| match (*next, last) {
@@ -298,7 +298,7 @@ impl Departures {
 
     /// True if a key that is bound to `path` loses a directory, perhaps its own.
     pub fn concern(&self, view: &dyn View, path: &str) -> Result<bool, ViewError> {
-        let Some((way, Some(top))) = found(bounds::follow_path(view, path))? else { return Ok(false) };
+        let Some((way, Some(top))) = found(confinement::follow_path(view, path))? else { return Ok(false) };
         let mut dirs = way.iter().map(|(dir, _)| dir).chain([&top]);
         Ok(self.left.contains(&top) || dirs.any(|dir| self.moved.contains(dir)))
     }

@@ -86,7 +86,7 @@ pub(super) struct Overlay<'v> {
     records: RefCell<BTreeMap<Key, Held>>,
     /// Whether references to blocks are counted. False on an owner, which has no records of blocks.
     pub(super) counts_blocks: bool,
-    /// What `names::follow` has yet to write into the inodes.
+    /// What `backrefs::follow` has yet to write into the inodes.
     pub(super) namings: RefCell<Vec<Naming>>,
     before: Option<RefCell<Before>>,
 }

@@ -7,6 +7,7 @@
 mod address;
 mod attr;
 mod block;
+mod capacity;
 mod claim;
 mod class;
 mod cluster;
@@ -35,11 +36,10 @@ mod policy;
 mod records;
 mod recovery;
 mod resend;
-mod room;
 mod shard;
 pub mod snapshots;
 pub mod space;
-mod tally;
+mod state_hash;
 mod time;
 mod token;
 mod update;
@@ -48,6 +48,7 @@ mod uses;
 pub use address::AddressError;
 pub use attr::{Attr, FileKind, MODE_BITS, SetAttr, SetTime};
 pub use block::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, PAGE_LEN, SECTOR_LEN};
+pub use capacity::{Storage, fitting};
 pub use claim::Claim;
 #[doc(hidden)]
 pub use claim::{ClaimKind, RangeClaim, overlap};
@@ -88,10 +89,9 @@ pub use recovery::{Drain, Job, Orders, RecoveryStep};
 pub use resend::Resend;
 #[doc(hidden)]
 pub use resend::{Expected, Resent};
-pub use room::{Storage, fitting};
 #[doc(hidden)]
 pub use shard::RUN_LEN;
-pub use tally::{StateHash, Tally};
+pub use state_hash::{StateHash, Tally};
 pub use time::Timestamp;
 pub use token::{RightsStep, Scope, Signing, SigningKey, Token};
 pub use update::{

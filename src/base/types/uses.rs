@@ -1,6 +1,6 @@
 //! Which inodes a request names by number, and what it does with each.
 //!
-//! For a confined key, the client sends the tokens of these inodes, and `namespace/bounds` judges each use.
+//! For a confined key, the client sends their tokens, and `namespace/confinement` judges each use.
 //! Holds: no `match` here has a wildcard arm, so a new kind of request does not compile until its uses are
 //! listed.
 //! Not here: the uses of updates (`description`).

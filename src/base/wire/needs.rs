@@ -2,7 +2,7 @@
 //!
 //! `meta/rights/guard` and `data/guard` apply the rule before anything else. Holds: no wildcard match arm
 //! allows a request, so a new kind of request needs a decision here, and a row in `docs/security.md`.
-//! Not here: which files a confined key may use (`types/uses`, `namespace/bounds`), and the need of each
+//! Not here: which files a confined key may use (`types/uses`, `namespace/confinement`), and the need of each
 //! update (`types/description`).
 
 use super::claims::{ClaimsRequest, Peek};

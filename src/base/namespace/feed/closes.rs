@@ -11,7 +11,7 @@ use super::super::store::level_record;
 use super::super::store::records::{Record, Superblock, read, records};
 use super::super::store::view::page;
 use super::super::{Txn, View, ViewError};
-use super::{marks, ways};
+use super::{ancestors, marks};
 use crate::types::feed::{ChangeKind, SessionPromise};
 use crate::types::{InodeId, Level, RequestId, SessionId, UpdateReply};
 
@@ -85,7 +85,7 @@ pub(super) fn close(txn: &mut Txn<'_>, session: SessionId, files: &[InodeId]) ->
         if txn.records.get(&key)?.is_some() {
             txn.records.delete(&key)?;
             count = count.saturating_sub(1);
-            let events = ways::events_of(txn, session, file, ChangeKind::Written)?;
+            let events = ancestors::events_of(txn, session, file, ChangeKind::Written)?;
             txn.events.made.extend(events);
         }
     }

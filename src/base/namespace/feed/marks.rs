@@ -9,7 +9,7 @@ use super::super::store::keys::{self, FEED, Range};
 use super::super::store::records::{Record, read, records};
 use super::super::store::view::page;
 use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, access, names};
+use super::super::{Txn, View, ViewError, access, backrefs};
 use crate::types::feed::MARK_MS;
 use crate::types::{Access, FsError, InodeId, Timestamp};
 
@@ -57,7 +57,7 @@ pub(super) fn of(view: &dyn View, dir: InodeId, now: Timestamp) -> Result<Option
 pub(super) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId) -> Step<()> {
     access::require(&txn.dir(dir)?, caller.rights, LIST)?;
     let (records, now, until) = (&txn.records, caller.at, caller.at.plus_millis(MARK_MS));
-    if !names::are_known(records)? {
+    if !backrefs::are_known(records)? {
         return Err(FsError::Busy.into());
     }
     let since = of(records, dir, now)?.map_or(now, |mark| mark.since);

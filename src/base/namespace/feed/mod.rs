@@ -10,14 +10,14 @@
 //! 3c 03 session:8 inode:8    watched file that this session has written and not closed
 //! ```
 //!
-//! Reading order: `marks`, `ways`, `closes`, `observe`; for readers `backlog` and `visibility`.
+//! Reading order: `marks`, `ancestors`, `closes`, `observe`; for readers `backlog` and `visibility`.
 
+mod ancestors;
 mod backlog;
 pub(super) mod closes;
 pub(super) mod marks;
 mod observe;
 mod visibility;
-mod ways;
 
 pub use backlog::Backlog;
 pub use closes::unclosed;

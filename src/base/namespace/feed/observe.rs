@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::super::events::{Event, Site};
 use super::super::txn::{Step, Stop};
 use super::super::{Touched, Txn, ViewError};
-use super::{closes, marks, ways};
+use super::{ancestors, closes, marks};
 use crate::types::feed::ChangeKind::{
     self, Changed, Created, Exchanged, Modified, Removed, Renamed, Written,
 };
@@ -67,7 +67,7 @@ impl Observer<'_, '_> {
     }
 
     fn look(&mut self, dir: InodeId, name: Name) -> Result<Earlier, ViewError> {
-        let site = ways::to(self.txn, dir)?.map(|way| (way, name.clone()));
+        let site = ancestors::to(self.txn, dir)?.map(|way| (way, name.clone()));
         Ok(Earlier { dir, site, target: self.target(dir, &name)?, name })
     }
 
@@ -152,7 +152,7 @@ impl Observer<'_, '_> {
         if self.txn.any_inode(id)?.is_some_and(|inode| inode.is_dir()) {
             self.txn.events.ways.clear();
         }
-        let mut events = ways::events_of(self.txn, self.session, id, Changed)?;
+        let mut events = ancestors::events_of(self.txn, self.session, id, Changed)?;
         if self.update.writes() && !events.is_empty() {
             // Even a client that reports no closes will probably write after a truncate.
             let goes_on = !matches!(self.update, Update::Replace(_))

@@ -13,7 +13,7 @@ use super::super::store::keys;
 use super::super::store::records::Inode;
 use super::super::store::view::scan;
 use super::super::txn::{Step, Stop};
-use super::super::{Txn, View, ViewError, access, acl, notes, ops, policies, snapshots, space};
+use super::super::{Txn, View, ViewError, access, acl, object_notes, ops, policies, snapshots, space};
 use super::conditions::expected;
 use crate::types::objects::{Clearing, EMPTIED, Expect, IMPLIED, Note, UMASK, flags_in};
 use crate::types::{Cred, FsError, InodeId, Level, Policy, Unlink};
@@ -56,7 +56,7 @@ pub(super) fn remove(
         if inode.size > 0 {
             break;
         }
-        let note = notes::get(&txn.records, *id, &inode, Note::Implied)?;
+        let note = object_notes::get(&txn.records, *id, &inode, Note::Implied)?;
         let goes = if keeps {
             flags_in(&note) & IMPLIED != 0 && !has_settings(txn, caller, name.parent, *id)?
         } else {
@@ -68,7 +68,7 @@ pub(super) fn remove(
             // The caller may not remove the directory, or it is to stay.
             Some(Err(Stop::Fs(_))) | None => {}
         }
-        if keeps && notes::get(&txn.records, *id, &inode, Note::Head)?.is_empty() {
+        if keeps && object_notes::get(&txn.records, *id, &inode, Note::Head)?.is_empty() {
             way[at..].iter().try_for_each(|(id, _)| mark(txn, *id, EMPTIED))?;
         }
         break;
@@ -78,10 +78,10 @@ pub(super) fn remove(
 
 /// Turns a directory that was put as a key into an implied one.
 fn end_key(txn: &mut Txn<'_>, id: InodeId, flags: u8) -> Step<()> {
-    if notes::remove(txn, id, Note::Head)? {
-        notes::remove(txn, id, Note::Tags)?;
-        notes::remove(txn, id, Note::Implied)?;
-        notes::add(txn, id, Note::Implied, &[IMPLIED | flags])?;
+    if object_notes::remove(txn, id, Note::Head)? {
+        object_notes::remove(txn, id, Note::Tags)?;
+        object_notes::remove(txn, id, Note::Implied)?;
+        object_notes::add(txn, id, Note::Implied, &[IMPLIED | flags])?;
     }
     Ok(())
 }
@@ -89,9 +89,11 @@ fn end_key(txn: &mut Txn<'_>, id: InodeId, flags: u8) -> Step<()> {
 /// Adds a flag to a directory, unless it has no room for another attribute.
 fn mark(txn: &mut Txn<'_>, id: InodeId, flag: u8) -> Step<()> {
     let inode = txn.named(id)?;
-    let flags = flags_in(&notes::get(&txn.records, id, &inode, Note::Implied)?);
-    if flags & flag == 0 && (notes::remove(txn, id, Note::Implied)? || inode.xattr_count < XATTR_COUNT_MAX) {
-        notes::add(txn, id, Note::Implied, &[flags | flag])?;
+    let flags = flags_in(&object_notes::get(&txn.records, id, &inode, Note::Implied)?);
+    if flags & flag == 0
+        && (object_notes::remove(txn, id, Note::Implied)? || inode.xattr_count < XATTR_COUNT_MAX)
+    {
+        object_notes::add(txn, id, Note::Implied, &[flags | flag])?;
     }
     Ok(())
 }
@@ -102,7 +104,7 @@ pub(super) fn clear(txn: &mut Txn<'_>, caller: &Caller<'_>, name: &Unlink, clear
     let (id, _) = expected(txn, name.parent, &name.name, Expect::Any)?.ok_or(FsError::NotFound)?;
     let inode = txn.dir(id)?;
     access::require_remove(&parent, &inode, caller.rights)?;
-    if clearing != Clearing::Bucket && !notes::get(&txn.records, id, &inode, Note::Head)?.is_empty() {
+    if clearing != Clearing::Bucket && !object_notes::get(&txn.records, id, &inode, Note::Head)?.is_empty() {
         return Err(FsError::NotEmpty.into());
     }
     let stays = match clearing {
@@ -140,10 +142,10 @@ fn has_settings(txn: &mut Txn<'_>, caller: &Caller<'_>, parent_id: InodeId, id: 
 
 /// True if a directory has extended attributes of a user, or the CORS rules of a bucket.
 fn has_attributes(view: &dyn View, id: InodeId, dir: &Inode) -> Result<bool, ViewError> {
-    let mut found = !notes::get(view, id, dir, Note::Cors)?.is_empty();
+    let mut found = !object_notes::get(view, id, dir, Note::Cors)?.is_empty();
     scan(view, &keys::xattrs(id), |key, _| {
         let name = keys::xattr_name(key);
-        found |= name != acl::DEFAULT && !name.starts_with(notes::PREFIX);
+        found |= name != acl::DEFAULT && !name.starts_with(object_notes::PREFIX);
         Ok(if found { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     })?;
     Ok(found)

@@ -9,7 +9,7 @@ use super::super::sorted::{self, Progress, Target, UNSORTED_MAX};
 use super::super::store::keys;
 use super::super::store::records::{Inode, Orphan, read};
 use super::super::txn::Step;
-use super::super::{Txn, access, lookup, notes, ops};
+use super::super::{Txn, access, lookup, object_notes, ops};
 use super::conditions::expected;
 use super::{removals, rights};
 use crate::types::objects::{
@@ -43,7 +43,7 @@ pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &ObjectUpda
 
 fn require_room(xattr_count: u16, notes: &[(Note, Bytes)]) -> Result<(), FsError> {
     let len: usize = notes.iter().map(|(_, bytes)| bytes.len()).sum();
-    let pieces: usize = notes.iter().map(|(_, bytes)| notes::piece_count(bytes)).sum();
+    let pieces: usize = notes.iter().map(|(_, bytes)| object_notes::piece_count(bytes)).sum();
     let fits = len <= NOTES_LEN_MAX && usize::from(xattr_count) + pieces <= usize::from(XATTR_COUNT_MAX);
     if fits { Ok(()) } else { Err(FsError::XattrTooBig) }
 }
@@ -59,12 +59,12 @@ fn require_notes(inode: &Inode, caller: &Caller<'_>, notes: &[(Note, Bytes)]) ->
 
 fn set_notes(txn: &mut Txn<'_>, id: InodeId, notes: &[(Note, Bytes)]) -> Step<()> {
     for (note, bytes) in notes {
-        notes::remove(txn, id, *note)?;
+        object_notes::remove(txn, id, *note)?;
         if *note == Note::Settled && !bytes.is_empty() {
             let ctime = txn.with_inode(id, |inode| inode.ctime)?;
-            notes::add(txn, id, *note, &ctime.0.to_be_bytes())?;
+            object_notes::add(txn, id, *note, &ctime.0.to_be_bytes())?;
         } else {
-            notes::add(txn, id, *note, bytes)?;
+            object_notes::add(txn, id, *note, bytes)?;
         }
     }
     Ok(())
@@ -89,7 +89,7 @@ fn put(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
     if let (Some((id, old)), Body::Dir) = (&old, &put.body) {
         txn.dir(*id)?;
         require_notes(old, caller, &put.notes)?;
-        notes::remove(txn, *id, Note::Implied)?;
+        object_notes::remove(txn, *id, Note::Implied)?;
         return set_notes(txn, *id, &put.notes).map(|()| *id);
     }
     access::require_change(&dir, caller.rights)?;
@@ -150,7 +150,7 @@ fn store(txn: &mut Txn<'_>, caller: &Caller<'_>, put: &Put) -> Step<InodeId> {
     let (mut parent, mut name) = (put.parent, &put.name);
     for next in &put.below {
         (parent, name) = (make(txn, parent, name, FileKind::Dir, Bytes::new())?, next);
-        notes::add(txn, parent, Note::Implied, &[IMPLIED])?;
+        object_notes::add(txn, parent, Note::Implied, &[IMPLIED])?;
     }
     let id = match &put.body {
         Body::Dir => make(txn, parent, name, FileKind::Dir, Bytes::new())?,

@@ -2,7 +2,7 @@
 //!
 //! Not here: the bytes of its record (`level_record`).
 
-use super::super::names::Crawl;
+use super::super::backrefs::Crawl;
 use super::super::store::keys;
 use super::super::store::level_record::{encode, level};
 use super::super::txn::Step;

@@ -6,7 +6,7 @@ pub(super) mod acl;
 pub(super) mod backup;
 pub(super) mod claim;
 pub(super) mod clone;
-pub(super) mod found;
+pub(super) mod founding;
 pub(super) mod grant;
 pub(super) mod label;
 pub(super) mod level;

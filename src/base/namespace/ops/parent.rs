@@ -19,7 +19,7 @@ pub(super) fn parent_in(txn: &Txn<'_>, kind: FileKind, dir: InodeId) -> Result<I
 pub(super) fn parent_after_move(txn: &Txn<'_>, inode: &Inode, dir: InodeId) -> Result<InodeId, ViewError> {
     let has_one_name = inode.is_dir() || inode.nlink == 1;
     if !has_one_name && level::is_reached(txn, Level::SAFEGUARDS)? {
-        // `names` chooses another directory when the file has left this one.
+        // `backrefs` chooses another directory when the file has left this one.
         return Ok(inode.parent);
     }
     if has_one_name || inode.parent == dir { parent_in(txn, inode.kind, dir) } else { Ok(NO_DIR) }

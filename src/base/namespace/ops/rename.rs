@@ -8,7 +8,7 @@ use super::super::command::Caller;
 use super::super::store::records::{Entry, Inode};
 use super::super::store::view::corrupt;
 use super::super::txn::Step;
-use super::super::{Txn, ViewError, dentry, notes};
+use super::super::{Txn, ViewError, dentry, object_notes};
 use super::make::born;
 use super::parent::parent_after_move;
 use super::unlink::drop_dentry;
@@ -171,7 +171,7 @@ fn replace(
 /// Updates an inode whose name has moved into `dir`.
 fn arrive(txn: &mut Txn<'_>, caller: &Caller<'_>, id: InodeId, old: &Inode, dir: InodeId) -> Step<()> {
     if old.is_dir() {
-        notes::remove(txn, id, Note::Settled)?;
+        object_notes::remove(txn, id, Note::Settled)?;
     }
     let parent = parent_after_move(txn, old, dir)?;
     Ok(txn.with_inode(id, |inode| {

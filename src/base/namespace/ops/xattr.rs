@@ -16,7 +16,7 @@ use super::super::store::keys;
 use super::super::store::records::Inode;
 use super::super::store::view::scan;
 use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, access, notes};
+use super::super::{Txn, View, ViewError, access, object_notes};
 use super::acl::Which;
 use super::xattr_record::{XATTR_COUNT_MAX, record_of, value_of};
 use crate::types::{
@@ -121,7 +121,7 @@ pub(crate) fn list(
 
 /// True if a listing for `cred` shows the name.
 fn is_listed(cred: &Cred, name: &[u8]) -> bool {
-    !name.starts_with(notes::PREFIX) && (cred.is_root() || !name.starts_with(b"trusted."))
+    !name.starts_with(object_notes::PREFIX) && (cred.is_root() || !name.starts_with(b"trusted."))
 }
 
 pub(crate) fn set(txn: &mut Txn<'_>, caller: &Caller<'_>, set: &SetXattr) -> Step<UpdateReply> {
@@ -180,7 +180,7 @@ pub(crate) fn remove(txn: &mut Txn<'_>, caller: &Caller<'_>, remove: &RemoveXatt
 
 /// Removes what held only for the old contents of a file.
 pub(super) fn drop_outdated(txn: &mut Txn<'_>, id: InodeId, inode: &Inode) -> Result<(), ViewError> {
-    notes::outdate(txn, id)?;
+    object_notes::outdate(txn, id)?;
     drop_capability(txn, id, inode)
 }
 

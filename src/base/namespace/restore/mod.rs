@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
-//!               reclaim queue, revoked keys, policies, retained blocks, places of names, snapshots,
+//!               reclaim queue, revoked keys, policies, retained blocks, backrefs, snapshots,
 //!               sorted names, access keys
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
@@ -22,8 +22,8 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::backrefs::{Crawl, NameCount, backref_in};
 use super::inspect::{SuperblockInfo, info};
-use super::names::{Crawl, NameCount, place_in};
 use super::ops::rewrite::CloneCount;
 use super::ops::rights::Revoked;
 use super::retained::{Dumps, RetainedAt};
@@ -238,7 +238,7 @@ impl Fate {
                 ))),
                 level => Ok(Self::Level(level)),
             },
-            Some(keys::PLACE) => place_in(key).and_then(|_| NameCount::decode(value)).map(|_| Self::Kept),
+            Some(keys::BACKREF) => backref_in(key).and_then(|_| NameCount::decode(value)).map(|_| Self::Kept),
             _ if key == keys::CRAWL => Crawl::decode(value).map(|_| Self::Kept),
             Some(tag) if snapshots::TAGS.contains(&tag) => {
                 snapshots::validate(key, value).map(|()| Self::Kept)

@@ -14,8 +14,8 @@
 //! Not here: what becomes of each record (`mod.rs`).
 
 use super::super::Txn;
+use super::super::backrefs::Crawl;
 use super::super::backups::Backups;
-use super::super::names::Crawl;
 use super::super::ops::{level, nodes};
 use super::super::store::records::{Healthy, Restoring, Superblock, read};
 use super::super::store::{keys, level_record};

@@ -53,7 +53,7 @@ impl Changed {
                 (Some(&keys::EXTENT), ..) if keys::second(key) > Some(INLINE_LEN_MAX as u64) => {
                     self.files.insert(id);
                 }
-                (Some(&keys::PLACE), ..) if self.has_policies => {
+                (Some(&keys::BACKREF), ..) if self.has_policies => {
                     self.files.insert(id);
                     self.relinked.insert(id);
                 }

@@ -9,7 +9,7 @@ use super::super::store::keys::{self, Range};
 use super::super::store::records::{Record, Slot, read};
 use super::super::store::view::page;
 use super::super::txn::{Before, Step, Stop, for_caller};
-use super::super::{Touched, Txn, View, ViewError, access, bounds, notes};
+use super::super::{Touched, Txn, View, ViewError, access, confinement, object_notes};
 use super::catalog::Catalog;
 use super::past::Past;
 use super::records::{
@@ -17,7 +17,7 @@ use super::records::{
     snapshot_key, split_old, wrong,
 };
 use super::visibility::{Asker, VisibleTree};
-use super::{olds, rebuilds, walk};
+use super::{old_records, rebuilds, walk};
 use crate::types::objects::Note;
 use crate::types::past::{PastAnswer, PastQuery};
 use crate::types::snapshots::{Schedule, Snapshot, SnapshotStep, Touch, Touches, Which};
@@ -166,7 +166,7 @@ fn at(asker: Asker<'_>, number: u32, query: &Query, skipped: u64) -> Step<PastAn
     let tree = asker.open(number)?;
     // As in the live tree, the caller's own way to an inode was checked when it was walked.
     let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
-    if !bounds::permits(tree.users, &inode, used) {
+    if !confinement::permits(tree.users, &inode, used) {
         return Err(FsError::Denied.into());
     }
     let query = if matches!(query, Parent { .. }) && id == tree.top { &GetAttr { inode: id } } else { query };
@@ -191,7 +191,7 @@ fn notes_of(asker: Asker<'_>, number: u32, id: InodeId) -> Step<PastAnswer> {
     let (inode, _) = tree.reach(id, &Cred::root(), 1)?.ok_or(FsError::Stale)?;
     if access::may(&inode, asker.cred, Access::READ) {
         for note in Note::ALL {
-            let bytes = notes::get(&tree.past, id, &inode, note)?;
+            let bytes = object_notes::get(&tree.past, id, &inode, note)?;
             found.extend((!bytes.is_empty()).then_some((note, bytes)));
         }
     }
@@ -338,7 +338,7 @@ pub fn chore(view: &dyn View) -> Result<Option<SnapshotStep>, ViewError> {
     if view.get(keys::CRAWL)?.is_some() {
         return Ok(Some(SnapshotStep::Name));
     }
-    Ok(olds::has_litter(view)?.then_some(SnapshotStep::Sweep))
+    Ok(old_records::has_litter(view)?.then_some(SnapshotStep::Sweep))
 }
 
 /// A snapshot that would keep what `update` changes or removes, so that the update takes room.

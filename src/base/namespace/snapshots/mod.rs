@@ -6,14 +6,14 @@
 //! No operation knows of this: `apply` runs each command through `saving`, which looks at what was written.
 //! Holds: a cluster without snapshots pays one cached read for each command.
 //!
-//! Reading order: `records`, `past`, `walk`, `olds`, `rebuilds`, `settings`, `save`, `updates`,
+//! Reading order: `records`, `past`, `walk`, `old_records`, `rebuilds`, `settings`, `save`, `updates`,
 //! `visibility`, `catalog`, `answers`, `verify`.
 
 mod answers;
 mod catalog;
 #[cfg(test)]
 mod model;
-mod olds;
+mod old_records;
 mod past;
 mod rebuilds;
 mod records;

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::super::command::Caller;
 use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
-use super::super::{Txn, View, ViewError, names, session_alive};
+use super::super::{Txn, View, ViewError, backrefs, session_alive};
 use super::records::{REBUILDS, Rebuild, Rebuilds};
 use crate::types::{FsError, InodeId, ROOT_INODE, SessionId, Timestamp};
 
@@ -87,7 +87,7 @@ fn with_all_above(txn: &mut Txn<'_>, mut next: Vec<InodeId>) -> Result<BTreeSet<
             && id != ROOT_INODE
             && let Some(inode) = txn.any_inode(id)?.filter(|inode| inode.nlink > 0).cloned()
         {
-            next.extend(names::places(&txn.records, id, &inode, usize::MAX)?.iter().map(|(dir, _)| *dir));
+            next.extend(backrefs::of(&txn.records, id, &inode, usize::MAX)?.iter().map(|(dir, _)| *dir));
         }
     }
     Ok(all)

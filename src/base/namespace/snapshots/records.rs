@@ -229,7 +229,7 @@ pub(crate) fn is_scheduled(view: &dyn View, dir: InodeId) -> Result<bool, ViewEr
 /// The inode of a record, if snapshots save its table.
 pub(super) fn saved_for(key: &[u8]) -> Option<InodeId> {
     match key.first() {
-        Some(&(keys::PLACE | STATE)) => keys::first(key).map(InodeId),
+        Some(&(keys::BACKREF | STATE)) => keys::first(key).map(InodeId),
         _ => keys::subject(key),
     }
 }

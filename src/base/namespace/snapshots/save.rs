@@ -13,7 +13,7 @@ use super::super::store::view::page;
 use super::super::txn::{Before, Step, Stop};
 use super::super::{Key, Op, Txn, View, ViewError};
 use super::records::{COMMON, List, State, TIES, eras, old_key, saved_for, settings_key, split_old};
-use super::{olds, rebuilds, settings, walk};
+use super::{old_records, rebuilds, settings, walk};
 use crate::types::{InodeId, Level, RewriteStep, UpdateReply};
 
 /// What a command has done to one inode.
@@ -93,9 +93,9 @@ fn save_swap(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), Vie
         }
         for (key, old) in extents().filter(|(key, _)| keys::subject(key) == Some(id)) {
             if txn.records.get(key)? != *old && txn.records.get(&old_key(key, era))?.is_none() {
-                olds::save(&txn.records, key, era, old.clone(), &lists)?;
+                old_records::save(&txn.records, key, era, old.clone(), &lists)?;
             }
-            olds::tidy(&txn.records, key)?;
+            old_records::tidy(&txn.records, key)?;
         }
     }
     Ok(())
@@ -108,7 +108,7 @@ fn save(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), ViewErro
         let older =
             Vec::from_iter(found.iter().filter(|(_, head)| id < head.next_inode).map(|(list, _)| *list));
         for (key, value) in unsaved {
-            olds::save(&txn.records, &key, state.era, value, &older)?;
+            old_records::save(&txn.records, &key, state.era, value, &older)?;
         }
         if has_moved {
             let all = || found.iter().map(|(list, _)| *list).collect();
@@ -132,7 +132,7 @@ fn save(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), ViewErro
     }
     let mut of_older =
         before.records.keys().filter(|key| saved_for(key).is_some_and(|id| id < state.next_inode));
-    of_older.try_for_each(|key| olds::tidy(&txn.records, key))
+    of_older.try_for_each(|key| old_records::tidy(&txn.records, key))
 }
 
 /// A directory that is younger than a snapshot may still contain older files.
@@ -176,7 +176,7 @@ fn changes(
         if txn.records.get(key)? == *old {
             continue;
         }
-        if key[0] == keys::PLACE {
+        if key[0] == keys::BACKREF {
             all.entry(id).or_default().has_moved = true;
         }
         if txn.records.get(&old_key(key, state.era))?.is_none() {

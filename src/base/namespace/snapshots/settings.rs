@@ -11,7 +11,7 @@ use super::super::store::keys;
 use super::super::store::records::{Inode, Record, read};
 use super::super::store::view::page;
 use super::super::txn::{Before, Step};
-use super::super::{Txn, View, ViewError, names, policies, space};
+use super::super::{Txn, View, ViewError, backrefs, policies, space};
 use super::past::Past;
 use super::records::{Old, SCHEDULE, Settings, eras, settings_key};
 use crate::types::snapshots::{Schedule, Snapshot};
@@ -67,7 +67,7 @@ pub(super) fn heir(txn: &mut Txn<'_>, snapshot: &Snapshot, removed: InodeId) -> 
             None => txn.any_inode(at)?.cloned(),
         };
         let dir = dir.filter(|_| way.len() < DEPTH_MAX).ok_or(FsError::NotFound)?;
-        let name = names::name_of(&Past::new(&txn.records, number, None), at, &dir)?;
+        let name = backrefs::name_of(&Past::new(&txn.records, number, None), at, &dir)?;
         way.push(name.ok_or(FsError::NotFound)?);
         at = dir.parent;
     }

@@ -11,9 +11,9 @@ use super::super::ops::{level, rewrite};
 use super::super::store::keys;
 use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
-use super::super::{Txn, ViewError, access, names, space};
+use super::super::{Txn, ViewError, access, backrefs, space};
 use super::records::{HEAD, Head, List, REMOVED, SCHEDULE, STATE, Settings, State, of_dir, snapshot_key};
-use super::{olds, rebuilds, settings, walk};
+use super::{old_records, rebuilds, settings, walk};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};
 use crate::types::space::{Account, SpaceUpdate};
 use crate::types::{
@@ -71,8 +71,8 @@ pub(crate) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SnapshotUp
 
 pub(crate) fn step(txn: &mut Txn<'_>, at: Timestamp, step: &SnapshotStep) -> Step<UpdateReply> {
     match step {
-        SnapshotStep::Name => names::crawl(txn)?,
-        SnapshotStep::Sweep => olds::sweep(&txn.records)?,
+        SnapshotStep::Name => backrefs::crawl(txn)?,
+        SnapshotStep::Sweep => old_records::sweep(&txn.records)?,
         SnapshotStep::Take { new, period_secs, due, next } => {
             take(txn, at, NewSnapshot::clone(new), *period_secs, [*due, *next])?
         }
@@ -112,7 +112,7 @@ fn create(
     if is_too_long || Snapshot::flaw_of_name(&name).is_some() {
         return Err(FsError::Invalid.into());
     }
-    if !names::are_known(&txn.records)? {
+    if !backrefs::are_known(&txn.records)? {
         return Err(FsError::Busy.into());
     }
     if state.era >= u32::MAX - 1 || state.count >= 2 * Snapshot::OF_CLUSTER_MAX {
@@ -149,7 +149,7 @@ fn ran_ms(records: &Overlay<'_>) -> Result<u64, ViewError> {
 
 fn path_of(txn: &mut Txn<'_>, mut id: InodeId) -> Result<String, ViewError> {
     let (mut way, mut dir) = (Vec::new(), txn.named(id)?);
-    while let Some(name) = names::name_of(&txn.records, id, &dir)? {
+    while let Some(name) = backrefs::name_of(&txn.records, id, &dir)? {
         way.push(name.to_string());
         (id, dir) = (dir.parent, txn.named(dir.parent)?);
     }

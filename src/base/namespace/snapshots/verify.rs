@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
-use super::super::names::{self, NameCount};
+use super::super::backrefs::{self, NameCount};
 use super::super::store::keys::{self, Range};
 use super::super::store::records::{Inode, Record, Slot};
 use super::super::store::view::scan;
@@ -29,8 +29,8 @@ pub(crate) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
                 (Some(keys::INODE), Some(value)) => Inode::decode(value).map(drop)?,
                 (Some(keys::DENTRY), Some(value)) => Slot::decode(value).map(drop)?,
                 (Some(STATE), Some(value)) => Settings::decode(value).map(drop)?,
-                (Some(keys::PLACE), Some(value)) => {
-                    names::place_in(&of).and_then(|_| NameCount::decode(value)).map(drop)?
+                (Some(keys::BACKREF), Some(value)) => {
+                    backrefs::backref_in(&of).and_then(|_| NameCount::decode(value)).map(drop)?
                 }
                 _ => old.contents(&of).map(drop)?,
             }

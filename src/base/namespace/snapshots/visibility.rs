@@ -11,7 +11,7 @@ use std::path::Path;
 use super::super::lookup::inode_of;
 use super::super::store::records::{Inode, read};
 use super::super::txn::Step;
-use super::super::{View, ViewError, access, bounds, names};
+use super::super::{View, ViewError, access, backrefs, confinement};
 use super::past::Past;
 use super::records::snapshot_key;
 use crate::types::snapshots::Snapshot;
@@ -31,8 +31,8 @@ impl<'a> Asker<'a> {
     pub(super) fn has(self, dir: InodeId, path: &str) -> Result<bool, ViewError> {
         let Some(key) = self.key else { return Ok(true) };
         Ok(Path::new(path).starts_with(key.path.as_deref().unwrap_or("/"))
-            && bounds::judge(self.live, key, &[(dir, Use::Checked)], &BTreeSet::new())?
-                == bounds::Verdict::Allowed)
+            && confinement::judge(self.live, key, &[(dir, Use::Checked)], &BTreeSet::new())?
+                == confinement::Verdict::Allowed)
     }
 
     /// ESTALE if the snapshot is gone.
@@ -40,7 +40,7 @@ impl<'a> Asker<'a> {
         let snapshot = read::<Snapshot>(self.live, &snapshot_key(number))?.ok_or(FsError::Stale)?;
         let top = match self.key {
             Some(key) if !self.has(snapshot.dir, &snapshot.path)? => {
-                bounds::follow(self.live, key)?.1.ok_or(FsError::Denied)?
+                confinement::follow(self.live, key)?.1.ok_or(FsError::Denied)?
             }
             _ => snapshot.dir,
         };
@@ -78,9 +78,9 @@ impl VisibleTree<'_> {
             return Ok((id == self.top).then(|| (inode, vec![Vec::new()])));
         }
         let (mut paths, mut is_barred) = (Vec::new(), false);
-        for place in names::places(&self.past, id, &inode, usize::MAX)? {
-            let Some((above, is_open)) = self.way(place.0, id == self.top, cred)? else { continue };
-            for name in names::at(&self.past, id, place)? {
+        for backref in backrefs::of(&self.past, id, &inode, usize::MAX)? {
+            let Some((above, is_open)) = self.way(backref.0, id == self.top, cred)? else { continue };
+            for name in backrefs::at(&self.past, id, backref)? {
                 is_barred |= !is_open;
                 paths.extend(is_open.then(|| above.iter().rev().cloned().chain([name]).collect::<Vec<_>>()));
             }
@@ -107,12 +107,13 @@ impl VisibleTree<'_> {
             && let Some(dir) = inode_of(&self.past, at)?
         {
             is_open &= is_above_top
-                || (access::may(&dir, cred, Access::EXEC) && bounds::may(self.users, &dir, Access::EXEC));
+                || (access::may(&dir, cred, Access::EXEC)
+                    && confinement::may(self.users, &dir, Access::EXEC));
             is_above_top |= at == self.top;
             if at == self.root {
                 return Ok(is_above_top.then_some((way, is_open)));
             }
-            let Some(name) = names::name_of(&self.past, at, &dir)? else { break };
+            let Some(name) = backrefs::name_of(&self.past, at, &dir)? else { break };
             way.push(name);
             at = dir.parent;
         }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use super::super::store::keys;
 use super::super::store::records::Inode;
 use super::super::txn::{Before, Overlay};
-use super::super::{Key, Txn, ViewError, names};
+use super::super::{Key, Txn, ViewError, backrefs};
 use super::records::{COMMON, Head, List, State, TIES, Ties};
 use crate::types::{InodeId, ROOT_INODE};
 
@@ -49,8 +49,8 @@ fn climb(txn: &mut Txn<'_>, before: &Before, id: InodeId) -> Result<Option<Ties>
         };
         match inode {
             _ if seen.len() > STEPS_MAX => return Ok(None),
-            Some(file) if names::has_several(file) && file.nlink as usize > WIDTH_MAX => return Ok(None),
-            Some(file) if names::has_several(file) => {
+            Some(file) if backrefs::has_several(file) && file.nlink as usize > WIDTH_MAX => return Ok(None),
+            Some(file) if backrefs::has_several(file) => {
                 let file = file.clone();
                 next.extend(dirs_of(&txn.records, before, at, &file)?);
             }
@@ -68,17 +68,17 @@ fn dirs_of(
     id: InodeId,
     file: &Inode,
 ) -> Result<Vec<InodeId>, ViewError> {
-    let (mut places, range) =
-        (BTreeSet::from_iter(names::places(records, id, file, usize::MAX)?), keys::places(id));
+    let (mut refs, range) =
+        (BTreeSet::from_iter(backrefs::of(records, id, file, usize::MAX)?), keys::backrefs(id));
     for (key, old) in before.records.range(Key::from(&range.from[..])..Key::from(&range.to[..])) {
-        let place = names::place_in(key)?;
+        let backref = backrefs::backref_in(key)?;
         if old.is_some() {
-            places.insert(place)
+            refs.insert(backref)
         } else {
-            places.remove(&place)
+            refs.remove(&backref)
         };
     }
-    Ok(places.into_iter().map(|(dir, _)| dir).collect())
+    Ok(refs.into_iter().map(|(dir, _)| dir).collect())
 }
 
 /// Adds ties to an inode, and drops those whose snapshots are all gone.

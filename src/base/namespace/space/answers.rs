@@ -7,7 +7,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 
 use super::super::store::records::{Inode, read};
 use super::super::txn::{Step, Stop, for_caller};
-use super::super::{Txn, View, ViewError, access, names};
+use super::super::{Txn, View, ViewError, access, backrefs};
 use super::records::{
     self, EXPIRY, Expiry, ITEM, Item, LIMIT, LOOSE, Loose, State, account_key, item_key, key,
 };
@@ -68,7 +68,7 @@ fn decide(txn: &mut Txn<'_>, cred: &Cred, query: SpaceQuery) -> Step<SpaceAnswer
             let inode = txn.inode(id)?;
             let owner = (state.owner_limit_count > 0).then_some((inode.uid, inode.gid));
             let is_linked =
-                names::has_several(&inode) && !cross_quota_links::linked_in(&txn.records, id)?.is_empty();
+                backrefs::has_several(&inode) && !cross_quota_links::linked_in(&txn.records, id)?.is_empty();
             let dir = if is_linked { Some(id) } else { limited(txn, id, &inode)?.first().copied() };
             SpaceAnswer::Payer(Some((Payer { dir, owner }, inode.mode)))
         }
@@ -135,7 +135,7 @@ fn quota(txn: &mut Txn<'_>, cred: &Cred, account: Account) -> Step<Quota> {
         Account::User(_) | Account::Group(_) => return Err(FsError::NotOwner.into()),
     };
     let records = &txn.records;
-    let is_counted = State::of(records)?.is_counted() && names::are_known(records)?;
+    let is_counted = State::of(records)?.is_counted() && backrefs::are_known(records)?;
     let usage = is_counted.then_some(records::total(records, account)?.usage());
     Ok(Quota { account, path, limit: records::of(records, LIMIT, account)?, usage })
 }
@@ -179,7 +179,7 @@ fn removals(
             return Ok(page);
         };
         after = item.id;
-        let trash::Way { dirs, is_broken } = trash::way_to(txn, cred, &item, below)?;
+        let trash::Ancestry { dirs, is_broken } = trash::way_to(txn, cred, &item, below)?;
         let dir = dirs.as_ref().map(|dirs| path_of(txn, &mut known, dirs)).transpose()?;
         let (Some(dirs), Some(mut path)) = (dirs, dir.filter(|dir| are_in_line(dir, wanted))) else {
             // Where a broken way leads depends on the item.
@@ -260,7 +260,7 @@ fn name_of(txn: &mut Txn<'_>, id: InodeId) -> Result<Vec<u8>, ViewError> {
     let dir = txn.named(id)?;
     let name = match dir.nlink {
         0 => trash::item_of(&txn.records, id)?.map(|item| item.name),
-        _ => names::name_of(&txn.records, id, &dir)?,
+        _ => backrefs::name_of(&txn.records, id, &dir)?,
     };
     Ok(name.map_or_else(|| format!("#{id}").into_bytes(), |name| name.as_bytes().to_vec()))
 }

@@ -11,7 +11,7 @@ use super::super::store::keys;
 use super::super::store::records::{Inode, read};
 use super::super::store::view::scan;
 use super::super::txn::{Before, Overlay};
-use super::super::{Key, View, ViewError, notes};
+use super::super::{Key, View, ViewError, object_notes};
 use super::records::{self, ATTRIBUTES, Attributes, key};
 use crate::types::InodeId;
 
@@ -39,8 +39,9 @@ pub(super) fn counted(view: &dyn View, id: InodeId, inode: &Inode) -> Result<u64
 fn len(key: &[u8], record: Option<&Bytes>) -> u64 {
     let name = keys::xattr_name(key);
     // A record begins with its version.
-    record.filter(|_| !name.starts_with(notes::PREFIX)).map_or(0, |record| name.len() + record.len() - 1)
-        as u64
+    record
+        .filter(|_| !name.starts_with(object_notes::PREFIX))
+        .map_or(0, |record| name.len() + record.len() - 1) as u64
 }
 
 /// The bytes of an inode's attributes, with the allowance.

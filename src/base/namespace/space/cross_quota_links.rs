@@ -10,14 +10,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::store::keys::{self, Range};
 use super::super::store::records::{Inode, Record, Slot};
 use super::super::store::view::page;
-use super::super::{Txn, View, ViewError, names};
+use super::super::{Txn, View, ViewError, backrefs};
 use super::charges::{self, Charge};
 use super::records::{self, LINK_CHARGE, LINKED, RECOUNT, Recount, Sums, key};
 use crate::types::{Cookie, FileKind, InodeId};
 
 /// Most names of one file that a change looks at. A file with more may stay linked in a quota that it has
 /// left.
-const PLACES_MAX: usize = 256;
+const BACKREFS_MAX: usize = 256;
 /// The names that one command of a recount visits: a few milliseconds.
 const RECOUNT_STEP: usize = if cfg!(test) { 6 } else { 1024 };
 
@@ -42,14 +42,14 @@ pub(super) fn due_dirs(
     entered: &BTreeSet<InodeId>,
 ) -> Result<BTreeSet<InodeId>, ViewError> {
     let mut due = BTreeSet::new();
-    if !names::has_several(file) {
+    if !backrefs::has_several(file) {
         return Ok(due);
     }
-    let places = names::places(&txn.records, id, file, PLACES_MAX + 1)?;
-    if places.len() > PLACES_MAX {
+    let refs = backrefs::of(&txn.records, id, file, BACKREFS_MAX + 1)?;
+    if refs.len() > BACKREFS_MAX {
         due.extend(linked_in(&txn.records, id)?.union(entered));
     }
-    for of_dir in places.chunk_by(|a, b| a.0 == b.0) {
+    for of_dir in refs.chunk_by(|a, b| a.0 == b.0) {
         due.extend(charges::limited(txn, Some(of_dir[0].0))?);
     }
     for home in charges::limited(txn, charges::place(id, file))? {
@@ -86,7 +86,7 @@ pub(super) fn is_recounting(view: &dyn View) -> Result<bool, ViewError> {
 
 /// Begins a recount below `dir`. That of a small tree also ends here; the leader goes on with a large one.
 pub(super) fn recount(txn: &mut Txn<'_>, dir: InodeId) -> Result<Growth, ViewError> {
-    if page(&txn.records, &Range::prefix(&[keys::PLACE]), 1)?.is_empty() {
+    if page(&txn.records, &Range::prefix(&[keys::BACKREF]), 1)?.is_empty() {
         return Ok(Growth::new());
     }
     visit(txn, vec![(dir, Cookie(0))])
@@ -117,7 +117,7 @@ fn visit(txn: &mut Txn<'_>, mut dirs: Vec<(InodeId, Cookie)>) -> Result<Growth, 
             if entry.kind == FileKind::Dir {
                 dirs.push((entry.inode, Cookie(0)));
             } else if let file = txn.named(entry.inode)?
-                && names::has_several(&file)
+                && backrefs::has_several(&file)
             {
                 // A file with very many names may have its last one here.
                 let here = charges::limited(txn, Some(dir))?.into_iter().collect();

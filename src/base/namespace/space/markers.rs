@@ -6,7 +6,7 @@
 use super::super::command::Caller;
 use super::super::store::records::{Inode, XATTR_COUNT_MAX};
 use super::super::txn::{Before, Step};
-use super::super::{Key, Txn, View, ViewError, access, notes};
+use super::super::{Key, Txn, View, ViewError, access, object_notes};
 use crate::types::objects::Note;
 use crate::types::{Access, FileKind, FsError, InodeId};
 
@@ -17,7 +17,7 @@ const NOTES: [Note; 2] = [Note::Head, Note::Tags];
 pub(super) fn deleted(txn: &mut Txn<'_>, before: &Before) -> Result<Vec<InodeId>, ViewError> {
     let mut dirs = Vec::new();
     for (&id, _) in before.inodes.iter().filter(|(_, old)| old.as_ref().is_some_and(Inode::is_dir)) {
-        let head = notes::key(id, Note::Head, 1);
+        let head = object_notes::key(id, Note::Head, 1);
         if before.records.get(&Key::from(&head[..])).is_some_and(Option::is_some)
             && txn.records.get(&head)?.is_none()
             && txn.named(id)?.nlink > 0
@@ -39,9 +39,9 @@ pub(super) fn save(
     let file = txn.new_inode(Inode { nlink: 0, uid, gid, ..Inode::new(FileKind::File, caller.at) })?;
     for note in NOTES {
         for piece in 1..=u8::MAX {
-            let old = before.records.get(&Key::from(&notes::key(dir, note, piece)[..]));
+            let old = before.records.get(&Key::from(&object_notes::key(dir, note, piece)[..]));
             let Some(Some(old)) = old else { break };
-            txn.records.put_bytes(&notes::key(file, note, piece), old.clone())?;
+            txn.records.put_bytes(&object_notes::key(file, note, piece), old.clone())?;
             txn.with_inode(file, |file| file.xattr_count += 1)?;
         }
     }
@@ -60,17 +60,17 @@ pub(super) fn put_back(
     if access::is_sticky_dir(&inode) {
         access::require_owner(&inode, caller.rights)?;
     }
-    if !notes::get(&txn.records, dir, &inode, Note::Head)?.is_empty() {
+    if !object_notes::get(&txn.records, dir, &inode, Note::Head)?.is_empty() {
         return Err(FsError::Exists.into());
     }
     if inode.xattr_count + file.xattr_count > XATTR_COUNT_MAX {
         return Err(FsError::XattrTooBig.into());
     }
-    notes::remove(txn, dir, Note::Implied)?;
+    object_notes::remove(txn, dir, Note::Implied)?;
     for note in NOTES {
-        let bytes = notes::get(&txn.records, id, file, note)?;
-        if notes::get(&txn.records, dir, &inode, note)?.is_empty() {
-            notes::add(txn, dir, note, &bytes)?;
+        let bytes = object_notes::get(&txn.records, id, file, note)?;
+        if object_notes::get(&txn.records, dir, &inode, note)?.is_empty() {
+            object_notes::add(txn, dir, note, &bytes)?;
         }
     }
     Ok(())

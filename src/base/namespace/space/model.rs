@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::super::ops::fixture::{Bench, name};
-use super::super::{Command, Op, Reply, Txn, apply, check, lookup, notes, orphans, snapshots, trash_usage};
+use super::super::{
+    Command, Op, Reply, Txn, apply, check, lookup, object_notes, orphans, snapshots, trash_usage,
+};
 use super::outlook;
 use super::tests::{Dice, at_level, keep, limit, op, quota, removals, restore, tree, unlink, write, xattr};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
@@ -284,7 +286,7 @@ impl World {
         }
         if let (Update::Space(SpaceUpdate::RestoreMarker { dir, .. }), Ok(_)) = (update, &reply) {
             let inode = lookup::named(&self.bench.view, *dir).unwrap();
-            assert_eq!(notes::get(&self.bench.view, *dir, &inode, Note::Head).unwrap(), "h", "{op:?}");
+            assert_eq!(object_notes::get(&self.bench.view, *dir, &inode, Note::Head).unwrap(), "h", "{op:?}");
             self.count("marker", true);
         }
         self.judge_trash(cred.uid, update.subject());

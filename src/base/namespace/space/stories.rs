@@ -1,7 +1,7 @@
 //! Stories of format level 5: links, attributes and overdrafts in quotas, and the ways back from the trash.
 
 use super::super::ops::fixture::{Bench, name};
-use super::super::{Op, notes, orphans, trash_usage};
+use super::super::{Op, object_notes, orphans, trash_usage};
 use super::outlook;
 use super::tests::{at_level, keep, limit, make, quota, removals, restore, run, unlink, write, xattr};
 use crate::types::objects::{Body, Expect, Note, ObjectUpdate, Put};
@@ -176,7 +176,7 @@ fn the_key_of_a_directory_comes_back_although_it_went_before_its_children() {
     assert_eq!(run(&mut bench, 7, back.clone()), Err(FsError::NotFound));
     run(&mut bench, 0, back).unwrap();
     let inode = super::super::lookup::named(&bench.view, dir.inode).unwrap();
-    let note = |note| notes::get(&bench.view, dir.inode, &inode, note).unwrap();
+    let note = |note| object_notes::get(&bench.view, dir.inode, &inode, note).unwrap();
     assert_eq!([Note::Head, Note::Tags, Note::Implied].map(note), ["head", "tags", ""]);
 }
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::store::keys;
 use super::super::store::records::{Inode, Record, Slot, read};
 use super::super::txn::{Before, Overlay};
-use super::super::{Txn, View, ViewError, names};
+use super::super::{Txn, View, ViewError, backrefs};
 use super::attributes::{self, Counted};
 use super::charges::{Charge, limited, place, way_up};
 use super::cross_quota_links::{self, Growth};
@@ -73,7 +73,7 @@ impl Moves {
             let lost = old.and_then(|old| Charge::of(id, old, was_loose));
             let gained = now.and_then(|now| Charge::of(id, now, is_loose));
             if let (true, Some(old), Some(now)) = (has_accounts, old, now) {
-                if names::has_several(old) || names::has_several(now) {
+                if backrefs::has_several(old) || backrefs::has_several(now) {
                     let named = match &mut named {
                         Some(named) => named,
                         none => none.insert(namings(&txn.records, before)?),

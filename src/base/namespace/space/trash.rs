@@ -10,7 +10,7 @@ use super::super::command::Caller;
 use super::super::store::keys;
 use super::super::store::records::{Entry, Inode, Orphan, Record, Slot, read};
 use super::super::txn::{Before, Overlay, Step};
-use super::super::{Txn, View, ViewError, access, dentry, notes};
+use super::super::{Txn, View, ViewError, access, dentry, object_notes};
 use super::charges::{Charge, way_up};
 use super::records::{
     self, EXPIRY, Expiry, ITEM, Item, KEPT, Kept, RULE, Rule, State, expiry_key, has_accounts, item_key, key,
@@ -188,7 +188,7 @@ fn due(ran_ms: u64, wait_ms: u64) -> u64 {
 
 fn is_upload(txn: &mut Txn<'_>, dir: InodeId) -> Result<bool, ViewError> {
     let inode = txn.named(dir)?;
-    Ok(!notes::get(&txn.records, dir, &inode, Note::Upload)?.is_empty())
+    Ok(!object_notes::get(&txn.records, dir, &inode, Note::Upload)?.is_empty())
 }
 
 const fn gave_way(totals: &mut TrashTotals, at: Timestamp) {
@@ -309,14 +309,19 @@ pub(super) fn is_for(item: &Item, inode: &Inode, cred: &Cred) -> bool {
 }
 
 /// The directories between an item and a directory above it.
-pub(super) struct Way {
+pub(super) struct Ancestry {
     /// The nearest first. `None` if the item lay elsewhere, or if the caller may not search one of them.
     pub(super) dirs: Option<Vec<InodeId>>,
     /// True if the item's own directory is not reached any more, so that the way begins further up.
     pub(super) is_broken: bool,
 }
 
-pub(super) fn way_to(txn: &mut Txn<'_>, cred: &Cred, item: &Item, below: InodeId) -> Result<Way, ViewError> {
+pub(super) fn way_to(
+    txn: &mut Txn<'_>,
+    cred: &Cred,
+    item: &Item,
+    below: InodeId,
+) -> Result<Ancestry, ViewError> {
     for (is_broken, mut at) in [(false, item.id.dir), (true, item.top), (true, ROOT_INODE)] {
         let mut dirs = Vec::new();
         while dirs.len() < DEPTH_MAX
@@ -324,10 +329,10 @@ pub(super) fn way_to(txn: &mut Txn<'_>, cred: &Cred, item: &Item, below: InodeId
         {
             let (is_removed, parent) = (dir.nlink == 0, dir.parent);
             if !access::may(dir, cred, Access::EXEC) || (at == ROOT_INODE && at != below) {
-                return Ok(Way { dirs: None, is_broken });
+                return Ok(Ancestry { dirs: None, is_broken });
             }
             if at == below {
-                return Ok(Way { dirs: Some(dirs), is_broken });
+                return Ok(Ancestry { dirs: Some(dirs), is_broken });
             }
             dirs.push(at);
             at = if is_removed {
@@ -338,7 +343,7 @@ pub(super) fn way_to(txn: &mut Txn<'_>, cred: &Cred, item: &Item, below: InodeId
             };
         }
     }
-    Ok(Way { dirs: None, is_broken: true })
+    Ok(Ancestry { dirs: None, is_broken: true })
 }
 
 /// An item and its inode, if `cred` may search all directories from `below` down to it.

@@ -7,7 +7,7 @@ use super::super::lookup::inode_of;
 use super::super::store::keys;
 use super::super::store::records::{Inode, Record};
 use super::super::store::view::scan;
-use super::super::{Txn, View, ViewError, names};
+use super::super::{Txn, View, ViewError, backrefs};
 use super::attributes;
 use super::charges::Charge;
 use super::records::{
@@ -56,7 +56,7 @@ fn shares(view: &dyn View, bad: &mut Vec<String>) -> Result<(), ViewError> {
     let mut linked = BTreeMap::<u64, Sums>::new();
     for (key, link_charge) in all::<Sums>(view, records::LINK_CHARGE)? {
         let id = InodeId(keys::first(&key[1..]).unwrap_or_default());
-        let file = inode_of(view, id)?.filter(names::has_several);
+        let file = inode_of(view, id)?.filter(backrefs::has_several);
         let charge = file.map(|file| Charge::stored(view, id, file)).transpose()?.flatten();
         if charge.map(|charge| charge.sums) != Some(link_charge) {
             bad.push(format!("inode {id} has a wrong link charge in the quota of directory {}", last(&key)?));

@@ -231,20 +231,20 @@ pub(in crate::namespace) fn retained_before(at: Timestamp) -> Range {
     Range::prefix(RETAINED).until(&[&RETAINED[..], &at.0.max(0).to_be_bytes()].concat())
 }
 
-pub(in crate::namespace) const PLACE: u8 = 29;
+pub(in crate::namespace) const BACKREF: u8 = 29;
 pub(in crate::namespace) const CRAWL: &[u8] = &[30];
 pub(in crate::namespace) const WRITER: u8 = 31;
 
-pub(in crate::namespace) fn place(file: InodeId, dir: InodeId, hint: u16) -> Vec<u8> {
-    [&two(PLACE, file.0, dir.0)[..], &hint.to_be_bytes()].concat()
+pub(in crate::namespace) fn backref(file: InodeId, dir: InodeId, hint: u16) -> Vec<u8> {
+    [&two(BACKREF, file.0, dir.0)[..], &hint.to_be_bytes()].concat()
 }
 
-pub(in crate::namespace) fn places(file: InodeId) -> Range {
-    Range::prefix(&one(PLACE, file.0))
+pub(in crate::namespace) fn backrefs(file: InodeId) -> Range {
+    Range::prefix(&one(BACKREF, file.0))
 }
 
-pub(in crate::namespace) fn places_in(file: InodeId, dir: InodeId) -> Range {
-    Range::prefix(&two(PLACE, file.0, dir.0))
+pub(in crate::namespace) fn backrefs_in(file: InodeId, dir: InodeId) -> Range {
+    Range::prefix(&two(BACKREF, file.0, dir.0))
 }
 
 pub(in crate::namespace) fn writer(session: SessionId) -> [u8; 9] {

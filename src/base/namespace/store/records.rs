@@ -195,7 +195,7 @@ pub(in crate::namespace) struct Inode {
     /// For a directory: its parent directory. The root is its own parent. For a file: the directory whose
     /// policy it follows (`policies`).
     pub(in crate::namespace) parent: InodeId,
-    /// For an inode with one name, from format level 4 on: where in `parent` that name is (`names`).
+    /// For an inode with one name, from format level 4 on: where in `parent` that name is (`backrefs`).
     pub(in crate::namespace) hint: Option<u16>,
     /// For a symlink: the path that it leads to.
     pub(in crate::namespace) target: Bytes,

@@ -1,11 +1,11 @@
 //! The way from an inode back to its names, from format level 4 on.
 //!
-//! A name is known by its [`Place`]. An inode with one name has the place in its own record, which costs two
-//! bytes. A file with several names has all places in a table, and the directory of one of them as `parent`.
-//! `dentry` notes each name that comes or goes, and [`follow`] writes the places after the operation.
+//! An inode with one name has its [`Backref`] in its own record, which costs two bytes. A file with several
+//! names has all backrefs in a table, and the directory of one of them as `parent`. `dentry` notes changed
+//! names, and [`follow`] writes their backrefs after the operation.
 //!
 //! After an upgrade a crawl visits the dentries in the order of their keys.
-//! Holds: exactly the names that the crawl has passed have places.
+//! Holds: exactly the names that the crawl has passed have backrefs.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -21,7 +21,7 @@ use super::{Txn, View, ViewError, writers};
 use crate::types::{Cookie, InodeId, Level, Name};
 
 /// A directory, and the upper bits of a cookie. Among ten million names, 150 share these bits.
-pub(super) type Place = (InodeId, u16);
+pub(super) type Backref = (InodeId, u16);
 
 const HINT_SHIFT: u32 = 47;
 /// The dentries that one command of the crawl visits: a few milliseconds.
@@ -33,7 +33,7 @@ pub(super) struct Crawl(pub(super) InodeId, pub(super) Cookie);
 
 records! { Crawl = "crawl of names"; }
 
-/// The number of a file's names in one place.
+/// The number of a file's names in one backref.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct NameCount(pub(super) u32);
 
@@ -58,7 +58,7 @@ impl Crawl {
     }
 }
 
-/// True if all names have places.
+/// True if all names have backrefs.
 pub(super) fn are_known(view: &dyn View) -> Result<bool, ViewError> {
     Ok(Crawl::of(view)? == Some(Crawl::DONE))
 }
@@ -71,32 +71,32 @@ pub(super) fn has_several(inode: &Inode) -> bool {
     inode.nlink > 1 && !inode.is_dir()
 }
 
-/// Up to `limit` places of an inode.
-pub(super) fn places(
+/// Up to `limit` backrefs of an inode.
+pub(super) fn of(
     view: &dyn View,
     id: InodeId,
     inode: &Inode,
     limit: usize,
-) -> Result<Vec<Place>, ViewError> {
+) -> Result<Vec<Backref>, ViewError> {
     if has_several(inode) {
-        return listed(view, &keys::places(id), limit);
+        return listed(view, &keys::backrefs(id), limit);
     }
     Ok(Vec::from_iter(inode.hint.map(|hint| (inode.parent, hint))))
 }
 
-fn listed(view: &dyn View, range: &keys::Range, limit: usize) -> Result<Vec<Place>, ViewError> {
-    page(view, range, limit)?.iter().map(|(key, _)| place_in(key)).collect()
+fn listed(view: &dyn View, range: &keys::Range, limit: usize) -> Result<Vec<Backref>, ViewError> {
+    page(view, range, limit)?.iter().map(|(key, _)| backref_in(key)).collect()
 }
 
-pub(super) fn place_in(key: &[u8]) -> Result<Place, ViewError> {
+pub(super) fn backref_in(key: &[u8]) -> Result<Backref, ViewError> {
     match (key.get(..17).and_then(keys::second), key.get(17..)) {
         (Some(dir), Some(&[high, low])) => Ok((InodeId(dir), u16::from_be_bytes([high, low]))),
         _ => Err(corrupt(format!("key {key:02x?} has a wrong length"))),
     }
 }
 
-/// The names in a place that lead to the inode.
-pub(super) fn at(view: &dyn View, id: InodeId, (dir, hint): Place) -> Result<Vec<Name>, ViewError> {
+/// The names in a backref that lead to the inode.
+pub(super) fn at(view: &dyn View, id: InodeId, (dir, hint): Backref) -> Result<Vec<Name>, ViewError> {
     let [from, to] =
         [0, 1].map(|more| keys::dentry(dir, Cookie((u64::from(hint) + more) << HINT_SHIFT)).to_vec());
     let mut found = Vec::new();
@@ -112,7 +112,7 @@ pub(super) fn name_of(view: &dyn View, id: InodeId, inode: &Inode) -> Result<Opt
     inode.hint.map_or(Ok(None), |hint| Ok(at(view, id, (inode.parent, hint))?.pop()))
 }
 
-/// Writes the places of the names that have come and gone since the last call.
+/// Writes the backrefs of the names that have come and gone since the last call.
 pub(super) fn follow(txn: &mut Txn<'_>) -> Result<(), ViewError> {
     let mut namings = txn.records.namings.take();
     // An owner leaves this to the servers, which run its updates again.
@@ -144,7 +144,7 @@ fn follow_inode(txn: &mut Txn<'_>, namings: &[Naming], crawl: Crawl) -> Result<(
         known.try_for_each(|naming| {
             count(&txn.records, id, (naming.dir, hint(naming.cookie)), naming.comes)
         })?;
-        match listed(&txn.records, &keys::places(id), 1)?.pop() {
+        match listed(&txn.records, &keys::backrefs(id), 1)?.pop() {
             Some(last) if !has_several => {
                 count(&txn.records, id, last, false)?;
                 (last.0, Some(last.1))
@@ -166,11 +166,11 @@ fn follow_inode(txn: &mut Txn<'_>, namings: &[Naming], crawl: Crawl) -> Result<(
 fn has_left(view: &dyn View, id: InodeId, parent: InodeId, namings: &[Naming]) -> Result<bool, ViewError> {
     let here = |comes| namings.iter().any(|naming| naming.dir == parent && naming.comes == comes);
     Ok(parent == NO_DIR
-        || (here(false) && !here(true) && listed(view, &keys::places_in(id, parent), 1)?.is_empty()))
+        || (here(false) && !here(true) && listed(view, &keys::backrefs_in(id, parent), 1)?.is_empty()))
 }
 
-fn count(records: &Overlay<'_>, id: InodeId, (dir, hint): Place, comes: bool) -> Result<(), ViewError> {
-    let key = keys::place(id, dir, hint);
+fn count(records: &Overlay<'_>, id: InodeId, (dir, hint): Backref, comes: bool) -> Result<(), ViewError> {
+    let key = keys::backref(id, dir, hint);
     match read::<NameCount>(records, &key)?.unwrap_or_default().0.saturating_add_signed(if comes {
         1
     } else {
@@ -201,10 +201,10 @@ pub(super) fn crawl(txn: &mut Txn<'_>) -> Result<(), ViewError> {
     }
 }
 
-/// A line for each place that the dentries contradict.
+/// A line for each backref that the dentries contradict.
 pub(super) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
     let (crawl, mut surplus) =
-        (Crawl::of(view)?.unwrap_or_default(), BTreeMap::<(InodeId, Place), i64>::new());
+        (Crawl::of(view)?.unwrap_or_default(), BTreeMap::<(InodeId, Backref), i64>::new());
     scan(view, &keys::all_dentries().until(&keys::dentry(crawl.0, crawl.1)), |key, slot| {
         if let (Crawl(dir, cookie), Some(entry)) = (Crawl::at(key)?, Slot::decode(slot)?.entry) {
             *surplus.entry((entry.inode, (dir, hint(cookie)))).or_default() -= 1;
@@ -227,7 +227,7 @@ pub(super) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
         }
         Ok(ControlFlow::Continue(()))
     })?;
-    scan(view, &keys::Range::prefix(&[keys::PLACE]), |key, count| {
+    scan(view, &keys::Range::prefix(&[keys::BACKREF]), |key, count| {
         let id = InodeId(keys::first(key).unwrap_or_default());
         bad.extend(
             linked
@@ -235,7 +235,7 @@ pub(super) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
                 .is_err()
                 .then(|| format!("inode {id} is in the table of further names")),
         );
-        *surplus.entry((id, place_in(key)?)).or_default() += i64::from(NameCount::decode(count)?.0);
+        *surplus.entry((id, backref_in(key)?)).or_default() += i64::from(NameCount::decode(count)?.0);
         Ok(ControlFlow::Continue(()))
     })?;
     surplus.retain(|_, surplus| *surplus != 0);

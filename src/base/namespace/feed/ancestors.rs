@@ -1,7 +1,7 @@
 //! Climbs from an inode to the marks above it.
 
-use super::super::events::{Ancestor, Event, Way};
-use super::super::{Txn, ViewError, bounds, names};
+use super::super::events::{Ancestor, Ancestry, Event};
+use super::super::{Txn, ViewError, backrefs, confinement};
 use super::marks;
 use crate::types::feed::ChangeKind;
 use crate::types::{InodeId, ROOT_INODE, SessionId};
@@ -13,10 +13,10 @@ const NAMES_MAX: usize = 64;
 /// Above the marks, names are only compared with the paths of keys. None of those is longer.
 const KEY_PATH_MAX: usize = 1024;
 /// From a mark, the climb goes on to the root. No key reaches a name that lies deeper than this.
-const WAY_MAX: usize = DEPTH_MAX + bounds::DEPTH_MAX + KEY_PATH_MAX / 2;
+const WAY_MAX: usize = DEPTH_MAX + confinement::DEPTH_MAX + KEY_PATH_MAX / 2;
 
 /// `None` if nobody watches the names in `dir`.
-pub(super) fn to(txn: &mut Txn<'_>, dir: InodeId) -> Result<Option<Way>, ViewError> {
+pub(super) fn to(txn: &mut Txn<'_>, dir: InodeId) -> Result<Option<Ancestry>, ViewError> {
     if let Some(known) = txn.events.ways.get(&dir) {
         return Ok(known.clone());
     }
@@ -40,11 +40,11 @@ pub(super) fn to(txn: &mut Txn<'_>, dir: InodeId) -> Result<Option<Way>, ViewErr
     for (height, (id, mark)) in above.into_iter().enumerate().rev() {
         let inode = txn.named(id)?;
         let needs_name = !way.is_empty() && (height < marked_len || path_len < KEY_PATH_MAX);
-        let name = if needs_name { names::name_of(&txn.records, id, &inode)? } else { None };
+        let name = if needs_name { backrefs::name_of(&txn.records, id, &inode)? } else { None };
         path_len += name.as_ref().map_or(0, |name| 1 + name.as_bytes().len());
         way.push(Ancestor { id, mark, name, rights: (inode.mode, inode.uid, inode.gid), acl: inode.acl });
     }
-    let way = (marked_len > 0).then(|| Way::from(way));
+    let way = (marked_len > 0).then(|| Ancestry::from(way));
     txn.events.ways.insert(dir, way.clone());
     Ok(way)
 }
@@ -58,9 +58,9 @@ pub(super) fn events_of(
 ) -> Result<Vec<Event>, ViewError> {
     let mut events = Vec::new();
     let Some(inode) = txn.any_inode(id)?.cloned() else { return Ok(events) };
-    for place in names::places(&txn.records, id, &inode, NAMES_MAX)? {
-        let Some(way) = to(txn, place.0)? else { continue };
-        for name in names::at(&txn.records, id, place)? {
+    for backref in backrefs::of(&txn.records, id, &inode, NAMES_MAX)? {
+        let Some(way) = to(txn, backref.0)? else { continue };
+        for name in backrefs::at(&txn.records, id, backref)? {
             let (file, at) = ((id, inode.kind), Some((way.clone(), name)));
             events.push(Event { kind, session, file, at, from: None, replaced: None, lives_on: false });
         }

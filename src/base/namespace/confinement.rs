@@ -84,15 +84,15 @@ pub fn grants_on_the_way(view: &dyn View, key: &KeyInfo) -> Result<Vec<Claim>, V
 }
 
 /// The directories above the key's directory, each with the next name of the key's path.
-type Way = Vec<(InodeId, Name)>;
+type KeyPath = Vec<(InodeId, Name)>;
 
 /// Walks down the path to which the key is bound, and stops at the first name that is not a directory.
 /// Returns the steps of the walk, and the directory at the end of the path if it exists.
-pub(super) fn follow(view: &dyn View, key: &KeyInfo) -> Step<(Way, Option<InodeId>)> {
+pub(super) fn follow(view: &dyn View, key: &KeyInfo) -> Step<(KeyPath, Option<InodeId>)> {
     follow_path(view, key.path.as_deref().unwrap_or("/"))
 }
 
-pub(super) fn follow_path(view: &dyn View, path: &str) -> Step<(Way, Option<InodeId>)> {
+pub(super) fn follow_path(view: &dyn View, path: &str) -> Step<(KeyPath, Option<InodeId>)> {
     let (mut way, mut top, rule) = (Vec::new(), ROOT_INODE, hash_rule(view)?);
     for name in path.split('/').filter(|name| !name.is_empty()) {
         let Ok(name) = Name::new(name) else { return Ok((way, None)) };
@@ -107,7 +107,7 @@ pub(super) fn follow_path(view: &dyn View, path: &str) -> Step<(Way, Option<Inod
 pub(super) struct Bounds<'v> {
     view: &'v dyn View,
     users: KeyUsers,
-    pub(super) way: Way,
+    pub(super) way: KeyPath,
     /// The key's directory, and those that were found to lie below it.
     inside: BTreeSet<InodeId>,
     /// The number of parent directories that were read so far.
