@@ -12,13 +12,13 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 
-use super::jobs::board::Line;
 use super::jobs::recovery::{Patience, Recovery};
 use super::jobs::schedules::{self, Chores, Schedules};
 use super::jobs::space::Sums;
+use super::jobs::status_board::Line;
 use super::jobs::{rewrite, runner};
 use super::leader::{Leader, NodeTimes};
-use super::notes;
+use super::operator_notes;
 use super::raft::{Consensus, Members};
 use super::service::Service;
 use super::state::State;
@@ -105,7 +105,7 @@ async fn lead(
     service.leader.send_replace(Some(leader.clone()));
     logs::info!(term, node = %service.node, "this server is now the leader");
     let newest = service.state.read(namespace::superblock).ok().flatten().map(|s| s.newest);
-    if let Some(note) = newest.and_then(|newest| notes::of_times(newest, runtime::wall_clock())) {
+    if let Some(note) = newest.and_then(|newest| operator_notes::of_times(newest, runtime::wall_clock())) {
         logs::warn!(term, "{note}");
     }
     let raising = async {

@@ -6,7 +6,7 @@
 //! clients hold, and `rights` decides what their keys allow. `leader` and `leading` watch over sessions and
 //! data servers; `data_servers` answers the requests of data servers. `membership` adds and removes metadata
 //! servers, `dumps` copies and restores the state, and `status` reports how the server and the cluster are.
-//! `jobs` has the background work. Followers share leases and rewrites; `division` has the messages for that.
+//! `jobs` has the background work. Followers share leases and rewrites; `work_division` has their messages.
 //!
 //! Each part owns its state and is handed what it needs. `service` holds the parts together, and `server`
 //! builds it. Two more files see all parts: `tasks` starts the background tasks of every server, and
@@ -25,7 +25,6 @@ mod admission;
 mod check;
 mod coherence;
 mod data_servers;
-mod division;
 mod dumps;
 mod errors;
 mod failover;
@@ -37,7 +36,7 @@ mod leading;
 mod lock_waits;
 mod machine;
 mod membership;
-mod notes;
+mod operator_notes;
 mod peer_health;
 mod peers;
 pub mod raft;
@@ -52,6 +51,7 @@ pub mod state;
 mod status;
 mod tasks;
 mod updates;
+mod work_division;
 
 pub use machine::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};
 pub use server::MetaServer;

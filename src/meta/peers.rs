@@ -11,12 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use crate::division::Division;
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{ClusterId, LogIndex, NodeAddress, NodeId, codec};
 use crate::wire::message::{Introduction, MetaReply, MetaRequest, PeerRequest, Process, Pulse, Topic, kind};
 use crate::wire::status::{ClusterStatus, report_in};
 use crate::wire::{Class, Hello, Program, RpcError};
+use crate::work_division::Division;
 
 /// The other metadata servers.
 pub struct Peers {

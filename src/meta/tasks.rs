@@ -17,7 +17,7 @@ use super::raft::Consensus;
 use super::reads::reader::StateReader;
 use super::rights::trust::{Revocations, Signer};
 use super::service::Service;
-use super::{notes, peer_health};
+use super::{operator_notes, peer_health};
 use crate::net::Server;
 use crate::runtime::{self, Failures, StopSignal, Tasks};
 use crate::types::{Layout, Level, NodeId};
@@ -136,7 +136,7 @@ async fn learn_cluster(
     consensus.set_cluster(cluster);
     let has = reader.map().map(|map| map.layout);
     if let (Some(layout), Ok(has)) = (layout, has)
-        && let Some(note) = notes::of_layout(layout, has)
+        && let Some(note) = operator_notes::of_layout(layout, has)
     {
         logs::warn!("{note}");
     }

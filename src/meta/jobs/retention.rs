@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 
 use super::super::reads::reader::StateReader;
 use super::super::updates::proposer::Proposer;
-use super::board::Line;
 use super::runner::{Next, Worker};
+use super::status_board::Line;
 use super::stopwatch::Stopwatch;
 use crate::dumps::grace;
 use crate::namespace::{BackupStep, Backups, Completed, Op, releasable};

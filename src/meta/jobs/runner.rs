@@ -7,7 +7,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-use super::board::{Board, Line};
+use super::status_board::{Board, Line};
 use crate::runtime;
 use crate::wire::RpcError;
 

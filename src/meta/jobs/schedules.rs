@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use chrono::DateTime;
 
-use super::board::{ANOTHER_ATTEMPT, Line};
 use super::runner::{Next, Worker};
+use super::status_board::{ANOTHER_ATTEMPT, Line};
 use crate::coherence::claims::Claims;
 use crate::namespace::{self, Op, snapshots};
 use crate::reads::reader::StateReader;

@@ -7,8 +7,8 @@ use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::board::Line;
 use super::runner::{Next, Worker};
+use super::status_board::Line;
 use super::stopwatch::{LOOK_MS_MAX, Stopwatch};
 use super::trash_eviction::{Census, Disks, Shortage, Want};
 use crate::dumps::grace;

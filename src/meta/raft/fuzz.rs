@@ -16,8 +16,8 @@ use super::messages::{
 };
 use super::types::{Commands, LogId, RaftEntryOf, TypeConfig, Vote, read_position};
 use crate::Position;
-use crate::division::{Assigned, Division, Leases, Lent};
 use crate::types::LogIndex;
+use crate::work_division::{Assigned, Division, Leases, Lent};
 
 /// Decodes `meta` as a `T`. A decoded message must survive being encoded and decoded again.
 fn again<T: Serialize + DeserializeOwned>(meta: &[u8]) {

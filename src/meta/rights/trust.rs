@@ -8,8 +8,8 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::jobs::board::Line;
 use crate::jobs::runner::{Next, Worker};
+use crate::jobs::status_board::Line;
 use crate::namespace::{self, Op};
 use crate::net::{Key, PeerInfo, Proof};
 use crate::raft::Consensus;

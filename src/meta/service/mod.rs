@@ -9,13 +9,13 @@
 //! batching (`proposer`), how the leader watches over others (`leader`, `leading`).
 
 mod blocks;
-mod divided;
 mod dumps;
 mod feed;
 mod guarded;
 mod queries;
 mod space;
 mod updates;
+mod work_division;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,11 +35,11 @@ use super::data_servers::{DataServers, bounded};
 use super::dumps::dump::Dumps;
 use super::dumps::restore::Restorer;
 use super::failover::{LEADER_POLL, another_leader, while_heard, while_leading};
-use super::jobs::board::Board;
 use super::jobs::recovery::Recovery;
 use super::jobs::retention::Retention;
 use super::jobs::rewrite::Assignment;
 use super::jobs::space::SpaceKeeper;
+use super::jobs::status_board::Board;
 use super::leader::Leader;
 use super::membership::execute::{Membership, Tools};
 use super::peer_health::PeerHealth;

@@ -32,7 +32,7 @@ pub(super) use self::observed::{Counts, Observed};
 use self::peer_observations::{ForPeer, Observations};
 use self::readiness::{come_so_far, readiness, unheard};
 use self::reports::Reports;
-use super::notes;
+use super::operator_notes;
 use super::peer_health::{DOUBLE, Elsewhere};
 use super::raft::{Members, RaftState, RaftStatus};
 use crate::config::MetaConfig;
@@ -225,8 +225,10 @@ impl MetaStatusSource {
         };
         let map = parts.reader.map().unwrap_or_default();
         let is_founded = superblock.as_ref().is_some_and(|s| s.restoring.is_none());
-        let layout =
-            self.layout.filter(|_| is_founded).and_then(|layout| notes::of_layout(layout, map.layout));
+        let layout = self
+            .layout
+            .filter(|_| is_founded)
+            .and_then(|layout| operator_notes::of_layout(layout, map.layout));
         let members = raft.members.iter().map(|(node, address)| MemberStatus {
             node: *node,
             name: map.meta.get(node).map(|m| m.name.clone()).unwrap_or_default(),
@@ -350,8 +352,8 @@ impl MetaStatusSource {
         let said = answers.iter().map(|status| {
             (status.name.clone(), status.meta.as_ref().map_or_else(Vec::new, |meta| meta.notes.clone()))
         });
-        let mut notes = notes::together(said);
-        notes.extend(notes::together(self.reports.key_notes(&answers)));
+        let mut notes = operator_notes::together(said);
+        notes.extend(operator_notes::together(self.reports.key_notes(&answers)));
         let leads = led_by(&own, &others);
         let leader = agreement::leader(&answers);
         let mut of_servers = agreement::of_states(&answers);
@@ -409,9 +411,14 @@ impl MetaStatusSource {
         let upkeep = leads.and_then(|leader| leader.upkeep);
         reasons.extend(redundancy::reasons(&in_use, upkeep.as_ref()));
         notes.extend(redundancy::of_domains(&map));
-        notes.extend(notes::of_spares(map.layout, data.iter().filter(|server| server.state == "up").count()));
+        notes.extend(operator_notes::of_spares(
+            map.layout,
+            data.iter().filter(|server| server.state == "up").count(),
+        ));
         let superblock = parts.state.read(namespace::superblock).ok().flatten();
-        notes.extend(superblock.as_ref().and_then(|s| notes::of_times(s.newest, runtime::wall_clock())));
+        notes.extend(
+            superblock.as_ref().and_then(|s| operator_notes::of_times(s.newest, runtime::wall_clock())),
+        );
         reasons.extend(superblock.and_then(|s| s.restoring).map(|restoring| HealthReason {
             health: Health::Down,
             what: come_so_far(&restoring),

@@ -7,8 +7,8 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::data_servers::DataServers;
-use crate::jobs::board::Board;
 use crate::jobs::recovery::Recovery;
+use crate::jobs::status_board::Board;
 use crate::leader::Leader;
 use crate::peer_health::PeerHealth;
 use crate::peers::Peers;

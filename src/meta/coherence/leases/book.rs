@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::division::{Leases, Lent, Mask, Range, Season};
 use crate::types::{InodeId, LogIndex};
+use crate::work_division::{Leases, Lent, Mask, Range, Season};
 
 /// Maximum number of leases in a book. The leader takes them over even if its own table is full.
 const BOOKED_MAX: u32 = 250_000;

@@ -12,7 +12,6 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 
 use super::book::{Book, Lack};
-use crate::division::{Borrower, Division, Leases, Lent, Mask, RANGES_MAX, Range, Season};
 use crate::namespace;
 use crate::peers::Peers;
 use crate::raft::Consensus;
@@ -20,6 +19,7 @@ use crate::runtime;
 use crate::types::{Epoch, LogIndex, Records};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, RecordsReply, Terms};
+use crate::work_division::{Borrower, Division, Leases, Lent, Mask, RANGES_MAX, Range, Season};
 
 /// Longest wait for loans and for the log. It ends before the client gives up on this server (50 ms).
 const PATIENCE: Duration = Duration::from_millis(40);

@@ -12,10 +12,10 @@ use tokio::sync::Notify;
 
 use super::loans::Due;
 use super::table::Table;
-use crate::division::{Borrower, Division, Leases, RANGES_MAX, Range, Season};
 use crate::peers::Peers;
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, NodeId};
+use crate::work_division::{Borrower, Division, Leases, RANGES_MAX, Range, Season};
 
 /// Longest time of a collection for which no update waits.
 const COLLECTION_MAX: Duration = Duration::from_secs(2);

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::division::{Borrower, Mask, Range};
 use crate::runtime::Instant;
 use crate::types::{InodeId, NodeId};
+use crate::work_division::{Borrower, Mask, Range};
 
 /// Maximum number of ranges in the table: 16 million inodes.
 const LOANS_MAX: usize = 131_072;

@@ -37,7 +37,6 @@ use self::borrower::Borrowing;
 use self::lender::Lender;
 pub(crate) use self::table::Own;
 use self::table::{Marks, Table, Wait};
-use crate::division::{Borrower, Lent, Range, Season};
 use crate::namespace::{self, Recorder, Touched};
 use crate::peers::Peers;
 use crate::raft::Consensus;
@@ -47,6 +46,7 @@ use crate::runtime::{self, Instant};
 use crate::types::{Cred, Epoch, InodeId, LogIndex, Query, Records, Update};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, MetaReply, RecordsReply, Terms};
+use crate::work_division::{Borrower, Lent, Range, Season};
 
 /// Time between two searches for clients that have fallen silent.
 const FORGET_PERIOD: Duration = Duration::from_secs(5);

@@ -16,11 +16,11 @@ use tokio::sync::Notify;
 
 use super::loans::Loans;
 use crate::config::resources;
-use crate::division::{Borrower, Leases, Mask, Range, Season};
 use crate::namespace::Touched;
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, InodeId, Name};
 use crate::wire::message::{self, Recall};
+use crate::work_division::{Borrower, Leases, Mask, Range, Season};
 
 /// Maximum number of leases of all clients together; each takes about 100 bytes. Beyond this number, answers
 /// come without a lease.

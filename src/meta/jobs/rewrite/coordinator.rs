@@ -12,7 +12,6 @@ use parking_lot::{Mutex, RwLock};
 use super::assignment::{Assignment, SILENCE_MAX};
 use crate::coherence::claims::Claims;
 use crate::coherence::leases::Recalls;
-use crate::division::{Assigned, Division, RewriteRequest};
 use crate::failover::while_leading;
 use crate::jobs::recovery::Recovery;
 use crate::namespace::{Op, Touched};
@@ -23,6 +22,7 @@ use crate::runtime;
 use crate::types::{Level, NodeId, RewriteStep, UpdateResult};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
+use crate::work_division::{Assigned, Division, RewriteRequest};
 
 /// Longest wait for the leader, which may have to wait for leases to end.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -14,7 +14,6 @@ use super::coordinator::Coordinator;
 use super::exposed::Exposed;
 use crate::client::{Client, ClientError};
 use crate::data_servers::DataServers;
-use crate::division::RewriteRequest;
 use crate::namespace;
 use crate::namespace::rewrite::{self, Rewrite};
 use crate::reads::reader::StateReader;
@@ -22,6 +21,7 @@ use crate::runtime::{self, Instant};
 use crate::state::State;
 use crate::types::{BlockRef, Claim, ClusterMap, ExtentSource, FsError, Job, StorageClass};
 use crate::wire::RpcError;
+use crate::work_division::RewriteRequest;
 
 /// A rewrite that takes more space than it frees must leave a reserve for writers on each data server: a
 /// twentieth of the server's space, but no more than this many bytes.

@@ -27,16 +27,16 @@ pub(crate) use self::copier::Tools;
 use self::copier::{Copier, Outcome};
 pub(crate) use self::exposed::Exposed;
 use self::finder::{Amount, Finder};
-use super::board::{Board, Line};
 use super::runner::{self, Next, Worker};
+use super::status_board::{Board, Line};
 use crate::client::{Client, ClientOptions};
-use crate::division::RewriteRequest;
 use crate::namespace;
 use crate::namespace::rewrite::{Changed, Rewrite};
 use crate::runtime::{self, Instant, StopSignal, Task};
 use crate::types::{Epoch, InodeId, Job, Level, LogIndex, MetaNode, Policy, ROOT_INODE, StorageClass};
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
+use crate::work_division::RewriteRequest;
 
 /// Pause between two rounds without work.
 const TICK: Duration = Duration::from_millis(250);

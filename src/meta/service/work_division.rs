@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use super::{Service, encode};
 use crate::admission;
-use crate::division::{Division, RANGES_MAX};
 use crate::jobs::rewrite::Coordinator;
 use crate::net::{PeerInfo, Reply};
 use crate::rights::guard::Admitted;
@@ -18,6 +17,7 @@ use crate::types::{Level, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::rights::detach;
+use crate::work_division::{Division, RANGES_MAX};
 
 impl Service {
     /// True once this server has taken over the leader's duties.
