@@ -10,6 +10,7 @@ pub use tracing;
 /// target stays as it is when its module moves.
 const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::blocks::attempt", "pohmelfs::client::blocks::upload"),
+    ("pohmelfs_client::blocks::chunked_upload", "pohmelfs::client::blocks::spread"),
     ("pohmelfs_client::calls", "pohmelfs::client"),
     ("pohmelfs_client::coherence::delegations", "pohmelfs::client::owner"),
     ("pohmelfs_client::coherence::leases", "pohmelfs::client::records"),

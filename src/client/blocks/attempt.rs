@@ -1,7 +1,7 @@
 //! One attempt to store a block in one group: sends it to all members, without waiting long for slow ones.
 //!
 //! `upload` calls [`store`]. Holds: only a member's own answer counts as a durable replica.
-//! Not here: the way of a large block's bytes (`spread`).
+//! Not here: the way of a large block's bytes (`chunked_upload`).
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,9 +13,9 @@ use futures::stream::FuturesUnordered;
 
 use super::super::connection::link::Uplink;
 use super::super::error::ClientError;
+use super::chunked_upload::{CHUNKED_LEN_MIN, ChunkedUpload, SLOW_FACTOR};
 use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
-use super::inflow::Inflows;
-use super::spread::{SLOW_FACTOR, SPREAD_LEN_MIN, Spread};
+use super::flow_control::Flows;
 use crate::placement::coding;
 use crate::runtime::{self, Backoff, Instant};
 use crate::types::{BlockId, BlockRef, GroupId, NodeId};
@@ -43,7 +43,7 @@ pub(super) struct Target {
     /// How often earlier attempts have waited in vain for the write rule.
     pub(super) ran_out: u32,
     /// The members may pass the block on to each other.
-    pub(super) may_spread: bool,
+    pub(super) may_chunk: bool,
 }
 
 impl Target {
@@ -90,8 +90,8 @@ pub(super) struct Shipment<'a> {
     block: BlockRef,
     bytes: Bytes,
     shards: Shards,
-    spread: Option<Spread>,
-    inflows: &'a Inflows,
+    chunked: Option<ChunkedUpload>,
+    flows: &'a Flows,
 }
 
 impl<'a> Shipment<'a> {
@@ -99,21 +99,22 @@ impl<'a> Shipment<'a> {
         target: &Target,
         block: BlockRef,
         bytes: Bytes,
-        inflows: &'a Inflows,
+        flows: &'a Flows,
     ) -> Result<Self, ClientError> {
         let shards = shards(target, block, &bytes).await?;
-        let spreads =
-            target.may_spread && shards.is_empty() && block.len >= SPREAD_LEN_MIN && target.servers.len() > 1;
-        let spread = spreads.then(|| Spread::new(block, bytes.clone(), &target.servers, inflows, target.lag));
-        Ok(Self { block, bytes, shards, spread, inflows })
+        let is_chunked =
+            target.may_chunk && shards.is_empty() && block.len >= CHUNKED_LEN_MIN && target.servers.len() > 1;
+        let chunked =
+            is_chunked.then(|| ChunkedUpload::new(block, bytes.clone(), &target.servers, flows, target.lag));
+        Ok(Self { block, bytes, shards, chunked, flows })
     }
 
     async fn put(&self, server: Arc<DataServer>) -> (Arc<DataServer>, Result<Answer, RpcError>) {
         let (share, bytes) =
             self.shards.get(&server.node).cloned().unwrap_or_else(|| (self.block, self.bytes.clone()));
-        let _owed = self.inflows.of(server.node).owe(share.len);
-        if let Some(spread) = &self.spread
-            && let Some(result) = Box::pin(spread.put(server.node)).await
+        let _owed = self.flows.of(server.node).owe(share.len);
+        if let Some(chunked) = &self.chunked
+            && let Some(result) = Box::pin(chunked.put(server.node)).await
         {
             return (server, result);
         }
@@ -125,22 +126,22 @@ impl<'a> Shipment<'a> {
 
     /// See [`Leaving::is_coming`].
     fn is_coming(&self, to: &mut Leaving, pause: Duration) -> bool {
-        let of_chunks = self.spread.as_ref().and_then(|spread| spread.is_coming(to.server.node, pause));
+        let of_chunks = self.chunked.as_ref().and_then(|chunked| chunked.is_coming(to.server.node, pause));
         of_chunks.unwrap_or_else(|| to.is_coming(pause))
     }
 
     fn is_collecting(&self, to: &Leaving) -> bool {
-        self.spread.as_ref().is_some_and(|spread| spread.is_collecting(to.server.node))
+        self.chunked.as_ref().is_some_and(|chunked| chunked.is_collecting(to.server.node))
     }
 
     fn is_slow(&self, to: &Leaving) -> bool {
-        self.spread.as_ref().is_some_and(|spread| spread.is_slow(to.server.node))
+        self.chunked.as_ref().is_some_and(|chunked| chunked.is_slow(to.server.node))
     }
 
     /// About how many bytes the client has sent.
     pub(super) fn sent_len(&self) -> usize {
         if self.shards.is_empty() {
-            let saved_count = self.spread.as_ref().map_or(0, Spread::saved_count);
+            let saved_count = self.chunked.as_ref().map_or(0, ChunkedUpload::saved_count);
             self.bytes.len() * Uplink::COPIES.saturating_sub(saved_count).max(1)
         } else {
             self.shards.values().map(|(_, bytes)| bytes.len()).sum()
@@ -221,11 +222,11 @@ pub(super) async fn store(
     }
 }
 
-/// True if a member is worth another wait although the write rule is met. The members of a spread block end
+/// True if a member is worth another wait although the write rule is met. The members of a chunked block end
 /// at different times: one has more blocks before it, and another needs the whole block from the client.
 fn keeps_up(shipment: &Shipment<'_>, to: &mut Leaving, pause: Duration, is_early: bool) -> bool {
-    let Some(spread) = &shipment.spread else { return false };
-    let of_chunks = spread.is_coming(to.server.node, pause);
+    let Some(chunked) = &shipment.chunked else { return false };
+    let of_chunks = chunked.is_coming(to.server.node, pause);
     !shipment.is_slow(to) && of_chunks.unwrap_or_else(|| is_early && to.is_coming(pause))
 }
 
@@ -269,7 +270,7 @@ impl Attempt {
             self.last_error = Some(format!("node {} at {} is silent", server.node, server.address));
             server.avoid();
             if shipment.is_slow(to) {
-                shipment.inflows.of(server.node).fell_behind();
+                shipment.flows.of(server.node).fell_behind();
             }
         }
         self

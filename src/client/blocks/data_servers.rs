@@ -27,7 +27,7 @@ use crate::wire::{Class, Hello, Role, RpcError};
 
 use super::super::connection::tokens::Tokens;
 use super::super::connection::{Connection, Observer};
-use super::pace::{self, Pace};
+use super::read_rate::{self, ReadRate};
 use super::short_reads::ShortReads;
 
 /// How long a server that failed or stayed silent is avoided: longer than a restart takes, and short enough
@@ -126,7 +126,7 @@ pub(crate) struct DataServer {
     /// The bytes that the unanswered requests on `channel` and on `passing` move, in either direction.
     load: AtomicU64,
     passing_load: AtomicU64,
-    pace: Mutex<Pace>,
+    read_rate: Mutex<ReadRate>,
     short_reads: ShortReads,
     tokens: Arc<Tokens>,
     record: Mutex<Record>,
@@ -223,20 +223,20 @@ impl DataServer {
     }
 
     /// The long reads from this server, up to this moment.
-    pub(super) fn pace(&self) -> MutexGuard<'_, Pace> {
-        let mut pace = self.pace.lock();
-        pace.look(runtime::now(), self.received_len());
-        pace
+    pub(super) fn read_rate(&self) -> MutexGuard<'_, ReadRate> {
+        let mut read_rate = self.read_rate.lock();
+        read_rate.look(runtime::now(), self.received_len());
+        read_rate
     }
 
-    /// See [`Pace::proven_rate`].
+    /// See [`ReadRate::proven_rate`].
     pub(super) fn proven_rate(&self) -> Option<u64> {
-        self.pace().proven_rate(runtime::now(), self.channel.round_trip())
+        self.read_rate().proven_rate(runtime::now(), self.channel.round_trip())
     }
 
     /// When a long read of `len` bytes would end, if the server sends `rate` bytes a second.
     pub(super) fn finish_in(&self, len: u32, rate: u64) -> Duration {
-        pace::time_for(self.pace().owed() + u64::from(len), rate)
+        read_rate::time_for(self.read_rate().owed() + u64::from(len), rate)
     }
 
     /// What the link adds to the wait for an answer, with the round trips of a connect if one is due.
@@ -371,20 +371,20 @@ impl Awaited {
         let sent = server.channel.delivered_len() + 2 * PASSING_LEN as u64;
         let seen = server.received_len();
         let ends_at = is_long.then(|| {
-            let mut pace = server.pace();
-            pace.begin(runtime::now(), len);
-            seen + pace.owed()
+            let mut read_rate = server.read_rate();
+            read_rate.begin(runtime::now(), len);
+            seen + read_rate.owed()
         });
         Self { server, len, due, sent, ends_at, seen }
     }
 
     /// For a long read: the rate of its server, and the time that the read still needs.
     pub(super) fn outlook(&self) -> Option<(u64, Duration)> {
-        let (ends_at, pace) = (self.ends_at?, *self.server.pace());
+        let (ends_at, read_rate) = (self.ends_at?, *self.server.read_rate());
         // A read that others have overtaken may be the last one.
         let (left, rate) =
-            (ends_at.checked_sub(self.server.received_len()).unwrap_or(pace.owed()), pace.rate()?);
-        Some((rate, pace::time_for(left, rate)))
+            (ends_at.checked_sub(self.server.received_len()).unwrap_or(read_rate.owed()), read_rate.rate()?);
+        Some((rate, read_rate::time_for(left, rate)))
     }
 
     /// True if the awaited bytes are late because of a slow network, and not because of a slow server. On a
@@ -407,7 +407,7 @@ impl Drop for Awaited {
     fn drop(&mut self) {
         self.server.awaited_len.fetch_sub(self.len, Ordering::Relaxed);
         if self.ends_at.is_some() {
-            self.server.pace().end(self.len);
+            self.server.read_rate().end(self.len);
         }
     }
 }
@@ -417,12 +417,12 @@ impl Drop for Awaited {
 pub(super) struct Leaving {
     pub(super) server: Arc<DataServer>,
     began: Instant,
-    way: Way,
+    progress: SendProgress,
 }
 
 /// How far the upload of a block had come at the last call of [`Leaving::is_coming`].
 #[derive(Debug, Default)]
-struct Way {
+struct SendProgress {
     /// The block has left this machine once the socket has taken this many bytes in total. The first call of
     /// `is_coming` sets the number to all bytes that were queued by then. The number never grows afterwards.
     /// Otherwise this block would seem to be moving as long as later blocks are sent, even if the server
@@ -435,7 +435,7 @@ struct Way {
 impl Leaving {
     /// Call this when the block is sent.
     pub(super) fn new(server: Arc<DataServer>) -> Self {
-        Self { server, began: runtime::now(), way: Way::default() }
+        Self { server, began: runtime::now(), progress: SendProgress::default() }
     }
 
     /// True if the block is late because the network is slow, and not because the server is. Call this after
@@ -448,17 +448,17 @@ impl Leaving {
         let (pushed, taken) = channel.sending_progress();
         let is_delivering = self.server.is_delivering();
         // The buffer of the socket alone may hold many seconds of a slow link.
-        self.way.look(pushed, taken, is_delivering || channel.is_sending(moment))
+        self.progress.look(pushed, taken, is_delivering || channel.is_sending(moment))
             || (is_delivering && !self.server.is_backed_up())
     }
 
     /// True if the block had not even left this machine when [`Leaving::is_coming`] was last called.
     pub(super) const fn is_here(&self) -> bool {
-        self.way.is_here
+        self.progress.is_here
     }
 }
 
-impl Way {
+impl SendProgress {
     /// True if the block is still on its way. `pushed` counts the bytes that were queued for sending, and
     /// `taken` counts the bytes that the socket has taken; `moves` is true if the socket took bytes lately.
     fn look(&mut self, pushed: u64, taken: u64, moves: bool) -> bool {
@@ -529,7 +529,7 @@ impl DataServers {
             channel: Channel::new(node.address.clone(), hello, Class::Bulk, options),
             load: AtomicU64::new(0),
             passing_load: AtomicU64::new(0),
-            pace: Mutex::default(),
+            read_rate: Mutex::default(),
             tokens: self.tokens.clone(),
             record: Mutex::new(Record::default()),
             failures: Failures::default(),
@@ -571,17 +571,17 @@ mod tests {
     /// bytes.
     #[test]
     fn a_block_counts_as_moving_until_one_pause_after_it_left() {
-        let mut way = Way::default();
-        assert!(way.look(900, 100, true) && way.look(2000, 899, true));
-        assert!(way.look(3000, 900, true), "the block has just left");
-        assert!(!way.look(4000, 3500, true), "only later blocks move");
+        let mut progress = SendProgress::default();
+        assert!(progress.look(900, 100, true) && progress.look(2000, 899, true));
+        assert!(progress.look(3000, 900, true), "the block has just left");
+        assert!(!progress.look(4000, 3500, true), "only later blocks move");
 
-        let mut way = Way::default();
-        assert!(way.look(900, 900, true), "the block may have left a moment ago");
-        assert!(!way.look(3000, 2500, true), "only later blocks move");
+        let mut progress = SendProgress::default();
+        assert!(progress.look(900, 900, true), "the block may have left a moment ago");
+        assert!(!progress.look(3000, 2500, true), "only later blocks move");
 
-        let mut way = Way::default();
-        assert!(way.look(900, 100, true));
-        assert!(!way.look(900, 200, false), "nothing moves");
+        let mut progress = SendProgress::default();
+        assert!(progress.look(900, 100, true));
+        assert!(!progress.look(900, 200, false), "nothing moves");
     }
 }

@@ -56,7 +56,7 @@ fn overtake_after(usual: Option<Duration>) -> Duration {
 /// faster: if the client's own link is the limit, a second copy only slows down the first.
 fn should_overtake(next: &DataServer, asked: &[Awaited], len: u32, waited: Duration) -> bool {
     let best = asked.iter().filter_map(Awaited::outlook).min_by_key(|(_, left)| *left);
-    let next_rate = next.pace().rate();
+    let next_rate = next.read_rate().rate();
     match best.zip(next_rate) {
         Some(((rate, left), next_rate)) => {
             next_rate / 4 > rate && next.finish_in(len, next_rate) + MOVING_GAP < left

@@ -1,28 +1,27 @@
 //! Blocks on data servers: storing and reading them, and the memory that they need on the way.
 //!
-//! Reading order: `budget`, `short_reads`, `pace`, `data_servers`, `nearby`, `sector_cache`, `fetches`,
-//! `known_policies`, `transfers`,
-//! `upload`, `download`, `local_cache`, `cached`, `stream`, `policies`, `copy`, `abandoned`.
-//! Below `upload` lie `inflow`, `spread` and `attempt`.
+//! Reading order: `budget`, `short_reads`, `read_rate`, `data_servers`, `nearby`, `sector_cache`, `fetches`,
+//! `policy_cache`, `transfers`, `upload`, `download`, `local_cache`, `cached`, `stream`, `policies`, `copy`,
+//! `abandoned`. Below `upload` lie `flow_control`, `chunked_upload` and `attempt`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod abandoned;
 mod attempt;
 pub(super) mod budget;
 pub(super) mod cached;
+mod chunked_upload;
 mod copy;
 pub(super) mod data_servers;
 mod download;
 pub(super) mod fetches;
-mod inflow;
-mod known_policies;
+mod flow_control;
 pub(super) mod local_cache;
 mod nearby;
-mod pace;
 mod policies;
+mod policy_cache;
+mod read_rate;
 pub(super) mod sector_cache;
 mod short_reads;
-mod spread;
 pub(super) mod stream;
 pub(super) mod transfers;
 pub(super) mod upload;

@@ -13,17 +13,17 @@ use super::super::connection::Connection;
 use super::budget::{self, Tally};
 use super::data_servers::DataServers;
 use super::fetches::Fetches;
-use super::inflow::Inflows;
-use super::known_policies::KnownPolicies;
+use super::flow_control::Flows;
 use super::local_cache::LocalCache;
 use super::nearby::Nearby;
+use super::policy_cache::PolicyCache;
 use super::sector_cache::SectorCache;
 
 /// The data servers of a client, and the memory that it spends on blocks.
 pub(crate) struct Transfers {
     pub(crate) data: Arc<DataServers>,
-    pub(super) policies: KnownPolicies,
-    pub(super) inflows: Inflows,
+    pub(super) policies: PolicyCache,
+    pub(super) flows: Flows,
     /// The unused part of the memory budget for blocks in flight (see [`budget`]).
     pub(crate) budget: Arc<Semaphore>,
     /// The unused part of a second memory budget, for blocks that are read ahead.
@@ -51,8 +51,8 @@ impl Transfers {
         let options = &connection.options;
         Self {
             data,
-            policies: KnownPolicies::default(),
-            inflows: Inflows::default(),
+            policies: PolicyCache::default(),
+            flows: Flows::default(),
             budget: Arc::new(Semaphore::new(budget::units(options.memory_max))),
             ahead: Arc::new(Semaphore::new(budget::units(options.read_ahead_max))),
             sharers: Arc::default(),

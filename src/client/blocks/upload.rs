@@ -143,7 +143,7 @@ impl Transfers {
                 let id = ids.id(target.group, session, &self.data.abandoned);
                 let block = BlockRef { id, group: target.group, len, checksum };
                 let durable_min = demand.durable_min(&self.connection.map());
-                let shipment = Shipment::new(&target, block, bytes.clone(), &self.inflows).await?;
+                let shipment = Shipment::new(&target, block, bytes.clone(), &self.flows).await?;
                 let (target, sent) = (Target { ran_out, ..target }, runtime::now());
                 let attempt = store(&target, &shipment, durable_min, deadline).await;
                 (has_waited, insists) = (sent.elapsed() >= GROUP_TIMEOUT.min, class == StorageClass::DEFAULT);
@@ -220,7 +220,7 @@ impl Transfers {
         let mut avoided = self.data.avoided();
         avoided.extend(full);
         let seed = runtime::random_u64();
-        let load = |node| if is_first { self.inflows.load(node) } else { 0 };
+        let load = |node| if is_first { self.flows.load(node) } else { 0 };
         let (choice, avoid): (_, &[NodeId]) = match choose_by_load(&map, demand, len, seed, &avoided, load) {
             Some(choice) => (choice, &avoided),
             None if !insists => return None,
@@ -235,7 +235,7 @@ impl Transfers {
         let (spare, servers): (Vec<_>, Vec<_>) =
             usable.map(|n| self.data.get(&map, n)).partition(|server| avoid.contains(&server.node));
         let lag = servers.iter().map(|server| server.lag(&self.connection)).max().unwrap_or_default();
-        Some(Target { group: choice.group.group, servers, spare, lag, ran_out: 0, may_spread: is_first })
+        Some(Target { group: choice.group.group, servers, spare, lag, ran_out: 0, may_chunk: is_first })
     }
 }
 

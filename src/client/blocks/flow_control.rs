@@ -1,6 +1,6 @@
 //! What this client has on its way to each data server, and how fast that arrives.
 //!
-//! `upload` chooses groups by it, and `spread` takes a slot of a server's window for each chunk.
+//! `upload` chooses groups by it, and `chunked_upload` takes a slot of a server's window for each chunk.
 //! Holds: the oldest block that wants a slot gets the next one, so blocks become durable one after another.
 //! The windows keep queues short, so a chunk that is late means trouble.
 
@@ -15,7 +15,7 @@ use super::super::connection::link::Lately;
 use crate::runtime::{self, Instant};
 use crate::types::{BlockId, NodeId};
 
-/// Chunks that may be under way to one server at first, for each [`Way`]. Of three members, each gets a third
+/// Chunks that may be under way to one server at first, for each [`Via`]. Of three members, each gets a third
 /// from the client, and so has as much to forward as the others.
 const WINDOW_MIN: [usize; 2] = [2, 4];
 /// A window grows to this multiple. Both together stay at about half the requests of a connection.
@@ -25,31 +25,31 @@ const QUICK: Duration = Duration::from_millis(4);
 /// A server gets whole blocks for this long after it has refused a chunk, and passes over a bad source.
 const PAUSE: Duration = Duration::from_secs(5);
 /// A source is bad after this many misses in a row. One stall of a machine makes a whole window miss.
-const MISSES_MAX: usize = WINDOW_MIN[Way::Forwarded as usize] + 2;
+const MISSES_MAX: usize = WINDOW_MIN[Via::Forwarded as usize] + 2;
 /// For this long, a server that could not keep up counts as if it had so many more bytes to take.
 const SLOW_FOR: Duration = Duration::from_secs(30);
 const SLOW_LEN: u64 = 64 << 20;
 
 /// Where a chunk comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Way {
+pub(super) enum Via {
     Direct,
     Forwarded,
 }
 
-/// The [`Inflow`] of each server that the client has written to.
+/// The [`Flow`] of each server that the client has written to.
 #[derive(Default)]
-pub(super) struct Inflows(Mutex<BTreeMap<NodeId, Arc<Inflow>>>);
+pub(super) struct Flows(Mutex<BTreeMap<NodeId, Arc<Flow>>>);
 
-impl Inflows {
-    pub(super) fn of(&self, node: NodeId) -> Arc<Inflow> {
+impl Flows {
+    pub(super) fn of(&self, node: NodeId) -> Arc<Flow> {
         self.0.lock().entry(node).or_default().clone()
     }
 
     /// The bytes that a server has yet to store.
     pub(super) fn load(&self, node: NodeId) -> u64 {
-        self.0.lock().get(&node).map_or(0, |inflow| {
-            let state = inflow.state.lock();
+        self.0.lock().get(&node).map_or(0, |flow| {
+            let state = flow.state.lock();
             state.owed_len + if is_ahead(state.slow_until) { SLOW_LEN } else { 0 }
         })
     }
@@ -57,7 +57,7 @@ impl Inflows {
 
 /// The uploads to one server.
 #[derive(Default)]
-pub(super) struct Inflow {
+pub(super) struct Flow {
     state: Mutex<State>,
     /// How long a chunk takes from the client to this server.
     pub(super) direct: Lately,
@@ -87,13 +87,13 @@ struct Window {
 
 impl State {
     /// The block that may take a slot now.
-    fn next(&self, way: usize) -> Option<(&BlockId, &Waker)> {
-        let Window { grown, taken, waiting } = &self.windows[way];
-        waiting.first_key_value().filter(|_| *taken < WINDOW_MIN[way] + grown)
+    fn next(&self, via: usize) -> Option<(&BlockId, &Waker)> {
+        let Window { grown, taken, waiting } = &self.windows[via];
+        waiting.first_key_value().filter(|_| *taken < WINDOW_MIN[via] + grown)
     }
 
-    fn wake(&self, way: usize) {
-        if let Some((_, waker)) = self.next(way) {
+    fn wake(&self, via: usize) {
+        if let Some((_, waker)) = self.next(via) {
             waker.wake_by_ref();
         }
     }
@@ -104,7 +104,7 @@ fn is_ahead(time: Option<Instant>) -> bool {
 }
 
 /// Takes a change of the state back when it is dropped.
-struct Undo<F: Fn(&mut State)>(Arc<Inflow>, F);
+struct Undo<F: Fn(&mut State)>(Arc<Flow>, F);
 
 impl<F: Fn(&mut State)> Drop for Undo<F> {
     fn drop(&mut self) {
@@ -112,7 +112,7 @@ impl<F: Fn(&mut State)> Drop for Undo<F> {
     }
 }
 
-impl Inflow {
+impl Flow {
     /// Counts `len` bytes as outstanding, until the result is dropped.
     pub(super) fn owe(self: &Arc<Self>, len: u32) -> impl Send + use<> {
         self.state.lock().owed_len += u64::from(len);
@@ -130,13 +130,13 @@ impl Inflow {
     }
 
     /// Notes that a chunk has arrived, and adapts the window.
-    pub(super) fn arrived(&self, way: Way, took: Duration, round_trip: Duration) {
+    pub(super) fn arrived(&self, via: Via, took: Duration, round_trip: Duration) {
         let mut state = self.state.lock();
         state.arrived_count += 1;
         state.arrived_at = Some(runtime::now());
-        let grown = &mut state.windows[way as usize].grown;
+        let grown = &mut state.windows[via as usize].grown;
         *grown = if took < QUICK.max(2 * round_trip) {
-            (*grown + 1).min(WINDOW_MIN[way as usize] * (GROWTH_MAX - 1))
+            (*grown + 1).min(WINDOW_MIN[via as usize] * (GROWTH_MAX - 1))
         } else {
             grown.saturating_sub(1)
         };
@@ -186,8 +186,8 @@ impl Inflow {
 
 /// The place of one block in the queue for a server's slots.
 pub(super) struct Ticket {
-    pub(super) inflow: Arc<Inflow>,
-    pub(super) way: Way,
+    pub(super) flow: Arc<Flow>,
+    pub(super) via: Via,
     pub(super) block: BlockId,
 }
 
@@ -195,27 +195,27 @@ impl Ticket {
     /// Waits for a slot, which is free again when the result is dropped. The block keeps younger ones waiting
     /// until it steps aside.
     pub(super) async fn slot(&self) -> impl Send + use<> {
-        let way = self.way as usize;
+        let via = self.via as usize;
         std::future::poll_fn(|cx| {
-            let mut state = self.inflow.state.lock();
-            state.windows[way].waiting.insert(self.block, cx.waker().clone());
-            if state.next(way).is_none_or(|(next, _)| *next != self.block) {
+            let mut state = self.flow.state.lock();
+            state.windows[via].waiting.insert(self.block, cx.waker().clone());
+            if state.next(via).is_none_or(|(next, _)| *next != self.block) {
                 return Poll::Pending;
             }
-            state.windows[way].taken += 1;
+            state.windows[via].taken += 1;
             Poll::Ready(())
         })
         .await;
-        Undo(self.inflow.clone(), move |state| {
-            state.windows[way].taken -= 1;
-            state.wake(way);
+        Undo(self.flow.clone(), move |state| {
+            state.windows[via].taken -= 1;
+            state.wake(via);
         })
     }
 
     pub(super) fn step_aside(&self) {
-        let (mut state, way) = (self.inflow.state.lock(), self.way as usize);
-        if state.windows[way].waiting.remove(&self.block).is_some() {
-            state.wake(way);
+        let (mut state, via) = (self.flow.state.lock(), self.via as usize);
+        if state.windows[via].waiting.remove(&self.block).is_some() {
+            state.wake(via);
         }
     }
 }

@@ -17,7 +17,7 @@ const VALID_FOR: u32 = 10;
 
 /// The long reads from one server.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct ReadRate {
     /// The last moment at which bytes were awaited.
     busy_at: Option<Instant>,
     /// The bytes that had come from the server at the last look.
@@ -30,7 +30,7 @@ pub(super) struct Pace {
     time: Duration,
 }
 
-impl Pace {
+impl ReadRate {
     /// Notes that `received` bytes have come from the server in all. Call this before each other method.
     pub(super) fn look(&mut self, now: Instant, received: u64) {
         let new = received.saturating_sub(std::mem::replace(&mut self.received, received));
@@ -92,18 +92,18 @@ mod tests {
 
     #[test]
     fn a_rate_shows_amid_a_reply_ignores_idle_time_and_expires() {
-        let (mut pace, start) = (Pace::default(), crate::runtime::now());
+        let (mut read_rate, start) = (ReadRate::default(), crate::runtime::now());
         let at = |ms| start + Duration::from_millis(ms);
-        let look = |pace: &mut Pace, ms, received| {
-            pace.look(at(ms), received);
-            (pace.proven_rate(at(ms), Duration::ZERO), pace.owed())
+        let look = |read_rate: &mut ReadRate, ms, received| {
+            read_rate.look(at(ms), received);
+            (read_rate.proven_rate(at(ms), Duration::ZERO), read_rate.owed())
         };
-        pace.begin(start, 500);
-        assert_eq!(look(&mut pace, 10, 100), (None, 400));
-        assert_eq!(look(&mut pace, 200, 200), (Some(1000), 300));
-        look(&mut pace, 500, 500);
-        pace.end(500);
-        assert_eq!(look(&mut pace, 5000, 900), (Some(1000), 0));
-        assert_eq!(look(&mut pace, 6000, 900), (None, 0));
+        read_rate.begin(start, 500);
+        assert_eq!(look(&mut read_rate, 10, 100), (None, 400));
+        assert_eq!(look(&mut read_rate, 200, 200), (Some(1000), 300));
+        look(&mut read_rate, 500, 500);
+        read_rate.end(500);
+        assert_eq!(look(&mut read_rate, 5000, 900), (Some(1000), 0));
+        assert_eq!(look(&mut read_rate, 6000, 900), (None, 0));
     }
 }

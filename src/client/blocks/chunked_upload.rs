@@ -23,14 +23,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::data_servers::{Answer, DataServer, MOVING_GAP, MOVING_MAX};
-use super::inflow::{Inflow, Inflows, Ticket, Way};
+use super::flow_control::{Flow, Flows, Ticket, Via};
 use crate::runtime::{self, Instant};
 use crate::types::{BlockRef, Level, NodeId};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
 /// Shorter blocks go to each member directly, which saves two round trips.
-pub(super) const SPREAD_LEN_MIN: u32 = 1 << 20;
+pub(super) const CHUNKED_LEN_MIN: u32 = 1 << 20;
 /// The least wait for a chunk that another member has to pass on.
 const MOMENT: Duration = Duration::from_millis(250);
 /// The longest wait of a member for its turn to fetch a chunk. Going ahead costs the client nothing.
@@ -39,7 +39,7 @@ const TURN_MAX: Duration = Duration::from_secs(1);
 pub(super) const SLOW_FACTOR: u32 = 4;
 
 /// One block on its way to the members of a group.
-pub(super) struct Spread {
+pub(super) struct ChunkedUpload {
     block: BlockRef,
     bytes: Bytes,
     members: Vec<Member>,
@@ -51,7 +51,7 @@ pub(super) struct Spread {
 
 struct Member {
     server: Arc<DataServer>,
-    inflow: Arc<Inflow>,
+    flow: Arc<Flow>,
     stage: Mutex<Stage>,
     /// The server's count of arrived chunks when this block began.
     count_before: usize,
@@ -83,17 +83,17 @@ enum Next<'a> {
     Wait(Option<Instant>),
 }
 
-impl Spread {
+impl ChunkedUpload {
     pub(super) fn new(
         block: BlockRef,
         bytes: Bytes,
         servers: &[Arc<DataServer>],
-        inflows: &Inflows,
+        flows: &Flows,
         lag: Duration,
     ) -> Self {
         let member = |server: &Arc<DataServer>| {
-            let (inflow, stage) = (inflows.of(server.node), Stage::Whole(runtime::now()).into());
-            Member { server: server.clone(), count_before: inflow.arrived_count(), inflow, stage }
+            let (flow, stage) = (flows.of(server.node), Stage::Whole(runtime::now()).into());
+            Member { server: server.clone(), count_before: flow.arrived_count(), flow, stage }
         };
         let chunks = vec![Chunk::default(); block.chunk_count() as usize].into();
         Self {
@@ -108,8 +108,8 @@ impl Spread {
 
     /// Stores the block on one member. `None` if the caller has to send it the whole block.
     pub(super) async fn put(&self, node: NodeId) -> Option<Result<Answer, RpcError>> {
-        let member = self.member(node).filter(|member| member.inflow.takes_chunks())?;
-        let Member { server, inflow, stage, .. } = member;
+        let member = self.member(node).filter(|member| member.flow.takes_chunks())?;
+        let Member { server, flow, stage, .. } = member;
         server.channel().settle().await;
         // Bytes for a server on this machine do not cross the link, but those that it forwards would.
         if server.channel().is_local() || server.channel().peer_program()?.levels.last < Level::CHUNKS {
@@ -117,7 +117,7 @@ impl Spread {
         }
         *stage.lock() = Stage::Collecting;
         let error =
-            match try_join(self.collect(member, Way::Direct), self.collect(member, Way::Forwarded)).await {
+            match try_join(self.collect(member, Via::Direct), self.collect(member, Via::Forwarded)).await {
                 Err(error) => error,
                 Ok(_) => {
                     *stage.lock() = Stage::Storing(runtime::now());
@@ -132,7 +132,7 @@ impl Spread {
                 }
             };
         logs::debug!(block = %self.block.id, replica = node.0, reason = %error, "chunks failed: sending the whole block");
-        inflow.refused_chunk();
+        flow.refused_chunk();
         *stage.lock() = Stage::Whole(runtime::now());
         for chunk in self.chunks.lock().iter_mut() {
             chunk.holders.retain(|holder| *holder != node);
@@ -143,13 +143,13 @@ impl Spread {
     }
 
     /// Brings `member` chunks in one way, until none is left.
-    async fn collect(&self, member: &Member, way: Way) -> Result<(), RpcError> {
-        let ticket = Ticket { inflow: member.inflow.clone(), way, block: self.block.id };
+    async fn collect(&self, member: &Member, via: Via) -> Result<(), RpcError> {
+        let ticket = Ticket { flow: member.flow.clone(), via, block: self.block.id };
         let (node, mut running) = (member.server.node, FuturesUnordered::new());
         while !running.is_empty() || self.chunks.lock().iter().any(|chunk| !chunk.takers.contains(&node)) {
             let changed = self.changed.notified();
             let turn = async {
-                let Next::Wait(until) = self.next(member, way) else { return Some(ticket.slot().await) };
+                let Next::Wait(until) = self.next(member, via) else { return Some(ticket.slot().await) };
                 ticket.step_aside();
                 match until {
                     Some(until) => drop(runtime::timeout_at(until, changed).await),
@@ -164,31 +164,31 @@ impl Spread {
                 slot = turn => slot,
             };
             if let Some(slot) = slot
-                && let Next::Take(index, source) = self.next(member, way)
+                && let Next::Take(index, source) = self.next(member, via)
             {
                 let chunk = &mut self.chunks.lock()[index as usize];
                 chunk.takers.push(node);
                 chunk.sending = Some((node, runtime::now()));
                 running.push(async move {
                     let _slot = slot;
-                    self.bring(member, way, index, source).await
+                    self.bring(member, via, index, source).await
                 });
             }
         }
         Ok(())
     }
 
-    fn next(&self, member: &Member, way: Way) -> Next<'_> {
+    fn next(&self, member: &Member, via: Via) -> Next<'_> {
         let (chunks, node) = (self.chunks.lock(), member.server.node);
         let on_way =
-            || chunks.iter().zip(0..).filter(|(chunk, _)| chunk.holders.is_empty() == (way == Way::Direct));
+            || chunks.iter().zip(0..).filter(|(chunk, _)| chunk.holders.is_empty() == (via == Via::Direct));
         let offers = on_way().filter(|(chunk, _)| !chunk.takers.contains(&node)).map(|(chunk, index)| {
-            let usable = chunk.holders.iter().rev().filter(|holder| member.inflow.may_fetch_from(**holder));
-            let source = usable.filter_map(|holder| self.member(*holder)).min_by_key(|m| m.inflow.serving());
+            let usable = chunk.holders.iter().rev().filter(|holder| member.flow.may_fetch_from(**holder));
+            let source = usable.filter_map(|holder| self.member(*holder)).min_by_key(|m| m.flow.serving());
             (chunk.sending.map(|(_, since)| since), index, source)
         });
-        let best = offers
-            .min_by_key(|(since, _, source)| (*since, source.map_or(usize::MAX, |m| m.inflow.serving())));
+        let best =
+            offers.min_by_key(|(since, _, source)| (*since, source.map_or(usize::MAX, |m| m.flow.serving())));
         let Some((since, index, source)) = best else { return Next::Wait(None) };
         let Some(since) = since else { return Next::Take(index, source) };
         // While its own chunks are on that way too, the way may be what is slow, and not the other member.
@@ -202,17 +202,17 @@ impl Spread {
     async fn bring(
         &self,
         member: &Member,
-        way: Way,
+        via: Via,
         index: u32,
         source: Option<&Member>,
     ) -> Result<(), RpcError> {
         let (node, began) = (member.server.node, runtime::now());
         let mut is_held = false;
         if let Some(source) = source {
-            let (from, _serving) = (source.server.node, source.inflow.serve());
+            let (from, _serving) = (source.server.node, source.flow.serve());
             let fetched = self.put_chunk(member, index, Some(from), self.patience(member)).await;
             is_held = fetched.is_ok();
-            member.inflow.fetched(from, is_held);
+            member.flow.fetched(from, is_held);
             if let Err(error) = fetched {
                 logs::debug!(block = %self.block.id, replica = node.0, from = from.0, reason = %error, "a chunk was not forwarded");
             }
@@ -220,9 +220,9 @@ impl Spread {
         if !is_held {
             let sent = runtime::now();
             self.put_chunk(member, index, None, MOVING_MAX).await?;
-            member.inflow.direct.note(sent.elapsed());
+            member.flow.direct.note(sent.elapsed());
         }
-        member.inflow.arrived(way, began.elapsed(), member.server.channel().round_trip());
+        member.flow.arrived(via, began.elapsed(), member.server.channel().round_trip());
         let chunk = &mut self.chunks.lock()[index as usize];
         chunk.holders.push(node);
         chunk.sending.take_if(|(to, _)| *to == node);
@@ -254,7 +254,7 @@ impl Spread {
 
     /// How long `member` waits for a chunk from another one.
     fn patience(&self, member: &Member) -> Duration {
-        MOMENT + self.lag + member.inflow.direct.get().unwrap_or_default() * SLOW_FACTOR
+        MOMENT + self.lag + member.flow.direct.get().unwrap_or_default() * SLOW_FACTOR
     }
 
     fn member(&self, node: NodeId) -> Option<&Member> {
@@ -264,13 +264,13 @@ impl Spread {
     /// Whether a member that has not answered has made progress in the last `pause`. `None` if it gets the
     /// whole block, so that only its connection can tell.
     pub(super) fn is_coming(&self, node: NodeId, pause: Duration) -> Option<bool> {
-        let Member { server, inflow, stage, .. } = self.member(node)?;
-        let moves = inflow.has_moved(pause.max(MOVING_GAP)) || server.is_delivering();
+        let Member { server, flow, stage, .. } = self.member(node)?;
+        let moves = flow.has_moved(pause.max(MOVING_GAP)) || server.is_delivering();
         let is_recent = |since: Instant| since.elapsed() < pause * 3 / 4;
         match *stage.lock() {
             Stage::Whole(since) => is_recent(since).then_some(true),
             // With nothing under way it waits for another member, and that wait is bounded.
-            Stage::Collecting => Some(moves || inflow.is_idle()),
+            Stage::Collecting => Some(moves || flow.is_idle()),
             Stage::Storing(since) => Some(is_recent(since)),
         }
     }
@@ -282,7 +282,7 @@ impl Spread {
     /// True if a member takes chunks far more slowly than those that have all. Chunks of other blocks count
     /// too, so a member that has merely more to do is not slow.
     pub(super) fn is_slow(&self, node: NodeId) -> bool {
-        let count = |member: &Member| member.inflow.arrived_count() - member.count_before;
+        let count = |member: &Member| member.flow.arrived_count() - member.count_before;
         let others = self.complete().map(count).min().unwrap_or(0);
         self.is_collecting(node)
             && self.member(node).is_some_and(|own| count(own) * (SLOW_FACTOR as usize) < others)

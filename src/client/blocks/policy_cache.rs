@@ -17,18 +17,18 @@ const TTL: Duration = Duration::from_secs(5);
 const KEPT_MAX: usize = 4096;
 
 #[derive(Default)]
-pub(crate) struct KnownPolicies {
-    known: Mutex<Known>,
+pub(crate) struct PolicyCache {
+    known: Mutex<Policies>,
 }
 
 #[derive(Default)]
-struct Known {
+struct Policies {
     /// The policy of all files, if they all have the same policy.
     uniform: Option<(Epoch, Policy)>,
     single: BTreeMap<InodeId, (Epoch, Instant, Policy)>,
 }
 
-impl KnownPolicies {
+impl PolicyCache {
     /// The last known policy of `inode`, and whether it still holds under `epoch`.
     pub(super) fn get(&self, inode: InodeId, epoch: Epoch) -> Option<(Policy, bool)> {
         let known = self.known.lock();
