@@ -24,7 +24,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use crate::net::{Key, Lobby, TLS_FIRST_BYTE, next_connection};
+use crate::net::{HandshakeLimit, Key, TLS_FIRST_BYTE, next_connection};
 use crate::runtime::{self, Failures};
 
 /// Maximum number of connections at the same time. A browser opens up to six and Prometheus one, so this is
@@ -40,7 +40,7 @@ pub(super) struct Bounded {
     address: SocketAddr,
     free: Arc<Semaphore>,
     key: Option<Key>,
-    lobby: Lobby,
+    handshakes: HandshakeLimit,
 }
 
 impl Bounded {
@@ -49,10 +49,10 @@ impl Bounded {
             .await
             .map_err(|e| runtime::cannot_listen(format_args!("{listen} for HTTP"), &e))?;
         let address = listener.local_addr()?;
-        // The lobby holds one connection less than the semaphore allows. So a new connection can always be
+        // There is one handshake fewer than the semaphore allows. So a new connection can always be
         // accepted, and can then displace an older one.
-        let lobby = Lobby::new(CONNECTION_COUNT_MAX - 1);
-        Ok(Self { listener, address, key, lobby, free: Arc::new(Semaphore::new(CONNECTION_COUNT_MAX)) })
+        let handshakes = HandshakeLimit::new(CONNECTION_COUNT_MAX - 1);
+        Ok(Self { listener, address, key, handshakes, free: Arc::new(Semaphore::new(CONNECTION_COUNT_MAX)) })
     }
 
     pub(super) const fn address(&self) -> SocketAddr {
@@ -78,7 +78,7 @@ impl axum::serve::Listener for Bounded {
         .await;
         let mut end = runtime::sleep(CONNECTION_LIFE).boxed();
         if self.key.is_some() {
-            end = select(end, self.lobby.enter(peer.ip()).displaced().boxed()).map(drop).boxed();
+            end = select(end, self.handshakes.enter(peer.ip()).displaced().boxed()).map(drop).boxed();
         }
         let privacy = Privacy(Arc::new(peer.ip().to_canonical().is_loopback().into()));
         let stream = maybe_done(open(stream, self.key.clone(), privacy.clone()).boxed());

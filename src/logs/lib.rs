@@ -49,6 +49,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_mount::service::submounts", "pohmelfs::mount::service::inner"),
     ("pohmelfs_mount::shared_superblock", "pohmelfs::mount::sharing"),
     ("pohmelfs_mount::unmount", "pohmelfs::mount::ending"),
+    ("pohmelfs_transport::runtime::disk::write_through", "pohmelfs::runtime::disk::through"),
     ("pohmelfs_transport", "pohmelfs"),
     ("pohmelfs_", "pohmelfs::"),
 ];

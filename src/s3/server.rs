@@ -24,7 +24,7 @@ use tokio_util::either::Either;
 
 use crate::calls::expiry::Expiry;
 use crate::client::Client;
-use crate::net::{Lobby, next_connection};
+use crate::net::{HandshakeLimit, next_connection};
 use crate::options::Options;
 use crate::protocol::header_case;
 use crate::runtime::{self, Failures, Tasks};
@@ -107,7 +107,8 @@ impl Gateway {
 
 impl Shared {
     async fn accept(self: &Arc<Self>, listener: TcpListener) {
-        let (places, lobby) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Lobby::new(STRANGERS_MAX));
+        let (places, handshakes) =
+            (Arc::new(Semaphore::new(CONNECTIONS_MAX)), HandshakeLimit::new(STRANGERS_MAX));
         let failures = Failures::new();
         while let Ok(place) = places.clone().acquire_owned().await {
             let (stream, peer) = next_connection(
@@ -116,7 +117,7 @@ impl Shared {
                 |error, failures| logs::warn!(%error, failures, "s3 accept failed"),
             )
             .await;
-            let (shared, guest) = (self.clone(), lobby.enter(peer.ip()));
+            let (shared, slot) = (self.clone(), handshakes.enter(peer.ip()));
             self.tasks.spawn("s3-connection", async move {
                 shared.service.metrics.connections.fetch_add(1, Relaxed);
                 let connection = Arc::new(Connection { shared, signed: Notify::new(), _place: place });
@@ -125,7 +126,7 @@ impl Shared {
                 let ended = tokio::select! {
                     ended = &mut serving => ended,
                     () = connection.signed.notified() => serving.await,
-                    () = guest.displaced() => Ok(()),
+                    () = slot.displaced() => Ok(()),
                 };
                 if let Err(error) = ended {
                     logs::debug!(%peer, %error, "connection broke");

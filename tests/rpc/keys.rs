@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use pohmelfs::net::{Authority, Key, Lobby, Proof};
+use pohmelfs::net::{Authority, HandshakeLimit, Key, Proof};
 use pohmelfs::runtime::wall_clock;
 use pohmelfs::types::{KeyInfo, KeyRole, KeySerial, Timestamp};
 use rustls::pki_types::pem::PemObject;
@@ -306,11 +306,11 @@ async fn thousands_of_half_handshakes_keep_nobody_out() {
 #[test]
 fn a_flood_displaces_only_connections_of_its_own_address() {
     use futures::FutureExt;
-    let lobby = Lobby::new(4);
-    let early = lobby.enter([127, 0, 0, 2].into());
-    let flood: Vec<_> = (0..9).map(|_| lobby.enter([127, 0, 0, 3].into())).collect();
+    let handshakes = HandshakeLimit::new(4);
+    let early = handshakes.enter([127, 0, 0, 2].into());
+    let flood: Vec<_> = (0..9).map(|_| handshakes.enter([127, 0, 0, 3].into())).collect();
     assert_eq!(early.displaced().now_or_never(), None);
-    assert_eq!(flood.into_iter().filter_map(|guest| guest.displaced().now_or_never()).count(), 6);
+    assert_eq!(flood.into_iter().filter_map(|slot| slot.displaced().now_or_never()).count(), 6);
 }
 
 /// The encoding of `KeyInfo` must never change, because existing key files contain it.

@@ -7,6 +7,7 @@
 
 mod accept;
 mod attempt;
+mod callers;
 mod calls;
 mod channel;
 mod channel_options;
@@ -16,14 +17,14 @@ mod exposition;
 mod handshake;
 #[cfg(feature = "fuzz")]
 pub mod handshake_fuzz;
+mod handshake_limit;
 mod keys;
 mod link;
-mod lobby;
 mod local;
 mod meter;
-mod origin;
 mod outbox;
 mod pipe;
+mod request_limits;
 mod serve;
 mod server;
 #[cfg(feature = "simulation")]
@@ -31,23 +32,22 @@ pub mod simulated;
 mod socket;
 mod stream;
 mod unix;
-mod visitors;
 
 #[doc(hidden)]
 pub use accept::next_connection;
+pub use callers::{PeerInfo, Proof};
 pub use channel::Channel;
 pub use channel_options::ChannelOptions;
 #[doc(hidden)]
 pub use exposition::Exposition;
 pub use handshake::TLS_FIRST_BYTE;
+pub use handshake_limit::{HandshakeLimit, HandshakeSlot};
 #[cfg(feature = "server")]
 pub use keys::Authority;
 pub use keys::{Key, KeyError, read_secret};
-pub use lobby::{Guest, Lobby};
 pub use server::{Handler, Limits, Request, Server};
 pub use socket::{is_free, is_this_machine, try_listen};
 pub use unix::{ROOT_SOCKETS, UnixSocket, make_own};
-pub use visitors::{PeerInfo, Proof};
 
 use bytes::Bytes;
 

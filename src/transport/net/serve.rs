@@ -34,17 +34,17 @@ use crate::wire::traffic::RequestKind;
 use crate::wire::{Class, Greeting, PROTOCOL_VERSION, Role, RpcError};
 
 use super::Reply;
+use super::callers::{PeerInfo, Proof};
 use super::channel::WAITS_SINCE;
 use super::handshake::{self, Failed, Shown};
+use super::handshake_limit::HandshakeSlot;
 use super::keys::Key;
 use super::link::{Broken, Link, Side};
-use super::lobby::Guest;
 use super::meter::{Account, Stopwatch};
-use super::origin::{RequestPermit, Seat};
 use super::outbox::Outbox;
 use super::pipe::Pipe;
+use super::request_limits::{RequestPermit, Seat};
 use super::server::{Counted, Handler, REFUSED_MAX, Request, Shared};
-use super::visitors::{PeerInfo, Proof};
 
 /// How long a stopping server waits for the handlers of a connection.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -73,7 +73,7 @@ pub(super) async fn guarded<H: Handler>(
     pipe: Pipe,
     remote: SocketAddr,
     key: Key,
-    guest: Guest,
+    slot: HandshakeSlot,
     shared: Arc<Shared>,
     handler: Arc<H>,
     stopping: StopSignal,
@@ -81,7 +81,7 @@ pub(super) async fn guarded<H: Handler>(
     // Dropping the handshake closes the connection.
     let entered = tokio::select! {
         () = stopping.stopped() => return,
-        () = guest.displaced() => return,
+        () = slot.displaced() => return,
         entered = timeout(shared.limits.stall_timeout, Box::pin(let_in(pipe, remote, &key, &shared))) => entered,
     };
     let Ok(Some((pipe, shown))) = entered else { return };
@@ -168,7 +168,7 @@ pub(super) async fn connection<H: Handler>(
     let mut side = Callee {
         handler,
         account: account(&shared, &peer),
-        peer: shared.visitors.enter(peer),
+        peer: shared.callers.enter(peer),
         outbox: outbox.clone(),
         running: Arc::default(),
         waiting: FuturesUnordered::new(),

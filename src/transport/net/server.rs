@@ -21,13 +21,13 @@ use crate::wire::traffic::Traffic;
 use crate::wire::{Hello, RpcError};
 
 use super::accept::next_connection;
+use super::callers::{Callers, PeerInfo};
+use super::handshake_limit::HandshakeLimit;
 use super::keys::Key;
-use super::lobby::Lobby;
 use super::meter::Meter;
-use super::origin::{Origins, Seat};
 use super::pipe::Pipe;
+use super::request_limits::{Origins, Seat};
 use super::stream::Listener;
-use super::visitors::{PeerInfo, Visitors};
 use super::{Reply, serve, socket};
 
 /// A client that acknowledges nothing for this long counts as gone, so that other clients do not keep waiting
@@ -38,7 +38,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const REFUSED_MAX: usize = 64;
 /// At most this many connections may be open without having shown a key yet. The number equals the listener's
 /// backlog. Each connection takes some KiB.
-const LOBBY_MAX: usize = super::BACKLOG as usize;
+const HANDSHAKES_MAX: usize = super::BACKLOG as usize;
 
 /// A request as it arrived. `meta` and `payload` share the buffer into which they were read: copy any bytes
 /// that are kept for long.
@@ -167,7 +167,7 @@ pub(super) struct Shared {
     /// Decides which failed accepts and refused connections are logged.
     pub(super) failures: Failures,
     pub(super) origins: Origins,
-    pub(super) visitors: Visitors,
+    pub(super) callers: Callers,
     pub(super) meter: Arc<Meter>,
 }
 
@@ -221,7 +221,7 @@ impl Server {
             refused: AtomicUsize::new(0),
             failures: Failures::new(),
             origins: Origins::default(),
-            visitors: Visitors::default(),
+            callers: Callers::default(),
             meter: Arc::new(Meter::new()),
         });
         tasks.spawn("net-listener", accept(listener, shared.clone(), Arc::new(handler), tasks.clone()));
@@ -251,14 +251,14 @@ impl Server {
     /// Notes for an operator about the key of this server and the keys of its callers.
     #[must_use]
     pub fn key_notes(&self) -> Vec<String> {
-        self.shared.visitors.notes(self.key(), self.local)
+        self.shared.callers.notes(self.key(), self.local)
     }
 
     /// The key of this server, and the keys of its callers that expire first.
     #[cfg(feature = "server")]
     #[doc(hidden)]
     pub fn keys_in_use(&self) -> Vec<crate::wire::status::KeyStatus> {
-        self.key().map(|key| self.shared.visitors.keys(key)).unwrap_or_default()
+        self.key().map(|key| self.shared.callers.keys(key)).unwrap_or_default()
     }
 
     /// The counts and rates of the requests that clients send to this server.
@@ -281,7 +281,7 @@ impl Server {
 }
 
 async fn accept<H: Handler>(listener: Listener, shared: Arc<Shared>, handler: Arc<H>, tasks: Tasks) {
-    let lobby = Lobby::new(LOBBY_MAX);
+    let handshakes = HandshakeLimit::new(HANDSHAKES_MAX);
     let stopping = tasks.stopping();
     loop {
         let accept = next_connection(
@@ -303,10 +303,9 @@ async fn accept<H: Handler>(listener: Listener, shared: Arc<Shared>, handler: Ar
         }
         let (pipe, shared, handler) = (Pipe::new(stream), shared.clone(), handler.clone());
         if let Some(key) = shared.limits.key.clone() {
-            let guest = lobby.enter(remote.ip());
+            let slot = handshakes.enter(remote.ip());
             let stopping = tasks.stopping();
-            tasks
-                .spawn("net-connection", serve::guarded(pipe, remote, key, guest, shared, handler, stopping));
+            tasks.spawn("net-connection", serve::guarded(pipe, remote, key, slot, shared, handler, stopping));
             continue;
         }
         let Some(seat) = Seat::take(&shared, remote.ip()) else {

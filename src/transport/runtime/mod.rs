@@ -5,7 +5,7 @@
 //! name, an owner and an end; a task that panics is logged with its name, and no other task ends with it.
 //! Also here: memory for blocks that is reused (`buffers`), free memory that threads give back (`heap`), the
 //! disks (`disk`), which repeated failures are logged (`failures`), `backoff`, `adaptive_timeout`, the
-//! addresses of a name (`names`), and which of them to connect to (`addresses`).
+//! addresses of a name (`dns`), and which of them to connect to (`addresses`).
 //! Not here: sockets (`net`), and the threads for disk work, which each store starts and owns itself.
 
 mod adaptive_timeout;
@@ -13,11 +13,11 @@ mod addresses;
 mod backoff;
 mod buffers;
 pub mod disk;
+mod dns;
 mod failures;
 #[cfg(feature = "server")]
 mod heap;
 mod local;
-mod names;
 mod process;
 mod random;
 mod rounds;
@@ -34,10 +34,10 @@ pub use adaptive_timeout::AdaptiveTimeout;
 pub use addresses::connect_any;
 pub use backoff::Backoff;
 pub use buffers::{BUFFER_KEPT_MIN, Buffer, HEAD_ROOM, free_idle_buffers};
+pub use dns::look_up;
 pub use failures::Failures;
 #[cfg(feature = "server")]
 pub use heap::trim_heap;
-pub use names::look_up;
 pub use process::{cannot_listen, probe_threads, processor_count, resident_bytes, umask};
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;

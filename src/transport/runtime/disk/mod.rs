@@ -6,7 +6,7 @@
 //! promises about a crash; if [`Disk::has_threads`] is false, the users of the disk start no threads. Not
 //! here: the order of calls, which is up to the callers.
 //!
-//! Files: this one (the interface), `real`, `direct` (large writes and reads), `through` (small durable
+//! Files: this one (the interface), `real`, `direct` (large writes and reads), `write_through` (small durable
 //! writes), `stream` (a file from start to end), `memory_disk` and `memory_files`; and `watchdog`, a process
 //! that watches over a directory.
 
@@ -19,8 +19,8 @@ mod real;
 mod stream;
 #[cfg(test)]
 mod tests;
-mod through;
 mod watchdog;
+mod write_through;
 
 use std::ffi::OsString;
 use std::fmt;

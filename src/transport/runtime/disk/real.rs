@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use rustix::fs::{Advice, fadvise};
 
-use super::through::Through;
+use super::write_through::Through;
 use super::{Disk, DiskEntry, DiskFile, DiskLock, DiskSpace, Way, direct};
 
 /// The file in which the kernel gives the id of the current boot.

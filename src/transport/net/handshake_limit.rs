@@ -1,7 +1,7 @@
-//! [`Lobby`]: the connections that have not shown a key yet.
+//! [`HandshakeLimit`]: the connections that have not shown a key yet.
 //!
 //! Holds: their number is limited, and they do not count towards the limit for connections that have shown a
-//! key. A new connection always gets in. If the lobby is full, the address with the most connections loses
+//! key. A new connection always gets in. At the limit, the address with the most connections loses
 //! its oldest one. So a peer cannot lock others out by leaving handshakes unfinished.
 
 use std::cmp::Reverse;
@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 /// Connections that wait to be let in.
 #[derive(Debug)]
-pub struct Lobby {
+pub struct HandshakeLimit {
     max: usize,
     state: Arc<Mutex<State>>,
 }
@@ -22,33 +22,33 @@ pub struct Lobby {
 #[derive(Debug, Default)]
 struct State {
     /// The waiting connections, by address and order of arrival. Dropping one of the senders tells its
-    /// [`Guest`] that it has lost its place.
-    guests: BTreeMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
+    /// [`HandshakeSlot`] that it has lost its place.
+    slots: BTreeMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
     count: usize,
     arrivals: u64,
 }
 
 impl State {
     fn remove(&mut self, address: IpAddr, number: u64) {
-        let Some(guests) = self.guests.get_mut(&address) else { return };
-        self.count -= usize::from(guests.remove(&number).is_some());
-        if guests.is_empty() {
-            self.guests.remove(&address);
+        let Some(slots) = self.slots.get_mut(&address) else { return };
+        self.count -= usize::from(slots.remove(&number).is_some());
+        if slots.is_empty() {
+            self.slots.remove(&address);
         }
     }
 }
 
-/// One place in a [`Lobby`], given back when dropped.
+/// One place in a [`HandshakeLimit`], given back when dropped.
 #[derive(Debug)]
-pub struct Guest {
+pub struct HandshakeSlot {
     state: Arc<Mutex<State>>,
     address: IpAddr,
     number: u64,
     displaced: oneshot::Receiver<()>,
 }
 
-impl Lobby {
-    /// A lobby with `max` places.
+impl HandshakeLimit {
+    /// A limit of `max` handshakes.
     #[must_use]
     pub fn new(max: usize) -> Self {
         Self { max, state: Arc::default() }
@@ -56,10 +56,10 @@ impl Lobby {
 
     /// A place for a connection from `address`.
     #[must_use]
-    pub fn enter(&self, address: IpAddr) -> Guest {
+    pub fn enter(&self, address: IpAddr) -> HandshakeSlot {
         let mut state = self.state.lock();
         if state.count >= self.max {
-            let each = state.guests.iter();
+            let each = state.slots.iter();
             let oldest =
                 each.filter_map(|(from, all)| Some((all.len(), Reverse(*all.keys().next()?), *from)));
             if let Some((_, Reverse(number), from)) = oldest.max() {
@@ -69,12 +69,12 @@ impl Lobby {
         state.count += 1;
         state.arrivals += 1;
         let (number, (sender, displaced)) = (state.arrivals, oneshot::channel());
-        state.guests.entry(address).or_default().insert(number, sender);
-        Guest { state: self.state.clone(), address, number, displaced }
+        state.slots.entry(address).or_default().insert(number, sender);
+        HandshakeSlot { state: self.state.clone(), address, number, displaced }
     }
 }
 
-impl Guest {
+impl HandshakeSlot {
     /// Returns when a newcomer has taken this place.
     pub async fn displaced(mut self) {
         // No message is ever sent: the receiver wakes when its sender is dropped.
@@ -82,7 +82,7 @@ impl Guest {
     }
 }
 
-impl Drop for Guest {
+impl Drop for HandshakeSlot {
     fn drop(&mut self) {
         self.state.lock().remove(self.address, self.number);
     }

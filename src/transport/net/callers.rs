@@ -57,9 +57,9 @@ pub struct PeerInfo {
 
 /// The callers of a server.
 #[derive(Debug, Default)]
-pub(super) struct Visitors(Mutex<Vec<Weak<PeerInfo>>>);
+pub(super) struct Callers(Mutex<Vec<Weak<PeerInfo>>>);
 
-impl Visitors {
+impl Callers {
     /// Adds `peer` to the list. It stays there until the returned `Arc` and its clones are dropped.
     pub(super) fn enter(&self, peer: PeerInfo) -> Arc<PeerInfo> {
         let (peer, mut all) = (Arc::new(peer), self.0.lock());
