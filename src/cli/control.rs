@@ -1,11 +1,11 @@
-//! Lets a mount do a command for a user who has no key. `places` decides when.
+//! Lets a mount do a command for a user who has no key. `local_paths` decides when.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::de::DeserializeOwned;
 
-use super::places::working_dir;
+use super::local_paths::working_dir;
 use super::{Failure, progress};
 use crate::mount::control::{ControlOp, ControlRequest};
 use crate::mount::table;

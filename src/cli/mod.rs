@@ -24,19 +24,18 @@ mod connect;
 mod control;
 mod csi;
 pub(crate) mod dump;
-mod fold;
 mod fs;
 mod health;
 mod help;
 mod interrupt;
 mod keys;
+mod local_paths;
 mod locate;
 mod log_queue;
 mod logging;
 mod machine;
 mod manual;
 mod mount;
-mod places;
 mod progress;
 mod quota;
 mod restore;
@@ -53,6 +52,7 @@ mod top;
 mod trash;
 mod watch;
 mod watchdog;
+mod wrap;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -317,7 +317,7 @@ pub fn main() -> ExitCode {
         None => help::parse(&Vec::from_iter(std::env::args_os())).unwrap_or_else(|error| error.exit()),
     };
     let matches = || Cli::command().try_get_matches().ok();
-    let ended = places::check(&mut cli.global, matches).and_then(|()| run(cli));
+    let ended = local_paths::check(&mut cli.global, matches).and_then(|()| run(cli));
     // A server or a mount must end even if nobody reads its log.
     let is_read = logging::flush(std::time::Duration::from_secs(2));
     match ended {

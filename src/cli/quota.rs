@@ -7,7 +7,7 @@ use clap::{ArgGroup, Args, Subcommand};
 use serde_json::json;
 
 use super::connect::connect;
-use super::fs::shown::Owners;
+use super::fs::format::Owners;
 use super::text::{self, Out};
 use super::{Failure, Global, control, progress};
 use crate::client::{Client, ClientOptions};

@@ -14,7 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use indicatif::HumanBytes;
 
-use super::fold::fold;
+use super::wrap::wrap;
 use super::{Failure, Global, text};
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{NodeAddress, Timestamp, codec};
@@ -202,7 +202,7 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
     if let Some(server) = status.meta.iter().find(|m| width.is_some() && m.reachable && !m.http.is_empty()) {
         let _ = writeln!(out, "page http://{}/", server.http);
     }
-    fold(&out, width)
+    wrap(&out, width)
 }
 
 /// The note that is shown during the grace after a restore: which blocks are kept, until when, and what to do
@@ -253,7 +253,7 @@ pub(super) fn table(
     let mut text: String = table.lines().map(|line| line.trim_end().to_owned() + "\n").collect();
     if !left_out.is_empty() {
         let names = left_out.join(", ");
-        text += &fold(
+        text += &wrap(
             &format!(" (too narrow for {names}: to see them, use a wider window or `| less -S`)\n"),
             width,
         );

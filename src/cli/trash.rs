@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::connect::connect;
-use super::fs::shown::Owners;
+use super::fs::format::Owners;
 use super::text::{self, Out};
 use super::{Failure, Global, control, progress};
 use crate::client::{Client, ClientOptions};

@@ -11,7 +11,7 @@ use comfy_table::Cell;
 use super::super::status::{known, program, table};
 use super::super::{Failure, text};
 use super::operator::Operator;
-use super::orders::{progress, tell};
+use super::workers::{progress, tell};
 use crate::runtime::{self, Instant};
 use crate::types::{Drain, Job, NodeId};
 use crate::wire::recovery::{Order, Ordered};

@@ -11,7 +11,7 @@ use super::super::connect::connect;
 use super::super::{Failure, Global, text};
 use super::data_servers::{LOOK, SILENCE_MAX, TELL, Waiting, find, node_of, note_background};
 use super::operator::Operator;
-use super::orders::{refuse, tell};
+use super::workers::{refuse, tell};
 use crate::client::{Client, ClientOptions};
 use crate::runtime;
 use crate::types::{Job, NodeId};

@@ -3,15 +3,15 @@
 //! Each command can be sent to any server, and sent again; the leader decides (`meta/membership/rules.rs`).
 //! [`Operator`] carries out the steps of a command, waiting included; this file parses the command line and
 //! prints the outcome. Holds: a refusal is one line that says what to do, with exit code 1.
-//! `data_servers` has the commands for data servers, `orders` those for the background work on blocks.
+//! `data_servers` has the commands for data servers, `workers` those for the background work on blocks.
 
 mod data_servers;
 mod directories;
 mod older_clients;
 mod older_state;
 mod operator;
-mod orders;
 mod policy;
+mod workers;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -33,8 +33,8 @@ use crate::wire::status::ClusterStatus;
 use data_servers::{Waiting, node_of, take_out};
 use operator::PAUSE;
 pub use operator::{Operator, Outcome};
-pub(super) use orders::{WorkersArgs, workers};
 pub(super) use policy::{PolicyArgs, policy};
+pub(super) use workers::{WorkersArgs, workers};
 
 /// After a change, the list of members is read again until it shows the change, at most this many times.
 const LOOKS_MAX: usize = 30;
@@ -244,7 +244,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
         Command::Drain { node, dir: None, cancel, waiting } => {
             let node = node_of(&operator.look().await?, node)?;
             return if *cancel {
-                orders::tell(&operator.order(Order::Keep(node)).await?, "the server stays in use", args.json)
+                workers::tell(&operator.order(Order::Keep(node)).await?, "the server stays in use", args.json)
             } else {
                 take_out(operator, node, Drain::default(), *waiting, args.json).await
             };
@@ -313,7 +313,7 @@ async fn replace(
             && server.address != address.0
         {
             let reason = format!("data server {} is at {}, not at {address}", server.name, server.address);
-            return orders::refuse(&reason, printer.json);
+            return workers::refuse(&reason, printer.json);
         }
         return take_out(
             operator,
@@ -395,7 +395,7 @@ impl Printer {
             Ok(MembersOutcome::Already) => "already so",
             Err(refusal) => {
                 let reason = explained(refusal, wanted, self.operator.look().await.ok().as_ref());
-                return orders::refuse(&reason, self.json);
+                return workers::refuse(&reason, self.json);
             }
         };
         // Read the list of members until it shows the change: the server that sends the list may learn of the

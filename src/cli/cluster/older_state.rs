@@ -9,7 +9,7 @@ use futures::future::join_all;
 
 use super::super::connect::connect;
 use super::super::{Failure, Global};
-use super::orders::{refuse, tell};
+use super::workers::{refuse, tell};
 use crate::client::ClientOptions;
 use crate::types::NodeState;
 use crate::wire::RpcError;

@@ -13,7 +13,7 @@ use super::super::connect::connect;
 use super::super::text::{self, print};
 use super::super::{Failure, Global};
 use super::operator::Operator;
-use super::orders::tell;
+use super::workers::tell;
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
 use crate::placement::{Exposure, exposure};

@@ -13,7 +13,7 @@ use rustix::fs::FileType;
 use rustix::io::Errno;
 
 use super::super::text;
-use super::clash::refusal;
+use super::name_conflicts::refusal;
 use crate::client::ClientError;
 use crate::types::copies::{ACCESS_LIST, Original, for_any_group};
 use crate::types::{Attr, FileKind, MODE_BITS, Timestamp};

@@ -9,7 +9,7 @@ use clap::Args;
 
 use super::super::Failure;
 use super::super::text::{self, Out};
-use super::shown::attr_json;
+use super::format::attr_json;
 use super::tree::{self, Entry};
 use crate::client::Client;
 use crate::types::{Attr, FileKind};

@@ -16,7 +16,7 @@ use indicatif::ProgressBar;
 use super::super::text::{self, Out};
 use super::super::{Failure, progress};
 use super::Failures;
-use super::shown::{Format, Owners, attr_json};
+use super::format::{Format, Owners, attr_json};
 use super::tree::{self, Entry};
 use crate::client::{Client, ClientError};
 use crate::types::{Attr, FileKind};

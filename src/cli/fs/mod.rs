@@ -4,13 +4,13 @@
 //! same permissions as on a mount.
 
 mod attributes;
-mod clash;
+pub(super) mod format;
 mod get;
 mod list;
 mod local;
 mod ls;
+mod name_conflicts;
 mod put;
-pub(super) mod shown;
 mod space;
 #[cfg(test)]
 mod tests;

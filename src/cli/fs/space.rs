@@ -17,7 +17,7 @@ use serde_json::json;
 
 use super::super::text::{self, Out};
 use super::super::{Failure, progress};
-use super::shown::{Format, Owners};
+use super::format::{Format, Owners};
 use super::tree::{self, Entry};
 use super::{FILES_IN_FLIGHT, Failures};
 use crate::client::{Client, ClientError, Located, Place};

@@ -19,7 +19,7 @@ const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
 /// How to unmount.
 #[derive(Debug)]
-pub(super) enum Way {
+pub(super) enum Method {
     /// Fails if the directory is in use.
     Plain,
     Forced,
@@ -29,7 +29,7 @@ pub(super) enum Way {
     Umount(Vec<String>),
 }
 
-impl Way {
+impl Method {
     /// True if the directory is unmounted even though changes are not stored.
     pub(super) fn is_forced(&self) -> bool {
         match self {

@@ -9,8 +9,8 @@ use clap::Args;
 
 use super::super::Failure;
 use super::super::text;
-use crate::cli::fold::fold;
 use crate::cli::status::terminal_width;
+use crate::cli::wrap::wrap;
 use crate::mount::status::{self, MountStatus};
 use crate::mount::{caches, table};
 use crate::net::Exposition;
@@ -127,7 +127,7 @@ fn people(s: &MountStatus, before: Option<&MountStatus>) -> String {
         ]
     });
     let header = ["operation", "count", "1/s", "errors", "mean us", "p50 us <", "p99 us <"];
-    fold(&out, terminal_width()) + &text::figures(header, rows)
+    wrap(&out, terminal_width()) + &text::figures(header, rows)
 }
 
 fn metrics_of_ops(out: &mut Exposition, s: &MountStatus) {

@@ -13,7 +13,7 @@ use clap::Args;
 use futures::future::join_all;
 
 use super::super::{Failure, Global, progress, text, tool};
-use super::detach::Way;
+use super::detach::Method;
 use super::helper;
 use crate::mount::fs::Backlog;
 use crate::mount::fuse::Errno;
@@ -73,13 +73,16 @@ pub(crate) fn run(global: &Global, args: &UmountArgs) -> Result<ExitCode, Failur
             None => format!("{shown} is not a mount of pohmelfs: `mount -t fuse.pohmelfs` lists all mounts"),
         }));
     };
-    let (way, code) = match (args.pass.is_empty(), args.force) {
-        (false, _) => (Way::Umount(args.pass.clone()), UMOUNT_FAILED),
-        (true, true) => (Way::Forced, 1),
-        (true, false) => (Way::Plain, 1),
+    let (method, code) = match (args.pass.is_empty(), args.force) {
+        (false, _) => (Method::Umount(args.pass.clone()), UMOUNT_FAILED),
+        (true, true) => (Method::Forced, 1),
+        (true, false) => (Method::Plain, 1),
     };
     tool(global, async {
-        unmount(&mounted, &way).await.map(|()| ExitCode::SUCCESS).map_err(|message| Failure { message, code })
+        unmount(&mounted, &method)
+            .await
+            .map(|()| ExitCode::SUCCESS)
+            .map_err(|message| Failure { message, code })
     })
 }
 
@@ -103,16 +106,16 @@ async fn shut_down(keep: bool) -> Result<ExitCode, Failure> {
 
 async fn end_one(mounted: &MountEntry, keep: bool) -> Result<(), String> {
     if !keep {
-        return unmount(mounted, &Way::Shutdown).await;
+        return unmount(mounted, &Method::Shutdown).await;
     }
     store(mounted).await.1.map_err(|left| format!("{}: {left}", mounted.dir.display()))
 }
 
-async fn unmount(mounted: &MountEntry, way: &Way) -> Result<(), String> {
+async fn unmount(mounted: &MountEntry, method: &Method) -> Result<(), String> {
     let dir = mounted.dir.display().to_string();
     let (mut program, mut stored) = store(mounted).await;
     if let Err(left) = &stored
-        && !way.is_forced()
+        && !method.is_forced()
     {
         let advice = match left {
             NotStored::Lost(_) => "check these files, and unmount again",
@@ -120,7 +123,7 @@ async fn unmount(mounted: &MountEntry, way: &Way) -> Result<(), String> {
         };
         return Err(format!("{left}\n{dir} stays mounted: {advice}"));
     }
-    way.detach(mounted).await.map_err(|why| match &stored {
+    method.detach(mounted).await.map_err(|why| match &stored {
         Ok(()) => why,
         Err(left) => format!("{left}\n{why}"),
     })?;

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use futures::future::join;
 
-use super::far::{Far, Way};
-use super::keep::Keep;
 use super::night::{self, Fault, Survey, tag_of};
+use super::remote::{Remote, Transport};
+use super::retention::Keep;
 use super::serve::Request;
 use super::streams::Streams;
 use crate::cli::backup::common::{doubt, showing};
@@ -32,7 +32,7 @@ const LOCK_TTL: Duration = Duration::from_secs(2);
 
 pub(super) enum Target {
     Streams(Streams),
-    Far(Far),
+    Remote(Remote),
 }
 
 pub(super) struct Job<'a> {
@@ -96,7 +96,7 @@ impl<'a> Job<'a> {
     }
 
     pub(super) async fn close(self) {
-        if let Target::Far(Far { way: Way::Direct(client, _), .. }) = self.target {
+        if let Target::Remote(Remote { transport: Transport::Direct(client, _), .. }) = self.target {
             client.close().await;
         }
         if let Some(locker) = self.locker {
@@ -107,7 +107,7 @@ impl<'a> Job<'a> {
     async fn survey(&mut self) -> Result<(), Fault> {
         self.theirs = match &mut self.target {
             Target::Streams(streams) => streams.survey().await?,
-            Target::Far(far) => far.survey().await?,
+            Target::Remote(remote) => remote.survey().await?,
         };
         self.ours = self.client.list_snapshots(Which::Of(self.dir), None).await?;
         Ok(())
@@ -201,15 +201,15 @@ impl<'a> Job<'a> {
         let (base, copy) = self.common().unzip();
         let gaps = match &self.target {
             Target::Streams(streams) => streams.follow(copy).await,
-            Target::Far(_) => Some(self.gaps().await?),
+            Target::Remote(_) => Some(self.gaps().await?),
         };
         let base = base.filter(|_| gaps.is_some());
         let gaps = gaps.filter(|_| self.lacking().is_some()).unwrap_or_default();
         let prepare = async |resume: &Resumption| self.client.send_readable(night, base, &gaps, resume).await;
         let copy = match &self.target {
             Target::Streams(streams) => streams.store(prepare, progress).await?,
-            Target::Far(far) => {
-                far.store(prepare(&far.ask(Request::Resumption).await?).await?, progress).await?
+            Target::Remote(remote) => {
+                remote.store(prepare(&remote.ask(Request::Resumption).await?).await?, progress).await?
             }
         };
         Ok((copy, base.cloned()))
@@ -224,7 +224,7 @@ impl<'a> Job<'a> {
         match (self.lacking(), &self.target) {
             (None, _) => Ok(Vec::new()),
             (Some(copy), Target::Streams(streams)) => streams.gaps(copy).await,
-            (Some(copy), Target::Far(far)) => far.ask(Request::Gaps(copy.name.clone())).await,
+            (Some(copy), Target::Remote(remote)) => remote.ask(Request::Gaps(copy.name.clone())).await,
         }
     }
 
@@ -249,7 +249,7 @@ impl<'a> Job<'a> {
         match &self.target {
             _ if expired.is_empty() => Ok(Vec::new()),
             Target::Streams(streams) => streams.prune(&expired).await,
-            Target::Far(far) => far.ask(Request::Prune(expired)).await,
+            Target::Remote(remote) => remote.ask(Request::Prune(expired)).await,
         }
     }
 
@@ -260,7 +260,7 @@ impl<'a> Job<'a> {
         let theirs = async {
             match &self.target {
                 Target::Streams(streams) => streams.inspect(copy).await,
-                Target::Far(far) => far.ask(Request::Inspect(copy.name.clone())).await,
+                Target::Remote(remote) => remote.ask(Request::Inspect(copy.name.clone())).await,
             }
         };
         let gaps = self.gaps().await?;

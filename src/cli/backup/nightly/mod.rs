@@ -1,13 +1,13 @@
 //! `pohmelfs backup`: one more night on a target, or a comparison with it (decision 0059).
 //!
-//! `job` decides, from what both sides have. `streams` is a local target; `far` is one in a cluster, for
+//! `job` decides, from what both sides have. `streams` is a local target; `remote` is one in a cluster, for
 //! which `serve` answers, in this process or behind `ssh`.
 
 mod address;
-mod far;
 mod job;
-mod keep;
 mod night;
+mod remote;
+mod retention;
 pub(in crate::cli) mod serve;
 mod ssh;
 mod streams;
@@ -19,16 +19,16 @@ use clap::Args;
 use serde_json::json;
 
 use self::address::Address;
-use self::far::{Far, Way};
 use self::job::{Job, Target};
-use self::keep::Keep;
 use self::night::Fault;
+use self::remote::{Remote, Transport};
+use self::retention::Keep;
 use self::ssh::Ssh;
 use self::streams::Streams;
 use super::common::{outcome, summary};
 use crate::cli::connect::connect;
 use crate::cli::interrupt::unless_interrupted;
-use crate::cli::{Failure, Global, places, progress, text};
+use crate::cli::{Failure, Global, local_paths, progress, text};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::types::InodeId;
 
@@ -105,7 +105,7 @@ async fn with_target(global: &Global, client: &Client, args: &BackupArgs) -> Res
 async fn refuse_inside(client: &Client, dir: InodeId, target: &Path) -> Result<(), Failure> {
     let target = Path::new(".").join(target);
     let nearest = target.ancestors().find(|path| path.exists()).unwrap_or(&target);
-    let Some(shown) = places::in_cluster(client, nearest).await else { return Ok(()) };
+    let Some(shown) = local_paths::in_cluster(client, nearest).await else { return Ok(()) };
     for above in shown.ancestors() {
         if client.stat(above).await.is_ok_and(|attr| attr.inode == dir) {
             return Err(Failure::new(INSIDE));
@@ -176,14 +176,14 @@ impl BackupArgs {
     }
 
     async fn target(&self, global: &Global) -> Result<Target, Failure> {
-        let way = match &self.to {
+        let transport = match &self.to {
             Address::Local(dir) => {
                 let full_every = self.full_every.unwrap_or(if self.keep.is_all() { 1000 } else { 30 });
                 let streams = Streams::lock(dir, full_every, !self.compare).map_err(|e| Fault::at(dir, e))?;
                 return Ok(Target::Streams(streams));
             }
             Address::Ssh(host, dir) => {
-                Way::Ssh(Ssh::new(self.ssh.as_deref(), host, self.remote_program.as_deref(), dir))
+                Transport::Ssh(Ssh::new(self.ssh.as_deref(), host, self.remote_program.as_deref(), dir))
             }
             Address::Cluster(servers, dir) => {
                 // POHMELFS_KEY is the key of the source.
@@ -195,9 +195,9 @@ impl BackupArgs {
                     let advice = if error.is_about_key() { "; --to-key names the target's key" } else { "" };
                     Failure::new(format!("cannot reach the target: {error}{advice}"))
                 };
-                Way::Direct(client.map_err(named)?, dir.into())
+                Transport::Direct(client.map_err(named)?, dir.into())
             }
         };
-        Ok(Target::Far(Far { way, force: self.force }))
+        Ok(Target::Remote(Remote { transport, force: self.force }))
     }
 }

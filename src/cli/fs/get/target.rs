@@ -46,7 +46,7 @@ pub(super) fn begin_dir(keeper: &Keeper, source: &Attributes, path: &Path) -> Re
         made => return Ok(made?),
     }
     let old = Attributes::from(&path.symlink_metadata()?);
-    super::super::clash::check_named(FileKind::Dir, old.kind)?;
+    super::super::name_conflicts::check_named(FileKind::Dir, old.kind)?;
     let has_list = local_names(|to| fs::llistxattr(path, to))?.iter().any(|name| name == ACCESS_LIST);
     let mode = keeper.mode_to_fill(source, &old, has_list)?;
     if mode == old.mode { Ok(()) } else { done(fs::chmod(path, Mode::from_raw_mode(mode))) }

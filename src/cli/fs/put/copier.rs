@@ -12,7 +12,7 @@ use indicatif::ProgressBar;
 use parking_lot::Mutex;
 
 use super::super::attributes::{Attributes, DEFAULT_LIST, Keeper, Settable};
-use super::super::clash::{check_named, overrides_protection};
+use super::super::name_conflicts::{check_named, overrides_protection};
 use super::sources::{self, Opened, Source, identity};
 use crate::client::{Client, ClientError, PutOptions, Replaced};
 use crate::runtime;

@@ -29,7 +29,7 @@ use super::super::interrupt::unless_interrupted;
 use super::super::progress::{self, Counted};
 use super::super::text;
 use super::attributes::Keeper;
-use super::clash::{is_descriptor, refusal};
+use super::name_conflicts::{is_descriptor, refusal};
 use super::{CopyBars, FILES_IN_FLIGHT, Failures, into_dir, join, require_dir};
 use crate::client::{Client, ClientError, PutOptions, SYMLINKS_MAX};
 use crate::runtime;

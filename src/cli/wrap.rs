@@ -4,7 +4,7 @@ use console::measure_text_width;
 
 /// `text` with lines of at most `width` columns. The rest of a broken line is indented. Without a width, as
 /// for a pipe, the text stays as it is.
-pub(super) fn fold(text: &str, width: Option<u16>) -> String {
+pub(super) fn wrap(text: &str, width: Option<u16>) -> String {
     let Some(width) = width.map(usize::from) else { return text.to_owned() };
     let mut out = String::new();
     for line in text.lines() {

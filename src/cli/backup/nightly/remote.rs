@@ -15,24 +15,24 @@ use crate::client::backup::{Origin, Progress, Sending};
 use crate::client::{Client, ClientError};
 use crate::runtime;
 
-/// A little more than the far program waits for its cluster. ssh alone may wait for ever.
+/// A little more than the remote program waits for its cluster. ssh alone may wait for ever.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(45);
 /// One block.
 const PIPE_LEN: usize = 4 << 20;
 
-pub(super) struct Far {
-    pub(super) way: Way,
+pub(super) struct Remote {
+    pub(super) transport: Transport,
     pub(super) force: bool,
 }
 
-pub(super) enum Way {
+pub(super) enum Transport {
     Direct(Client, PathBuf),
     Ssh(Ssh),
 }
 
 type Stream<'a> = Option<(Sending, &'a Progress)>;
 
-impl Far {
+impl Remote {
     pub(super) async fn survey(&self) -> Result<Survey, Fault> {
         let late = |_| Fault::new(format!("the target has not answered within {SURVEY_TIMEOUT:?}"));
         runtime::timeout(SURVEY_TIMEOUT, self.ask(Request::Survey)).await.map_err(late)?
@@ -50,13 +50,13 @@ impl Far {
     }
 
     async fn exchange(&self, request: Request, stream: Stream<'_>) -> Result<String, Fault> {
-        let (sent, answered) = match &self.way {
-            Way::Direct(client, dir) => {
+        let (sent, answered) = match &self.transport {
+            Transport::Direct(client, dir) => {
                 let (output, mut input) = tokio::io::duplex(PIPE_LEN);
                 let answering = async move { Box::pin(answer(client, dir, &request, &mut input)).await };
                 join(write(output, String::new(), stream), answering).await
             }
-            Way::Ssh(ssh) => {
+            Transport::Ssh(ssh) => {
                 let line = serde_json::to_string(&request).map_err(Fault::new)? + "\n";
                 let (call, output) = ssh.call().map_err(|e| Fault::new(format!("cannot start ssh: {e}")))?;
                 join(write(output, line, stream), call.answer()).await
