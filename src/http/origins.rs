@@ -20,10 +20,10 @@ const FRESH: Duration = Duration::from_secs(5);
 
 /// The addresses of the cluster's servers, and when they were asked for.
 #[derive(Default)]
-pub(super) struct Origins(Mutex<(Option<Instant>, Known)>);
+pub(super) struct Origins(Mutex<(Option<Instant>, ClusterHosts)>);
 
 #[derive(Clone, Default)]
-struct Known {
+struct ClusterHosts {
     /// Host and port of each server's status page.
     pages: Vec<(String, u16)>,
     /// Hosts in the addresses of all servers.
@@ -46,17 +46,17 @@ impl Origins {
         host.parse::<IpAddr>().is_ok() || self.known(source).await.hosts.contains(&host)
     }
 
-    async fn known(&self, source: &dyn StatusSource) -> Known {
+    async fn known(&self, source: &dyn StatusSource) -> ClusterHosts {
         let is_fresh = self.0.lock().0.is_some_and(|at| at.elapsed() < FRESH);
         // While no metadata server answers, keep using the last known addresses.
         if !is_fresh && let Ok(cluster) = source.cluster().await {
-            *self.0.lock() = (Some(runtime::now()), Known::of(&cluster));
+            *self.0.lock() = (Some(runtime::now()), ClusterHosts::of(&cluster));
         }
         self.0.lock().1.clone()
     }
 }
 
-impl Known {
+impl ClusterHosts {
     fn of(cluster: &ClusterStatus) -> Self {
         let meta = cluster.meta.iter().map(|server| (&server.address, &server.http));
         let data = cluster.data.iter().filter(|server| server.state != "removed");

@@ -29,7 +29,7 @@ use crate::types::{
 
 /// A record, or the knowledge that there is none.
 #[derive(Clone, Debug)]
-struct Known {
+struct CachedRecord {
     value: Option<Bytes>,
     /// The log index of the state from which the record was read.
     as_of: LogIndex,
@@ -38,7 +38,7 @@ struct Known {
 /// The records of some inodes, and the cluster-wide records that queries need too.
 #[derive(Debug, Default)]
 pub struct Partial {
-    records: BTreeMap<Key, Known>,
+    records: BTreeMap<Key, CachedRecord>,
     /// For each inode, the ranges of keys in which every record is known. The ranges are sorted, and no two
     /// of them touch.
     whole: BTreeMap<InodeId, Vec<(Key, Key)>>,
@@ -219,11 +219,11 @@ impl Partial {
             Some(known) if known.as_of > as_of => {}
             Some(known) => {
                 self.len = self.len + weight_now - weight(&key, known.value.as_ref());
-                *known = Known { value, as_of };
+                *known = CachedRecord { value, as_of };
             }
             None => {
                 self.len += weight_now;
-                self.records.insert(key, Known { value, as_of });
+                self.records.insert(key, CachedRecord { value, as_of });
             }
         }
     }

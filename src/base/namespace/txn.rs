@@ -56,7 +56,7 @@ pub(super) fn for_caller<T>(step: Step<T>) -> Result<Result<T, FsError>, ViewErr
     }
 }
 
-struct Held {
+struct Versions {
     old: Option<Bytes>,
     now: Option<Bytes>,
 }
@@ -83,7 +83,7 @@ pub(super) struct Overlay<'v> {
     view: &'v dyn View,
     // The records are in a RefCell, because reads fill this cache. A scan borrows the cell, so the callback
     // of a scan must not use the overlay.
-    records: RefCell<BTreeMap<Key, Held>>,
+    records: RefCell<BTreeMap<Key, Versions>>,
     /// Whether references to blocks are counted. False on an owner, which has no records of blocks.
     pub(super) counts_blocks: bool,
     /// What `backrefs::follow` has yet to write into the inodes.
@@ -98,7 +98,7 @@ impl View for Overlay<'_> {
             return Ok(record.now.clone());
         }
         let old = self.view.get(key)?;
-        let record = Held { old: old.clone(), now: old.clone() };
+        let record = Versions { old: old.clone(), now: old.clone() };
         self.records.borrow_mut().insert(held, record);
         Ok(old)
     }
@@ -127,8 +127,8 @@ impl View for Overlay<'_> {
                 }
             }
             match ours.next_if(|(k, _)| k.as_ref() == key) {
-                Some((_, Held { now: Some(now), .. })) => give(key, now),
-                Some((_, Held { now: None, .. })) => ControlFlow::Continue(()),
+                Some((_, Versions { now: Some(now), .. })) => give(key, now),
+                Some((_, Versions { now: None, .. })) => ControlFlow::Continue(()),
                 None => give(key, value),
             }
         })?;
@@ -152,13 +152,13 @@ impl Overlay<'_> {
             MapEntry::Vacant(free) => {
                 let old = self.view.get(key)?;
                 self.note(key, old.as_ref());
-                free.insert(Held { old, now });
+                free.insert(Versions { old, now });
             }
         }
         Ok(())
     }
 
-    fn write(&self, key: &[u8], record: &mut Held, now: Option<Bytes>) {
+    fn write(&self, key: &[u8], record: &mut Versions, now: Option<Bytes>) {
         self.note(key, record.now.as_ref());
         record.now = now;
     }
@@ -187,7 +187,11 @@ impl Overlay<'_> {
     /// view.
     pub(super) fn put_bytes_fresh(&self, key: &[u8], value: Bytes) {
         let mut records = self.records.borrow_mut();
-        self.write(key, records.entry(Key::from(key)).or_insert(Held { old: None, now: None }), Some(value));
+        self.write(
+            key,
+            records.entry(Key::from(key)).or_insert(Versions { old: None, now: None }),
+            Some(value),
+        );
     }
 
     pub(super) fn delete(&self, key: &[u8]) -> Result<(), ViewError> {

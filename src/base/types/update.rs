@@ -404,6 +404,7 @@ pub struct DirEntry {
 
 /// The inode that a name leads to, with the facts that a mount needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias("Lookup", "DirEntryPlus"))]
 pub struct Seen {
     /// Attributes.
     pub attr: Attr,

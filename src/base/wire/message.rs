@@ -632,6 +632,7 @@ pub struct Process {
 
 /// The report that each metadata server gives the others about itself every second.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias = "PeerHealth")]
 pub struct Pulse {
     /// The process that answers.
     pub process: Process,

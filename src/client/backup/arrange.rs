@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::SinkExt;
 use futures::channel::mpsc::Sender;
 
-use super::changes::{Changes, Kept};
+use super::changes::{Changes, CommonInode};
 use super::frozen::Frozen;
 use super::step::{Action, Names, Step, temporary_dir};
 use super::walk::{Visit, Walk};
@@ -25,7 +25,7 @@ pub(super) enum Job {
     Step(Step),
     /// An inode that only the new tree has. A directory was made already.
     New(Names, Seen),
-    Kept(Kept),
+    CommonInode(CommonInode),
 }
 
 struct Arranger<'a> {
@@ -77,7 +77,7 @@ pub(super) async fn arrange(
     let mut kept = Vec::from_iter(kept.into_values());
     kept.sort_unstable_by(|a, b| b.path.cmp(&a.path));
     for kept in kept {
-        arranger.send(Job::Kept(kept)).await?;
+        arranger.send(Job::CommonInode(kept)).await?;
     }
     Ok(())
 }
@@ -92,7 +92,9 @@ pub(super) async fn kept_in_place(
     let old_paths = old.paths(&Vec::from_iter(kept.keys().copied())).await?;
     for (kept, mut paths) in kept.into_values().zip(old_paths) {
         if let Some(path) = paths.pop() {
-            jobs.send(Job::Kept(Kept { path, ..kept })).await.map_err(|_| ClientError::Closed)?;
+            jobs.send(Job::CommonInode(CommonInode { path, ..kept }))
+                .await
+                .map_err(|_| ClientError::Closed)?;
         }
     }
     Ok(())

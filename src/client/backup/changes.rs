@@ -21,12 +21,12 @@ pub(super) struct Changes {
     /// Names that directories of both trees have only in the new tree, by their new paths.
     pub(super) gained: BTreeMap<Names, Seen>,
     /// Inodes of both trees that have changed or lost a name. The top is always among them.
-    pub(super) kept: BTreeMap<InodeId, Kept>,
+    pub(super) kept: BTreeMap<InodeId, CommonInode>,
 }
 
 /// An inode that both trees have.
 #[derive(Clone, Debug)]
-pub(super) struct Kept {
+pub(super) struct CommonInode {
     /// One of its new paths.
     pub(super) path: Names,
     pub(super) old: Seen,
@@ -73,7 +73,7 @@ impl Changes {
         for inodes in parents_first.chunks(QUERIES_IN_FLIGHT) {
             let found = try_join_all(inodes.iter().map(|(id, _)| compare(old, new, *id))).await?;
             for ((_, (old_path, path)), (old, new, has_changed)) in inodes.iter().zip(found) {
-                changes.keep(old_path, Kept { path: path.clone(), old, new }, has_changed);
+                changes.keep(old_path, CommonInode { path: path.clone(), old, new }, has_changed);
             }
         }
         Ok(changes)
@@ -88,11 +88,11 @@ impl Changes {
     ) -> Result<Self, ClientError> {
         let (mut changes, tops) =
             (Self::default(), try_join(old.seen(old.top()), new.seen(new.top())).await?);
-        changes.keep(&[], Kept { path: Names::new(), old: tops.0, new: tops.1 }, true);
+        changes.keep(&[], CommonInode { path: Names::new(), old: tops.0, new: tops.1 }, true);
         match (was.filter(|_| !old.hides(&path)), is.filter(|_| !new.hides(&path))) {
             (Some(was), Some(is)) if was.attr.inode == is.attr.inode && is.attr.kind != FileKind::Dir => {
                 let (old, new, has_changed) = compare(old, new, is.attr.inode).await?;
-                changes.keep(&path, Kept { path: path.clone(), old, new }, has_changed);
+                changes.keep(&path, CommonInode { path: path.clone(), old, new }, has_changed);
             }
             (was, is) => {
                 changes.lost.extend(was.map(|was| (path.clone(), was)));
@@ -103,7 +103,7 @@ impl Changes {
     }
 
     /// Notes an inode of both trees, after those above it in the old tree.
-    fn keep(&mut self, old_path: &[Name], kept: Kept, has_changed: bool) {
+    fn keep(&mut self, old_path: &[Name], kept: CommonInode, has_changed: bool) {
         let nearest = (1..=old_path.len()).rev().find_map(|len| self.lost.get(&old_path[..len]));
         if nearest.is_some_and(|lost| !self.kept.contains_key(&lost.attr.inode)) {
             // The name is lost, by itself or with a directory that only the old tree has.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use futures::future::try_join_all;
 
-use super::changes::{Changes, Kept};
+use super::changes::{Changes, CommonInode};
 use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
 use super::plan::Plan;
 use super::step::{Attributes, Names, relative};
@@ -91,7 +91,7 @@ pub(super) async fn diff(old: &Frozen, new: &Frozen) -> Result<Vec<Difference>, 
     let mut pairs = Vec::from_iter(kept.into_values());
     for (path, new) in added {
         match removed.remove(&path) {
-            Some(old) => pairs.push(Kept { path, old, new }),
+            Some(old) => pairs.push(CommonInode { path, old, new }),
             None => note(&path, &new, Change::Added),
         }
     }
@@ -128,7 +128,7 @@ pub(super) async fn unexpected_change(
     Ok(None)
 }
 
-async fn is_modified(old: &Frozen, new: &Frozen, pair: &Kept) -> Result<bool, ClientError> {
+async fn is_modified(old: &Frozen, new: &Frozen, pair: &CommonInode) -> Result<bool, ClientError> {
     let (was, is) = (&pair.old.attr, &pair.new.attr);
     let facts = |attr: &Attr| {
         let links = (was.inode != is.inode).then_some(attr.nlink);

@@ -56,7 +56,7 @@ async fn plan_if_open(mut old: Option<Frozen>, gaps: &[InodeId], new: Frozen) ->
         let (sender, mut jobs) = channel(STEPS_AHEAD);
         let check = async {
             while let Some(job) = jobs.next().await {
-                if let Job::Kept(kept) = job
+                if let Job::CommonInode(kept) = job
                     && kept.new.attr.kind == FileKind::Dir
                 {
                     new.may_read(&kept.new.attr).await?;

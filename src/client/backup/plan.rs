@@ -99,7 +99,7 @@ impl Plan {
         let (path, old, new) = match job {
             Job::Step(step) => return Ok((vec![(step, None)], None)),
             Job::New(path, new) => (path, None, new),
-            Job::Kept(kept) => (kept.path, Some(kept.old), kept.new),
+            Job::CommonInode(kept) => (kept.path, Some(kept.old), kept.new),
         };
         let (shown, size) = (relative(&path), old.as_ref().map_or(0, |old| old.attr.size));
         let Attr { inode, kind, rdev, .. } = new.attr;

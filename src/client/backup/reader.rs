@@ -21,18 +21,18 @@ pub struct SnapshotReader {
     view: SnapshotView,
     inode: InodeId,
     ahead: ReadAhead,
-    known: Mutex<Known>,
+    known: Mutex<ExtentCache>,
 }
 
 /// The extents of about one block, which spare the next reads their queries.
 #[derive(Default)]
-struct Known {
+struct ExtentCache {
     size: u64,
     range: Range<u64>,
     extents: Vec<Extent>,
 }
 
-impl Known {
+impl ExtentCache {
     /// The size of the file, and the extents of `range` without a gap.
     fn of(&self, range: &Range<u64>) -> Option<(u64, Vec<Extent>)> {
         let is_known = self.range.contains(&range.start) && range.end <= self.range.end;
@@ -66,7 +66,7 @@ impl SnapshotReader {
         if found.is_none() {
             let reach = offset.saturating_add(len.max(BLOCK_LEN_MAX).into());
             let (attr, extents, next) = self.view.page(self.inode, offset..reach).await?;
-            let known = Known { size: attr.size, range: offset..next.min(reach), extents };
+            let known = ExtentCache { size: attr.size, range: offset..next.min(reach), extents };
             found = known.of(&range);
             *self.known.lock() = known;
         }

@@ -31,13 +31,13 @@ const SESSIONS_MAX: usize = 4;
 pub(crate) struct Tokens {
     /// The client's key, if its role needs tokens.
     key: Option<Arc<KeyInfo>>,
-    kept: Mutex<Kept>,
+    kept: Mutex<TokenCache>,
     /// Locked during a renewal.
     pub(crate) renewal: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct TokenCache {
     /// Tokens of files and blocks, each with a sequence number that tells the order of arrival.
     told: BTreeMap<Scope, (Token, usize)>,
     arrivals: usize,
@@ -54,7 +54,7 @@ struct Kept {
     renewing: Vec<Token>,
 }
 
-impl Kept {
+impl TokenCache {
     /// The newest token that an answer has brought for a range of a block.
     fn of_bytes(&self, block: &BlockRef, offset: u32, len: u32) -> Option<Token> {
         let edge = |from, to| Scope::Bytes { block: block.id, group: block.group, from, to };
@@ -270,7 +270,7 @@ impl Tokens {
     /// Drops expired and surplus tokens. Returns the file tokens that need renewal because an older signing
     /// key signed them.
     pub(crate) fn tidy(&self, is_open: impl Fn(InodeId) -> bool) -> Vec<Token> {
-        let Kept { told, arrivals, generation, reserved, .. } = &mut *self.kept.lock();
+        let TokenCache { told, arrivals, generation, reserved, .. } = &mut *self.kept.lock();
         let oldest = if told.len() > KEPT_MAX { *arrivals - KEPT_MAX / 2 } else { 0 };
         told.retain(|scope, (token, arrival)| {
             let is_wanted = *arrival >= oldest

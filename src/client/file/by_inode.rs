@@ -18,6 +18,7 @@ use super::super::{Client, ClientError, File, OpenOptions};
 /// Keeps an inode alive, even after its last name is removed. Used for an open directory or an `O_PATH`
 /// handle.
 #[derive(Debug)]
+#[doc(alias("InodeHandle", "O_PATH"))]
 pub struct Held {
     attr: Attr,
     _handle: Handle,

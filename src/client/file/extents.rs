@@ -472,6 +472,7 @@ pub struct Replica {
 
 /// Where the bytes of a range are.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(alias = "ExtentLocation")]
 pub enum Place {
     /// Nowhere: a hole, which reads as zeros and takes no space.
     Hole,

@@ -37,6 +37,7 @@ pub struct Resolved {
 
 /// The directory that holds (or will hold) the last name of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(alias = "ParentAndName")]
 pub struct Spot {
     /// The directory that holds `name`, or will hold it.
     pub parent: InodeId,

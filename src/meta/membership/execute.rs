@@ -18,7 +18,7 @@ use super::super::raft::{Change, Consensus, ConsensusError};
 use super::super::reads::linearizer::Linearizer;
 use super::super::reads::reader::StateReader;
 use super::super::updates::proposer::Proposer;
-use super::rules::{self, Seen, Step, Stranger, View};
+use super::rules::{self, MemberView, Step, Stranger, View};
 use crate::runtime::{self, Failures};
 use crate::types::{MetaNode, NodeAddress, NodeId, NodeSpec, NodeState};
 use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
@@ -274,7 +274,7 @@ impl Membership {
                 Err(_) => (false, false),
             };
             let matched = status.matched.get(&node).copied().unwrap_or_default();
-            let seen = Seen {
+            let seen = MemberView {
                 address: address.clone(),
                 is_voter: members.voters.contains(&node),
                 answers,

@@ -17,14 +17,14 @@ pub(super) struct View {
     /// The leader, which has gathered the view.
     pub(super) leader: NodeId,
     /// Voters and learners.
-    pub(super) members: BTreeMap<NodeId, Seen>,
+    pub(super) members: BTreeMap<NodeId, MemberView>,
     /// Servers that were members once.
     pub(super) removed: BTreeSet<NodeId>,
 }
 
 /// A member, as the leader sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Seen {
+pub(super) struct MemberView {
     /// The member's address.
     pub(super) address: NodeAddress,
     /// True for a voter, false for a learner.
@@ -63,11 +63,11 @@ pub(super) enum Step {
 type Decision = Result<Step, Refusal>;
 
 impl View {
-    fn voters(&self) -> impl Iterator<Item = (NodeId, &Seen)> {
+    fn voters(&self) -> impl Iterator<Item = (NodeId, &MemberView)> {
         self.members.iter().filter(|(_, seen)| seen.is_voter).map(|(node, seen)| (*node, seen))
     }
 
-    fn learner_or_voter(&self, node: NodeId) -> Result<&Seen, Refusal> {
+    fn learner_or_voter(&self, node: NodeId) -> Result<&MemberView, Refusal> {
         match self.members.get(&node) {
             Some(seen) => Ok(seen),
             None if self.removed.contains(&node) => Err(Refusal::Removed { node }),
@@ -87,7 +87,7 @@ impl View {
     }
 
     /// Checks that the member answers, remembers what it accepted, and is at most a few entries behind.
-    fn caught_up(node: NodeId, seen: &Seen) -> Result<(), Refusal> {
+    fn caught_up(node: NodeId, seen: &MemberView) -> Result<(), Refusal> {
         if !seen.answers {
             let reason = "it is silent".to_owned();
             return Err(Refusal::Unreachable { node, address: seen.address.clone(), reason });
@@ -99,7 +99,7 @@ impl View {
     }
 }
 
-fn majority<'a>(voters: impl Iterator<Item = (NodeId, &'a Seen)>) -> Result<(), Refusal> {
+fn majority<'a>(voters: impl Iterator<Item = (NodeId, &'a MemberView)>) -> Result<(), Refusal> {
     // Count a voter whose disk was wiped as silent, even if it answers. Such a voter takes no part in a
     // majority until it has caught up, and it may never catch up once the leaving members are gone.
     let (answering, silent): (Vec<_>, Vec<_>) = voters.partition(|(_, seen)| seen.answers && seen.remembers);
@@ -246,14 +246,15 @@ mod tests {
     /// Voters and learners that answer and lack nothing; 1 leads.
     fn view(voters: &[u64], learners: &[u64]) -> View {
         let seen = |node: u64, is_voter| {
-            let seen = Seen { address: address(node), is_voter, answers: true, remembers: true, lag: 0 };
+            let seen =
+                MemberView { address: address(node), is_voter, answers: true, remembers: true, lag: 0 };
             (NodeId(node), seen)
         };
         let members = voters.iter().map(|n| seen(*n, true)).chain(learners.iter().map(|n| seen(*n, false)));
         View { leader: NodeId(1), members: members.collect(), removed: [NodeId(9)].into() }
     }
 
-    fn but(mut view: View, node: u64, change: impl FnOnce(&mut Seen)) -> View {
+    fn but(mut view: View, node: u64, change: impl FnOnce(&mut MemberView)) -> View {
         change(view.members.get_mut(&NodeId(node)).unwrap());
         view
     }

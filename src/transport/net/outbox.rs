@@ -50,7 +50,7 @@ struct Queue {
     packing: BytesMut,
     ready_len: usize,
     /// The frames behind those.
-    held: VecDeque<Held>,
+    held: VecDeque<HeldFrame>,
     /// True from the moment when the socket refuses bytes until the link takes frames again.
     is_blocked: bool,
     /// Bytes of all frames that wait.
@@ -63,7 +63,7 @@ struct Queue {
 }
 
 #[derive(Debug)]
-struct Held {
+struct HeldFrame {
     id: u64,
     header: [u8; HEADER_LEN],
     meta: Bytes,
@@ -105,7 +105,7 @@ impl Outbox {
         queue.byte_count += len;
         queue.pushed += len as u64;
         if queue.is_blocked || queue.ready_len >= READY_LEN_MAX || !queue.held.is_empty() {
-            queue.held.push_back(Held { id: header.id, header: bytes, meta: meta.into(), payload });
+            queue.held.push_back(HeldFrame { id: header.id, header: bytes, meta: meta.into(), payload });
         } else {
             queue.make_ready(&bytes, meta, payload);
         }
@@ -169,7 +169,7 @@ impl Outbox {
     pub(super) fn take_into(&self, writing: &mut VecDeque<Bytes>) {
         let mut queue = self.queue.lock();
         while queue.ready_len < READY_LEN_MAX
-            && let Some(Held { header, meta, payload, .. }) = queue.held.pop_front()
+            && let Some(HeldFrame { header, meta, payload, .. }) = queue.held.pop_front()
         {
             queue.make_ready(&header, meta, payload);
         }

@@ -317,12 +317,12 @@ enum Admitted {
 
 /// A payload that holds the [`RequestPermit`] of its request until the payload is sent. So a client that
 /// reads its blocks slowly cannot request an unlimited number of them.
-struct Held {
+struct PermitPayload {
     payload: Bytes,
     _place: RequestPermit,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for PermitPayload {
     fn as_ref(&self) -> &[u8] {
         &self.payload
     }
@@ -330,9 +330,10 @@ impl AsRef<[u8]> for Held {
 
 fn hold(answer: Result<Reply, RpcError>, place: Admitted) -> Result<Reply, RpcError> {
     answer.map(|reply| match place {
-        Admitted::Works(place) if !reply.payload.is_empty() => {
-            Reply { payload: Bytes::from_owner(Held { payload: reply.payload, _place: place }), ..reply }
-        }
+        Admitted::Works(place) if !reply.payload.is_empty() => Reply {
+            payload: Bytes::from_owner(PermitPayload { payload: reply.payload, _place: place }),
+            ..reply
+        },
         _ => reply,
     })
 }

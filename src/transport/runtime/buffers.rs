@@ -42,15 +42,15 @@ const STEP: usize = 256 << 10;
 /// the wire.
 const BESIDE_MAX: usize = 16 << 10;
 
-static KEPT: Mutex<Kept> = Mutex::new(Kept { unused: Vec::new(), byte_count: 0 });
+static POOL: Mutex<Pool> = Mutex::new(Pool { unused: Vec::new(), byte_count: 0 });
 
 /// Unused memory, the oldest first.
-struct Kept {
+struct Pool {
     unused: Vec<(Memory, Instant)>,
     byte_count: usize,
 }
 
-impl Kept {
+impl Pool {
     /// Takes the most recently kept memory of exactly this length: part of it is probably still in the
     /// processor's cache.
     fn take(&mut self, len: usize) -> Option<Memory> {
@@ -85,7 +85,7 @@ impl Kept {
 /// some point on would keep the buffers of its last large requests.
 pub async fn free_idle_buffers(stop: StopSignal) {
     while stop.until(sleep(IDLE_MAX / 2)).await.is_some() {
-        let gone = KEPT.lock().trim(now());
+        let gone = POOL.lock().trim(now());
         drop(gone);
     }
 }
@@ -162,7 +162,7 @@ impl Buffer {
     pub fn new(len: usize, at: usize, page_offset: usize) -> Self {
         let steps = len.saturating_sub(BESIDE_MAX).div_ceil(STEP);
         let room = if len < BUFFER_KEPT_MIN { len } else { steps * STEP + BESIDE_MAX } + ALIGN;
-        let kept = if room < BUFFER_KEPT_MIN { None } else { KEPT.lock().take(room) };
+        let kept = if room < BUFFER_KEPT_MIN { None } else { POOL.lock().take(room) };
         let memory = kept.unwrap_or_else(|| Memory::new(room));
         let begin = (memory.as_ptr() as usize + at).wrapping_neg().wrapping_add(page_offset) % ALIGN;
         Self { memory, begin, len }
@@ -200,7 +200,7 @@ impl Drop for Buffer {
     fn drop(&mut self) {
         let memory = std::mem::replace(&mut self.memory, Memory::Heap(Vec::new()));
         if memory.len() >= BUFFER_KEPT_MIN && memory.len() <= KEPT_MAX {
-            let gone = KEPT.lock().keep(memory, now());
+            let gone = POOL.lock().keep(memory, now());
             drop(gone);
         }
     }
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn memory_is_kept_for_the_next_buffer_of_its_length_up_to_the_limit() {
-        let mut kept = Kept { unused: Vec::new(), byte_count: 0 };
+        let mut kept = Pool { unused: Vec::new(), byte_count: 0 };
         let at = now();
         let mib = 1 << 20;
         let filled = |with, len| Memory::Heap(vec![with; len]);

@@ -18,12 +18,12 @@ const LOOK_MAX: usize = 4096;
 const OVERHEAD: usize = 16;
 
 /// An event, with its position and its bytes of memory.
-type Kept = (Position, Arc<Event>, usize);
+type Entry = (Position, Arc<Event>, usize);
 
 /// The newest events.
 #[derive(Debug, Default)]
 pub struct Backlog {
-    events: VecDeque<Kept>,
+    events: VecDeque<Entry>,
     len: usize,
     first: Position,
     applied: LogIndex,
@@ -31,7 +31,7 @@ pub struct Backlog {
 
 /// Events without a gap, and the position after them.
 pub struct Stretch {
-    pub(super) events: Vec<Kept>,
+    pub(super) events: Vec<Entry>,
     pub(super) end: Position,
     pub(super) has_more: bool,
 }
@@ -60,7 +60,7 @@ impl Backlog {
         for (number, mut event) in (0..).zip(events) {
             let last = self.events.back().and_then(|(_, last, _)| last.at.as_ref());
             // Half of the queue may be spare room.
-            let mut len = 2 * size_of::<Kept>() + size_of::<Event>() + OVERHEAD;
+            let mut len = 2 * size_of::<Entry>() + size_of::<Event>() + OVERHEAD;
             for (way, name) in event.at.iter_mut().chain(&mut event.from) {
                 len += weight_of_name(name);
                 match last {

@@ -41,7 +41,7 @@ pub(super) const LOAN: &[u8] = &[0x34];
 pub(super) const LOOSE: &[u8] = &[0x35];
 pub(super) const RULE: &[u8] = &[0x36, 0];
 pub(super) const ITEM: &[u8] = &[0x36, 1];
-pub(super) const KEPT: &[u8] = &[0x36, 2];
+pub(super) const TRASHED_INODE: &[u8] = &[0x36, 2];
 pub(super) const ATTRIBUTES: &[u8] = &[0x36, 3];
 pub(super) const LINK_CHARGE: &[u8] = &[0x36, 4];
 pub(super) const LINKED: &[u8] = &[0x36, 5];
@@ -328,7 +328,7 @@ impl Record for Item {
 
 /// An inode that has items. Without a name, it has this record in place of that of an orphan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Kept {
+pub(super) struct TrashedInode {
     pub(super) item_count: u64,
     /// The only item of a directory. That of a file may have left the trash before its others.
     pub(super) newest: ItemId,
@@ -355,7 +355,7 @@ records! {
     Attributes = "counted attributes";
     Recount = "recount";
     BareItem = "item in the trash";
-    Kept = "inode with items";
+    TrashedInode = "inode with items";
     Expiry = "expiry";
 }
 
@@ -406,7 +406,7 @@ pub(crate) fn is_governed(view: &dyn View, dir: InodeId) -> Result<bool, ViewErr
 }
 
 pub(crate) fn is_in_trash(view: &dyn View, inode: InodeId) -> Result<bool, ViewError> {
-    Ok(view.get(&key(KEPT, inode.0))?.is_some())
+    Ok(view.get(&key(TRASHED_INODE, inode.0))?.is_some())
 }
 
 /// Validates a record of a dump. False for loans and overdrafts, which end with their sessions.
@@ -420,7 +420,7 @@ pub(crate) fn survives_restore(key: &[u8], value: &[u8]) -> Result<bool, ViewErr
         () if is(LOOSE, 9) => Loose::decode(value).map(|_| true),
         () if is(RULE, 10) => Rule::decode(value).map(|_| true),
         () if is(ITEM, 18) => Item::decode(value).map(|_| true),
-        () if is(KEPT, 10) => Kept::decode(value).map(|_| true),
+        () if is(TRASHED_INODE, 10) => TrashedInode::decode(value).map(|_| true),
         () if is(ATTRIBUTES, 10) => Attributes::decode(value).map(|_| true),
         () if is(LINK_CHARGE, 18) || is(LINKED, 10) => Sums::decode(value).map(|_| true),
         () if is(RECOUNT, 10) => Recount::decode(value).map(|_| true),
@@ -464,7 +464,7 @@ mod tests {
             of(&key(LOOSE, 3), &Loose { dir: Some(dir), uncounted: 4 }),
             of(&key(RULE, 3), &Rule { keep_ms: 9 }),
             of(&item_key(id), &item),
-            of(&key(KEPT, 3), &Kept { item_count: 2, newest: id, bytes: 9 }),
+            of(&key(TRASHED_INODE, 3), &TrashedInode { item_count: 2, newest: id, bytes: 9 }),
             of(&expiry_key(&item), &Expiry { due_ms: 7, item: id }),
         ];
         crate::golden::check("space_records", samples);

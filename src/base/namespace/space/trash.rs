@@ -13,7 +13,8 @@ use super::super::txn::{Before, Overlay, Step};
 use super::super::{Txn, View, ViewError, access, dentry, object_notes};
 use super::charges::{Charge, way_up};
 use super::records::{
-    self, EXPIRY, Expiry, ITEM, Item, KEPT, Kept, RULE, Rule, State, expiry_key, has_accounts, item_key, key,
+    self, EXPIRY, Expiry, ITEM, Item, RULE, Rule, State, TRASHED_INODE, TrashedInode, expiry_key,
+    has_accounts, item_key, key,
 };
 use super::{markers, sums};
 use crate::types::objects::{Note, ObjectUpdate, UPLOADS};
@@ -167,7 +168,7 @@ fn new_item(
 
 fn add(records: &Overlay<'_>, item: &Item) -> Result<(), ViewError> {
     put(records, item)?;
-    records::change(records, &key(KEPT, item.inode.0), |kept: &mut Kept| {
+    records::change(records, &key(TRASHED_INODE, item.inode.0), |kept: &mut TrashedInode| {
         (kept.item_count, kept.newest) = (kept.item_count.saturating_add(1), item.id);
     })?;
     State::change(records, |state| {
@@ -196,8 +197,8 @@ const fn gave_way(totals: &mut TrashTotals, at: Timestamp) {
     totals.gave_way = Some(at);
 }
 
-fn kept(view: &dyn View, inode: InodeId) -> Result<Option<Kept>, ViewError> {
-    read(view, &key(KEPT, inode.0))
+fn kept(view: &dyn View, inode: InodeId) -> Result<Option<TrashedInode>, ViewError> {
+    read(view, &key(TRASHED_INODE, inode.0))
 }
 
 /// The item of a removed directory.
@@ -218,12 +219,12 @@ pub(super) fn take(txn: &mut Txn<'_>, id: ItemId, at: Timestamp) -> Result<(), V
     records.delete(&expiry_key(&item))?;
     State::change(records, |state| state.trash.inodes = state.trash.inodes.saturating_sub(1))?;
     let kept = kept(records, item.inode)?.unwrap_or_default();
-    settle(txn, item.inode, Kept { item_count: kept.item_count.saturating_sub(1), ..kept }, at)
+    settle(txn, item.inode, TrashedInode { item_count: kept.item_count.saturating_sub(1), ..kept }, at)
 }
 
 /// Stores `kept` with the inode's present bytes. An inode with neither names nor items becomes an orphan,
 /// which the leader frees once nobody has it open.
-fn settle(txn: &mut Txn<'_>, id: InodeId, kept: Kept, at: Timestamp) -> Result<(), ViewError> {
+fn settle(txn: &mut Txn<'_>, id: InodeId, kept: TrashedInode, at: Timestamp) -> Result<(), ViewError> {
     let nameless = txn.any_inode(id)?.filter(|inode| inode.nlink == 0).map(|inode| inode.used);
     let bytes = nameless.filter(|_| kept.item_count > 0).unwrap_or(0);
     // Huge reserved ranges may overflow the total. It wraps, so that it is right again when they are gone.
@@ -238,7 +239,7 @@ fn settle(txn: &mut Txn<'_>, id: InodeId, kept: Kept, at: Timestamp) -> Result<(
             // It may have grown in the trash, and the leader must not free it now that it has a name.
             txn.records.delete(&keys::orphan(id))?;
         }
-        return txn.records.delete(&key(KEPT, id.0));
+        return txn.records.delete(&key(TRASHED_INODE, id.0));
     }
     // A file that grows in the trash counts in its quotas until it is closed. The leader learns that only of
     // orphans.
@@ -248,7 +249,7 @@ fn settle(txn: &mut Txn<'_>, id: InodeId, kept: Kept, at: Timestamp) -> Result<(
     } else if txn.records.get(&keys::orphan(id))?.is_none() {
         txn.records.put(&keys::orphan(id), &orphan)?;
     }
-    txn.records.put(&key(KEPT, id.0), &Kept { bytes, ..kept })
+    txn.records.put(&key(TRASHED_INODE, id.0), &TrashedInode { bytes, ..kept })
 }
 
 /// Nobody has this file open any more, so it is an item like any other.

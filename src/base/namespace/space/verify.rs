@@ -11,8 +11,8 @@ use super::super::{Txn, View, ViewError, backrefs};
 use super::attributes;
 use super::charges::Charge;
 use super::records::{
-    self, Attributes, Expiry, Item, Kept, Lent, Loan, Loose, Rule, State, Sums, account_in, expiry_key,
-    item_key, last,
+    self, Attributes, Expiry, Item, Lent, Loan, Loose, Rule, State, Sums, TrashedInode, account_in,
+    expiry_key, item_key, last,
 };
 use super::sums::Moves;
 use crate::types::space::{Account, Amount, Limit};
@@ -136,7 +136,7 @@ fn trash(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), Vi
         }
     }
     let inodes: u64 = counts.values().sum();
-    for (key, kept) in all::<Kept>(view, records::KEPT)? {
+    for (key, kept) in all::<TrashedInode>(view, records::TRASHED_INODE)? {
         let id = InodeId(last(&key)?);
         bytes = bytes.wrapping_add(kept.bytes);
         if inode_of(view, id)?.is_none_or(|inode| inode.nlink > 0 && (inode.is_dir() || kept.bytes > 0)) {

@@ -32,7 +32,7 @@ use std::time::Duration;
 pub use memory_disk::{CrashKeeps, MemoryDisk};
 pub use real::RealDisk;
 pub use stream::FileStream;
-pub use watchdog::{Seen, Watchdog, watch};
+pub use watchdog::{Probe, Watchdog, watch};
 
 /// An open file. It stays readable after its name is removed.
 pub trait DiskFile: Send + Sync + fmt::Debug {

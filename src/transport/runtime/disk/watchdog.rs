@@ -49,7 +49,7 @@ const END_MAX: Duration = Duration::from_secs(1);
 
 /// The result of the watchdog's last check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Seen {
+pub struct Probe {
     /// Space of the filesystem, or the error of the query.
     pub space: Result<DiskSpace, Errno>,
     /// Number of this check, from 0.
@@ -71,7 +71,7 @@ struct Process {
     output: ChildStdout,
     /// The beginning of a line whose end has not arrived.
     unread: Vec<u8>,
-    seen: Option<Seen>,
+    seen: Option<Probe>,
     lock: Option<Result<(), Errno>>,
     time: SeenTime,
     heard_at: Duration,
@@ -97,7 +97,7 @@ impl Process {
             match Said::parse(&String::from_utf8_lossy(&line)) {
                 Some(Said::Looked(space)) => {
                     let number = self.seen.map_or(0, |seen| seen.number + 1);
-                    self.seen = Some(Seen { space, number });
+                    self.seen = Some(Probe { space, number });
                 }
                 Some(Said::Locked(result)) => self.lock = Some(result),
                 None => {
@@ -180,7 +180,7 @@ impl Watchdog {
 
     /// The result of the last check; `None` before the first check.
     #[must_use]
-    pub fn seen(&self) -> Option<Seen> {
+    pub fn seen(&self) -> Option<Probe> {
         let mut process = self.process.lock();
         process.hear();
         process.seen
@@ -204,7 +204,7 @@ impl Watchdog {
 
     /// Waits for the first check. `None`: the directory is silent.
     #[must_use]
-    pub fn first_look(&self) -> Option<Seen> {
+    pub fn first_look(&self) -> Option<Probe> {
         self.wait(now() + SILENT_AFTER, |process| process.seen)
     }
 
@@ -371,7 +371,7 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let space = DiskSpace { total: 10, free: 7, device: 3 };
         let watchdog = watchdog(temp.path(), "echo space 10 7 3; read word; echo refused 11; read more");
-        assert_eq!(watchdog.first_look(), Some(Seen { space: Ok(space), number: 0 }));
+        assert_eq!(watchdog.first_look(), Some(Probe { space: Ok(space), number: 0 }));
         assert!(!watchdog.is_silent());
         assert_eq!(watchdog.lock().unwrap_err().kind(), io::ErrorKind::WouldBlock);
         while !watchdog.is_silent() {
