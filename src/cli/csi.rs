@@ -32,7 +32,7 @@ pub(super) struct CsiArgs {
 
 #[derive(Debug, Subcommand)]
 enum Part {
-    /// Make, expand, clone and remove volumes and their snapshots; needs an admin's key
+    /// Create, expand, clone and delete volumes and their snapshots; needs an admin's key
     #[command(after_help = "Examples:\n  pohmelfs csi controller --socket /run/csi/csi.sock --root /volumes")]
     Controller(Driver),
     /// Bind volumes from this node's mount into pods
@@ -49,10 +49,10 @@ enum Part {
         #[arg(long, value_name = "DIR")]
         mount: PathBuf,
     },
-    /// Run this node's mount in the foreground, also in the place of one that has died
+    /// Run this node's mount in the foreground, replacing a dead one if necessary
     #[command(after_help = "Examples:\n  pohmelfs csi mount /mnt/csi -o memory=1G")]
     Mount {
-        /// The directory to mount on; it is made if necessary
+        /// The mount point; created if missing
         dir: PathBuf,
         /// As for `pohmelfs mount`
         #[arg(long, short)]
@@ -65,10 +65,10 @@ struct Driver {
     /// The Unix socket to listen on
     #[arg(long, value_name = "FILE")]
     socket: String,
-    /// The directory of the cluster that has the volumes
+    /// The cluster directory that contains the volumes
     #[arg(long, value_name = "PATH", default_value = "/volumes")]
     root: PathBuf,
-    /// The name that storage classes give as their provisioner
+    /// The provisioner name for storage classes
     #[arg(long, value_name = "NAME", default_value = "csi.pohmelfs", value_parser = NonEmptyStringValueParser::new())]
     driver_name: String,
 }

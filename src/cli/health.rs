@@ -18,7 +18,7 @@ Examples:
 pub(super) struct HealthArgs {
     /// The server's HTTP address, HOST:PORT
     address: String,
-    /// Longest wait for the answer, in milliseconds
+    /// Timeout in milliseconds
     #[arg(long, default_value = "3000", value_name = "MS", value_parser = text::milliseconds)]
     timeout_ms: Duration,
     /// Ask only whether the process is alive

@@ -112,7 +112,7 @@ pub(crate) struct Global {
         help_heading = COMMON
     )]
     pub(crate) log_format: logging::Format,
-    /// Threads that answer requests; disks have threads of their own. Default: one per processor. Use fewer
+    /// Threads that answer requests; disks have threads of their own. Default: one per CPU. Use fewer
     /// where several servers share a machine
     #[arg(long, global = true, env = "POHMELFS_THREADS", value_name = "COUNT", hide_short_help = true,
         value_parser = clap::value_parser!(u16).range(1..=1024))]
@@ -132,7 +132,7 @@ enum Command {
     Keys(keys::commands::KeysArgs),
     /// Run the servers of this machine
     Serve(machine::service::ServiceArgs),
-    /// Print an example of a configuration, or check one
+    /// Print an example configuration, or check one
     Config(machine::configure::ConfigArgs),
     /// Run a metadata server
     #[command(after_help = "\
@@ -167,17 +167,17 @@ Examples:
     Umount(mount::UmountArgs),
     /// Provide volumes to Kubernetes
     Csi(csi::CsiArgs),
-    /// Show what a mount does: operations, latencies, caches, transport
+    /// Show a mount's statistics: operations, latencies, caches, transport
     Stats(mount::StatsArgs),
-    /// Read files ahead of time into the caches of their mount
+    /// Prefetch files into the caches of their mount
     Warm(mount::WarmArgs),
     /// Work with files without a mount: ls, put, get, rm, du, df and more
     Fs(fs::FsArgs),
-    /// Print what any client changes below a directory
+    /// Print all clients' changes below a directory
     Watch(watch::WatchArgs),
-    /// Keep a directory as it is now, once or on a schedule
+    /// Take snapshots of a directory, once or on a schedule
     Snapshot(snapshot::SnapshotArgs),
-    /// Keep removed files for a while, and bring them back
+    /// Keep removed files for a while, and restore them
     Trash(trash::TrashArgs),
     /// Limit the space of directories, users and groups
     Quota(quota::QuotaArgs),

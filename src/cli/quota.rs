@@ -34,7 +34,7 @@ pub(super) struct QuotaArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Set or remove limits; a limit that is not named stays
+    /// Set or remove limits; limits that are not given stay unchanged
     #[command(group(ArgGroup::new("limits").required(true).multiple(true)), after_help = "\
 Examples:
   pohmelfs quota set /home/ann --bytes 1T --inodes 1M
@@ -49,7 +49,7 @@ Examples:
         /// A number of files and directories such as 500k, or `none`
         #[arg(long, group = "limits", value_name = "COUNT", value_parser = count)]
         inodes: Option<Max>,
-        /// Accept a limit below what is used
+        /// Accept a limit below the current usage
         #[arg(long)]
         force: bool,
     },

@@ -60,7 +60,7 @@ pub(super) struct RestoreArgs {
     /// A file that `pohmelfs dump` made
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// The clock of this machine is right, although the dump claims a later time
+    /// Trust this machine's clock, even if the dump's timestamp is in the future
     #[arg(long)]
     trust_clock: bool,
     /// Print the outcome as JSON

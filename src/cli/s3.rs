@@ -31,20 +31,20 @@ pub(super) struct S3Args {
     /// Also accept hosts of the form BUCKET.DOMAIN
     #[arg(long, default_value = "localhost", value_parser = domain)]
     domain: String,
-    /// Speak TLS, with this chain of certificates. The file is PEM, and is read again every hour
+    /// Serve HTTPS with this certificate chain, a PEM file that is reloaded every hour
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
     /// The private key of the certificate
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Remove a multipart upload that has got no part for so long
+    /// Abort multipart uploads that receive no part for this long
     #[arg(long, value_name = "TIME", default_value = "7d", value_parser = expiry, hide_short_help = true)]
     upload_expiry: Duration,
-    /// Most memory for the bytes of objects on their way [default: 1GiB, at most half of the memory]
+    /// Memory limit for transfers [default: 1GiB, at most half of the memory]
     #[arg(long, value_name = "SIZE", value_parser = memory, hide_short_help = true)]
     memory: Option<usize>,
     /// Who may use a new object or bucket with the ACL `private`: the users that its directory allows, or
-    /// only its owner. rclone sends this ACL unasked
+    /// only its owner. rclone sends this ACL by default
     #[arg(long, value_name = "WHO", default_value = "directory", value_parser = ["directory", "owner"], hide_short_help = true)]
     private_acl: String,
     /// Let the owners of the buckets in this directory, such as /, open them to anonymous reading

@@ -37,7 +37,7 @@ pub(super) struct SnapshotArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Take a snapshot of a directory and all below it
+    /// Take a snapshot of a directory tree
     #[command(after_help = "\
 Examples:
   pohmelfs snapshot create /home monday
@@ -78,7 +78,7 @@ Examples:
     Rm {
         #[command(flatten)]
         chosen: Chosen,
-        /// Also those of schedules and of other users; needs an admin's key
+        /// Also remove scheduled snapshots and those of other users; needs an admin's key
         #[arg(long, short)]
         force: bool,
     },
@@ -90,15 +90,15 @@ Examples:
     Hold {
         #[command(flatten)]
         chosen: Chosen,
-        /// End the protection
+        /// Release held snapshots
         #[arg(long)]
         release: bool,
     },
-    /// Show or set when the cluster takes snapshots by itself
+    /// Show or set the schedule of automatic snapshots
     Schedule(ScheduleArgs),
     /// List what has changed since a snapshot
     Diff(trees::DiffArgs),
-    /// Make a directory what it was in a snapshot
+    /// Roll a directory back to a snapshot
     Rollback(trees::RollbackArgs),
 }
 
@@ -124,25 +124,25 @@ Periods that are not given stay as they are. A count of 0 ends a period; its sna
 struct ScheduleArgs {
     /// The directory
     dir: Option<PathBuf>,
-    /// Keep so many hourly snapshots
+    /// Number of hourly snapshots to keep
     #[arg(long, value_name = "COUNT", requires = "dir")]
     hourly: Option<u16>,
-    /// Keep so many daily snapshots
+    /// Number of daily snapshots to keep
     #[arg(long, value_name = "COUNT", requires = "dir")]
     daily: Option<u16>,
-    /// Keep so many weekly snapshots
+    /// Number of weekly snapshots to keep
     #[arg(long, value_name = "COUNT", requires = "dir")]
     weekly: Option<u16>,
-    /// Keep so many snapshots, one for each 30 days
+    /// Number of monthly snapshots to keep, one every 30 days
     #[arg(long, value_name = "COUNT", requires = "dir")]
     monthly: Option<u16>,
-    /// Another period, such as 15m
+    /// A custom period, such as 15m
     #[arg(long, value_name = "TIME", value_parser = text::period, requires_all = ["dir", "keep"])]
     every: Option<Duration>,
-    /// Keep so many snapshots of that period
+    /// Number of snapshots to keep for the custom period
     #[arg(long, value_name = "COUNT", requires = "every")]
     keep: Option<u16>,
-    /// End all periods
+    /// Turn the schedule off
     #[arg(long, requires = "dir", conflicts_with_all = ["hourly", "daily", "weekly", "monthly", "every"])]
     off: bool,
     /// Print one JSON object per line

@@ -39,7 +39,7 @@ pub(super) struct StatusArgs {
     /// Repeat until interrupted
     #[arg(long)]
     watch: bool,
-    /// With --watch: seconds between two updates
+    /// With --watch: refresh interval in seconds
     #[arg(long, default_value_t = 1.0, value_name = "SECONDS", value_parser = seconds)]
     every: f64,
 }

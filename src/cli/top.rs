@@ -41,13 +41,13 @@ Examples:
   pohmelfs top --sort write --every 5
   pohmelfs top -n 1 --json | jq -r '.clients[0].name'")]
 pub(super) struct TopArgs {
-    /// Seconds between two updates
+    /// Refresh interval in seconds
     #[arg(long, default_value = "1", value_name = "SECONDS", value_parser = pause)]
     every: Duration,
-    /// End after this many updates
+    /// Exit after this many updates
     #[arg(short = 'n', long, value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
-    /// Order the clients by this column; default: the busiest first
+    /// Sort the clients by this column; default: the busiest first
     #[arg(long, ignore_case = true, value_name = "COLUMN")]
     sort: Option<Column>,
     /// Print each update as one line of JSON, as `GET /activity` does

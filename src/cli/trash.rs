@@ -63,7 +63,7 @@ Examples:
         /// The path [default: /, or the key's directory]
         path: Option<PathBuf>,
     },
-    /// Bring back a removed file or tree; overwrites nothing
+    /// Restore a removed file or tree; overwrites nothing
     #[command(after_help = "\
 Examples:
   pohmelfs trash restore /home/ann/thesis
@@ -81,11 +81,11 @@ what programs have removed during other work, such as journals and lock files.")
         /// Only this item of `trash ls`
         #[arg(long, conflicts_with = "since")]
         inode: Option<u64>,
-        /// Another path for it
+        /// Restore to this path instead
         #[arg(long, value_name = "PATH")]
         to: Option<PathBuf>,
     },
-    /// Free for good what `trash ls` shows for a path
+    /// Permanently delete what `trash ls` shows for a path
     #[command(after_help = "\
 Examples:
   pohmelfs trash empty /scratch

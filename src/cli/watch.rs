@@ -31,7 +31,7 @@ pub(super) struct WatchArgs {
     /// Print one JSON object per line, each with a cursor
     #[arg(long)]
     json: bool,
-    /// Continue after the line that had this cursor
+    /// Resume after the line with this cursor
     #[arg(long, value_name = "CURSOR")]
     since: Option<Cursor>,
 }

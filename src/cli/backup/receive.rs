@@ -45,7 +45,7 @@ pub(in super::super) struct ReceiveArgs {
     /// Print how far an interrupted stream has arrived, for `pohmelfs send --resume`
     #[arg(long, group = "mode")]
     token: bool,
-    /// Free what an interrupted receive has stored
+    /// Delete the data of an interrupted receive
     #[arg(long, group = "mode")]
     abort: bool,
     /// Print JSON

@@ -34,7 +34,7 @@ pub(in super::super) struct SendArgs {
     /// Write a new file instead of standard output. After an interruption, the same command continues
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Leave out what has arrived already. `pohmelfs receive --token` prints the token
+    /// Resume an interrupted stream. `pohmelfs receive --token` prints the token
     #[arg(long, value_name = "TOKEN", conflicts_with = "to")]
     resume: Option<Position>,
     /// Print the summary as JSON; without --to, on standard error

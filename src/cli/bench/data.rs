@@ -26,7 +26,7 @@ pub(super) struct DataArgs {
     /// Size of each file: bytes, or a number followed by K, M, G or T
     #[arg(long, default_value = "1G", value_parser = size)]
     size: u64,
-    /// Files stored and read at the same time
+    /// Number of files to write and read in parallel
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1024))]
     file_count: u16,
     /// Print JSON

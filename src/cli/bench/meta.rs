@@ -44,7 +44,7 @@ pub(super) struct MetaArgs {
     /// Numbers of concurrent callers, one measurement for each
     #[arg(long, value_delimiter = ',', default_value = "1,16,64,256", value_name = "COUNTS")]
     callers: Vec<usize>,
-    /// Length of each measurement: seconds, or a time such as 200ms
+    /// Duration of each measurement: seconds, or a time such as 200ms
     #[arg(long, default_value = "5", value_parser = length)]
     seconds: Duration,
     /// Measure only creates

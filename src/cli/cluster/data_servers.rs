@@ -31,7 +31,7 @@ pub(super) struct Waiting {
     /// For a data server: return at once; the blocks move in the background
     #[arg(long, conflicts_with = "timeout")]
     pub(super) no_wait: bool,
-    /// Longest wait, in seconds [default: no limit for a data server, 600 for a new metadata server]
+    /// Timeout in seconds [default: no limit for a data server, 600 for a new metadata server]
     #[arg(long, value_name = "SECONDS", value_parser = text::seconds)]
     pub(super) timeout: Option<Duration>,
 }

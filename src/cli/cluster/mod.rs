@@ -65,7 +65,7 @@ pub(super) struct ClusterArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// List the metadata servers with their roles, and the data servers with their fullness
+    /// List the metadata servers with their roles, and the data servers with their disk usage
     #[command(after_help = "\
 Examples:
   pohmelfs cluster members
@@ -120,7 +120,7 @@ The drain goes on if this command is interrupted.")]
         /// Only this directory of the data server: its blocks move to the server's other directories
         #[arg(long, value_name = "PATH")]
         dir: Option<String>,
-        /// Call the drain off: the server stays, and takes blocks again
+        /// Cancel the drain: the server stays, and accepts blocks again
         #[arg(long, conflicts_with_all = ["no_wait", "timeout"])]
         cancel: bool,
         #[command(flatten)]
@@ -186,7 +186,7 @@ Examples:
 Before the switch, servers can go back to the older program. After it, a server whose program does not know the level \
 neither starts nor joins.")]
     Upgrade,
-    /// Go on with metadata that went back to an older state, and give up the newer files
+    /// Accept metadata that went back to an older state, and lose the newer files
     #[command(after_help = "\
 Examples:
   pohmelfs cluster accept-older-state
@@ -209,7 +209,7 @@ Examples:
 
 #[derive(Clone, Copy, Debug, Args)]
 struct Wait {
-    /// Longest wait for a new server to catch up
+    /// Timeout for a new server to catch up
     #[arg(long, default_value = "600", value_name = "SECONDS", value_parser = text::seconds)]
     timeout: Duration,
 }

@@ -54,7 +54,7 @@ enum WorkersCommand {
         #[arg(value_parser = job)]
         job: Job,
     },
-    /// Set how fast each data server may fetch blocks, and how fast files are rewritten
+    /// Set the rate limit for each data server's block fetches, and for rewrites
     #[command(after_help = "Examples:\n  pohmelfs workers limit 128MiB       the limit of a new cluster")]
     Limit {
         /// Bytes per second, such as 50MiB

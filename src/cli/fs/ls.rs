@@ -51,7 +51,7 @@ pub(super) struct LsArgs {
     /// List directories themselves, not their contents
     #[arg(short)]
     directory: bool,
-    /// List all directories below too
+    /// List subdirectories recursively
     #[arg(short = 'R')]
     recursive: bool,
     /// Sort by time, newest first

@@ -91,7 +91,7 @@ Examples:
   pohmelfs fs rm /photos/one.jpg
   pohmelfs fs rm -rf /photos/old")]
     Rm {
-        /// Remove directories and everything in them
+        /// Remove directories recursively
         #[arg(short, visible_short_alias = 'R')]
         recursive: bool,
         /// Ignore files that do not exist

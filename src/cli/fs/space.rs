@@ -43,10 +43,10 @@ size    the lengths of the files
 used    the same without holes
 stored  their blocks on the data servers, with all replicas and shards")]
 pub(super) struct DuArgs {
-    /// Show directories down to this depth too
+    /// Also show subdirectories down to this depth
     #[arg(short = 'd', long, default_value_t = 0, value_name = "DEPTH")]
     max_depth: usize,
-    /// Show only the sum of each argument, which is the default
+    /// Show only a total for each argument, which is the default
     #[arg(short, conflicts_with = "max_depth", hide_short_help = true)]
     summarize: bool,
     /// Show a line for each owner

@@ -38,7 +38,7 @@ pub(in crate::cli) struct KeysArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Make the authority of a cluster, and its first keys
+    /// Create a cluster's certificate authority and first keys
     #[command(after_help = "\
 Examples:
   pohmelfs keys init --hosts host1,host2,host3
@@ -54,10 +54,10 @@ Run it on one machine only. A second run adds what is missing.")]
     Server {
         /// The name or the IP address of the machine
         name: Host,
-        /// Further names under which browsers reach the web page of this machine
+        /// Additional host names under which browsers reach this machine's dashboard
         #[arg(long, value_name = "HOSTS", value_delimiter = ',')]
         alias: Vec<Host>,
-        /// Number of days for which the key is valid
+        /// Validity of the key, in days
         #[arg(long, default_value_t = DAYS, value_parser = days())]
         days: u16,
     },
@@ -84,7 +84,7 @@ Examples:
 
 Copy each file over the old one. Running programs use it within seconds.")]
     Renew(RenewArgs),
-    /// Make the cluster refuse a key, for good
+    /// Revoke a key permanently
     #[command(after_help = "Examples:\n  pohmelfs keys revoke laptop --cluster host1:7000")]
     Revoke {
         /// The name or the serial of the key
@@ -93,10 +93,10 @@ Copy each file over the old one. Running programs use it within seconds.")]
     /// Make, list and revoke the access keys of S3
     #[command(subcommand, after_help = "Examples:\n  pohmelfs keys s3 add backup\n  pohmelfs keys s3 list")]
     S3(super::s3::Command),
-    /// Print a login token, which is needed to see files on the web page and over HTTP
+    /// Print a login token, which is needed to see files in the dashboard and over HTTP
     #[command(after_help = "Examples:\n  pohmelfs keys login --key admin.key")]
     Login {
-        /// Number of hours for which the token is valid
+        /// Validity of the token, in hours
         #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u16).range(1..))]
         hours: u16,
     },
@@ -113,7 +113,7 @@ struct ClientArgs {
     /// Allow only this directory of the cluster
     #[arg(long, value_name = "DIR")]
     path: Option<String>,
-    /// Allow no changes
+    /// Allow read-only access
     #[arg(long)]
     read_only: bool,
     /// Treat every caller as this user
@@ -122,13 +122,13 @@ struct ClientArgs {
     /// With --uid: the group [default: the same number]
     #[arg(long, requires = "uid")]
     gid: Option<u32>,
-    /// Treat root as the user nobody
+    /// Map root to the user nobody
     #[arg(long, conflicts_with_all = ["uid", "gid"])]
     squash_root: bool,
     /// Also allow changing members and policies, revoking keys, dumping and restoring
     #[arg(long, conflicts_with_all = ["path", "read_only", "uid", "gid", "squash_root"])]
     admin: bool,
-    /// Number of days for which the key is valid
+    /// Validity of the key, in days
     #[arg(long, default_value_t = DAYS, value_parser = days())]
     days: u16,
 }
@@ -138,7 +138,7 @@ struct RenewArgs {
     /// Names or serials [default: all that are not revoked]
     #[arg(conflicts_with_all = ["new_authority", "drop_old_authority"])]
     names: Vec<String>,
-    /// Number of days for which the keys are valid [default: as long as before]
+    /// Validity of the keys, in days [default: as long as before]
     #[arg(long, value_parser = days())]
     days: Option<u16>,
     /// Step 1: sign with a new authority. The new keys work together with the old ones

@@ -29,7 +29,7 @@ Examples:
         #[arg(long)]
         json: bool,
     },
-    /// Make all gateways refuse an access key
+    /// Revoke an access key on all gateways
     #[command(after_help = "Examples:\n  pohmelfs keys s3 revoke backup")]
     Revoke {
         /// The name or the id of the key
@@ -49,7 +49,7 @@ pub(super) struct AddArgs {
     /// Allow only this bucket
     #[arg(long, value_parser = |text: &str| Name::new(text))]
     bucket: Option<Name>,
-    /// Allow no changes
+    /// Allow read-only access
     #[arg(long)]
     read_only: bool,
     /// The user whose rights the key has [default: you]

@@ -37,10 +37,10 @@ pub(in crate::cli) struct ConfigArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Command {
-    /// Print a configuration that works, with the meaning of every key
+    /// Print a working configuration, with every key explained
     #[command(after_help = "Examples:\n  pohmelfs config example > pohmelfs.toml")]
     Example,
-    /// Print what a configuration means, or all its mistakes
+    /// Validate a configuration, and print its effective values or all its errors
     #[command(after_help = "\
 Examples:
   pohmelfs config check

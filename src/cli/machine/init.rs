@@ -34,10 +34,10 @@ pub(in crate::cli) struct InitArgs {
     /// With --start: which of the hosts is this machine [default: the host whose address is local]
     #[arg(long, value_name = "HOST", requires = "start")]
     this: Option<Host>,
-    /// Use no keys: everybody who reaches a port may do everything
+    /// Use no keys: anyone who can connect has full access
     #[arg(long)]
     no_keys: bool,
-    /// Where the files are written
+    /// The output directory
     #[arg(long, value_name = "DIR", default_value = ".", conflicts_with = "start")]
     out: PathBuf,
     /// Where each machine stores metadata

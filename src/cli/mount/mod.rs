@@ -51,17 +51,17 @@ itself would destroy it. A mount is a filesystem of its own with -o separate, wi
 shared options (sync, transport, memory, timeout, writeback, long_cookies, direct_io, pagecache, notify), and for users other than root; a \
 warning says so.")]
 pub(crate) struct MountArgs {
-    /// The directory to mount on
+    /// The mount point
     #[arg(value_name = "DIR", required_unless_present = "replace")]
     dir: Option<PathBuf>,
-    /// Let this program take over the running mount on DIR, or all mounts. Open files, locks and options stay
+    /// Take over the running mount on DIR, or all mounts. Open files, locks and options stay
     #[arg(long, conflicts_with_all = ["foreground", "options", "transport", "memory", "timeout", "log_file", "snapshot", "notify"])]
     replace: bool,
     /// Stay in the foreground and log to standard error
     #[arg(long, short = 'f')]
     foreground: bool,
     /// Mount options, separated by commas: ro, suid, dev, noexec, sync, allow_other, subdir=PATH, transport=,
-    /// memory=, timeout=, connect_timeout=SECONDS (longest wait for a cluster that does not answer yet;
+    /// memory=, timeout=, connect_timeout=SECONDS (how long to wait for the cluster to answer;
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its own),
     /// cache=DIR and cache_size=SIZE (keep what was read on a local disk; default 10G), pagecache (read
     /// through the kernel's cache: faster, and exact at each open),
@@ -79,10 +79,10 @@ pub(crate) struct MountArgs {
     /// the root of the mount. May be repeated; needs root. Also -o notify
     #[arg(long, value_name = "DIR", num_args = 0..=1, require_equals = true, default_missing_value = "/", value_parser = options::inner_dir)]
     notify: Vec<PathBuf>,
-    /// How requests come from the kernel: auto, uring, dev
+    /// FUSE transport: auto, uring, dev
     #[arg(long, value_name = "TRANSPORT")]
     transport: Option<Transport>,
-    /// Limit for buffers of file data, for instance 512M. Cached names, the write-back log and io_uring take
+    /// Memory limit for file data buffers, such as 512M. Cached names, the write-back log and io_uring take
     /// more memory [default: 256M, and a cache of up to a quarter of the memory]
     #[arg(long, value_name = "SIZE", value_parser = options::size)]
     memory: Option<usize>,

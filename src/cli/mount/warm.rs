@@ -31,7 +31,7 @@ pub(crate) struct WarmArgs {
     /// Files or directories in a mount
     #[arg(value_name = "PATH", required = true)]
     paths: Vec<PathBuf>,
-    /// Files to read at a time
+    /// Number of files to read in parallel
     #[arg(long, short = 'j', default_value_t = 4, value_name = "COUNT", value_parser = clap::value_parser!(u8).range(1..=64))]
     jobs: u8,
 }

@@ -61,13 +61,13 @@ pub(in crate::cli) struct BackupArgs {
     /// The key for a pohmelfs:// target
     #[arg(long, value_name = "FILE")]
     to_key: Option<PathBuf>,
-    /// The command that logs in, such as 'ssh -p 2222' [default: ssh]
+    /// The remote shell command, such as 'ssh -p 2222' [default: ssh]
     #[arg(long, value_name = "COMMAND", hide_short_help = true)]
     ssh: Option<String>,
-    /// The program behind ssh, such as 'sudo pohmelfs --key FILE' [default: pohmelfs]
+    /// The command to run on the remote host, such as 'sudo pohmelfs --key FILE' [default: pohmelfs]
     #[arg(long, value_name = "COMMAND", hide_short_help = true)]
     remote_program: Option<String>,
-    /// One in so many local streams is a full one [default: 30 with a --keep flag, else 1000]
+    /// Number of local streams per full stream [default: 30 with a --keep flag, else 1000]
     #[arg(long, value_name = "COUNT", hide_short_help = true, value_parser = clap::value_parser!(u32).range(1..=1000))]
     full_every: Option<u32>,
     /// Print JSON

@@ -20,22 +20,22 @@ const CLOCKS: [fn(&Origin) -> Timestamp; 2] =
 
 #[derive(Clone, Debug, Args)]
 pub(super) struct Keep {
-    /// Keep the newest backups
+    /// Number of most recent backups to keep
     #[arg(long = "keep-last", value_name = "COUNT")]
     last: Option<NonZeroU16>,
-    /// Keep the last backup of so many hours
+    /// Number of hourly backups to keep
     #[arg(long = "keep-hourly", value_name = "COUNT", hide_short_help = true)]
     hourly: Option<NonZeroU16>,
-    /// Keep the last backup of so many days
+    /// Number of daily backups to keep
     #[arg(long = "keep-daily", value_name = "COUNT")]
     daily: Option<NonZeroU16>,
-    /// Keep the last backup of so many weeks
+    /// Number of weekly backups to keep
     #[arg(long = "keep-weekly", value_name = "COUNT")]
     weekly: Option<NonZeroU16>,
-    /// Keep the last backup of so many months
+    /// Number of monthly backups to keep
     #[arg(long = "keep-monthly", value_name = "COUNT")]
     monthly: Option<NonZeroU16>,
-    /// Keep the last backup of so many years
+    /// Number of yearly backups to keep
     #[arg(long = "keep-yearly", value_name = "COUNT", hide_short_help = true)]
     yearly: Option<NonZeroU16>,
 }

@@ -41,7 +41,7 @@ pub(super) enum Request {
 Examples:
   pohmelfs backup-target /home      as the forced command of an ssh key")]
 pub(in crate::cli) struct TargetArgs {
-    /// The directory that receives
+    /// The target directory
     dir: PathBuf,
 }
 

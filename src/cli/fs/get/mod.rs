@@ -44,10 +44,10 @@ Examples:
   pohmelfs fs get -r /photos/2026@monday old    from a snapshot
   pohmelfs fs get /all.tar - | tar x")]
 pub(super) struct GetArgs {
-    /// Copy directories and everything in them
+    /// Copy directories recursively
     #[arg(short, visible_short_alias = 'R')]
     recursive: bool,
-    /// Also keep owners, groups, access lists and extended attributes
+    /// Also preserve owners, groups, ACLs and extended attributes
     #[arg(short, long)]
     preserve: bool,
     /// The file or directory to copy

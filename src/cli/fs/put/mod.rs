@@ -47,10 +47,10 @@ Examples:
   pohmelfs fs put -r photos /
   tar c . | pohmelfs fs put - /all.tar")]
 pub(super) struct PutArgs {
-    /// Copy directories and everything in them
+    /// Copy directories recursively
     #[arg(short, visible_short_alias = 'R')]
     recursive: bool,
-    /// Also keep owners, groups, access lists and extended attributes
+    /// Also preserve owners, groups, ACLs and extended attributes
     #[arg(short, long)]
     preserve: bool,
     /// Local files (`-`: standard input), then the target in the cluster
