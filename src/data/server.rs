@@ -218,7 +218,7 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     tasks.spawn_until_stop("guard", async move { guarded.guard.follow(&guarded.meta).await });
     let (holder, stopping) = (core.clone(), stop());
     tasks.spawn("chunks", async move { holder.chunks.expire(stopping).await });
-    tasks.spawn_until_stop("history", history_check::run(core.clone()));
+    tasks.spawn_until_stop("history-check", history_check::run(core.clone()));
     tasks.spawn("skipped", skipped_replicas::run(core.clone(), stop()));
     tasks.spawn("reclaim", reclaim::run(core.clone(), stop()));
     tasks.spawn("catch-up", catch_up::run(core.clone(), stop()));

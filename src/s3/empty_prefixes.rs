@@ -11,7 +11,7 @@ pub(crate) async fn make_way(client: &Client, parent: InodeId, name: &Name) -> R
     let (prefix, key) = (name.as_bytes().to_vec().into(), [name.as_bytes(), b"/"].concat());
     let listing = Listing { prefix, from: key.clone().into(), deep: false, limit: 1 };
     let page = client.with_cred(Cred::root()).list_objects(parent, listing).await?;
-    let Some(dir) = page.keys.first().filter(|first| first.as_hollow() == Some(&key[..])) else {
+    let Some(dir) = page.keys.first().filter(|first| first.as_empty_prefix() == Some(&key[..])) else {
         return Ok(false);
     };
     let removed = async {

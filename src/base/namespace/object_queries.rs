@@ -97,7 +97,7 @@ fn list(view: &dyn View, cred: &Cred, top: InodeId, listing: &Listing) -> Step<A
         if id != top && &key[..] >= from {
             match is_empty_prefix(view, id, &inode, &mut effort)? {
                 Some(true) => {
-                    page.keys.push(ListedKey::hollow(&key, inode.attr(id)));
+                    page.keys.push(ListedKey::empty_prefix(&key, inode.attr(id)));
                     continue;
                 }
                 None if !page.keys.is_empty() => return Ok((page, claims)),

@@ -218,15 +218,15 @@ pub struct ListedKey {
 }
 
 impl ListedKey {
-    /// The entry for the hollow directory with this key.
+    /// The entry for the empty prefix with this key.
     #[must_use]
-    pub fn hollow(key: &[u8], attr: Attr) -> Self {
+    pub fn empty_prefix(key: &[u8], attr: Attr) -> Self {
         Self { key: [key, &[EMPTY_PREFIX]].concat().into(), attr, head: Bytes::new() }
     }
 
-    /// The key of the directory, if the entry is [`ListedKey::hollow`].
+    /// The key of the directory, if the entry is [`ListedKey::empty_prefix`].
     #[must_use]
-    pub fn as_hollow(&self) -> Option<&[u8]> {
+    pub fn as_empty_prefix(&self) -> Option<&[u8]> {
         self.key.strip_suffix(&[EMPTY_PREFIX]).filter(|_| self.attr.kind == FileKind::Dir)
     }
 }

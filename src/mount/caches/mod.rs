@@ -2,7 +2,7 @@
 //! and on a local disk (`disk`, `folder`).
 //!
 //! Holds: these caches keep blocks, which never change, so they are exact. (Decision 0046.)
-//! Not here: the kernel's pages (`fs/page_cache`).
+//! Not here: the kernel's pages (`fs/kernel/page_cache`).
 
 mod disk;
 mod folder;

@@ -60,7 +60,8 @@ impl<'c> Entries<'c> {
             while let Some(entry) = self.page.find(|entry| entry.key >= self.listing.from) {
                 self.listing.from = [&entry.key[..], &[0]].concat().into();
                 self.used += 1;
-                let key = entry.as_hollow().filter(|_| self.with_empty_prefixes).unwrap_or(&entry.key[..]);
+                let key =
+                    entry.as_empty_prefix().filter(|_| self.with_empty_prefixes).unwrap_or(&entry.key[..]);
                 if let Ok(key) = String::from_utf8(key.to_vec()) {
                     return Ok(Some((key, entry)));
                 }
