@@ -107,7 +107,7 @@ pub(super) async fn run(launch: &Launch, served: &Served) -> Result<ExitCode, Fa
         }
         // Some directories are still dead. Let go of what the others had.
         submounts.look(true).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        pause = PAUSE.after(pause);
     }
 }
 
