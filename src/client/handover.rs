@@ -1,8 +1,8 @@
 //! Moves a session, with its locks and orphans, to a client in another process.
 //!
 //! A mount uses this when its program is replaced. The servers take no part: they see one session.
-//! Holds: only one of the two clients sends updates, and no id of a request, block, claim, grant or loan is
-//! used twice. Until [`Frozen::leave`], the first client can go on.
+//! Holds: only one of the two clients sends updates, and no id of a request, block, claim, delegation or loan
+//! is used twice. Until [`Frozen::leave`], the first client can go on.
 //! Not here: unpublished writes, which the caller stores first; leases, which expire.
 
 use std::collections::BTreeSet;
@@ -26,7 +26,8 @@ use crate::wire::message::{KeepAlive, MetaReply, MetaRequest};
 pub struct HandedClient {
     session: HandedSession,
     last_claim: u64,
-    last_grant: u64,
+    #[serde(rename = "last_grant")]
+    last_delegation: u64,
     loans: (u64, BTreeSet<u64>),
     tokens: Vec<Token>,
     #[serde(default, skip_serializing_if = "LostWrites::is_empty")]
@@ -47,7 +48,7 @@ impl Frozen {
         Some(HandedClient {
             session: self.session.handed()?,
             last_claim: core.claims.last_number(),
-            last_grant: core.owner.last_ended_grant()?,
+            last_delegation: core.delegations.last_ended_delegation()?,
             loans: core.loans.handed(),
             tokens: core.connection.tokens.all(),
             lost_writes: core.lost_writes.lock().clone(),
@@ -83,10 +84,10 @@ pub struct Inherited {
 
 #[doc(hidden)]
 impl Client {
-    /// Gives owned inodes back, and waits until all updates are answered.
+    /// Gives delegated inodes back, and waits until all updates are answered.
     pub async fn freeze(&self) -> Result<Frozen, ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
-        self.core.owner.end_write_back(self.core.deadline()).await;
+        self.core.delegations.end_write_back(self.core.deadline()).await;
         session.freeze().await;
         Ok(Frozen { client: self.clone(), session })
     }
@@ -120,7 +121,7 @@ impl Client {
             other => return Err(unexpected(&other)),
         }
         core.claims.continue_after(handed.last_claim);
-        core.owner.continue_after(handed.last_grant);
+        core.delegations.continue_after(handed.last_delegation);
         core.connection.tokens.keep(handed.tokens);
         core.lost_writes.lock().clone_from(&handed.lost_writes);
         Ok(Inherited { _holds_all: session.making(), _writes_all: writes_all, session, loans: handed.loans })

@@ -325,7 +325,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn is_protected(&self, inode: InodeId, span: Duration) -> bool {
-        self.core.records.are_leased_for(span) || self.core.owner.has(inode)
+        self.core.records.are_leased_for(span) || self.core.delegations.has(inode)
     }
 
     /// The number of files and directories on which this client has a lease now.
@@ -366,8 +366,8 @@ impl Client {
         let deadline = runtime::now() + timeout;
         match (self.core.connection.request_with(request, AttemptLimit::Deadline, deadline).await?, request) {
             // The reply says that another client must publish its changes first. But the caller expects
-            // `Answered` as the reply to every query. So `query_since` recalls that client's claims or grants
-            // and repeats the query.
+            // `Answered` as the reply to every query. So `query_since` recalls that client's claims or
+            // delegations and repeats the query.
             (
                 MetaReply::Claimed { .. } | MetaReply::Owner(_),
                 MetaRequest::Query { cred, query, epoch, .. },
@@ -409,7 +409,7 @@ impl Client {
     /// Ends the session and closes all clones of this client. Bytes that were written to open files but not
     /// flushed are lost.
     pub async fn close(self) {
-        self.core.owner.end_write_back(self.core.deadline()).await;
+        self.core.delegations.end_write_back(self.core.deadline()).await;
         self.core.connection.set_closed();
         self.core.connection.tasks.stop_within(CLOSE_TIMEOUT).await;
     }

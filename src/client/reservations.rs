@@ -1,6 +1,6 @@
 //! The room in quotas that this client has borrowed, so that its calls may return before they are sent.
 //!
-//! Whoever spends from a [`Loan`] keeps the loan until the change is in the cluster or in the owner's log.
+//! Whoever spends from a [`Loan`] keeps the loan until the change is in the cluster or in the holder's log.
 //! The loan is repaid after its last holder has dropped it.
 //! Holds: in a cluster without quotas, a change costs one atomic read here. (Decision 0049.)
 //! Not here: the requests (`core/quotas`).

@@ -235,8 +235,8 @@ async fn report_closes(core: Arc<Core>) {
 }
 
 async fn report_closed(core: &Core, files: Vec<InodeId>) -> Result<(), ClientError> {
-    // The last bytes of the files may still be in the owner's log.
-    core.owner.follow_log().await?;
+    // The last bytes of the files may still be in the holder's log.
+    core.delegations.follow_log().await?;
     core.connection.closes.settle(&files);
     let Some(session) = core.connection.live_session() else { return Ok(()) };
     core.updates

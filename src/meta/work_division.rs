@@ -89,7 +89,7 @@ pub(crate) enum RewriteRequest {
     Offer(Option<String>),
     /// Recalls the leases that the step touches, and commits it.
     Commit(RewriteStep),
-    /// Asks owners to release files.
+    /// Asks holders to release files.
     Recall(Vec<Claim>),
 }
 

@@ -643,7 +643,7 @@ impl Status {
             record_recalls: records.recalled,
             claims: claims.held,
             claim_recalls: claims.recalled,
-            owned_inodes: written.owned,
+            owned_inodes: written.delegated,
             owned_recalls: written.recalled,
             logged_changes: written.changes,
             batches: written.batches,

@@ -114,10 +114,10 @@ pub struct MountStatus {
     /// Claims that were given back because another client needed the file.
     #[serde(default)]
     pub claim_recalls: u64,
-    /// Files and directories that the mount owns.
+    /// Files and directories that are delegated to the mount.
     #[serde(default)]
     pub owned_inodes: u64,
-    /// Owned inodes that the cluster has recalled.
+    /// Delegated inodes that the cluster has recalled.
     #[serde(default)]
     pub owned_recalls: u64,
     /// Changes whose calls returned before the change was durable (write-back mode).

@@ -13,11 +13,11 @@ use super::done;
 async fn a_client_that_knows_no_recalls_gets_an_exact_answer_and_no_lease() {
     let cluster = Cluster::start(1, 0).await;
     cluster.at_newest_level().await;
-    let (reader, owner) = (cluster.client().await, cluster.client().await);
-    owner.start_write_back();
-    let inode = owner.mkdir("/dir", 0o755).await.unwrap().inode;
+    let (reader, holder) = (cluster.client().await, cluster.client().await);
+    holder.start_write_back();
+    let inode = holder.mkdir("/dir", 0o755).await.unwrap().inode;
     for number in 0..20 {
-        owner.mkdir(format!("/dir/{number}"), 0o755).await.unwrap();
+        holder.mkdir(format!("/dir/{number}"), 0o755).await.unwrap();
     }
     let query = Query::List { inode, after: Cookie(0), limit: 100 };
     let request = LeaseRequest { session: SessionId(0), cred: Cred::root(), query, span_ms: 100 };

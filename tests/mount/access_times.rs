@@ -75,13 +75,13 @@ async fn mount_options_turn_access_times_off_and_a_write_back_mount_sets_access_
         return;
     }
     let share = Share::new().await;
-    let mut owner = share.mount("owner", &["-o", "writeback,nodiratime"]).await;
-    fs::create_dir(owner.path("dir")).unwrap();
-    fs::write(owner.path("dir/file"), "text").unwrap();
-    fs::write(owner.path("unread"), "text").unwrap();
-    fs::read(owner.path("dir/file")).unwrap();
-    assert_eq!(fs::read_dir(owner.path("dir")).unwrap().count(), 1);
-    owner.terminate().await;
+    let mut holder = share.mount("holder", &["-o", "writeback,nodiratime"]).await;
+    fs::create_dir(holder.path("dir")).unwrap();
+    fs::write(holder.path("dir/file"), "text").unwrap();
+    fs::write(holder.path("unread"), "text").unwrap();
+    fs::read(holder.path("dir/file")).unwrap();
+    assert_eq!(fs::read_dir(holder.path("dir")).unwrap().count(), 1);
+    holder.terminate().await;
     for option in ["noatime", "ro"] {
         let mount = share.mount(option, &["-o", option]).await;
         fs::read(mount.path("unread")).unwrap();

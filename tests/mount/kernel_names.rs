@@ -140,7 +140,7 @@ async fn a_race_for_a_name_is_decided_by_the_mode_of_the_file() {
     }
 }
 
-/// A shell gets SIGCHLD while it waits for the session of a dead owner to end.
+/// A shell gets SIGCHLD while it waits for the session of a dead holder to end.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signal_that_does_not_kill_fails_no_call() {
     if !possible() {

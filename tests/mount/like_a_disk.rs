@@ -100,14 +100,14 @@ fn describe(dir: &Path, of_cluster: bool) -> Vec<String> {
 }
 
 /// A series of calls in one directory. Each round uses a new directory, because a mount that has just given
-/// up an inode does not become its owner again for a while.
+/// up an inode does not become its holder again for a while.
 struct Round {
     /// The directory on each mount, and on the local disk.
     roots: [PathBuf; 3],
     /// The mount that makes the next call.
     side: usize,
     /// If true, the result of each call is read through a random mount. If false, it is read through the
-    /// mount `side`, which can therefore keep the inodes that it owns.
+    /// mount `side`, which can therefore keep the inodes that it holds.
     is_shared: bool,
     open: Vec<File>,
 }
@@ -163,7 +163,7 @@ impl World {
             Fault::StopDataServer => self.cluster.nodes[data].pause(),
             Fault::KillMount => {
                 // Sync first, because a killed mount loses unsynced changes. A sync releases no inodes, so
-                // the mount still owns them when it dies.
+                // the mount still holds them when it dies.
                 round.open.drain(..).for_each(|file| file.sync_all().unwrap());
                 File::open(&round.roots[side]).unwrap().sync_all().unwrap();
                 self.count(side);

@@ -38,27 +38,27 @@ async fn quotas_stop_the_write_itself_and_the_trash_brings_a_tree_back() {
         &["bytes", "inodes", "owners", "trees", "ways_back", "payers", "meanings", "bad_input", "clear_all"],
     )
     .await;
-    an_owner_logs_chown_within_the_quota(&cluster).await;
+    a_holder_logs_chown_within_the_quota(&cluster).await;
     cluster.has_blocks(0).await;
     assert_eq!(cluster.check().await, [""; 0]);
 }
 
-async fn an_owner_logs_chown_within_the_quota(cluster: &Cluster) {
-    let owner = cluster.client().await;
-    owner.set_quota(Account::User(2000), Limit::new(None, Some(80)), false).await.unwrap();
-    assert!(owner.start_write_back());
-    owner.mkdir("/gifts", 0o755).await.unwrap();
+async fn a_holder_logs_chown_within_the_quota(cluster: &Cluster) {
+    let holder = cluster.client().await;
+    holder.set_quota(Account::User(2000), Limit::new(None, Some(80)), false).await.unwrap();
+    assert!(holder.start_write_back());
+    holder.mkdir("/gifts", 0o755).await.unwrap();
     let mut logged = 0;
     for number in 0..=80 {
         let path = format!("/gifts/{number}");
-        owner.mkdir(&path, 0o755).await.unwrap();
-        let before = owner.write_back_use().changes;
-        let given = owner.setattr(&path, SetAttr { uid: Some(2000), ..SetAttr::default() }, false).await;
+        holder.mkdir(&path, 0o755).await.unwrap();
+        let before = holder.write_back_use().changes;
+        let given = holder.setattr(&path, SetAttr { uid: Some(2000), ..SetAttr::default() }, false).await;
         assert_eq!(given.err().map(|error| error.fs()), (number == 80).then_some(Some(FsError::Quota)));
-        logged += owner.write_back_use().changes - before;
+        logged += holder.write_back_use().changes - before;
     }
     assert!(logged > 0);
-    owner.close().await;
+    holder.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -45,8 +45,8 @@ async fn a_steady_reader_sees_the_change_of_another_mount_at_once() {
     let cluster = Cluster::writing_through(3, 3).await;
     cluster.at_newest_level().await;
     let writer = Mount::start(&cluster, "writer", &[]).await;
-    // The first reader has leases, the second one owns the files.
-    for (name, options) in [("leases", &[][..]), ("owner", WRITE_BACK)] {
+    // The first reader has leases, the second one holds the files.
+    for (name, options) in [("leases", &[][..]), ("holder", WRITE_BACK)] {
         let reader = Mount::start(&cluster, name, options).await;
         let (here, there) = (reader.path(name), writer.path(name));
         blocking(move || {

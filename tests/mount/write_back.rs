@@ -53,10 +53,10 @@ fn whole_prefix(root: &Path, made: u32) -> u32 {
     whole
 }
 
-/// A killed owner loses only its last changes, and nothing that it has synced. In this test, write-back is
+/// A killed holder loses only its last changes, and nothing that it has synced. In this test, write-back is
 /// set in the configuration of the cluster, and mount `b` turns it off for itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_owner_loses_only_its_last_changes_and_nothing_synced() {
+async fn a_killed_holder_loses_only_its_last_changes_and_nothing_synced() {
     if !possible() {
         return;
     }
@@ -87,7 +87,7 @@ async fn a_killed_owner_loses_only_its_last_changes_and_nothing_synced() {
     assert!(synced >= 200 && whole >= synced);
     assert!(before.logged_changes > before.batches, "{before:?}");
 
-    // A new mount becomes the owner of the files that the killed mount made. When the new mount ends
+    // A new mount becomes the holder of the files that the killed mount made. When the new mount ends
     // normally, it writes back all its changes.
     let mut c = Mount::start(&cluster, "c", &[]).await;
     fs::remove_dir_all(c.path("tree")).unwrap();
@@ -100,10 +100,10 @@ async fn a_killed_owner_loses_only_its_last_changes_and_nothing_synced() {
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
 
-/// A new directory that the mount owns, with a durable file `0/0`.
-async fn owned_dir(cluster: &Cluster, mount: &Mount, name: &str) -> PathBuf {
+/// A new directory that the mount holds, with a durable file `0/0`.
+async fn delegated_dir(cluster: &Cluster, mount: &Mount, name: &str) -> PathBuf {
     let mut tries = 0;
-    until("an owned directory", async || {
+    until("a delegated directory", async || {
         tries += 1;
         let (name, before) = (PathBuf::from(format!("{name}-{tries}")), stats(cluster, mount).logged_changes);
         unpack(&mount.path(&name), 0).unwrap().sync_all().unwrap();
@@ -113,7 +113,7 @@ async fn owned_dir(cluster: &Cluster, mount: &Mount, name: &str) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_stopped_owner_returns_no_stale_data_and_keeps_its_closed_files() {
+async fn a_stopped_holder_returns_no_stale_data_and_keeps_its_closed_files() {
     if !possible() {
         return;
     }
@@ -121,10 +121,10 @@ async fn a_stopped_owner_returns_no_stale_data_and_keeps_its_closed_files() {
     cluster.at_newest_level().await;
     let (a, b) =
         (Mount::start(&cluster, "a", WRITE_BACK).await, Mount::start(&cluster, "b", WRITE_THROUGH).await);
-    let dir = owned_dir(&cluster, &a, "stopped").await.join("0");
+    let dir = delegated_dir(&cluster, &a, "stopped").await.join("0");
     let open = File::open(a.path(&dir)).unwrap();
     // The close returns without the data servers. But the batch that publishes the write must wait for them,
-    // so the write is still unpublished when the owner is stopped.
+    // so the write is still unpublished when the holder is stopped.
     cluster.data_indexes().for_each(|index| cluster.nodes[index].pause());
     fs::write(a.path(dir.join("closed")), contents(3)).unwrap();
     a.pause();
@@ -140,9 +140,9 @@ async fn a_stopped_owner_returns_no_stale_data_and_keeps_its_closed_files() {
     fs::create_dir(a.path("next")).unwrap();
     assert_eq!(stats(&cluster, &a).lost_changes, 0);
 
-    // An owner that keeps running loses nothing, even while no data server answers.
+    // A holder that keeps running loses nothing, even while no data server answers.
     cluster.ready().await;
-    let file = owned_dir(&cluster, &a, "alive").await.join("0/kept");
+    let file = delegated_dir(&cluster, &a, "alive").await.join("0/kept");
     cluster.data_indexes().for_each(|index| cluster.nodes[index].pause());
     fs::write(a.path(&file), contents(3)).unwrap();
     assert!(fs::read(b.path(&file)).unwrap() == contents(3));

@@ -1,12 +1,12 @@
 //! The batches of a key that is bound to a directory get around neither quotas nor the trash.
 
-use pohmelfs_base::namespace::{Op, Reply, check, grant_on};
+use pohmelfs_base::namespace::{Op, Reply, check, delegation_on};
 use pohmelfs_base::types::space::{Account, Limit, SpaceUpdate};
 use pohmelfs_base::types::*;
 
 use crate::world::{World, name};
 
-const GRANT: u64 = OwnerUpdate::CHECKED_MIN;
+const DELEGATION: u64 = OwnerUpdate::CHECKED_MIN;
 const DIR: InodeId = InodeId(2);
 const FILE: InodeId = InodeId(3);
 
@@ -24,8 +24,8 @@ fn run(world: &mut World, update: Update) -> Reply {
     world.update(&Cred::root(), update)
 }
 
-fn take(world: &mut World, grant: u64, inodes: &[InodeId]) -> Reply {
-    run(world, Update::Owner(OwnerUpdate::Take { grant, inodes: inodes.into(), id_count: 9 }))
+fn take(world: &mut World, delegation: u64, inodes: &[InodeId]) -> Reply {
+    run(world, Update::Owner(OwnerUpdate::Take { grant: delegation, inodes: inodes.into(), id_count: 9 }))
 }
 
 /// A directory that has just got a quota of 1,000 bytes and two inodes, and has one file.
@@ -42,14 +42,14 @@ fn limited() -> World {
 
 /// Returns how many steps took effect.
 fn batch(world: &mut World, at: i64, updates: &[Update]) -> usize {
-    take(world, GRANT, &[DIR, FILE]).unwrap();
+    take(world, DELEGATION, &[DIR, FILE]).unwrap();
     let step = |update| Logged::Change {
         at: Timestamp(at),
         cred: Cred::root(),
         update: codec::encode(update).unwrap().into(),
     };
     let steps = updates.iter().map(step).collect();
-    match run(world, Update::Owner(OwnerUpdate::Batch { grant: GRANT, block: None, steps })).unwrap() {
+    match run(world, Update::Owner(OwnerUpdate::Batch { grant: DELEGATION, block: None, steps })).unwrap() {
         UpdateReply::Resent { done, .. } => done.into(),
         UpdateReply::Owner(OwnerOutcome::Done { .. }) => updates.len(),
         other => panic!("{other:?}"),
@@ -97,10 +97,10 @@ fn the_times_of_checked_steps_stay_near_those_of_the_cluster() {
 }
 
 #[test]
-fn an_ended_checked_grant_never_comes_back() {
+fn an_ended_checked_delegation_never_comes_back() {
     let mut world = limited();
-    take(&mut world, GRANT, &[DIR]).unwrap();
-    take(&mut world, GRANT + 1, &[]).unwrap();
-    assert_eq!(take(&mut world, GRANT, &[]), Err(FsError::Stale));
-    assert_eq!(grant_on(&world.view, DIR).unwrap(), None);
+    take(&mut world, DELEGATION, &[DIR]).unwrap();
+    take(&mut world, DELEGATION + 1, &[]).unwrap();
+    assert_eq!(take(&mut world, DELEGATION, &[]), Err(FsError::Stale));
+    assert_eq!(delegation_on(&world.view, DIR).unwrap(), None);
 }

@@ -1,6 +1,6 @@
 //! The log of a client that writes back outlives its session. What conflicts is saved and reported.
 //!
-//! The owner has a runtime of one thread, and stands still whenever the test does not drive that runtime.
+//! The holder has a runtime of one thread, and stands still whenever the test does not drive that runtime.
 
 use pohmelfs::types::space::{Account, Limit};
 use pohmelfs::types::{FsError, InodeId, Name, ROOT_INODE, Rename, RenameMode, Update};
@@ -14,12 +14,12 @@ const PACKED: &[u8] = &[7; 20_000];
 static LARGE: [u8; 600_000] = [8; 600_000];
 
 struct Scene {
-    owner: Client,
+    holder: Client,
     other: Client,
-    /// The directory `/d`. The owner owns it, and its durable files `a`, `b`, `c` and `e`.
+    /// The directory `/d`. The holder holds it, and its durable files `a`, `b`, `c` and `e`.
     dir: InodeId,
     cluster: Cluster,
-    of_owner: Runtime,
+    of_holder: Runtime,
     of_others: Runtime,
 }
 
@@ -29,30 +29,30 @@ fn name(text: &str) -> Name {
 
 impl Scene {
     fn new() -> Self {
-        let of_owner = Builder::new_current_thread().enable_all().build().unwrap();
+        let of_holder = Builder::new_current_thread().enable_all().build().unwrap();
         let of_others = Runtime::new().unwrap();
         let cluster = of_others.block_on(Cluster::keyless(1, 1));
         of_others.block_on(cluster.at_newest_level());
-        let (owner, other) = (of_owner.block_on(cluster.client()), of_others.block_on(cluster.client()));
-        owner.start_write_back();
-        let dir = of_owner.block_on(owner.mkdir("/d", 0o755)).unwrap().inode;
-        let scene = Self { owner, other, dir, cluster, of_owner, of_others };
-        scene.of_owner.block_on(until("an owned directory", async || {
+        let (holder, other) = (of_holder.block_on(cluster.client()), of_others.block_on(cluster.client()));
+        holder.start_write_back();
+        let dir = of_holder.block_on(holder.mkdir("/d", 0o755)).unwrap().inode;
+        let scene = Self { holder, other, dir, cluster, of_holder, of_others };
+        scene.of_holder.block_on(until("a delegated directory", async || {
             scene.write(dir, "first", PACKED).await;
-            scene.owner.unlink_at(dir, name("first")).await.unwrap();
-            scene.owner.owns(dir).then_some(()).ok_or_else(String::new)
+            scene.holder.unlink_at(dir, name("first")).await.unwrap();
+            scene.holder.is_delegated(dir).then_some(()).ok_or_else(String::new)
         }));
-        scene.of_owner.block_on(async {
+        scene.of_holder.block_on(async {
             for text in ["a", "b", "c", "e"] {
                 scene.write(dir, text, b"old").await;
             }
-            scene.owner.store_changes().await;
+            scene.holder.store_changes().await;
         });
         scene
     }
 
     async fn write(&self, dir: InodeId, text: &str, bytes: &'static [u8]) -> InodeId {
-        let file = self.owner.create_open_at(dir, name(text), OpenOptions::writing()).await.unwrap().file;
+        let file = self.holder.create_open_at(dir, name(text), OpenOptions::writing()).await.unwrap().file;
         file.write_at(0, bytes.into()).await.unwrap();
         file.flush().await.unwrap();
         file.inode()
@@ -61,19 +61,19 @@ impl Scene {
     async fn rename(&self, from: &str, to: &str) -> Result<(), pohmelfs::ClientError> {
         let (from_parent, to_parent, mode) = (self.dir, self.dir, RenameMode::Replace);
         let rename = Rename { from_parent, from_name: name(from), to_parent, to_name: name(to), mode };
-        self.owner.rename_at(rename).await.map(drop)
+        self.holder.rename_at(rename).await.map(drop)
     }
 
-    /// The owner does `before`, and loses its session. Then `meanwhile` runs, and the owner comes back.
+    /// The holder does `before`, and loses its session. Then `meanwhile` runs, and the holder comes back.
     fn outage<T>(&self, before: impl Future<Output = T>, meanwhile: impl Future<Output = ()>) -> T {
-        let made = self.of_owner.block_on(tokio::task::unconstrained(before));
-        assert!(self.owner.unstored().changes > 0);
+        let made = self.of_holder.block_on(tokio::task::unconstrained(before));
+        assert!(self.holder.unstored().changes > 0);
         self.of_others.block_on(async {
-            let end = raw::request(self.owner.session_id().unwrap(), 0, 0, Update::CloseSession);
+            let end = raw::request(self.holder.session_id().unwrap(), 0, 0, Update::CloseSession);
             Raw::connect(&self.cluster.nodes[0].address).await.unwrap().update(end).await.unwrap().unwrap();
             meanwhile.await;
         });
-        self.of_owner.block_on(self.owner.store_changes());
+        self.of_holder.block_on(self.holder.store_changes());
         assert_eq!(self.of_others.block_on(self.cluster.check()), Vec::<String>::new());
         made
     }
@@ -93,7 +93,7 @@ impl Scene {
     }
 
     fn syncs(&self, inode: InodeId) -> bool {
-        self.of_owner.block_on(self.owner.sync_changes(inode, &self.owner.sync_mark())).is_ok()
+        self.of_holder.block_on(self.holder.sync_changes(inode, &self.holder.sync_mark())).is_ok()
     }
 }
 
@@ -101,32 +101,32 @@ impl Scene {
 #[test]
 fn changes_that_nobody_has_touched_arrive_after_the_end_of_their_session() {
     let scene = &Scene::new();
-    let Scene { owner, other, dir, .. } = scene;
+    let Scene { holder, other, dir, .. } = scene;
     let before = async {
         scene.write(*dir, "large", &LARGE).await;
-        let below = owner.mkdir_at(*dir, name("below"), 0o755).await.unwrap().inode;
+        let below = holder.mkdir_at(*dir, name("below"), 0o755).await.unwrap().inode;
         let inode = scene.write(below, "packed", PACKED).await;
-        owner.link_at(inode, *dir, name("link")).await.unwrap();
+        holder.link_at(inode, *dir, name("link")).await.unwrap();
         scene.write(*dir, "next", b"new").await;
         scene.rename("next", "a").await.unwrap();
-        owner.unlink_at(*dir, name("b")).await.unwrap();
-        let paths = owner.unstored_paths(usize::MAX);
+        holder.unlink_at(*dir, name("b")).await.unwrap();
+        let paths = holder.unstored_paths(usize::MAX);
         assert!(paths.iter().any(|path| path.ends_with("/below/packed")), "{paths:?}");
-        owner.getattr(inode).await.unwrap()
+        holder.getattr(inode).await.unwrap()
     };
     let attr = scene.outage(before, async { other.write("/d/theirs", "theirs").await.unwrap() });
     assert!(scene.read("/d/large") == LARGE && scene.read("/d/below/packed") == PACKED);
     assert_eq!(scene.read("/d/a"), b"new");
     assert!(scene.of_others.block_on(other.stat("/d/b")).unwrap_err().is_not_found());
-    assert!(scene.syncs(ROOT_INODE) && owner.write_back_use().lost == 0);
+    assert!(scene.syncs(ROOT_INODE) && holder.write_back_use().lost == 0);
     assert_eq!(scene.of_others.block_on(other.stat("/d/link")).unwrap(), attr, "the same id and times");
 }
 
 #[test]
 fn a_conflict_keeps_both_sides_and_fails_only_calls_on_its_files() {
     let scene = &Scene::new();
-    let Scene { owner, other, dir, of_owner, .. } = scene;
-    let open = of_owner.block_on(owner.open("/d/a", OpenOptions::writing())).unwrap();
+    let Scene { holder, other, dir, of_holder, .. } = scene;
+    let open = of_holder.block_on(holder.open("/d/a", OpenOptions::writing())).unwrap();
     let durable = open.version().unwrap();
     let before = async {
         open.write_at(0, PACKED.into()).await.unwrap();
@@ -135,7 +135,7 @@ fn a_conflict_keeps_both_sides_and_fails_only_calls_on_its_files() {
         scene.write(*dir, "new", b"my new").await;
         scene.write(*dir, "next", b"my b").await;
         scene.rename("next", "b").await.unwrap();
-        owner.unlink_at(*dir, name("c")).await.unwrap();
+        holder.unlink_at(*dir, name("c")).await.unwrap();
         scene.write(*dir, "calm", PACKED).await
     };
     let contested = ["/d/a", "/d/new", "/d/b", "/d/c"];
@@ -150,17 +150,17 @@ fn a_conflict_keeps_both_sides_and_fails_only_calls_on_its_files() {
     assert!(["e", "new", "b"].map(|text| scene.copy_of("/d", text)) == [PACKED, b"my new", b"my b"]);
     assert!(scene.read("/d/calm") == PACKED);
     assert_eq!(scene.read("/d/e"), b"old", "a partial copy replaces no file");
-    assert_eq!(owner.write_back_use().lost, 5);
+    assert_eq!(holder.write_back_use().lost, 5);
 
-    of_owner.block_on(owner.mkdir("/unrelated", 0o755)).unwrap();
+    of_holder.block_on(holder.mkdir("/unrelated", 0o755)).unwrap();
     assert!(scene.syncs(calm));
     // A file that lacks what was written to it must not replace a good file.
-    assert_eq!(of_owner.block_on(scene.rename("a", "e")).unwrap_err().errno(), libc::EIO);
+    assert_eq!(of_holder.block_on(scene.rename("a", "e")).unwrap_err().errno(), libc::EIO);
     for inode in [open.inode(), *dir, ROOT_INODE] {
         assert_eq!([scene.syncs(inode), scene.syncs(inode)], [false, true]);
     }
-    // The other write has got the version number of the owner's. A mount must not keep its pages.
-    assert!(!open.has_changed_alone(durable, of_owner.block_on(owner.stat("/d/a")).unwrap().version));
+    // The other write has got the version number of the holder's. A mount must not keep its pages.
+    assert!(!open.has_changed_alone(durable, of_holder.block_on(holder.stat("/d/a")).unwrap().version));
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn files_of_a_removed_directory_go_to_lost_and_found() {
         scene.write(scene.dir, "a", b"mine").await;
     };
     scene.outage(before, async { scene.other.remove_tree("/d").await.map(drop).unwrap() });
-    let found = format!("/lost+found/{}", scene.owner.cred().uid);
+    let found = format!("/lost+found/{}", scene.holder.cred().uid);
     assert!(["new", "a"].map(|text| scene.copy_of(&found, text)) == [PACKED, b"mine"]);
 }
 
@@ -179,9 +179,9 @@ fn files_of_a_removed_directory_go_to_lost_and_found() {
 #[test]
 fn a_file_with_a_block_of_its_own_never_waits_in_the_log() {
     let scene = Scene::new();
-    let inode = scene.of_owner.block_on(scene.write(scene.dir, "large", &LARGE));
-    assert_eq!((scene.owner.owns(inode), scene.owner.unstored().changes), (false, 0));
-    // The owner stands still for good, so this read waits for the end of its session.
+    let inode = scene.of_holder.block_on(scene.write(scene.dir, "large", &LARGE));
+    assert_eq!((scene.holder.is_delegated(inode), scene.holder.unstored().changes), (false, 0));
+    // The holder stands still for good, so this read waits for the end of its session.
     assert!(scene.read("/d/large") == LARGE);
 }
 
@@ -195,7 +195,7 @@ fn a_conflict_copy_waits_for_room_in_a_full_quota() {
         admin.set_quota(all, Limit::new(None, Some(1)), true).await.unwrap();
         assert_eq!(admin.mkdir("/more", 0o755).await.unwrap_err().fs(), Some(FsError::Quota));
         tokio::spawn(async move {
-            // The owner shows no sign of the refusal, so it gets time to meet it.
+            // The holder shows no sign of the refusal, so it gets time to meet it.
             tokio::time::sleep(std::time::Duration::from_secs(3)).await;
             admin.set_quota(all, Limit::default(), true).await.unwrap();
         });

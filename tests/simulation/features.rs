@@ -21,8 +21,8 @@ pub enum Feature {
     Newcomers,
     /// All servers and clients have keys.
     Keys,
-    /// Clients write back, and run the workload of `owners` in place of the recorded one.
-    Owners,
+    /// Clients write back, and run the workload of `delegations` in place of the recorded one.
+    Delegations,
     /// Clients report some of their reads, as mounts do to update access times.
     AccessTimes,
     /// The election timers of the metadata servers differ.
@@ -70,7 +70,7 @@ const CHANCES: &[(Feature, f64)] = &[
     (OlderServer, 0.06),
     (Newcomers, 0.25),
     (Keys, 0.5),
-    (Owners, 0.4),
+    (Delegations, 0.4),
     (AccessTimes, 0.4),
     (UnequalTimers, 0.3),
     (Rewrites, 0.5),
@@ -93,10 +93,10 @@ const CHANCES: &[(Feature, f64)] = &[
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
-/// beside them. They need [`Owners`].
+/// beside them. They need [`Delegations`].
 const UNRECORDED: [Feature; 5] = [Quotas, Snapshots, Objects, Copies, Mirror];
 /// These need a format level that the older server does not know.
-const NEWER: [Feature; 6] = [Newcomers, Keys, Owners, Rewrites, Moves, Sharers];
+const NEWER: [Feature; 6] = [Newcomers, Keys, Delegations, Rewrites, Moves, Sharers];
 
 #[derive(Clone, Debug, Default)]
 pub struct Features(BTreeSet<Feature>);
@@ -110,7 +110,7 @@ impl Features {
         for &(feature, chance) in CHANCES {
             let fits = (seed >= FULL_FROM || feature == Newcomers)
                 && !(drawn.has(OlderServer) && NEWER.contains(&feature))
-                && (drawn.has(Owners) || !UNRECORDED.contains(&feature));
+                && (drawn.has(Delegations) || !UNRECORDED.contains(&feature));
             if dice.random_bool(chance) && fits {
                 drawn.0.insert(feature);
             }

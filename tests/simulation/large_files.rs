@@ -15,8 +15,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{DATA, META, meta_addresses, operator_at};
+use super::delegation_stories::name;
 use super::faults::{Disturbance, Fault, Timed};
-use super::owner_stories::name;
 use super::workload::{self, Work, until_done};
 
 /// Mixed into the seed, so that this module has its own stream of random numbers.

@@ -22,8 +22,8 @@ use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{OLDER, meta_addresses, node_of};
+use super::delegation_stories::{Held, mkdir, name, succeeds};
 use super::distant::DistantReader;
-use super::owner_stories::{Held, mkdir, name, succeeds};
 use super::workload;
 
 /// A story that takes longer than this is abandoned.

@@ -13,17 +13,17 @@ use pohmelfs::wire::message::{MetaReply, MetaRequest};
 use pohmelfs::wire::recovery::{Order, Ordered};
 
 use super::cluster::{DATA, META, meta_addresses};
+use super::delegation_stories::{mkdir, name};
 use super::host::{Host, Program};
-use super::owner_stories::{mkdir, name};
 use super::stage::{SHORT, Stage};
 
 const MBIT: u64 = 1_000_000;
 
 /// Saves files of 400 kB in `/dir`. Returns how many of them have waited for a server.
-async fn save(owner: &Client, numbers: std::ops::Range<u32>) -> usize {
+async fn save(holder: &Client, numbers: std::ops::Range<u32>) -> usize {
     let mut waited = 0;
     for number in numbers {
-        let file = owner.open(format!("/dir/{number}"), OpenOptions::writing()).await.unwrap();
+        let file = holder.open(format!("/dir/{number}"), OpenOptions::writing()).await.unwrap();
         let began = runtime::now();
         file.write_at(0, vec![7; 400_000].into()).await.unwrap();
         file.close().await.unwrap();
@@ -89,22 +89,22 @@ fn a_far_client_answers_from_leases_that_reach_it_in_time() {
 }
 
 #[test]
-fn an_owner_on_a_slow_line_keeps_its_log_short_and_its_connections_whole() {
+fn a_holder_on_a_slow_line_keeps_its_log_short_and_its_connections_whole() {
     const RECORD: &[u8] = &[7; 4000];
     let mut stage = Stage::new(1, [SHORT; META]);
-    let owner = stage.client_behind(MBIT, 600);
-    owner.start_write_back();
+    let holder = stage.client_behind(MBIT, 600);
+    holder.start_write_back();
     stage.pass(3000);
-    let (session, connections) = (owner.session_id(), stage.network.counts().connections);
+    let (session, connections) = (holder.session_id(), stage.network.counts().connections);
     let (writer, size) = stage.run(async move {
-        let dir = mkdir(&owner, ROOT_INODE, "dir").await.unwrap();
-        let file = owner.create_open_at(dir, name("log"), OpenOptions::writing()).await.unwrap().file;
+        let dir = mkdir(&holder, ROOT_INODE, "dir").await.unwrap();
+        let file = holder.create_open_at(dir, name("log"), OpenOptions::writing()).await.unwrap().file;
         for _ in 0..400 {
             file.append(RECORD.into()).await.unwrap();
-            assert!(owner.unstored().len < 600_000, "five seconds of this line");
+            assert!(holder.unstored().len < 600_000, "five seconds of this line");
         }
         file.sync().await.unwrap();
-        (owner, file.attr().await.unwrap().size)
+        (holder, file.attr().await.unwrap().size)
     });
     assert_eq!((size, writer.session_id()), (400 * RECORD.len() as u64, session));
     assert!(writer.write_back_use().changes > 300, "{:?}", writer.write_back_use());
@@ -116,22 +116,22 @@ fn an_owner_on_a_slow_line_keeps_its_log_short_and_its_connections_whole() {
 fn calls_wait_for_a_log_whose_line_has_just_become_slow() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();
-    let owner = stage.run(async {
+    let holder = stage.run(async {
         let options = ClientOptions { call_timeout: Duration::from_secs(2), ..ClientOptions::default() };
-        let owner = Client::connect_with_key(&meta_addresses(), options, None).await.unwrap();
-        owner.start_write_back();
-        mkdir(&owner, ROOT_INODE, "dir").await.unwrap();
-        save(&owner, 0..6).await;
-        owner.store_changes().await;
-        owner
+        let holder = Client::connect_with_key(&meta_addresses(), options, None).await.unwrap();
+        holder.start_write_back();
+        mkdir(&holder, ROOT_INODE, "dir").await.unwrap();
+        save(&holder, 0..6).await;
+        holder.store_changes().await;
+        holder
     });
     let line = Line { bits_per_second: 2 * MBIT, latency: Duration::ZERO, queue: Duration::from_millis(50) };
     stage.network.set_line(stage.hosts[META].id, Some(line));
     stage.run(async move {
-        save(&owner, 6..10).await;
-        assert!(owner.unstored().len > 1_500_000, "{:?}", owner.write_back_use());
+        save(&holder, 6..10).await;
+        assert!(holder.unstored().len > 1_500_000, "{:?}", holder.write_back_use());
         runtime::sleep(Duration::from_secs(2)).await;
-        let (made, _) = tokio::join!(mkdir(&owner, ROOT_INODE, "beside"), save(&owner, 10..11));
+        let (made, _) = tokio::join!(mkdir(&holder, ROOT_INODE, "beside"), save(&holder, 10..11));
         made.unwrap();
     });
 }
@@ -155,18 +155,18 @@ fn short_calls_on_a_slow_line_pass_a_long_upload() {
     assert_eq!(client.session_id(), session);
 }
 
-/// The first files of a burst wait in any case, until the client owns their directory.
+/// The first files of a burst wait in any case, until the client holds their directory.
 #[test]
 fn the_first_files_of_a_burst_measure_a_fast_line() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();
-    let owner = stage.client(0);
-    owner.start_write_back();
+    let holder = stage.client(0);
+    holder.start_write_back();
     let waited = stage.run(async move {
-        mkdir(&owner, ROOT_INODE, "dir").await.unwrap();
-        let fresh = save(&owner, 0..20).await;
+        mkdir(&holder, ROOT_INODE, "dir").await.unwrap();
+        let fresh = save(&holder, 0..20).await;
         runtime::sleep(Duration::from_secs(12)).await;
-        [fresh, save(&owner, 20..40).await]
+        [fresh, save(&holder, 20..40).await]
     });
     assert!(waited.iter().all(|count| *count <= 4), "{waited:?}");
 }

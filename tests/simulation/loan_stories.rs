@@ -13,7 +13,7 @@ use pohmelfs::wire::message::MetaRequest;
 
 use super::borrowers::answers_on_loan;
 use super::cluster::{META, address_of, node_of};
-use super::owner_stories::mkdir;
+use super::delegation_stories::mkdir;
 use super::stage::{NEWCOMER, SHORT, STEP_MAX, Stage};
 
 /// Inodes in a range.

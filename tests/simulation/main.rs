@@ -11,6 +11,9 @@
 
 mod borrowers;
 mod cluster;
+mod delegation_outage;
+mod delegation_stories;
+mod delegations;
 mod disasters;
 mod disk_stories;
 mod distant;
@@ -25,9 +28,6 @@ mod loan_stories;
 mod members;
 mod mirror;
 mod moves;
-mod owner_outage;
-mod owner_stories;
-mod owners;
 mod progress;
 mod read_stories;
 mod rewrites;
@@ -83,7 +83,7 @@ const BROKE_ONCE: &[(u64, &[Feature])] = &[
     (9_122_027_908, &[]),
     (7_122_800_343, &[Newcomers, Keys, Rewrites, Moves]),
     (7_122_801_324, &[Moves]),
-    (8_600_000_213, &[Owners, UnequalTimers, Rewrites, SilentBorrower, Snapshots]),
+    (8_600_000_213, &[Delegations, UnequalTimers, Rewrites, SilentBorrower, Snapshots]),
     (8_700_000_330, &[Keys, AccessTimes, UnequalTimers, Moves, Ambushes, SilentBorrower]),
 ];
 /// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.

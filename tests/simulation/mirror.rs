@@ -13,7 +13,7 @@ use pohmelfs::types::objects::{Expect, Put};
 use pohmelfs::types::{FileKind, InodeId, RenameMode, SetAttr, Timestamp};
 
 use super::cluster::meta_addresses;
-use super::owner_stories::name;
+use super::delegation_stories::name;
 use super::workload::{connect, until_done};
 
 const TOP: &str = "/mirror/in";
@@ -40,13 +40,13 @@ pub async fn run(span: Duration) -> Outcome {
         until_done(|| reader.mkdir_all(dir, 0o755)).await;
     }
     let (mut watch, mut copy) = (until_done(|| reader.watch(TOP, None)).await, Tree::new());
-    let (owner, plain) = (connect("owner", &servers).await, connect("plain", &servers).await);
-    owner.set_cache_max(64 << 20);
-    owner.start_write_back();
+    let (holder, plain) = (connect("holder", &servers).await, connect("plain", &servers).await);
+    holder.set_cache_max(64 << 20);
+    holder.start_write_back();
     for round in 0.. {
         let fence = format!("fence-{round}");
         let writing = async {
-            futures::join!(Box::pin(calls(&owner, CALLS)), Box::pin(calls(&plain, CALLS / 4)));
+            futures::join!(Box::pin(calls(&holder, CALLS)), Box::pin(calls(&plain, CALLS / 4)));
             until_done(|| reader.mkdir_all(format!("{TOP}/{fence}"), 0o755)).await;
         };
         let ((), is_whole) = futures::join!(writing, follow(&mut watch, &mut copy, &fence, &mut outcome));
@@ -63,9 +63,9 @@ pub async fn run(span: Duration) -> Outcome {
             break;
         }
     }
-    outcome.logged = owner.write_back_use().changes;
+    outcome.logged = holder.write_back_use().changes;
     println!("MIRROR {outcome:?}");
-    futures::future::join_all([reader, owner, plain].map(Client::close)).await;
+    futures::future::join_all([reader, holder, plain].map(Client::close)).await;
     outcome
 }
 

@@ -1,5 +1,5 @@
 //! Two programs that run only in a cluster with keys. The first replaces the key that signs tokens. In the
-//! second, a confined client reads what an owner has just written.
+//! second, a confined client reads what a holder has just written.
 //!
 //! Holds: whatever faults strike, the confined client is never denied access inside its directory, and never
 //! gets access outside it.
@@ -34,11 +34,11 @@ pub async fn replace_signing_keys(count: u32, span: Duration) {
 /// Makes calls with a confined key for the time `span`, and returns the rules that were broken.
 pub async fn use_bounds(span: Duration) -> Vec<String> {
     let began = runtime::now();
-    let owner = workload::connect_with(keys::of(KeyRole::Client), "owner", &meta_addresses()).await;
-    while owner.mkdir_all(DIR, 0o755).await.is_err() {
+    let holder = workload::connect_with(keys::of(KeyRole::Client), "holder", &meta_addresses()).await;
+    while holder.mkdir_all(DIR, 0o755).await.is_err() {
         runtime::sleep(PAUSE).await;
     }
-    owner.start_write_back();
+    holder.start_write_back();
     let key = keys::bound_to(KeyRole::Client, Some(DIR));
     let confined = workload::connect_with(key, "confined", &meta_addresses()).await;
     confined.start_write_back();
@@ -46,13 +46,13 @@ pub async fn use_bounds(span: Duration) -> Vec<String> {
     while began.elapsed() < span {
         runtime::sleep(PAUSE).await;
         let (theirs, ours) = (format!("{DIR}/theirs-{rounds}"), format!("{DIR}/ours-{rounds}"));
-        if owner.write(SECRET, CONTENT).await.is_err() || owner.write(&theirs, CONTENT).await.is_err() {
+        if holder.write(SECRET, CONTENT).await.is_err() || holder.write(&theirs, CONTENT).await.is_err() {
             continue;
         }
         let outcomes = [confined.read(&theirs).await.err(), confined.write(&ours, CONTENT).await.err()];
         let refusals = outcomes.into_iter().flatten().filter(|error| error.is_about_key());
         broken.extend(refusals.map(|error| format!("a key was refused within its bounds: {error}")));
-        if let Ok(secret) = owner.stat(SECRET).await
+        if let Ok(secret) = holder.stat(SECRET).await
             && (confined.stat(SECRET).await.is_ok() || confined.getattr(secret.inode).await.is_ok())
         {
             broken.push(format!("a key for {DIR} has seen {SECRET}"));
@@ -61,6 +61,6 @@ pub async fn use_bounds(span: Duration) -> Vec<String> {
     }
     println!("BOUNDS {rounds} rounds");
     confined.close().await;
-    owner.close().await;
+    holder.close().await;
     broken
 }

@@ -22,18 +22,18 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{Cluster, DATA, META, address_of, meta_addresses};
+use super::delegations;
 use super::distant::DistantReader;
 use super::faults::{self, Disturbance, Fault, Timed};
 use super::features::Feature::{self, *};
 use super::features::Features;
 use super::host::Program;
-use super::owners;
 use super::progress::{self, Prober};
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{
-    borrowers, disasters, large_files, lease_stories, members, mirror, moves, owner_outage, rewrites, rights,
-    sharers, sleepers, slowness,
+    borrowers, delegation_outage, disasters, large_files, lease_stories, members, mirror, moves, rewrites,
+    rights, sharers, sleepers, slowness,
 };
 
 /// Time between two checks of the metadata servers' status.
@@ -92,7 +92,7 @@ impl Plan {
             let moves = moves::plan(seed, faults::rotten(&disturbances), from, to).into_iter();
             disturbances.push(moves.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect());
         }
-        disturbances.extend(features.has(Owners).then(|| owners::stop_one(seed, from, to)));
+        disturbances.extend(features.has(Delegations).then(|| delegations::stop_one(seed, from, to)));
         disturbances.extend(features.has(SilentBorrower).then(|| faults::silent_borrower(seed, from, to)));
         let mut hosts = Vec::from_iter((META + DATA..).take(clients as usize));
         // `run` adds the hosts in this order: clients, newcomers, the prober, the sleepers, the sharers.
@@ -170,9 +170,9 @@ pub fn run(plan: &Plan) -> Verdict {
     for host in 0..running.cluster.hosts.len() {
         running.cluster.start(host);
     }
-    let owners = owners::Owners::default();
+    let delegations = delegations::Delegations::default();
     for number in 0..plan.clients {
-        running.cluster.add(&format!("client-{number}"), client(number, plan, &work, &owners));
+        running.cluster.add(&format!("client-{number}"), client(number, plan, &work, &delegations));
     }
     if plan.has(Newcomers) {
         for _ in 0..members::NEWCOMERS {
@@ -202,8 +202,8 @@ pub fn run(plan: &Plan) -> Verdict {
     stories.iter().for_each(|(name, found)| running.collect(name, found));
     is_over.store(true, Ordering::Relaxed);
     of_health.iter().for_each(|found| running.collect("judge of health", found));
-    if plan.has(Owners) {
-        running.ask("judge of the owners", move || owners.clone().judge());
+    if plan.has(Delegations) {
+        running.ask("judge of the holders", move || delegations.clone().judge());
     }
     running.judge(&work);
     if plan.has(Newcomers) {
@@ -228,16 +228,16 @@ fn work_of(plan: &Plan, cluster: &Cluster) -> Work {
 }
 
 /// The program of client `number`.
-fn client(number: u32, plan: &Plan, work: &Work, owners: &owners::Owners) -> Program {
-    let (shared, seed, has_owners) = ((work.clone(), owners.clone()), plan.seed, plan.has(Owners));
+fn client(number: u32, plan: &Plan, work: &Work, delegations: &delegations::Delegations) -> Program {
+    let (shared, seed, has_holders) = ((work.clone(), delegations.clone()), plan.seed, plan.has(Delegations));
     Box::new(move |_disk| {
-        let (work, owners) = shared.clone();
+        let (work, delegations) = shared.clone();
         Box::pin(async move {
-            if has_owners {
-                // The history does not record the calls of owners, so the judges could not explain the
+            if has_holders {
+                // The history does not record the calls of holders, so the judges could not explain the
                 // results of recorded calls in the same run. Therefore the usual workload makes no calls.
                 work.stop();
-                Box::pin(owners.run(number, seed, FAULTS_UNTIL)).await;
+                Box::pin(delegations.run(number, seed, FAULTS_UNTIL)).await;
             }
             workload::run(number, seed, work).await;
         })
@@ -390,7 +390,7 @@ impl Running {
     /// Starts the programs that run beside the clients, and returns those that report broken rules.
     ///
     /// Most of them make changes that the history does not record, so the judges could not explain the
-    /// results of the usual workload. Therefore they take part only in runs with owners, where that workload
+    /// results of the usual workload. Therefore they take part only in runs with holders, where that workload
     /// is off.
     fn start_stories(&mut self, plan: &Plan, work: &Work) -> Vec<(&'static str, Found)> {
         let mut stories = Vec::new();
@@ -402,17 +402,19 @@ impl Running {
         if plan.has(Keys) {
             // Beside the confined client, the signing key is replaced only once, so that its tokens stay
             // valid.
-            let count = if plan.has(Owners) { 1 } else { 5 };
+            let count = if plan.has(Delegations) { 1 } else { 5 };
             let program = move || rights::replace_signing_keys(count, FAULTS_UNTIL);
             self.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
         }
-        begin_if!(plan.has(Keys) && plan.has(Owners), "confined client", || rights::use_bounds(FAULTS_UNTIL));
+        begin_if!(plan.has(Keys) && plan.has(Delegations), "confined client", || rights::use_bounds(
+            FAULTS_UNTIL
+        ));
         begin_if!(plan.has(OlderServer), "stories", lease_stories::beside_older_server);
-        if plan.has(Owners) {
+        if plan.has(Delegations) {
             let (seed, distant) = (plan.seed, DistantReader::start(&mut self.cluster));
             begin_if!(true, "stories", move || lease_stories::run(seed, FAULTS_UNTIL, distant.clone()));
             let (network, host) = (self.cluster.network.clone(), self.cluster.hosts.len());
-            begin_if!(true, "cut-off owner", move || owner_outage::run(network.clone(), host));
+            begin_if!(true, "cut-off holder", move || delegation_outage::run(network.clone(), host));
         }
         let work = work.clone();
         begin_if!(plan.has(LargeFiles), "large files", move || large_files::run(work.clone(), FAULTS_UNTIL));

@@ -18,8 +18,8 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::Mutex;
 
 use super::cluster::meta_addresses;
+use super::delegation_stories::name;
 use super::faults::{Disturbance, Fault, Timed};
-use super::owner_stories::name;
 use super::workload::{self, Work, until_done};
 
 /// Mixed into the seed, so that this module has its own stream of random numbers.

@@ -10,8 +10,8 @@ use pohmelfs::runtime;
 use pohmelfs::types::ROOT_INODE;
 
 use super::cluster::{META, meta_addresses};
+use super::delegation_stories::{mkdir, name};
 use super::host::{Host, Program};
-use super::owner_stories::{mkdir, name};
 use super::sharers::{LONG, create};
 use super::stage::{SHORT, Stage};
 

@@ -16,8 +16,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::cluster::{DATA, META, meta_addresses};
+use super::delegation_stories::name;
 use super::faults::{Disturbance, Fault, Timed};
-use super::owner_stories::name;
 use super::workload::{self, Work, until_done};
 
 /// Mixed into the seed, so that this module has its own stream of random numbers.
@@ -56,7 +56,7 @@ pub async fn run(seed: u64, work: Work, until: Duration) -> Vec<String> {
 }
 
 async fn mount(seed: u64, work: &Work, until: Duration, writes_back: bool) -> Vec<String> {
-    let label = if writes_back { "sleeping-owner" } else { "sleeper" };
+    let label = if writes_back { "sleeping-holder" } else { "sleeper" };
     let options = ClientOptions { dirty_max: DIRTY_MAX, ..workload::options(label) };
     let client = workload::connect_as(keys::of(KeyRole::Client), options, &meta_addresses()).await;
     let (dir, session) = (work.make_aside(&client, label).await, client.session_id());

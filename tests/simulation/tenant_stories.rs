@@ -10,8 +10,8 @@ use pohmelfs::wire::message::{KeepAlive, MetaReply, MetaRequest, UpdateRequest};
 use pohmelfs_kit::judges::keys;
 
 use super::cluster::META;
+use super::delegation_stories::name;
 use super::host::Host;
-use super::owner_stories::name;
 use super::stage::{STEP_MAX, Stage};
 use super::walk_stories::{Walk, fill, walk, write};
 
@@ -74,7 +74,7 @@ fn a_bound_key_needs_as_few_requests_as_any_other() {
     assert!(bound.iter().zip(&unbound).all(|(bound, unbound)| (1..=unbound + 5).contains(bound)));
 }
 
-/// The move itself touches neither the owned nor the leased directory.
+/// The move itself touches neither the delegated nor the leased directory.
 #[test]
 fn a_directory_moves_out_with_all_changes_and_is_closed_at_once() {
     let (mut stage, admin, _) = with_dir(HOME);
@@ -86,17 +86,17 @@ fn a_directory_moves_out_with_all_changes_and_is_closed_at_once() {
         stage.pass(1000);
         let (ann, admin) = (mount(&mut stage, Some(HOME)), admin.clone());
         stage.run(async move {
-            let owned = admin.mkdir_all("/home/ann/x/y", 0o755).await.unwrap().inode;
+            let delegated = admin.mkdir_all("/home/ann/x/y", 0o755).await.unwrap().inode;
             let leased = fill(&admin, admin.stat("/home/ann/x").await.unwrap().inode, "z", 1).await;
             runtime::sleep(Duration::from_millis(600)).await;
             let session = ann.session_id();
             for number in 0..20 {
                 ann.lookup(leased, &name("0")).await.unwrap();
-                write(&ann, owned, &number.to_string(), b"new").await;
+                write(&ann, delegated, &number.to_string(), b"new").await;
             }
             assert!(ann.write_back_use().unsent > 0 && ann.lease_count() > 0);
             rename(&admin, from, to).await;
-            for dir in [owned, leased] {
+            for dir in [delegated, leased] {
                 assert!(ann.lookup(dir, &name("0")).await.unwrap_err().is_about_key(), "{from}");
                 assert!(ann.unlink_at(dir, name("0")).await.unwrap_err().is_about_key(), "{from}");
             }

@@ -7,7 +7,7 @@ use pohmelfs::client::{Client, OpenOptions, Reader};
 use pohmelfs::runtime;
 use pohmelfs::types::{Attr, Cookie, FileKind, InodeId, Name, ROOT_INODE, Rename, RenameMode, SetAttr};
 
-use super::owner_stories::{mkdir, name};
+use super::delegation_stories::{mkdir, name};
 use super::stage::{SHORT, Stage};
 
 /// The tree has 6 directories, each with 8 directories of 20 files.
@@ -196,7 +196,7 @@ fn one_file_of_many_pays_for_one_and_working_ahead_hides_no_change() {
         read(&walker, first).await;
         assert!(walker.lease_count() <= 2, "only the file and its directory");
         chmod(&walker, first, 0o600).await;
-        assert_eq!((walker.record_use().asked, walker.write_back_use().owned), (2, 0));
+        assert_eq!((walker.record_use().asked, walker.write_back_use().delegated), (2, 0));
 
         for n in 1..100 {
             read(&walker, file(&walker, n).await.inode).await;
@@ -212,7 +212,7 @@ fn one_file_of_many_pays_for_one_and_working_ahead_hides_no_change() {
         for n in 1..100 {
             chmod(&walker, file(&walker, n).await.inode, 0o600).await;
         }
-        assert!(walker.owns(changed), "{:?}", walker.write_back_use());
+        assert!(walker.is_delegated(changed), "{:?}", walker.write_back_use());
         assert_eq!(file(&other, 99).await.mode, 0o600);
         chmod(&other, changed, 0o444).await;
         assert_eq!(file(&walker, 200).await.mode, 0o444);
@@ -227,7 +227,7 @@ fn a_log_that_others_follow_and_append_to_stays_in_write_back() {
     stage.run(async move {
         let log = job.open("/log", OpenOptions::writing()).await.unwrap();
         let followed = other.open("/log", OpenOptions::writing()).await.unwrap();
-        // There are more looks than a grant survives if they count against it.
+        // There are more looks than a delegation survives if they count against it.
         for look in 0..20 {
             for _ in 0..99 {
                 log.append("j".into()).await.unwrap();

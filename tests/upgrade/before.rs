@@ -20,9 +20,9 @@ async fn restart_with(cluster: &mut Cluster, index: usize, program: Option<&Path
     cluster.ready().await;
 }
 
-async fn older_clients_see_what_an_owner_has_not_sent(cluster: &Cluster, before: &Path) {
-    let owner = cluster.client().await;
-    owner.start_write_back();
+async fn older_clients_see_what_a_holder_has_not_sent(cluster: &Cluster, before: &Path) {
+    let holder = cluster.client().await;
+    holder.start_write_back();
     let older = |arguments: [&str; 3]| {
         let mut command = std::process::Command::new(before);
         let output =
@@ -31,14 +31,14 @@ async fn older_clients_see_what_an_owner_has_not_sent(cluster: &Cluster, before:
         output.stdout
     };
     for dir in ["/read", "/removed"] {
-        owner.mkdir(dir, 0o777).await.unwrap();
-        owner.write(format!("{dir}/f"), "text").await.unwrap();
+        holder.mkdir(dir, 0o777).await.unwrap();
+        holder.write(format!("{dir}/f"), "text").await.unwrap();
     }
     assert_eq!(older(["fs", "cat", "/read/f"]), b"text");
     older(["fs", "rm", "/removed/f"]);
-    assert!(!owner.exists("/removed/f").await.unwrap());
-    assert!(owner.write_back_use().recalled > 0);
-    owner.close().await;
+    assert!(!holder.exists("/removed/f").await.unwrap());
+    assert!(holder.write_back_use().recalled > 0);
+    holder.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -94,7 +94,7 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     cluster.at_newest_level().await;
     label(&cluster, "farm").unwrap();
 
-    older_clients_see_what_an_owner_has_not_sent(&cluster, &before).await;
+    older_clients_see_what_a_holder_has_not_sent(&cluster, &before).await;
 
     load.finish(&cluster).await.assert_clean("load while a program of before was replaced");
     blocks.finish(&cluster).await.assert_clean("blocks while a program of before was replaced");

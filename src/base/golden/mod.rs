@@ -13,13 +13,13 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[cfg(test)]
+mod delegations;
+#[cfg(test)]
 mod feed;
 #[cfg(test)]
 mod messages;
 #[cfg(test)]
 pub(crate) mod objects;
-#[cfg(test)]
-mod owners;
 #[cfg(test)]
 pub(crate) mod policies;
 #[cfg(test)]

@@ -152,7 +152,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend([RenameMode::Replace, RenameMode::NoReplace].map(|m| Update::RenameWithWhiteout(rename(m))));
     all.push(Update::Claim { inode: InodeId(3), number: 300 });
     all.push(Update::MakeClaimed { make: make(FileKind::File), number: 300 });
-    all.extend(owner_updates());
+    all.extend(holder_updates());
     all.push(Update::UnlinkMany(vec![crate::types::Unlink {
         parent: InodeId(3),
         name: name("a"),
@@ -166,7 +166,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend(super::space::unlinks());
     all.extend(super::snapshots::updates());
     all.extend(super::objects::updates());
-    all.extend(super::owners::sharing(make(FileKind::File)));
+    all.extend(super::delegations::sharing(make(FileKind::File)));
     all.extend(super::feed::updates());
     all
 }
@@ -176,7 +176,7 @@ fn resend() -> Update {
     let found = Some((InodeId(3), crate::types::Version(2)));
     let expected = Expected { subject: found, targets: vec![None, found], made: Some(InodeId(300)) };
     let change = Resent { at: Timestamp(5), cred: cred(), update: Bytes::from_static(&[18, 3, 7]), expected };
-    Update::Resend(Resend { session: SessionId(6), grant: 7, changes: vec![change] })
+    Update::Resend(Resend { session: SessionId(6), delegation: 7, changes: vec![change] })
 }
 
 fn replacements() -> [Update; 2] {
@@ -187,7 +187,7 @@ fn replacements() -> [Update; 2] {
     })
 }
 
-fn owner_updates() -> [Update; 2] {
+fn holder_updates() -> [Update; 2] {
     let change = Logged::Change { at: Timestamp(5), cred: cred(), update: Bytes::from_static(&[18, 3, 7]) };
     let steps = vec![
         change,
@@ -421,7 +421,7 @@ pub(super) fn records_reply() -> RecordsReply {
 /// The compiler cannot check this, because `client/coherence/delegations/resend` matches only the updates
 /// that it can meet.
 #[test]
-fn owners_log_only_updates_that_they_can_send_again() {
+fn holders_log_only_updates_that_they_can_send_again() {
     let mut logged = Vec::from_iter(updates().iter().filter(|u| u.can_be_logged()).map(super::variant));
     logged.dedup();
     let known =

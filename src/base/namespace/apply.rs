@@ -53,7 +53,7 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
             return reply.map_err(Stop::from);
         }
         ops::claim::admit(txn, *session, update)?;
-        ops::grant::admit(txn, update)?;
+        ops::delegation::admit(txn, update)?;
         let (at, rights) = (later(txn, command.at)?, access::rights_of(&txn.records, cred)?);
         let caller = Caller { at, session: *session, request: *request, cred, rights };
         let reply =
@@ -151,9 +151,9 @@ fn single_update(
     })
 }
 
-/// How the steps of a grant run.
-fn runner(txn: &Txn<'_>, grant: u64) -> Result<ops::grant::Run, ViewError> {
-    Ok(if ops::grant::is_checked(txn, grant)? { checked_update } else { logged_update })
+/// How the steps of a delegation run.
+fn runner(txn: &Txn<'_>, delegation: u64) -> Result<ops::delegation::Run, ViewError> {
+    Ok(if ops::delegation::is_checked(txn, delegation)? { checked_update } else { logged_update })
 }
 
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
@@ -187,16 +187,18 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::AccessKey(update) => super::objects::access_keys::update(txn, update),
         Update::Claim { inode, number } => ops::claim::begin(txn, caller, *inode, *number),
         Update::MakeClaimed { make, number } => ops::claim::make(txn, caller, make, *number),
-        Update::Owner(update) => ops::grant::update(txn, caller, update, runner(txn, update.grant())?),
+        Update::Owner(update) => {
+            ops::delegation::update(txn, caller, update, runner(txn, update.delegation())?)
+        }
         Update::ClaimRanges(inode, step) => ops::share::update(txn, caller, *inode, step),
         Update::MakeOwned { batch, make, number } => {
-            let outcome = ops::grant::update(txn, caller, batch, runner(txn, batch.grant())?)?;
+            let outcome = ops::delegation::update(txn, caller, batch, runner(txn, batch.delegation())?)?;
             if matches!(outcome, UpdateReply::Resent { .. }) {
                 return Ok(outcome);
             }
-            Ok(ops::grant::make_owned(txn, caller, make, *number, sent_update)?.unwrap_or(outcome))
+            Ok(ops::delegation::make_delegated(txn, caller, make, *number, sent_update)?.unwrap_or(outcome))
         }
-        Update::Resend(resend) => ops::resend::resend(txn, caller, resend, runner(txn, resend.grant)?),
+        Update::Resend(resend) => ops::resend::resend(txn, caller, resend, runner(txn, resend.delegation)?),
         Update::Space(update) => space::update(txn, caller, update),
         Update::Snapshot(update) => snapshots::update(txn, caller, update),
         Update::SetLabel(set) => ops::label::set(txn, caller, set),

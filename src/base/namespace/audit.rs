@@ -49,7 +49,7 @@ impl Audit<'_> {
         for (id, old) in &self.before.inodes {
             let (Some(old), now) = (old, txn.any_inode(*id)?) else { continue };
             let is_allowed = now == Some(old)
-                || self.owns(old)
+                || self.holds(old)
                 || inodes.contains(id)
                 || names.iter().any(|(dir, _)| dir == id)
                 || (self.ends_claim(*id) && now.map(Inode::unclaimed) == Some(old.unclaimed()));
@@ -67,7 +67,7 @@ impl Audit<'_> {
             } else {
                 inodes.contains(&id)
             };
-            if !is_declared && *old != now && !self.is_new_or_owned(txn, id)? {
+            if !is_declared && *old != now && !self.is_new_or_delegated(txn, id)? {
                 return Ok(Some(format!("a record of inode {id} in table {}", key[0])));
             }
         }
@@ -75,21 +75,23 @@ impl Audit<'_> {
     }
 
     /// Nobody has a lease on such an inode.
-    fn is_new_or_owned(&self, txn: &mut Txn<'_>, id: InodeId) -> Result<bool, ViewError> {
+    fn is_new_or_delegated(&self, txn: &mut Txn<'_>, id: InodeId) -> Result<bool, ViewError> {
         Ok(match self.before.inodes.get(&id) {
-            Some(old) => old.as_ref().is_none_or(|old| self.owns(old)),
-            None => txn.any_inode(id)?.is_some_and(|inode| self.owns(inode)),
+            Some(old) => old.as_ref().is_none_or(|old| self.holds(old)),
+            None => txn.any_inode(id)?.is_some_and(|inode| self.holds(inode)),
         })
     }
 
-    fn owns(&self, inode: &Inode) -> bool {
-        let Some(OwnerUpdate::Batch { grant, .. }) = self.update.of_owner() else { return false };
-        inode.grant == Some((self.session, *grant))
+    fn holds(&self, inode: &Inode) -> bool {
+        let Some(OwnerUpdate::Batch { grant: delegation, .. }) = self.update.of_holder() else {
+            return false;
+        };
+        inode.delegation == Some((self.session, *delegation))
     }
 
     /// The end of a claim needs no recall: a client that still sees the claim asks the cluster.
     fn ends_claim(&self, id: InodeId) -> bool {
-        let Some(OwnerUpdate::Batch { steps, .. }) = self.update.of_owner() else { return false };
+        let Some(OwnerUpdate::Batch { steps, .. }) = self.update.of_holder() else { return false };
         steps.iter().any(|step| matches!(step, Logged::EndClaim(inode, _) if *inode == id))
     }
 }
@@ -107,7 +109,7 @@ mod tests {
     const A: InodeId = InodeId(2);
     const B: InodeId = InodeId(3);
 
-    /// The panic after `change` has run in place of `update`. There are two files; grant 1 covers "a".
+    /// The panic after `change` has run in place of `update`. There are two files; delegation 1 covers "a".
     fn complaint(update: &Update, change: fn(&mut Txn<'_>) -> Result<(), ViewError>) -> Option<String> {
         let mut bench = Bench::new();
         assert_eq!([bench.make_file("a"), bench.make_file("b")], [A, B]);

@@ -115,7 +115,7 @@ pub(super) fn name_of(view: &dyn View, id: InodeId, inode: &Inode) -> Result<Opt
 /// Writes the backrefs of the names that have come and gone since the last call.
 pub(super) fn follow(txn: &mut Txn<'_>) -> Result<(), ViewError> {
     let mut namings = txn.records.namings.take();
-    // An owner leaves this to the servers, which run its updates again.
+    // A holder leaves this to the servers, which run its updates again.
     if !namings.is_empty()
         && txn.records.counts_blocks
         && let Some(crawl) = Crawl::of(&txn.records)?
@@ -191,9 +191,12 @@ pub(super) fn crawl(txn: &mut Txn<'_>) -> Result<(), ViewError> {
             continue;
         };
         follow_inode(txn, &[Naming { inode: entry.inode, dir, cookie, comes: true }], Crawl::DONE)?;
-        // Claims and grants of the older level have not entered their sessions.
-        let Inode { claim, grant, .. } = txn.named(entry.inode)?;
-        claim.into_iter().chain(grant).try_for_each(|(session, _)| writers::enter(&txn.records, session))?;
+        // Claims and delegations of the older level have not entered their sessions.
+        let Inode { claim, delegation, .. } = txn.named(entry.inode)?;
+        claim
+            .into_iter()
+            .chain(delegation)
+            .try_for_each(|(session, _)| writers::enter(&txn.records, session))?;
     }
     match slots.get(CRAWL_STEP) {
         Some((key, _)) => txn.records.put(keys::CRAWL, &Crawl::at(key)?),

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use super::lookup::{hash_rule, usable};
 use super::store::records::Inode;
 use super::txn::{Step, Stop, for_caller};
-use super::{View, ViewError, access, dentry, grant_on};
+use super::{View, ViewError, access, delegation_on, dentry};
 use crate::types::{
     Access, Attr, Claim, Cred, Extent, ExtentSource, FileKind, InodeId, KeyInfo, KeyUsers, Name, QueryReply,
     ROOT_INODE, Scope, UpdateReply, Use,
@@ -73,14 +73,14 @@ pub fn judge(
     Ok(for_caller(first_objection())?.unwrap_or(Verdict::Gone))
 }
 
-/// The grants on the directories above the key's directory. They matter if the key's directory seems to be
-/// missing: the owner of such a grant may have made it, and not have sent that change yet.
+/// The delegations on the directories above the key's directory. They matter if the key's directory seems to
+/// be missing: the holder of such a delegation may have made it, and not have sent that change yet.
 ///
 /// # Errors
 /// When the view cannot be read.
-pub fn grants_on_the_way(view: &dyn View, key: &KeyInfo) -> Result<Vec<Claim>, ViewError> {
+pub fn delegations_on_the_way(view: &dyn View, key: &KeyInfo) -> Result<Vec<Claim>, ViewError> {
     let Ok((way, _)) = for_caller(follow(view, key))? else { return Ok(Vec::new()) };
-    way.iter().filter_map(|(dir, _)| grant_on(view, *dir).transpose()).collect()
+    way.iter().filter_map(|(dir, _)| delegation_on(view, *dir).transpose()).collect()
 }
 
 /// The directories above the key's directory, each with the next name of the key's path.

@@ -77,7 +77,7 @@ pub(super) fn find(
     Ok(None)
 }
 
-/// An owner has no sorted names: the servers change them when they apply its batch.
+/// A holder has no sorted names: the servers change them when they apply its batch.
 fn is_sorted(records: &Overlay<'_>, parent: InodeId) -> Result<bool, ViewError> {
     Ok(records.counts_blocks && Progress::of(records, parent)?.is_some())
 }

@@ -13,6 +13,8 @@ mod backups;
 mod check;
 mod command;
 mod confinement;
+mod delegated;
+mod delegations;
 mod dentry;
 mod events;
 mod extents;
@@ -20,7 +22,6 @@ mod extents;
 pub mod feed;
 #[cfg(test)]
 mod golden;
-mod grants;
 mod inspect;
 mod locks;
 mod lookup;
@@ -29,7 +30,6 @@ mod object_notes;
 mod object_queries;
 mod objects;
 mod ops;
-mod owned;
 mod partial;
 mod policies;
 mod query;
@@ -58,8 +58,11 @@ pub use apply::apply;
 pub use backups::{Backups, Completed};
 pub use check::check;
 pub use command::{BackupStep, Command, Op, Reply};
-pub use confinement::{Verdict, grants_on_the_way, judge, told_by_answer, told_by_update};
-pub use grants::{GrantFinder, checked_grants, grant_of, grant_on, needed_by};
+pub use confinement::{Verdict, delegations_on_the_way, judge, told_by_answer, told_by_update};
+#[doc(hidden)]
+pub use delegated::Basis;
+pub use delegated::{DelegatedRecords, delegated_records};
+pub use delegations::{DelegationFinder, checked_delegations, delegation_of, delegation_on, needed_by};
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
     level_in, map, orders, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,
@@ -73,11 +76,8 @@ pub use ops::claim::{claim_on, claims_in};
 #[doc(hidden)]
 pub use ops::claim::{claims_behind, claims_in_the_way};
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
-#[doc(hidden)]
-pub use owned::Basis;
-pub use owned::{Owned, owned_records};
 pub use partial::{
-    Footprint, Keeps, Lacking, Partial, lacks_inode, leave_out_groups, leave_out_owned, subjects,
+    Footprint, Keeps, Lacking, Partial, lacks_inode, leave_out_delegated, leave_out_groups, subjects,
 };
 pub use policies::policy_of;
 pub use query::query;

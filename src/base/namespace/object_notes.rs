@@ -1,6 +1,6 @@
 //! How the notes of gateways are stored: as extended attributes that no user can list, read or write.
 //!
-//! So owners, dumps and the freeing of orphans treat notes like all other records of an inode.
+//! So holders, dumps and the freeing of orphans treat notes like all other records of an inode.
 //! A note is cut into pieces. Their names are `system.s3.`, the note's number, and the piece's from 1 on.
 //! Holds: every piece but the last is full; a file has parts only if it has a head.
 

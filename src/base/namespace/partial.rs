@@ -21,7 +21,7 @@ use super::policies::NO_DIR;
 use super::store::keys;
 use super::store::keys::subject;
 use super::store::records::{Inode, Record, Slot};
-use super::{Key, Owned, View, ViewError, dentry};
+use super::{DelegatedRecords, Key, View, ViewError, dentry};
 use crate::types::{
     Attr, Claim, Cookie, Cred, FsResult, InodeId, LogIndex, Name, Query, QueryReply, RecordRange, Records,
     SessionId,
@@ -97,17 +97,17 @@ impl Partial {
         self.answer_with(None, cred, query)
     }
 
-    /// Like [`Partial::answer`], but also uses the records that the client owns.
+    /// Like [`Partial::answer`], but also uses the records that the client holds.
     ///
     /// # Errors
     /// As [`Partial::answer`].
     pub fn answer_with(
         &self,
-        owned: Option<&Owned>,
+        delegated: Option<&DelegatedRecords>,
         cred: &Cred,
         query: &Query,
     ) -> Result<(FsResult<QueryReply>, Footprint), Lacking> {
-        let reader = Reader { owned, ..self.reader() };
+        let reader = Reader { delegated, ..self.reader() };
         match super::query(&reader, cred, query) {
             Ok(answer) => Ok((answer, reader.footprint.into_inner())),
             // If the query fails although no record is missing, one of the kept records is unreadable. Report
@@ -118,9 +118,14 @@ impl Partial {
 
     /// True if `reply` includes a file that a session other than `own` has claimed.
     #[must_use]
-    pub fn meets_claim(&self, owned: Option<&Owned>, reply: &FsResult<QueryReply>, own: SessionId) -> bool {
+    pub fn meets_claim(
+        &self,
+        delegated: Option<&DelegatedRecords>,
+        reply: &FsResult<QueryReply>,
+        own: SessionId,
+    ) -> bool {
         let Ok(reply) = reply else { return false };
-        !super::claims_in(&Reader { owned, ..self.reader() }, reply)
+        !super::claims_in(&Reader { delegated, ..self.reader() }, reply)
             .is_ok_and(|claims| claims.iter().all(|c| c.session == own))
     }
 
@@ -145,8 +150,12 @@ impl Partial {
     /// The attributes of an inode, and the directory that probably holds it.
     #[doc(hidden)]
     #[must_use]
-    pub fn placed(&self, owned: Option<&Owned>, id: InodeId) -> Option<(Attr, Option<InodeId>)> {
-        let inode = inode_of(&Reader { owned, ..self.reader() }, id).ok()??;
+    pub fn placed(
+        &self,
+        delegated: Option<&DelegatedRecords>,
+        id: InodeId,
+    ) -> Option<(Attr, Option<InodeId>)> {
+        let inode = inode_of(&Reader { delegated, ..self.reader() }, id).ok()??;
         Some((inode.attr(id), Some(inode.parent).filter(|dir| ![NO_DIR, id].contains(dir))))
     }
 
@@ -162,7 +171,7 @@ impl Partial {
     }
 
     fn reader(&self) -> Reader<'_> {
-        Reader { part: self, owned: None, footprint: RefCell::default(), lacking: Cell::new(None) }
+        Reader { part: self, delegated: None, footprint: RefCell::default(), lacking: Cell::new(None) }
     }
 
     /// Bytes of memory, roughly.
@@ -301,10 +310,11 @@ pub fn leave_out_groups(records: &mut Records) {
     records.single.retain(|(key, _)| !is_of_groups(key));
 }
 
-/// Removes the records of the inodes under `grants`: their owners have newer ones.
-pub fn leave_out_owned(records: &mut Records, grants: &[Claim]) {
-    let owned: std::collections::BTreeSet<InodeId> = grants.iter().map(|grant| grant.inode).collect();
-    let is_free = |key: &[u8]| subject(key).is_none_or(|inode| !owned.contains(&inode));
+/// Removes the records of the inodes under `delegations`: their holders have newer ones.
+pub fn leave_out_delegated(records: &mut Records, delegations: &[Claim]) {
+    let delegated: std::collections::BTreeSet<InodeId> =
+        delegations.iter().map(|delegation| delegation.inode).collect();
+    let is_free = |key: &[u8]| subject(key).is_none_or(|inode| !delegated.contains(&inode));
     records.single.retain(|(key, _)| is_free(key));
     records.ranges.retain(|range| is_free(&range.from));
 }
@@ -341,7 +351,7 @@ pub enum Keeps {
 /// Reads the records that the client has, and notes when a record is missing.
 struct Reader<'p> {
     part: &'p Partial,
-    owned: Option<&'p Owned>,
+    delegated: Option<&'p DelegatedRecords>,
     footprint: RefCell<Footprint>,
     lacking: Cell<Option<Lacking>>,
 }
@@ -365,8 +375,8 @@ impl View for Reader<'_> {
         let Some(inode) = subject(key) else {
             return self.part.cluster.get(key).cloned().ok_or_else(|| self.lacking(Lacking::Cluster));
         };
-        if let Some(owned) = self.owned.filter(|owned| owned.has(inode)) {
-            return owned.get(key);
+        if let Some(delegated) = self.delegated.filter(|delegated| delegated.has(inode)) {
+            return delegated.get(key);
         }
         {
             let mut footprint = self.footprint.borrow_mut();
@@ -391,8 +401,8 @@ impl View for Reader<'_> {
             return Ok(());
         }
         let Some(inode) = subject(from) else { return Err(self.lacking(Lacking::Cluster)) };
-        if let Some(owned) = self.owned.filter(|owned| owned.has(inode)) {
-            return owned.scan(from, to, each);
+        if let Some(delegated) = self.delegated.filter(|delegated| delegated.has(inode)) {
+            return delegated.scan(from, to, each);
         }
         {
             let mut footprint = self.footprint.borrow_mut();

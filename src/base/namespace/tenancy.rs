@@ -1,23 +1,24 @@
-//! Keeps the leases and grants of a *tenant* within its directory. A tenant's key is bound to a directory,
-//! but not to users, so it may read every record there (decision 0060).
+//! Keeps the leases and delegations of a *tenant* within its directory. A tenant's key is bound to a
+//! directory, but not to users, so it may read every record there (decision 0060).
 //!
 //! `meta/rights/guard` narrows a tenant's requests before they run, and the records in their answers.
-//! Holds: only inodes that the key may use enter its grant; no step names a directory that has moved out.
-//! Not here: which inodes a key may use (`confinement`); that a batch keeps to its grant and to the quotas
-//! (`ops/grant`).
+//! Holds: only inodes that the key may use enter its delegation; no step names a directory that has moved
+//! out.
+//! Not here: which inodes a key may use (`confinement`); that a batch keeps to its delegation and to the
+//! quotas (`ops/delegation`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::confinement::{self, Bounds, DEPTH_MAX, Verdict};
+use super::delegated::CLUSTER_TABLES;
 use super::lookup::{hash_rule, inode_of};
-use super::owned::CLUSTER_TABLES;
 use super::routes::Routes;
 use super::store::keys;
 use super::store::records::{Inode, Record, Slot};
 use super::txn::{Step, for_caller};
-use super::{View, ViewError, dentry, extents, grant_on};
+use super::{View, ViewError, delegation_on, dentry, extents};
 use crate::types::{
     ExtentSource, FileKind, InodeId, KeyInfo, Logged, Name, OwnerUpdate, Query, ROOT_INODE, Records,
     RenameMode, Resend, Scope, SessionId, Update, Use, codec,
@@ -105,7 +106,7 @@ impl<'v> Tenancy<'v> {
         retain(inodes, |id| self.allows(&[(*id, Use::Checked)]))
     }
 
-    /// Narrows an update of an owner. False if it must not run. Other updates stay as they are.
+    /// Narrows an update of a holder. False if it must not run. Other updates stay as they are.
     pub fn narrow_update(&mut self, session: SessionId, update: &mut Update) -> Result<bool, ViewError> {
         // The client then sends the create by itself, and learns the reason.
         if let Update::MakeOwned { batch, make, .. } = update
@@ -114,17 +115,17 @@ impl<'v> Tenancy<'v> {
             *update = Update::Owner((**batch).clone());
         }
         match update {
-            Update::Owner(update) => self.narrow_owner(session, update),
-            Update::MakeOwned { batch, .. } => self.narrow_owner(session, batch),
+            Update::Owner(update) => self.narrow_holder(session, update),
+            Update::MakeOwned { batch, .. } => self.narrow_holder(session, batch),
             Update::Resend(resend) => {
-                Ok(OwnerUpdate::is_checked(resend.grant) && self.narrow_resend(session, resend)?)
+                Ok(OwnerUpdate::is_checked(resend.delegation) && self.narrow_resend(session, resend)?)
             }
             _ => Ok(true),
         }
     }
 
-    fn narrow_owner(&mut self, session: SessionId, update: &mut OwnerUpdate) -> Result<bool, ViewError> {
-        if !OwnerUpdate::is_checked(update.grant()) {
+    fn narrow_holder(&mut self, session: SessionId, update: &mut OwnerUpdate) -> Result<bool, ViewError> {
+        if !OwnerUpdate::is_checked(update.delegation()) {
             return Ok(false);
         }
         let steps = match update {
@@ -146,7 +147,7 @@ impl<'v> Tenancy<'v> {
                         return Ok(false);
                     };
                     for (id, _) in update.uses() {
-                        if judged.insert(id) && !self.owns(session, id)? {
+                        if judged.insert(id) && !self.holds(session, id)? {
                             return Ok(false);
                         }
                     }
@@ -160,11 +161,11 @@ impl<'v> Tenancy<'v> {
         Ok(true)
     }
 
-    /// A grant stands for the token of a file, because the take needed one. A missing inode passes: `apply`
-    /// accepts it only if an earlier step has made it.
-    fn owns(&mut self, session: SessionId, id: InodeId) -> Result<bool, ViewError> {
+    /// A delegation stands for the token of a file, because the take needed one. A missing inode passes:
+    /// `apply` accepts it only if an earlier step has made it.
+    fn holds(&mut self, session: SessionId, id: InodeId) -> Result<bool, ViewError> {
         let is_reached = self.view.get(&keys::inode(id))?.is_none()
-            || grant_on(self.view, id)?.is_some_and(|grant| grant.session == session);
+            || delegation_on(self.view, id)?.is_some_and(|delegation| delegation.session == session);
         self.judge(id, Use::Checked, is_reached)
     }
 
@@ -184,8 +185,8 @@ impl<'v> Tenancy<'v> {
         Ok(true)
     }
 
-    /// Takes the records of allowed queries or owned inodes. Leaves out those that say more than an answer
-    /// would, and returns the scopes of the files and bytes in the rest.
+    /// Takes the records of allowed queries or delegated inodes. Leaves out those that say more than an
+    /// answer would, and returns the scopes of the files and bytes in the rest.
     pub fn show(&self, records: &mut Records) -> Result<Vec<Scope>, ViewError> {
         let Some(bounds) = &self.bounds else {
             *records = Records::default();
@@ -260,7 +261,7 @@ impl Departures {
     pub fn by(view: &dyn View, update: &Update) -> Result<Option<Self>, ViewError> {
         let mut all = Self::default();
         let mut add = |update: &Update| found(all.add(view, update)).map(drop);
-        match (update, update.of_owner()) {
+        match (update, update.of_holder()) {
             (_, Some(OwnerUpdate::Batch { steps, .. })) => {
                 for step in steps {
                     if let Logged::Change { update, .. } = step

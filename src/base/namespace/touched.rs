@@ -5,7 +5,7 @@
 //! reply has arrived (`client::records`).
 //!
 //! Holds: if an update changes records of an inode, [`Touched`] lists the inode or one of its names. The
-//! exceptions are inodes that the update itself makes, and the owned inodes and ended claims of a batch.
+//! exceptions are inodes that the update itself makes, and the delegated inodes and ended claims of a batch.
 //! `audit` checks this in all tests.
 
 use std::collections::BTreeSet;
@@ -44,9 +44,9 @@ impl Touched {
                 targets = true;
             }
             Payload::Reads(reads) => inodes.extend(reads.iter().map(|read| read.inode)),
-            // Only the inodes that the owner takes count. A batch changes owned inodes, and nobody has a
+            // Only the inodes that the holder takes count. A batch changes delegated inodes, and nobody has a
             // lease on those.
-            Payload::Owner(update) => inodes.extend(update.taken()),
+            Payload::Delegation(update) => inodes.extend(update.taken()),
             Payload::Resend(resend) => {
                 let each = Vec::from_iter(resend.updates().map(|update| Self::by(&update)));
                 inodes.extend(BTreeSet::from_iter(each.iter().flat_map(|touched| &touched.inodes)));

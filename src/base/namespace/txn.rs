@@ -84,7 +84,7 @@ pub(super) struct Overlay<'v> {
     // The records are in a RefCell, because reads fill this cache. A scan borrows the cell, so the callback
     // of a scan must not use the overlay.
     records: RefCell<BTreeMap<Key, Versions>>,
-    /// Whether references to blocks are counted. False on an owner, which has no records of blocks.
+    /// Whether references to blocks are counted. False on a holder, which has no records of blocks.
     pub(super) counts_blocks: bool,
     /// What `backrefs::follow` has yet to write into the inodes.
     pub(super) namings: RefCell<Vec<Naming>>,

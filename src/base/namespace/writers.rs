@@ -17,7 +17,7 @@ pub(super) struct Writer;
 
 records! { Writer = "writer"; }
 
-/// A writer with the number of its latest checked grant.
+/// A writer with the number of its latest checked delegation.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CheckedWriter(pub(super) u64);
 
@@ -26,8 +26,8 @@ impl Record for CheckedWriter {
     const NAME: &'static str = "checked writer";
 }
 
-/// Fails unless the number of a new grant is above all earlier ones. Inodes keep the number of an ended
-/// grant, so its second use would bring them all back, wherever they are now.
+/// Fails unless the number of a new delegation is above all earlier ones. Inodes keep the number of an ended
+/// delegation, so its second use would bring them all back, wherever they are now.
 pub(super) fn use_up(records: &Overlay<'_>, session: SessionId, number: u64) -> Step<()> {
     let key = keys::writer(session);
     if let Some(last) = records.get(&key)?.filter(|record| record.first() == Some(&CheckedWriter::VERSION))

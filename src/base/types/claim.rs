@@ -24,23 +24,23 @@ pub struct Claim {
 impl Claim {
     /// Maximum number of claims in one message or command: one for each entry in a page of a directory.
     pub const BATCH_MAX: usize = 4096;
-    /// A grant is recalled like a claim on one of its inodes. This bit is set in `number` for a grant, and
-    /// clear for a claim.
+    /// A delegation is recalled like a claim on one of its inodes. This bit is set in `number` for a
+    /// delegation, and clear for a claim.
     pub const GRANT: u64 = 1 << 63;
-    /// The inode id that stands for all inodes of a grant in a recall.
+    /// The inode id that stands for all inodes of a delegation in a recall.
     pub const ALL_INODES: InodeId = InodeId(0);
     pub(crate) const JOINT: SessionId = SessionId(u64::MAX);
     const PEEK: u64 = 1 << 62;
     const FLUSH: u64 = 1 << 61;
     const FLUSHED: InodeId = InodeId(u64::MAX);
 
-    /// The claim that represents a session's grant on one inode.
+    /// The claim that represents a session's delegation on one inode.
     #[must_use]
     pub const fn of_grant(session: SessionId, number: u64, inode: InodeId) -> Self {
         Self { session, number: number | Self::GRANT, inode }
     }
 
-    /// True if this `Claim` stands for a grant (see [`Claim::GRANT`]), and not for a claim on a file.
+    /// True if this `Claim` stands for a delegation (see [`Claim::GRANT`]), and not for a claim on a file.
     #[must_use]
     pub const fn is_grant(&self) -> bool {
         self.number & Self::GRANT != 0

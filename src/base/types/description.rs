@@ -1,6 +1,6 @@
 //! The one table that describes each [`Update`]: all that servers and clients know about it before it runs.
 //!
-//! Format levels, keys, leases, claims, grants and the size of log entries follow from this table.
+//! Format levels, keys, leases, claims, delegations and the size of log entries follow from this table.
 //! Holds: no `match` here has a wildcard arm and no column has a default, so a new update does not compile
 //! without its row.
 //! Not here: what an update does (`namespace/ops`).
@@ -41,8 +41,8 @@ enum Space {
 pub enum Delivery {
     /// The client sends it until it is answered, or the caller gives up.
     Sent,
-    /// Like `Sent`, but an owner may do it by itself. `client/coherence/delegations/resend` must know each
-    /// such update. The leader checks only the level of the batch, so the owner must check a higher level
+    /// Like `Sent`, but a holder may do it by itself. `client/coherence/delegations/resend` must know each
+    /// such update. The leader checks only the level of the batch, so the holder must check a higher level
     /// itself.
     Logged,
     /// The client sends it even after the caller has given up, because it releases locks. Otherwise a lock
@@ -57,7 +57,7 @@ pub(crate) struct Reach<'u> {
     subject: Option<(InodeId, Use<'u>)>,
     /// An inode that does not change, but on which the result depends.
     pub(crate) read: Option<(InodeId, Use<'u>)>,
-    /// An inode that gets a lock. Neither leases nor grants cover locks.
+    /// An inode that gets a lock. Neither leases nor delegations cover locks.
     locked: Option<InodeId>,
     /// The names that may change, each with its directory.
     pub(crate) names: [Option<(InodeId, &'u Name)>; 2],
@@ -81,8 +81,8 @@ pub enum Payload<'u> {
     Unlinks(&'u [Unlink]),
     /// Access times to set.
     Reads(&'u [Accessed]),
-    /// Inodes that an owner takes, or steps of its log.
-    Owner(&'u OwnerUpdate),
+    /// Inodes that a holder takes, or steps of its log.
+    Delegation(&'u OwnerUpdate),
     /// Other updates.
     Resend(&'u Resend),
 }
@@ -152,11 +152,15 @@ impl Update {
             }
             Self::ClaimRanges(inode, step) => (5, Stays, Write, Sent, writes(*inode), of_claim(step)),
             Self::MakeOwned { batch, make, .. } => {
-                (5, Stays, WholeWrite, Sent, makes(make), Payload::Owner(batch))
+                (5, Stays, WholeWrite, Sent, makes(make), Payload::Delegation(batch))
             }
-            Self::Owner(owner) => match owner {
-                OwnerUpdate::Take { .. } => (3, Grows, WholeWrite, Sent, NOTHING, Payload::Owner(owner)),
-                OwnerUpdate::Batch { .. } => (3, Stays, WholeWrite, Sent, NOTHING, Payload::Owner(owner)),
+            Self::Owner(update) => match update {
+                OwnerUpdate::Take { .. } => {
+                    (3, Grows, WholeWrite, Sent, NOTHING, Payload::Delegation(update))
+                }
+                OwnerUpdate::Batch { .. } => {
+                    (3, Stays, WholeWrite, Sent, NOTHING, Payload::Delegation(update))
+                }
             },
             Self::UnlinkMany(unlinks) => (3, Stays, Write, Sent, NOTHING, Unlinks(unlinks.as_slice())),
             Self::Accessed(reads) => (3, Stays, Write, Sent, NOTHING, Reads(reads.as_slice())),
@@ -194,7 +198,7 @@ impl Update {
         matches!(self.describe().space, Space::Grows)
     }
 
-    /// True if an owner may do the update by itself, and send it in a batch.
+    /// True if a holder may do the update by itself, and send it in a batch.
     #[must_use]
     pub const fn can_be_logged(&self) -> bool {
         matches!(self.describe().delivery, Delivery::Logged)
@@ -223,8 +227,8 @@ impl Update {
     /// The take or the batch in the update.
     #[doc(hidden)]
     #[must_use]
-    pub const fn of_owner(&self) -> Option<&OwnerUpdate> {
-        if let Payload::Owner(update) = self.describe().payload { Some(update) } else { None }
+    pub const fn of_holder(&self) -> Option<&OwnerUpdate> {
+        if let Payload::Delegation(update) = self.describe().payload { Some(update) } else { None }
     }
 
     /// The inodes that the update names.
@@ -240,8 +244,8 @@ impl Update {
                 checked.extend(unlinks.chunk_by(|a, b| a.parent == b.parent).map(|run| run[0].parent));
             }
             Payload::Reads(reads) => checked.extend(reads.iter().map(|read| read.inode)),
-            // The steps of a batch need no tokens: `namespace/tenancy` judges them by the grant.
-            Payload::Owner(update) => checked.extend(update.taken()),
+            // The steps of a batch need no tokens: `namespace/tenancy` judges them by the delegation.
+            Payload::Delegation(update) => checked.extend(update.taken()),
             Payload::Resend(resend) => {
                 for update in resend.updates() {
                     checked.extend(update.uses().into_iter().map(|(inode, _)| inode));
@@ -295,7 +299,7 @@ const fn of_object(update: &ObjectUpdate) -> Description<'_> {
         }
         ObjectUpdate::Remove { names, .. } => (Space::Stays, NOTHING, Payload::Unlinks(names.as_slice())),
         ObjectUpdate::Note(inode, _, bytes) => (Space::Grows, changes(*inode), Payload::Plain(bytes.len())),
-        // Neither leases nor grants cover sorted names.
+        // Neither leases nor delegations cover sorted names.
         ObjectUpdate::Sort(_) => (Space::Grows, NOTHING, Payload::Plain(0)),
         ObjectUpdate::Clear(name, _) => (Space::Stays, removes(name), Payload::Plain(0)),
     };
@@ -390,7 +394,7 @@ impl<'u> Payload<'u> {
             }
             Self::Unlinks(unlinks) => unlinks.iter().map(|unlink| 16 + unlink.name.as_bytes().len()).sum(),
             Self::Reads(reads) => size_of_val(reads),
-            Self::Owner(update) => update.weight(),
+            Self::Delegation(update) => update.weight(),
             Self::Resend(resend) => resend.changes.iter().map(Resent::weight).sum(),
         }
     }
@@ -403,8 +407,8 @@ impl<'u> Payload<'u> {
             Self::Plain(_) | Self::Extents(_) | Self::Object(_) => None,
             Self::Unlinks(unlinks) => over(unlinks.len(), Update::UNLINKS_MAX, "names"),
             Self::Reads(reads) => over(reads.len(), Update::ACCESSED_MAX, "inodes"),
-            Self::Owner(update) => {
-                (!update.is_bounded()).then(|| "a request of an owner names too many inodes or steps".into())
+            Self::Delegation(update) => {
+                (!update.is_bounded()).then(|| "a request of a holder names too many inodes or steps".into())
             }
             Self::Resend(resend) => over(resend.changes.len(), Resend::CHANGES_MAX, "changes"),
         }
@@ -417,7 +421,7 @@ impl<'u> Payload<'u> {
             Self::Extents(extents) => extents,
             Self::Object(Put { body: Body::Extents(extents), .. }) => extents.as_slice(),
             Self::Object(_) => &[],
-            Self::Plain(_) | Self::Unlinks(_) | Self::Reads(_) | Self::Owner(_) | Self::Resend(_) => &[],
+            Self::Plain(_) | Self::Unlinks(_) | Self::Reads(_) | Self::Delegation(_) | Self::Resend(_) => &[],
         }
     }
 }

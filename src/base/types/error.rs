@@ -92,8 +92,8 @@ fs_errors! {
     /// The session has said that it no longer waits for this request id: the reply is forgotten.
     ReplyForgotten = 1021, 5, "the reply to this request was already taken and forgotten (EIO)";
     /// The update must wait, and be sent again under the same request id: the session has more unanswered
-    /// requests than the cluster remembers, another session has claimed the file, or a grant covers an inode
-    /// that the update needs.
+    /// requests than the cluster remembers, another session has claimed the file, or a delegation covers an
+    /// inode that the update needs.
     TooManyInFlight = 1022, 11, "too many unanswered requests of this session, or another client is writing the file (EAGAIN)";
     /// An extent names a block or a group that cannot exist.
     BadExtent = 1023, 5, "the extents of this publish are not valid (EIO)";

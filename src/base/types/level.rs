@@ -10,7 +10,7 @@
 //! level 2  raising the level; the label of a cluster; restoring from a dump; packed snapshots; log segments
 //!          with room ahead
 //! level 3  whiteouts; a write clears file capabilities; the client's kernel may vouch for a caller's rights;
-//!          groups move and are split; orders and policies of operators; leases on records, claims, grants
+//!          groups move and are split; orders and policies of operators; leases, claims, delegations
 //!          and access times; signed tokens
 //! level 4  safeguards against the loss of acknowledged changes
 //! level 5  what `docs/data-on-disk.md` lists for it
@@ -58,7 +58,7 @@ impl Level {
     /// From this level on, data servers keep journals of short blocks.
     #[doc(hidden)]
     pub const JOURNALS: Self = Self(5);
-    /// From this level on, a key that is bound to a directory gets leases and grants.
+    /// From this level on, a key that is bound to a directory gets leases and delegations.
     #[doc(hidden)]
     pub const TENANTS: Self = Self(5);
     /// A data server whose program knows this level takes blocks in chunks, whatever the cluster's level is.

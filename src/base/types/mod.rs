@@ -15,13 +15,13 @@ pub mod codec;
 #[doc(hidden)]
 pub mod copies;
 mod cred;
+mod delegation;
 mod description;
 mod dump;
 mod error;
 mod extent;
 #[doc(hidden)]
 pub mod feed;
-mod grant;
 mod ids;
 mod key;
 mod level;
@@ -57,6 +57,7 @@ pub use cluster::{
     Capacity, ClusterMap, DataNode, DomainLabel, Group, Layout, MetaNode, NodeAddress, NodeLoad, NodeState,
 };
 pub use cred::{Access, Cred};
+pub use delegation::{Logged, OwnerOutcome, OwnerUpdate};
 #[doc(hidden)]
 pub use description::{Delivery, Description, Payload};
 pub use dump::{
@@ -65,7 +66,6 @@ pub use dump::{
 };
 pub use error::{FsError, FsResult, RetryClass};
 pub use extent::{Extent, ExtentSource, INLINE_LEN_MAX};
-pub use grant::{Logged, OwnerOutcome, OwnerUpdate};
 pub use ids::{
     ClusterId, Cookie, Epoch, GroupId, InodeId, LogIndex, NodeId, ROOT_INODE, RequestId, SessionId, Version,
 };

@@ -1,19 +1,20 @@
-//! The changes that were left in an owner's log when its session ended, as it sends them in a later session.
+//! The changes that were left in a holder's log when its session ended, as it sends them in a later session.
 //!
-//! No grant protects these changes any more, so each one says what the owner saw (decision 0031).
+//! No delegation protects these changes any more, so each one says what the holder saw (decision 0031).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{Attr, Cred, FileKind, InodeId, SessionId, Timestamp, Version};
 
-/// Changes of a grant that has ended with its session. They run in order, up to the first one that conflicts.
+/// Changes of a delegation that has ended with its session. They run in order, up to the first one that
+/// conflicts.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resend {
     /// The session that has ended.
     pub session: SessionId,
-    pub grant: u64,
+    pub delegation: u64,
     pub changes: Vec<Resent>,
 }
 
@@ -42,7 +43,7 @@ impl Resent {
     }
 }
 
-/// What an owner found when it made a change.
+/// What a holder found when it made a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[doc(hidden)]
 pub struct Expected {

@@ -66,14 +66,14 @@ pub enum Update {
         /// The client's number for the claim.
         number: u64,
     },
-    /// Take inodes into a grant, or write back changes of owned inodes.
+    /// Take inodes into a delegation, or write back changes of delegated inodes.
     Owner(super::OwnerUpdate),
     /// One step in the removal of a tree: at most [`Update::UNLINKS_MAX`] names, in order. The step ends
     /// before the first name that cannot be removed.
     UnlinkMany(Vec<Unlink>),
     /// Set the access times of at most [`Update::ACCESSED_MAX`] inodes that were read.
     Accessed(Vec<super::Accessed>),
-    /// Send the changes again that were left in an owner's log when its session ended.
+    /// Send the changes again that were left in a holder's log when its session ended.
     #[doc(hidden)]
     Resend(super::Resend),
     /// put: new contents and a new size, in one step.
@@ -97,8 +97,8 @@ pub enum Update {
     /// Claim ranges of a file, beside other sessions.
     #[doc(hidden)]
     ClaimRanges(InodeId, super::RangeClaim),
-    /// An owner's batch, and then a `MakeClaimed` in a directory without an owner. The new file joins the
-    /// grant. The batch takes effect even if no file is made.
+    /// A holder's batch, and then a `MakeClaimed` in an undelegated directory. The new file joins the
+    /// delegation. The batch takes effect even if no file is made.
     #[doc(hidden)]
     MakeOwned { batch: Box<super::OwnerUpdate>, make: MakeNode, number: u64 },
     /// Watch a directory, or tell its watchers of closed files.
@@ -121,7 +121,7 @@ impl super::Resend {
 }
 
 impl super::Resent {
-    /// `None` if the bytes are no update that an owner may log.
+    /// `None` if the bytes are no update that a holder may log.
     pub(crate) fn update(&self) -> Option<Update> {
         super::codec::decode(&self.update).ok().filter(Update::can_be_logged)
     }

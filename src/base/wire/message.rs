@@ -192,7 +192,7 @@ pub enum MetaRequest {
     Claims(ClaimsRequest),
     /// Tokens and revoked keys. Answered by [`MetaReply::Trust`] or [`MetaReply::Done`].
     Rights(RightsRequest),
-    /// A question of an owner. Answered by [`MetaReply::Owner`], from the leader.
+    /// A question of a holder. Answered by [`MetaReply::Owner`], from the leader.
     Owner(super::owners::OwnerRequest),
     /// The policy of a file or directory. Answered by [`MetaReply::Policy`].
     Policy(InodeId),
@@ -339,7 +339,7 @@ pub struct ChangeRequest {
 }
 
 impl ChangeRequest {
-    /// Maximum number of inodes in `own`: as many as an owner takes at a time.
+    /// Maximum number of inodes in `own`: as many as a holder takes at a time.
     pub const OWN_MAX: usize = crate::types::OwnerUpdate::TAKE_MAX;
     /// Maximum number of queries in `then`.
     pub const THEN_MAX: usize = 4;
@@ -526,7 +526,7 @@ pub enum MetaReply {
     },
     /// To `Rights`.
     Trust(Box<Trust>),
-    /// To `Owner`, and to a `Query` that meets owned inodes.
+    /// To `Owner`, and to a `Query` that meets delegated inodes.
     Owner(super::owners::OwnerReply),
     /// To `Policy`.
     Policy(PolicyOf),

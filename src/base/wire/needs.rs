@@ -111,7 +111,7 @@ impl Need {
         }
     }
 
-    /// What a request about leases or grants needs of a tenant's key, in place of [`Need::of_meta`]. The
+    /// What a request about leases or delegations needs of a tenant's key, in place of [`Need::of_meta`]. The
     /// server must keep such a request within the key's directory. `None` for all other requests.
     #[doc(hidden)]
     #[must_use]
@@ -269,9 +269,9 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
             Some(vec![(ROOT_INODE, Use::Walk(&[]))])
         }
         MetaRequest::Claims(ClaimsRequest::Recall(claims)) => {
-            // An answer may name grants on inodes that the key cannot use, such as the directories above the
-            // key's own directory. So grants are not checked: the recall of a grant only makes its owner send
-            // the changes that it has made.
+            // An answer may name delegations on inodes that the key cannot use, such as the directories above
+            // the key's own directory. So delegations are not checked: the recall of a delegation only makes
+            // its holder send the changes that it has made.
             let of_files = claims.iter().filter(|claim| !claim.is_grant());
             Some(of_files.map(|claim| (claim.inode, Use::Checked)).collect())
         }

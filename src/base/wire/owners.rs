@@ -1,4 +1,4 @@
-//! Questions of owners, and the answer to a query that meets owned inodes (decision 0031).
+//! Questions of holders, and the answer to a query that meets delegated inodes (decision 0031).
 
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +9,9 @@ use crate::types::{Claim, Epoch, FsResult, InodeId, LogIndex, QueryReply, Record
 pub enum OwnerRequest {
     /// Do mounts write back unless their options say otherwise?
     WritesBack,
-    /// Asks for all records of each inode in `inodes` that the session owns. Very large inodes are left out.
+    /// Asks for all records of each inode in `inodes` that the session holds. Very large inodes are left out.
     Records {
-        /// The owner.
+        /// The holder.
         session: SessionId,
         /// The inodes, at most [`OwnerUpdate::TAKE_MAX`](crate::types::OwnerUpdate::TAKE_MAX).
         inodes: Vec<InodeId>,
@@ -20,18 +20,19 @@ pub enum OwnerRequest {
     },
 }
 
-/// An answer about owners. New variants go to the end.
+/// An answer about holders. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OwnerReply {
     /// To `WritesBack`.
     WritesBack(bool),
     /// To `Records`, with the epoch of the cluster map.
     Records(Records, Epoch),
-    /// To a query, in place of `Answered`, if the query has read owned inodes and the caller supports grants.
+    /// To a query, in place of `Answered`, if the query has read delegated inodes and the caller supports
+    /// delegations.
     Met {
-        /// The answer. It lacks the changes that the owners have not written back.
+        /// The answer. It lacks the changes that the holders have not written back.
         result: FsResult<QueryReply>,
-        /// The grants on the inodes that the query has read, and the claims on the files in the answer.
+        /// The delegations on the inodes that the query has read, and the claims on the files in the answer.
         claims: Vec<Claim>,
         /// Current epoch of the cluster map.
         epoch: Epoch,

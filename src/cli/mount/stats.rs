@@ -201,8 +201,13 @@ fn prometheus(s: &MountStatus) -> String {
 /// Name, kind, help and value of each metric of the write-back mode.
 fn write_back_metrics(s: &MountStatus) -> [(&'static str, &'static str, &'static str, u64); 7] {
     [
-        ("owned_inodes", "gauge", "Files and directories that the mount owns.", s.owned_inodes),
-        ("owned_recalls_total", "counter", "Owned inodes that the cluster has recalled.", s.owned_recalls),
+        ("owned_inodes", "gauge", "Files and directories that are delegated to the mount.", s.owned_inodes),
+        (
+            "owned_recalls_total",
+            "counter",
+            "Delegated inodes that the cluster has recalled.",
+            s.owned_recalls,
+        ),
         (
             "logged_changes_total",
             "counter",

@@ -1,6 +1,6 @@
 //! Makes one block durable: chooses a group, and another one if the `attempt` there fails.
 //!
-//! `file` and `owner` call [`Transfers::upload`]. Holds: an upload returns a [`BlockRef`] only after as
+//! `file` and `delegations` call [`Transfers::upload`]. Holds: an upload returns a [`BlockRef`] only after as
 //! many members of the group as the write rule asks (`durable_min`) have confirmed that the block is durable.
 //! An attempt with another group uses a new block id, so the copies of an abandoned attempt are garbage that
 //! nobody reads; an attempt with the same group sends the same block again.

@@ -16,8 +16,8 @@ impl Client {
     /// Asks after all changes in this client's log have arrived.
     pub(crate) async fn ask_space(&self, query: SpaceQuery) -> Result<SpaceAnswer, ClientError> {
         let deadline = self.core.deadline();
-        self.core.owner.flush_log(Some(deadline)).await?;
-        self.core.ask_space(&self.cred, query, self.core.owner.prolong(deadline)).await
+        self.core.delegations.flush_log(Some(deadline)).await?;
+        self.core.ask_space(&self.cred, query, self.core.delegations.prolong(deadline)).await
     }
 
     pub(crate) async fn update_space(&self, update: SpaceUpdate) -> Result<UpdateReply, ClientError> {

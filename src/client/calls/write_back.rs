@@ -1,6 +1,6 @@
 //! The calls that turn the write-back mode on, wait for its log, and tell its state.
 //!
-//! Not here: the mode itself (`owner`).
+//! Not here: the mode itself (`delegations`).
 
 use crate::coherence::delegations::{SyncMark, Unstored, WriteBackUse};
 use crate::connection::unexpected;
@@ -19,7 +19,7 @@ impl Client {
     #[doc(hidden)]
     pub fn start_write_back(&self) -> bool {
         let may = self.may_own();
-        self.core.owner.set_on(may);
+        self.core.delegations.set_on(may);
         may
     }
 
@@ -50,7 +50,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn sync_mark(&self) -> SyncMark {
-        self.core.owner.sync_mark()
+        self.core.delegations.sync_mark()
     }
 
     /// Makes all completed changes durable, except for unflushed writes to open files. `inode` is the file or
@@ -64,28 +64,28 @@ impl Client {
     /// - Changes of `inode` were lost earlier, and no sync of `inode` has reported that yet.
     #[doc(hidden)]
     pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
-        self.core.owner.sync(&self.core.connection, inode, mark).await
+        self.core.delegations.sync(&self.core.connection, inode, mark).await
     }
 
-    /// True if this client owns the inode (write-back mode), and so may change it without asking the cluster.
+    /// True if the inode is delegated to this client, which so may change it without asking the cluster.
     #[doc(hidden)]
     #[must_use]
-    pub fn owns(&self, inode: InodeId) -> bool {
-        self.core.owner.has(inode)
+    pub fn is_delegated(&self, inode: InodeId) -> bool {
+        self.core.delegations.has(inode)
     }
 
     /// True after a successful [`Client::start_write_back`].
     #[doc(hidden)]
     #[must_use]
     pub fn writes_back(&self) -> bool {
-        self.core.owner.is_on()
+        self.core.delegations.is_on()
     }
 
     /// Statistics of this client's write-back mode.
     #[doc(hidden)]
     #[must_use]
     pub fn write_back_use(&self) -> WriteBackUse {
-        self.core.owner.usage()
+        self.core.delegations.usage()
     }
 
     /// How many changes of the log did not reach their place, plus how often written bytes of files were
@@ -110,7 +110,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn prolong(&self, deadline: crate::runtime::Instant) -> crate::runtime::Instant {
-        self.core.owner.prolong(deadline)
+        self.core.delegations.prolong(deadline)
     }
 
     /// How much the log has to store.
@@ -126,12 +126,12 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn unstored_paths(&self, max: usize) -> Vec<String> {
-        self.core.owner.unstored_paths(&self.core.records, max)
+        self.core.delegations.unstored_paths(&self.core.records, max)
     }
 
     /// Returns when all changes that are in the log now are durable, or counted as lost. Has no deadline.
     #[doc(hidden)]
     pub async fn store_changes(&self) {
-        while self.core.owner.flush_log(Some(self.core.deadline())).await.is_err() {}
+        while self.core.delegations.flush_log(Some(self.core.deadline())).await.is_err() {}
     }
 }

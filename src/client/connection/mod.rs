@@ -230,7 +230,7 @@ impl Connection {
     }
 
     /// Sends a query to the servers. The answer includes the updates up to the log index `since`, or all
-    /// updates. It lacks what clients have not published or sent yet, and names their claims and grants.
+    /// updates. It lacks what clients have not published or sent yet, and names their claims and delegations.
     ///
     /// # Errors
     /// When there was no answer before the deadline.

@@ -43,7 +43,7 @@ struct TokenCache {
     arrivals: usize,
     /// The tokens up to this arrival may have ended unnoticed: a server has refused one.
     doubted: usize,
-    /// The ids of the files that an owner is going to make. No lookup could fetch their tokens again.
+    /// The ids of the files that a holder is going to make. No lookup could fetch their tokens again.
     reserved: Range<u64>,
     /// The token of each session. `None` means that the cluster gives no tokens.
     sessions: BTreeMap<SessionId, Option<Token>>,
@@ -97,8 +97,8 @@ impl TokenCache {
         true
     }
 
-    /// The tokens for what a request takes from other sessions: the grant of an ended one, or each extent
-    /// that it publishes from their blocks, as a clone does.
+    /// The tokens for what a request takes from other sessions: the delegation of an ended one, or each
+    /// extent that it publishes from their blocks, as a clone does.
     fn of_shared(&self, request: &MetaRequest) -> Vec<Token> {
         let (MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. })) =
             request
@@ -129,7 +129,7 @@ impl Tokens {
         self.key.as_deref().is_some_and(KeyInfo::is_confined)
     }
 
-    /// False if the key is bound to users: it gets neither leases nor grants.
+    /// False if the key is bound to users: it gets neither leases nor delegations.
     pub(crate) fn gets_records(&self) -> bool {
         self.key.as_deref().is_none_or(|key| key.is_tenant() || !key.is_confined())
     }
@@ -150,7 +150,7 @@ impl Tokens {
         if let Scope::Bytes { from, to, .. } = scope { Some(from..to) } else { None }
     }
 
-    /// Notes the ids that the client's grant has reserved.
+    /// Notes the ids that the client's delegation has reserved.
     pub(crate) fn reserve(&self, ids: Range<u64>) {
         self.kept.lock().reserved = ids;
     }

@@ -1,7 +1,7 @@
 //! Works ahead of programs: fetches the names and small contents of the next entries, and finds the next
 //! inodes to take. `trail` decides when, and how far.
 //!
-//! Holds: nothing here recalls a claim or a grant, or fails a call. Each call still gets its answer from
+//! Holds: nothing here recalls a claim or a delegation, or fails a call. Each call still gets its answer from
 //! `queries`, so a wrong guess costs only time. (Decision 0046.)
 
 use std::collections::BTreeMap;
@@ -113,7 +113,7 @@ impl Core {
     fn lacks_contents(&self, attr: &Attr) -> bool {
         let is_small = attr.kind == FileKind::File && (1..=SMALL_MAX).contains(&attr.size);
         is_small
-            && !self.owner.has(attr.inode)
+            && !self.delegations.has(attr.inode)
             && self.uncached(attr.inode).is_none_or(|parts| !parts.is_empty())
     }
 
@@ -133,7 +133,7 @@ impl Core {
 
     /// The inodes that a program will probably change after an update that could not be logged.
     pub(super) async fn take_ahead(&self, update: &Update) -> Vec<InodeId> {
-        let trail = &self.owner.trail;
+        let trail = &self.delegations.trail;
         let Some((dir, is_dir)) = self.missed_by(update) else { return Vec::new() };
         // All clients pass through the entries of the root.
         let mut path = self.path_of(dir);
@@ -145,7 +145,8 @@ impl Core {
             let is_dir = attr.kind == FileKind::Dir;
             let record_count = if is_dir { attr.size } else { attr.used >> 20 };
             let is_wanted = (with_dirs || !is_dir) && record_count <= RECORDS_MAX;
-            (is_wanted && self.owner.is_untried(attr.inode)).then_some(1 + record_count / RECORDS_PER_CREDIT)
+            (is_wanted && self.delegations.is_untried(attr.inode))
+                .then_some(1 + record_count / RECORDS_PER_CREDIT)
         };
         self.explore(trail, window, cost).await
     }
@@ -155,7 +156,7 @@ impl Core {
     fn missed_by(&self, update: &Update) -> Option<(InodeId, bool)> {
         let Touched { inodes, names, targets } = Touched::by(update);
         let missed = |dir, attr: &Attr| {
-            self.owner.misses(dir, attr.inode).then_some((dir, attr.kind == FileKind::Dir))
+            self.delegations.misses(dir, attr.inode).then_some((dir, attr.kind == FileKind::Dir))
         };
         if !targets {
             let (attr, dir) = self.placed(*inodes.first()?)?;
@@ -248,15 +249,16 @@ impl Core {
 
     /// The answer by the records that the client has, leased or not.
     fn guess(&self, query: &Query) -> Option<FsResult<QueryReply>> {
-        let grant = self.owner.usable();
-        let owned = grant.as_ref().map(|grant| &grant.records);
-        Some(self.records.glance(|part| part.answer_with(owned, &Cred::root(), query)).ok()?.0)
+        let delegation = self.delegations.usable();
+        let delegated = delegation.as_ref().map(|delegation| &delegation.records);
+        Some(self.records.glance(|part| part.answer_with(delegated, &Cred::root(), query)).ok()?.0)
     }
 
     /// A guess at the attributes and the directory of an inode.
     fn placed(&self, inode: InodeId) -> Option<(Attr, Option<InodeId>)> {
-        let grant = self.owner.usable();
-        self.records.glance(|part| part.placed(grant.as_ref().map(|grant| &grant.records), inode))
+        let delegation = self.delegations.usable();
+        self.records
+            .glance(|part| part.placed(delegation.as_ref().map(|delegation| &delegation.records), inode))
     }
 
     fn path_of(&self, dir: InodeId) -> Vec<InodeId> {

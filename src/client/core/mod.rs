@@ -1,6 +1,6 @@
 //! The third layer of a client: queries and updates that are coherent with those of all other clients.
 //!
-//! Every call on the namespace ends in [`Core::query`] or [`Core::update`]. Records, claims and ownership
+//! Every call on the namespace ends in [`Core::query`] or [`Core::update`]. Records, claims and delegations
 //! each keep their own state, and do not know this module; it decides which of them a call needs.
 //! Holds: the parts of a call that need a server are boxed, so that a call that is answered locally does not
 //! allocate and copy their large futures.
@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use super::blocks::data_servers::DataServers;
 use super::blocks::transfers::Transfers;
 use super::coherence::claims::Claims;
-use super::coherence::delegations::Ownership;
+use super::coherence::delegations::Delegations;
 use super::coherence::delegations::sender::Sender;
 use super::coherence::leases::KeptRecords;
 use super::coherence::updates::Updates;
@@ -39,7 +39,7 @@ pub(super) struct Core {
     pub(super) ahead: ahead::Ahead,
     pub(super) lost_writes: Mutex<losses::LostWrites>,
     pub(super) loans: Loans,
-    pub(super) owner: Arc<Ownership>,
+    pub(super) delegations: Arc<Delegations>,
     pub(super) claims: Arc<Claims>,
     pub(super) updates: Arc<Updates>,
     pub(super) records: Arc<KeptRecords>,
@@ -62,7 +62,7 @@ impl Core {
             ahead: ahead::Ahead::default(),
             lost_writes: Mutex::default(),
             loans: Loans::default(),
-            owner: Arc::default(),
+            delegations: Arc::default(),
             claims: Arc::default(),
             updates: Arc::new(Updates { connection: connection.clone(), records: records.clone(), settle }),
             records,
@@ -73,7 +73,7 @@ impl Core {
 
     pub(super) fn sender(&self) -> Sender {
         Sender {
-            owner: self.owner.clone(),
+            delegations: self.delegations.clone(),
             claims: self.claims.clone(),
             updates: self.updates.clone(),
             records: self.records.clone(),
@@ -87,8 +87,8 @@ impl Core {
         self.connection.deadline()
     }
 
-    /// As [`Transfers::policy_of`], also for an owned inode that the cluster does not know yet.
+    /// As [`Transfers::policy_of`], also for a delegated inode that the cluster does not know yet.
     pub(super) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
-        self.transfers.policy_of(self.owner.policy_source(inode)).await
+        self.transfers.policy_of(self.delegations.policy_source(inode)).await
     }
 }

@@ -1,4 +1,4 @@
-//! Answers queries: from owned or leased records if possible, otherwise from the cluster.
+//! Answers queries: from delegated or leased records if possible, otherwise from the cluster.
 //!
 //! Holds: an answer includes all changes that any client had made before the call. So a query recalls the
 //! files that other clients have claimed, and the inodes that they own.
@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::super::ClientError;
+use super::super::coherence::claims::delegation_recalls::DelegationRecalls;
 use super::super::coherence::claims::exchange;
-use super::super::coherence::claims::grants::GrantRecalls;
 use super::super::coherence::leases::{Asked, Local};
 use super::super::connection::Boxed;
 use super::super::connection::metadata::majority_read::Answer;
@@ -59,7 +59,7 @@ impl Core {
         since: Option<LogIndex>,
         deadline: Instant,
     ) -> Result<(QueryReply, Option<LogIndex>), ClientError> {
-        let answer = self.query_past_owners(cred, &query, since, false, deadline).await?;
+        let answer = self.query_past_delegations(cred, &query, since, false, deadline).await?;
         self.query_past_claims(cred, query, answer, deadline).await
     }
 
@@ -82,15 +82,15 @@ impl Core {
                 break;
             }
             exchange::recall(&self.connection, answer.claims, deadline).await?;
-            answer = self.query_past_owners(cred, &query, None, false, deadline).await?;
+            answer = self.query_past_delegations(cred, &query, None, false, deadline).await?;
         }
         Ok((answer.result?, answer.as_of))
     }
 
-    /// Like [`Core::query_published`], but the answer includes all changes that owners made before the call.
+    /// Like [`Core::query_published`], but the answer includes all changes that holders made before the call.
     /// If `only_names` is true, the call recalls just one inode: the one that the query is about
     /// ([`Query::subject`]). The answer may then lack changes of other inodes.
-    pub(crate) fn query_past_owners<'a>(
+    pub(crate) fn query_past_delegations<'a>(
         &'a self,
         cred: &'a Cred,
         query: &'a Query,
@@ -100,12 +100,12 @@ impl Core {
     ) -> Boxed<'a, Result<Answer, ClientError>> {
         Box::pin(async move {
             loop {
-                let (resends, mut adrift) = self.owner.adrift();
+                let (resends, mut adrift) = self.delegations.adrift();
                 let answer = self.query_past_others(cred, query, since.take(), only_names, deadline).await?;
-                let (resends_now, adrift_now) = self.owner.adrift();
+                let (resends_now, adrift_now) = self.delegations.adrift();
                 adrift.extend(adrift_now);
                 if query.subject().is_some() && !adrift.is_empty() && rests_on(query, &answer, &adrift) {
-                    self.owner.flush_log(Some(deadline)).await?;
+                    self.delegations.flush_log(Some(deadline)).await?;
                 } else if resends == resends_now {
                     return Ok(answer);
                 }
@@ -113,7 +113,8 @@ impl Core {
         })
     }
 
-    /// Like [`Core::query_past_owners`], but the answer may lack the steps of this client's ended session.
+    /// Like [`Core::query_past_delegations`], but the answer may lack the steps of this client's ended
+    /// session.
     async fn query_past_others(
         &self,
         cred: &Cred,
@@ -122,24 +123,25 @@ impl Core {
         only_names: bool,
         deadline: Instant,
     ) -> Result<Answer, ClientError> {
-        let mut is_flushed = !self.owner.is_on() || (since.is_none() && self.owner.is_log_empty());
-        let mut recalls = GrantRecalls::new(&self.connection, query, only_names);
+        let mut is_flushed =
+            !self.delegations.is_on() || (since.is_none() && self.delegations.is_log_empty());
+        let mut recalls = DelegationRecalls::new(&self.connection, query, only_names);
         loop {
-            let deadline = self.owner.prolong(deadline);
+            let deadline = self.delegations.prolong(deadline);
             let mut answer = self.query_published(cred, query, since.take(), deadline).await?;
-            let (grants, meets_own) = recalls.due(&mut answer.claims);
+            let (delegations, meets_own) = recalls.due(&mut answer.claims);
             if meets_own && !is_flushed {
-                self.owner.flush_log(Some(deadline)).await?;
+                self.delegations.flush_log(Some(deadline)).await?;
                 is_flushed = true;
-            } else if grants.is_empty() {
+            } else if delegations.is_empty() {
                 return Ok(answer);
             }
-            recalls.recall(&grants, deadline).await?;
+            recalls.recall(&delegations, deadline).await?;
         }
     }
 
     /// As [`Core::query_since`], but recalls nothing: the answer may lack unpublished writes, and changes
-    /// that owners have not sent yet.
+    /// that holders have not sent yet.
     ///
     /// # Errors
     /// When there was no answer before the deadline.
@@ -214,23 +216,23 @@ impl Core {
         }
     }
 
-    /// Answers from owned records, from leased ones, or from both.
+    /// Answers from delegated records, from leased ones, or from both.
     fn answer_from_memory(&self, cred: &Cred, query: &Query, shows: bool) -> Local {
-        let Some(grant) = self.owner.usable() else {
-            return if self.owner.is_adrift() {
+        let Some(delegation) = self.delegations.usable() else {
+            return if self.delegations.is_adrift() {
                 Local::Other
             } else {
                 self.records.answer(None, cred, query, shows)
             };
         };
-        let local = match grant.answer(cred, query) {
+        let local = match delegation.answer(cred, query) {
             Some(Ok(reply)) if shows => Local::Answer(Ok(reply), Duration::MAX),
             Some(answer) => Local::Answer(answer, Duration::ZERO),
-            None => self.records.answer(Some(&grant.records), cred, query, shows),
+            None => self.records.answer(Some(&delegation.records), cred, query, shows),
         };
         match local {
             Local::Answer(Ok(reply), ttl) if !ttl.is_zero() => {
-                let ttl = ttl.min(grant.show(query, &reply));
+                let ttl = ttl.min(delegation.show(query, &reply));
                 Local::Answer(Ok(reply), ttl)
             }
             other => other,
@@ -245,19 +247,24 @@ impl Core {
     ) -> Boxed<'a, Option<FsResult<QueryReply>>> {
         Box::pin(async move {
             if let Query::Extents { inode, .. } = query {
-                // If the file is owned, only its tail is here. Under a lease, all of it can be cached.
-                self.owner.release(std::iter::once(*inode));
+                // If the file is delegated, only its tail is here. Under a lease, all of it can be cached.
+                self.delegations.release(std::iter::once(*inode));
             }
             let brought = self.records.fetch(&self.connection, &asked, cred, query).await?;
-            if self.owner.is_adrift() {
+            if self.delegations.is_adrift() {
                 return None;
             }
-            let grant = self.owner.usable();
-            let answer =
-                self.records.take(grant.as_ref().map(|grant| &grant.records), &asked, brought, cred, query);
-            // This client may have become the owner of the inode meanwhile. Then the records of its grant
-            // are newer than the leader's reply.
-            let answer = grant.and_then(|grant| grant.answer(cred, query)).or(answer);
+            let delegation = self.delegations.usable();
+            let answer = self.records.take(
+                delegation.as_ref().map(|delegation| &delegation.records),
+                &asked,
+                brought,
+                cred,
+                query,
+            );
+            // This client may have become the holder of the inode meanwhile. Then the records of its
+            // delegation are newer than the leader's reply.
+            let answer = delegation.and_then(|delegation| delegation.answer(cred, query)).or(answer);
             answer.filter(|answer| answer.iter().all(|reply| self.connection.tokens.back(reply)))
         })
     }

@@ -1,7 +1,7 @@
 //! Keeps changes within the quotas: borrows room for those that return early, and lets the others wait while
 //! the room is lent.
 //!
-//! Holds: a loan is repaid only after the owner's log has brought all that was paid from it.
+//! Holds: a loan is repaid only after the holder's log has brought all that was paid from it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl Core {
     pub(crate) fn log_now(&self, session: &Session, cred: &Cred, update: &Update) -> Option<UpdateResult> {
         is_loggable(update).then_some(())?;
         let _loan = self.pay_now(session, Expense::Logged(cred, update), true).ok()?;
-        let result = self.owner.log_now(&self.connection, session, cred, update)?;
+        let result = self.delegations.log_now(&self.connection, session, cred, update)?;
         Some(result.inspect(|reply| self.follow_payer(update, reply)))
     }
 
@@ -55,9 +55,9 @@ impl Core {
         cred: &Cred,
         update: &Update,
     ) -> Result<bool, ClientError> {
-        let is_owned =
-            || crate::namespace::needed_by(update).inodes.first().is_some_and(|id| self.owner.has(*id));
-        let may_log = !self.has_no_quotas() && is_loggable(update) && is_owned();
+        let is_delegated =
+            || crate::namespace::needed_by(update).inodes.first().is_some_and(|id| self.delegations.has(*id));
+        let may_log = !self.has_no_quotas() && is_loggable(update) && is_delegated();
         Ok(may_log && self.pay(session, Expense::Logged(cred, update), false).await?.is_err())
     }
 
@@ -91,11 +91,11 @@ impl Core {
         }
     }
 
-    /// The cost of a `chown` follows from the owned inode.
+    /// The cost of a `chown` follows from the delegated inode.
     fn with_new_owner<'e>(&self, expense: Expense<'e>) -> Result<Expense<'e>, Lack> {
         if let Expense::Logged(_, Update::SetAttrs(attrs)) = expense
             && attrs.set.uid.or(attrs.set.gid).is_some()
-            && let old = self.owned_attr(attrs.inode).ok_or(Lack::Room)?
+            && let old = self.delegated_attr(attrs.inode).ok_or(Lack::Room)?
             && let owner = (attrs.set.uid.unwrap_or(old.uid), attrs.set.gid.unwrap_or(old.gid))
             && owner != (old.uid, old.gid)
         {
@@ -104,17 +104,17 @@ impl Core {
         Ok(expense)
     }
 
-    fn owned_attr(&self, inode: InodeId) -> Option<Attr> {
+    fn delegated_attr(&self, inode: InodeId) -> Option<Attr> {
         let query = Query::Here { start: inode, names: Vec::new() };
-        let reply = self.owner.usable()?.answer(&Cred::root(), &query)?.ok()?;
+        let reply = self.delegations.usable()?.answer(&Cred::root(), &query)?.ok()?;
         reply.attrs().pop().cloned()
     }
 
-    /// An owned inode has the quotas of its directory, so one question serves all files there. A file with
+    /// A delegated inode has the quotas of its directory, so one question serves all files there. A file with
     /// several names is an exception: only the cluster knows in which directory it counts.
     fn derive_payer(&self, inode: InodeId) -> Result<(), Lack> {
-        let dir = self.owner.policy_source(inode);
-        match &self.owned_attr(inode) {
+        let dir = self.delegations.policy_source(inode);
+        match &self.delegated_attr(inode) {
             Some(attr) if attr.kind == FileKind::Dir || attr.nlink == 1 => {
                 self.loans.follow(dir, attr).then_some(()).ok_or(Lack::Payer(dir))
             }
@@ -141,7 +141,7 @@ impl Core {
                     Err(Lack::Outlook) => self.learn_outlook().await,
                     Err(Lack::Payer(inode)) => {
                         // The inode may exist only in the log so far.
-                        self.owner.flush_log(Some(self.deadline())).await?;
+                        self.delegations.flush_log(Some(self.deadline())).await?;
                         self.learn_payer(inode, self.deadline()).await
                     }
                     Err(Lack::Loan(payer, need)) => self.borrow(session, payer, need).await,
@@ -239,7 +239,7 @@ impl Core {
     }
 
     async fn repay(&self, numbers: &[u64]) -> Result<(), ClientError> {
-        self.owner.flush_log(Some(self.deadline())).await?;
+        self.delegations.flush_log(Some(self.deadline())).await?;
         // Loans end with their session. Numbers are never used twice, so a later session ignores them.
         let Some(session) = self.connection.live_session() else { return Ok(()) };
         for numbers in numbers.chunks(SpaceUpdate::LIST_MAX) {

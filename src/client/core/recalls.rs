@@ -1,4 +1,4 @@
-//! The worker that gives back this client's claims and owned inodes. The leader recalls both in one way.
+//! The worker that gives back this client's claims and delegated inodes. The leader recalls both in one way.
 //!
 //! Not here: recalls of leased records (`records/ask`).
 
@@ -43,7 +43,7 @@ async fn answer_recalls(core: &Core) {
 async fn give_back(core: &Core, claim: Claim) -> Claim {
     match claim.kind() {
         ClaimKind::Delegation { number } => {
-            sender::give_back(&core.owner, &core.updates, claim, number).await
+            sender::give_back(&core.delegations, &core.updates, claim, number).await
         }
         ClaimKind::Peek => {
             let answer = Peek::Tell(claim, core.claims.written(claim.inode));
@@ -54,9 +54,9 @@ async fn give_back(core: &Core, claim: Claim) -> Claim {
         ClaimKind::Flush { .. } => {
             // `quota set` waits for this answer too: no later change may go by the old limits.
             let has_limits = Box::pin(core.learn_limits()).await.is_ok();
-            // The files come first, because a file of an owner publishes into the log.
+            // The files come first, because a file of a holder publishes into the log.
             let has_files = core.claims.store_all().await;
-            let has_log = core.owner.flush_log(Some(core.deadline())).await.is_ok();
+            let has_log = core.delegations.flush_log(Some(core.deadline())).await.is_ok();
             let is_done = has_limits && has_files && has_log && core.connection.is_own(claim.session);
             exchange::end(&core.connection, vec![if is_done { claim.flushed() } else { claim }]).await;
         }
@@ -71,7 +71,7 @@ async fn give_back(core: &Core, claim: Claim) -> Claim {
 
 async fn end_dropped(core: &Core) {
     loop {
-        let dropped = core.owner.end_claims(core.claims.next_dropped().await);
+        let dropped = core.delegations.end_claims(core.claims.next_dropped().await);
         if !dropped.is_empty() {
             exchange::end(&core.connection, dropped).await;
         }

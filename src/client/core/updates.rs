@@ -1,4 +1,5 @@
-//! Does updates: in the owner's log if this client owns their inodes or takes them, otherwise in the cluster.
+//! Does updates: in the holder's log if this client holds their inodes or takes them, otherwise in the
+//! cluster.
 //!
 //! Holds: an update that bypasses the log is sent only after all earlier steps of the log are durable.
 
@@ -58,7 +59,7 @@ impl Core {
     ) -> Result<UpdateReply, ClientError> {
         self.connection.check_open()?;
         session.require_live()?;
-        if self.owner.has_no_loss()
+        if self.delegations.has_no_loss()
             && let Some(result) = self.log_now(session, cred, &update)
         {
             return Ok(result?);
@@ -76,9 +77,9 @@ impl Core {
         deadline: Instant,
     ) -> Boxed<'a, Result<UpdateReply, ClientError>> {
         Box::pin(async move {
-            if self.owner.is_on()
+            if self.delegations.is_on()
                 && let Some(reply) =
-                    Box::pin(self.update_as_owner(session, cred, &update, Some(deadline))).await?
+                    Box::pin(self.update_as_holder(session, cred, &update, Some(deadline))).await?
             {
                 return Ok(reply);
             }
@@ -86,10 +87,10 @@ impl Core {
                 session,
                 cred,
                 instead.unwrap_or(update),
-                Some(self.owner.prolong(deadline)),
+                Some(self.delegations.prolong(deadline)),
             )
             .await
-            .inspect(|reply| self.owner.note_sent(reply))
+            .inspect(|reply| self.delegations.note_sent(reply))
         })
     }
 
@@ -105,8 +106,8 @@ impl Core {
         update: Update,
     ) -> Boxed<'a, Result<UpdateReply, ClientError>> {
         Box::pin(async move {
-            if self.owner.is_on()
-                && let Some(reply) = Box::pin(self.update_as_owner(session, cred, &update, None)).await?
+            if self.delegations.is_on()
+                && let Some(reply) = Box::pin(self.update_as_holder(session, cred, &update, None)).await?
             {
                 return Ok(reply);
             }
@@ -114,9 +115,9 @@ impl Core {
         })
     }
 
-    /// Does an update as an owner, if possible. Otherwise waits until all earlier steps are durable, and
+    /// Does an update as a holder, if possible. Otherwise waits until all earlier steps are durable, and
     /// returns `None`. The caller must then send the update to the cluster.
-    async fn update_as_owner(
+    async fn update_as_holder(
         &self,
         session: &Arc<Session>,
         cred: &Cred,
@@ -124,7 +125,7 @@ impl Core {
         deadline: Option<Instant>,
     ) -> Result<Option<UpdateReply>, ClientError> {
         for may_take in [true, false] {
-            self.owner.wait_for_room(&self.connection.uplink, deadline).await?;
+            self.delegations.wait_for_room(&self.connection.uplink, deadline).await?;
             self.tell_loss(update).await?;
             if self.lacks_loan(session, cred, update).await? {
                 break;
@@ -137,20 +138,20 @@ impl Core {
             }
         }
         if let Some(deadline) = deadline
-            && let Some(reply) = self.owner.make_stray(session, cred, update, deadline).await?
+            && let Some(reply) = self.delegations.make_stray(session, cred, update, deadline).await?
         {
             self.follow_payer(update, &reply);
             return Ok(Some(reply));
         }
-        self.owner.release_for(update);
-        self.owner.flush_log(deadline).await?;
+        self.delegations.release_for(update);
+        self.delegations.flush_log(deadline).await?;
         self.tell_loss(update).await.map(|()| None)
     }
 
     /// Reports an earlier loss of written-back changes by returning an error. Only a rename or a link of an
     /// incomplete file can fail in this way.
     async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
-        let has_incomplete = self.owner.has_incomplete();
+        let has_incomplete = self.delegations.has_incomplete();
         let named = match update {
             Update::Link(link) => Some(link.inode),
             Update::Rename(rename) | Update::RenameWithWhiteout(rename) if has_incomplete => {
@@ -158,7 +159,7 @@ impl Core {
             }
             _ => return Ok(()),
         };
-        self.owner.tell_change(named)
+        self.delegations.tell_change(named)
     }
 
     /// The inode with this name. `None` if the lookup is refused: the update that uses the name then reports
@@ -175,7 +176,7 @@ impl Core {
     /// the cluster did not answer in time.
     async fn take_for(&self, update: &Update) -> bool {
         let Some(inodes) = self.worth_taking(update).await else { return false };
-        let taken = self.owner.wish(inodes);
+        let taken = self.delegations.wish(inodes);
         runtime::timeout_at(self.deadline(), taken).await.is_ok()
     }
 
@@ -186,7 +187,7 @@ impl Core {
         // Other writes count by their claim: their publish may not fit into the log.
         let counts = update.can_be_logged() && (appends || !matches!(update, Update::Publish(_)));
         let first = *inodes.first().filter(|_| counts)?;
-        let is_busy = self.owner.weigh((appends || !names.is_empty()).then_some(first), &inodes)?;
+        let is_busy = self.delegations.weigh((appends || !names.is_empty()).then_some(first), &inodes)?;
         let neighbours = self.take_ahead(update).await;
         if !is_busy && neighbours.is_empty() {
             return None;
@@ -196,14 +197,14 @@ impl Core {
             // reply reports the error.
             inodes.extend(self.inode_behind(parent, name).await.ok()?);
         }
-        self.owner.still_to_take(inodes, neighbours)
+        self.delegations.still_to_take(inodes, neighbours)
     }
 
     /// True if a publish of `len` bytes can probably be logged together with its bytes. Such bytes go into
     /// the shared block of a batch, which is stored with the cluster's replica count and write rule. So if
     /// the file's policy sets its own replica count or write rule, the file must store its own block.
     pub(crate) async fn may_pack(&self, inode: InodeId, len: usize) -> bool {
-        if !self.owner.may_pack(&self.connection, inode, len) {
+        if !self.delegations.may_pack(&self.connection, inode, len) {
             return false;
         }
         // If the policy cannot be fetched, the file uploads its own block. That upload asks for the policy

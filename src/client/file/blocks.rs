@@ -29,7 +29,7 @@ impl File {
     /// is the number of dirty bytes of the file, and `more` is the number that a write adds.
     pub(super) async fn follow_policy(&self, held: usize, more: usize) {
         if (held..held + more).contains(&(Policy::BLOCK_LEN_MIN as usize)) {
-            let source = self.core().owner.policy_source(self.inode());
+            let source = self.core().delegations.policy_source(self.inode());
             self.0.block_len.store(Box::pin(self.core().transfers.block_len_of(source)).await, Relaxed);
         }
     }
@@ -65,7 +65,7 @@ impl File {
         let (session, inode) = (self.session(), self.inode());
         // Keep a short block in the cache, because programs often read the files that they have just written.
         // Full blocks are not kept, because a large file would displace everything else.
-        let keeps = core.owner.is_on() && bytes.len() < self.full_len();
+        let keeps = core.delegations.is_on() && bytes.len() < self.full_len();
         // Run the upload in the client's runtime, not in the caller's. The upload may outlive the caller's
         // thread, and would also delay the other calls that this thread answers.
         let _home = self.core().connection.home.enter();

@@ -1,7 +1,7 @@
-//! Updates of a file that this client owns: they enter the owner's log, and wait for no server.
+//! Updates of a file that this client holds: they enter the holder's log, and wait for no server.
 //!
 //! Holds: if the log does not take an update at once, the file is unchanged, and the caller sends the update
-//! as usual. Not here: the log (`owner`).
+//! as usual. Not here: the log (`delegations`).
 
 use std::sync::atomic::Ordering;
 
@@ -13,10 +13,10 @@ use super::unpublished::State;
 use crate::types::{Attr, Extent, ExtentSource, INLINE_LEN_MAX, Update, UpdateReply, UpdateResult};
 
 impl File {
-    /// Puts an update into the owner's log; `None` if the log does not take it. `publishes` is true if the
+    /// Puts an update into the holder's log; `None` if the log does not take it. `publishes` is true if the
     /// update publishes earlier writes of this file.
     pub(super) fn log(&self, state: &mut State, update: &Update, publishes: bool) -> Option<UpdateResult> {
-        if !self.core().owner.is_on() {
+        if !self.core().delegations.is_on() {
             return None;
         }
         self.0.sent_count.fetch_add(1, Ordering::Relaxed);
@@ -30,8 +30,8 @@ impl File {
         Some(result)
     }
 
-    /// Hands the dirty bytes to the owner's log, which packs them into one block with those of other files.
-    /// Does nothing if the bytes fit inline, if the owner is not allowed to pack them, or if earlier writes
+    /// Hands the dirty bytes to the holder's log, which packs them into one block with those of other files.
+    /// Does nothing if the bytes fit inline, if the holder is not allowed to pack them, or if earlier writes
     /// are pending.
     pub(super) async fn pack_dirty(&self, state: &mut State) {
         if state.pending.is_empty() && self.may_pack(state.dirty.len()).await {
@@ -43,7 +43,7 @@ impl File {
         }
     }
 
-    /// Hands appended bytes to the owner's log to be packed, if they would otherwise need a block of their
+    /// Hands appended bytes to the holder's log to be packed, if they would otherwise need a block of their
     /// own.
     pub(super) async fn pack_appended(&self, state: &mut State, data: &[u8]) -> Option<Attr> {
         let pieces = self.may_pack(data.len()).await.then(|| vec![(0, Bytes::copy_from_slice(data))])?;

@@ -255,7 +255,7 @@ impl File {
     #[doc(hidden)]
     pub async fn flush_and_remind(&self, told: &Told) -> Result<(), ClientError> {
         self.flush_and_tell(told, false).await?;
-        self.core().owner.remind_of_loss(self.inode(), &told.mark)
+        self.core().delegations.remind_of_loss(self.inode(), &told.mark)
     }
 
     /// Notes that the last opener has closed the file before all writes were published.

@@ -612,7 +612,7 @@ impl File {
     async fn settle(&self, state: &mut State) -> Result<Option<UpdateReply>, ClientError> {
         let Some(outstanding) = &mut state.outstanding else { return Ok(None) };
         let began = runtime::now();
-        let answer = self.core().owner.in_time(self.core().deadline(), &mut outstanding.task).await;
+        let answer = self.core().delegations.in_time(self.core().deadline(), &mut outstanding.task).await;
         let pending_count = outstanding.pending_count;
         let answer = match answer {
             Some(answer) => answer,

@@ -30,7 +30,7 @@ impl File {
         self.writable(state).await.map(|()| true)
     }
 
-    /// True if the owner's log can pay for `len` bytes. After an error they are sent as usual, and that
+    /// True if the holder's log can pay for `len` bytes. After an error they are sent as usual, and that
     /// request reports it.
     pub(super) async fn has_loan(&self, len: usize) -> bool {
         let (core, expense) = (self.core(), Expense::Write(self.inode(), len as u64));

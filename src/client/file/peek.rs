@@ -69,7 +69,7 @@ impl Client {
     pub(crate) async fn stat_or_peek(&self, query: &Query) -> Result<Attr, ClientError> {
         let only = |reply: QueryReply| reply.attrs().pop().cloned().ok_or_else(|| unexpected(&reply));
         let deadline = self.core.deadline();
-        let answer = self.core.query_past_owners(&self.cred, query, None, false, deadline).await?;
+        let answer = self.core.query_past_delegations(&self.cred, query, None, false, deadline).await?;
         let writer = answer.claims.first().map(|claim| claim.session);
         let recalling =
             async { only(self.core.query_past_claims(&self.cred, query.clone(), answer, deadline).await?.0) };
@@ -114,8 +114,11 @@ impl Client {
 
     /// The published attributes of a file that another client has claimed.
     async fn claimed(&self, query: &Query) -> Option<(Claim, Attr)> {
-        let answer =
-            self.core.query_past_owners(&self.cred, query, None, false, self.core.deadline()).await.ok()?;
+        let answer = self
+            .core
+            .query_past_delegations(&self.cred, query, None, false, self.core.deadline())
+            .await
+            .ok()?;
         let claim = answer.claims.into_iter().find(|claim| !self.core.connection.is_own(claim.session))?;
         Some((claim, answer.result.ok()?.attrs().pop()?.clone()))
     }

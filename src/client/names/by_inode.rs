@@ -141,14 +141,14 @@ impl Client {
     }
 
     /// Sets the access times of at most [`Update::ACCESSED_MAX`] inodes. The library's own reads set no
-    /// access times. If this client owns some of the inodes, it releases them first. Inodes that other
+    /// access times. If this client holds some of the inodes, it releases them first. Inodes that other
     /// clients own are skipped.
     ///
     /// # Errors
     /// If no server answers, or the cluster works below format level 3.
     #[doc(hidden)]
     pub async fn report_reads(&self, reads: Vec<crate::types::Accessed>) -> Result<(), ClientError> {
-        self.core.owner.release(reads.iter().map(|read| read.inode));
+        self.core.delegations.release(reads.iter().map(|read| read.inode));
         self.core.update(&self.cred, Update::Accessed(reads)).await.map(drop)
     }
 
@@ -526,9 +526,9 @@ impl Client {
     }
 
     /// Returns a page of a directory, and a flag that is true for the last page. Afterwards
-    /// [`Client::shown_child_from_here`] has the attributes of most entries. If another client owns the
+    /// [`Client::shown_child_from_here`] has the attributes of most entries. If another client holds the
     /// directory, the call recalls the directory. The call does not recall the inodes of the entries. So
-    /// their attributes may lack unpublished writes, and changes that owners have not sent yet.
+    /// their attributes may lack unpublished writes, and changes that holders have not sent yet.
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].
@@ -541,7 +541,7 @@ impl Client {
     ) -> Result<(Vec<Listed>, bool), ClientError> {
         let query = Query::List { inode, after, limit };
         Box::pin(self.core.list_ahead(inode, after)).await;
-        let asked = self.core.query_past_owners(&self.cred, &query, None, true, self.core.deadline());
+        let asked = self.core.query_past_delegations(&self.cred, &query, None, true, self.core.deadline());
         match Box::pin(asked).await?.result? {
             QueryReply::Listed { entries, end } => {
                 let inodes = entries.iter().map(|entry| entry.seen.attr.inode);
@@ -556,7 +556,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn is_shown(&self, inode: InodeId) -> bool {
-        self.core.records.is_shown(inode) || self.core.owner.is_shown(inode)
+        self.core.records.is_shown(inode) || self.core.delegations.is_shown(inode)
     }
 
     pub(super) async fn walk_query(&self, start: InodeId, names: Vec<Name>) -> Result<Walked, ClientError> {

@@ -324,7 +324,7 @@ impl Claims {
     pub(crate) fn is_overdue(&self, session: SessionId) -> Result<bool, RpcError> {
         let due = self.overdue.lock().of(session);
         let left = if due.is_empty() { due } else { self.awaited(&due)?.0 };
-        left.iter().for_each(|grant| self.tell(*grant));
+        left.iter().for_each(|delegation| self.tell(*delegation));
         Ok(!left.is_empty())
     }
 
@@ -341,9 +341,15 @@ impl Claims {
             let (mut living, mut abandoned) = (Vec::new(), Vec::new());
             for claim in claims {
                 let behind = if claim.is_grant() && claim.inode == Claim::ALL_INODES {
-                    Vec::from_iter(namespace::grant_of(view, claim.session)?.filter(|grant| *grant == claim))
+                    Vec::from_iter(
+                        namespace::delegation_of(view, claim.session)?
+                            .filter(|delegation| *delegation == claim),
+                    )
                 } else if claim.is_grant() {
-                    Vec::from_iter(namespace::grant_on(view, claim.inode)?.filter(|grant| *grant == claim))
+                    Vec::from_iter(
+                        namespace::delegation_on(view, claim.inode)?
+                            .filter(|delegation| *delegation == claim),
+                    )
                 } else {
                     namespace::claims_behind(view, claim)?
                 };

@@ -1,10 +1,10 @@
-//! The metadata server's side of grants: the server recalls owned inodes for other clients, and gives owners
-//! the records of their inodes.
+//! The metadata server's side of delegations: the server recalls delegated inodes for other clients, and
+//! gives holders the records of their inodes.
 //!
-//! A grant is recalled like a claim (`claims`). If a query reads an owned inode, most clients recall the
-//! grant themselves. The server does the recalls for all updates, and for the queries of older clients and of
-//! keys that are bound to users.
-//! Holds: an answer that rests on an owned inode names the grant, and comes without a lease.
+//! A delegation is recalled like a claim (`claims`). If a query reads a delegated inode, most clients recall
+//! the delegation themselves. The server does the recalls for all updates, and for the queries of older
+//! clients and of keys that are bound to users.
+//! Holds: an answer that rests on a delegated inode names the delegation, and comes without a lease.
 //! (Decision 0031.)
 
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use crate::wire::claims::ClaimsRequest;
 use crate::wire::message::UpdateRequest;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 
-/// True if the caller itself recalls the grant when one of its queries reads an owned inode. A possible owner
-/// must: the server would recall the caller's own grant too.
+/// True if the caller itself recalls the delegation when one of its queries reads a delegated inode. A
+/// possible holder must: the server would recall the caller's own delegation too.
 pub(crate) fn recalls_by_itself(caller: &PeerInfo) -> bool {
     match &caller.proof {
         Proof::Key(key) if key.is_confined() => key.is_tenant() && caller.program.levels.has(Level::TENANTS),
@@ -34,7 +34,7 @@ pub(crate) fn recalls_by_itself(caller: &PeerInfo) -> bool {
     }
 }
 
-/// The configuration that [`Owners`] needs.
+/// The configuration that [`Delegations`] needs.
 pub(crate) struct Settings {
     /// The address of this server.
     pub(crate) address: NodeAddress,
@@ -44,19 +44,20 @@ pub(crate) struct Settings {
     pub(crate) wait_max: Duration,
 }
 
-/// Answers the requests of owners, and finds the grants that are in the way of updates by other clients.
-pub(crate) struct Owners {
+/// Answers the requests of holders, and finds the delegations that are in the way of updates by other
+/// clients.
+pub(crate) struct Delegations {
     settings: Settings,
     reader: Arc<StateReader>,
     linearizer: Arc<Linearizer>,
     claims: Arc<Claims>,
     peer_health: Arc<PeerHealth>,
-    /// False until this server meets an owner. While it is false, updates enter the log without a search for
-    /// grants.
-    has_owners: AtomicBool,
+    /// False until this server meets a holder. While it is false, updates enter the log without a search for
+    /// delegations.
+    has_holders: AtomicBool,
 }
 
-impl Owners {
+impl Delegations {
     pub(crate) const fn new(
         settings: Settings,
         reader: Arc<StateReader>,
@@ -64,12 +65,12 @@ impl Owners {
         claims: Arc<Claims>,
         peer_health: Arc<PeerHealth>,
     ) -> Self {
-        Self { settings, reader, linearizer, claims, peer_health, has_owners: AtomicBool::new(false) }
+        Self { settings, reader, linearizer, claims, peer_health, has_holders: AtomicBool::new(false) }
     }
 
-    /// Notes that the cluster may have grants. From now on, each update is checked against them.
-    pub(crate) fn expect_grants(&self) {
-        self.has_owners.store(true, Ordering::SeqCst);
+    /// Notes that the cluster may have delegations. From now on, each update is checked against them.
+    pub(crate) fn expect_delegations(&self) {
+        self.has_holders.store(true, Ordering::SeqCst);
     }
 
     pub(crate) async fn answer(&self, request: OwnerRequest) -> Result<OwnerReply, RpcError> {
@@ -81,7 +82,7 @@ impl Owners {
                 self.linearizer.linearize(runtime::now() + self.settings.wait_max).await?;
                 self.reader.read(|view, epoch| {
                     Ok(OwnerReply::Records(
-                        namespace::owned_records(view, session, &inodes, with_cluster)?,
+                        namespace::delegated_records(view, session, &inodes, with_cluster)?,
                         epoch,
                     ))
                 })
@@ -89,7 +90,7 @@ impl Owners {
         }
     }
 
-    /// Call this first for each update. Returns true if the update comes from an owner.
+    /// Call this first for each update. Returns true if the update comes from a holder.
     pub(crate) fn admit(&self, request: &mut UpdateRequest) -> bool {
         // A batch must pass even if its create must not. The client then sends the create by itself.
         if let Update::MakeOwned { batch, make, .. } = &request.update
@@ -97,39 +98,41 @@ impl Owners {
         {
             request.update = Update::Owner((**batch).clone());
         }
-        let Some(update) = request.update.of_owner() else { return false };
-        self.expect_grants();
-        // If the disks are full, do not refuse the batch: the owner has already told programs that these
-        // changes are done. Accept the batch, and recall the whole grant so that the owner stops making
+        let Some(update) = request.update.of_holder() else { return false };
+        self.expect_delegations();
+        // If the disks are full, do not refuse the batch: the holder has already told programs that these
+        // changes are done. Accept the batch, and recall the whole delegation so that the holder stops making
         // changes by itself.
-        if let OwnerUpdate::Batch { grant, .. } = update
+        if let OwnerUpdate::Batch { grant: delegation, .. } = update
             && self.peer_health.is_full()
         {
-            self.claims.tell(Claim::of_grant(request.session, *grant, Claim::ALL_INODES));
+            self.claims.tell(Claim::of_grant(request.session, *delegation, Claim::ALL_INODES));
         }
         true
     }
 
-    /// Finds the grants that keep an update from running. Call this right before the update is proposed. If
-    /// the result is `Some`, the caller must recall these grants, and begin the update again. An empty list
-    /// means that no grant is in the way, but the update must begin again anyway: its names now lead to other
-    /// inodes, and `turn` has not recalled the leases on those inodes.
-    pub(crate) fn grants_in_the_way(
+    /// Finds the delegations that keep an update from running. Call this right before the update is proposed.
+    /// If the result is `Some`, the caller must recall these delegations, and begin the update again. An
+    /// empty list means that no delegation is in the way, but the update must begin again anyway: its names
+    /// now lead to other inodes, and `turn` has not recalled the leases on those inodes.
+    pub(crate) fn delegations_in_the_way(
         &self,
         update: &Update,
         turn: Option<&Turn>,
     ) -> Result<Option<Vec<Claim>>, RpcError> {
-        if !self.has_owners.load(Ordering::SeqCst) {
+        if !self.has_holders.load(Ordering::SeqCst) {
             return Ok(None);
         }
         let needed = namespace::needed_by(update);
         self.reader.read(|view, _| {
             let targets = needed.find_targets(view)?;
-            let grants = needed.inodes.iter().chain(&targets).map(|inode| namespace::grant_on(view, *inode));
-            let grants: Vec<Claim> = grants.filter_map(Result::transpose).collect::<Result<_, _>>()?;
+            let delegations =
+                needed.inodes.iter().chain(&targets).map(|inode| namespace::delegation_on(view, *inode));
+            let delegations: Vec<Claim> =
+                delegations.filter_map(Result::transpose).collect::<Result<_, _>>()?;
             let is_recalled =
                 turn.is_some_and(|turn| turn.covers(&targets)) || !namespace::Touched::by(update).targets;
-            Ok((!grants.is_empty() || !is_recalled).then_some(grants))
+            Ok((!delegations.is_empty() || !is_recalled).then_some(delegations))
         })
     }
 
@@ -139,16 +142,16 @@ impl Owners {
     pub(crate) fn recall_before(
         &self,
         until: Instant,
-        mut grants: Vec<Claim>,
+        mut delegations: Vec<Claim>,
     ) -> Result<ClaimsRequest, RpcError> {
         if runtime::now() >= until {
             return Err(RpcError::Busy { peer: self.settings.address.clone() });
         }
-        grants.truncate(Claim::BATCH_MAX);
-        Ok(ClaimsRequest::Recall(grants))
+        delegations.truncate(Claim::BATCH_MAX);
+        Ok(ClaimsRequest::Recall(delegations))
     }
 }
 
 fn too_much() -> RpcError {
-    RpcError::Refused { reason: "a request of an owner names too many inodes or steps".into() }
+    RpcError::Refused { reason: "a request of a holder names too many inodes or steps".into() }
 }

@@ -1,6 +1,6 @@
-//! For how long others have waited for checked grants.
+//! For how long others have waited for checked delegations.
 //!
-//! `claims` notes each look at a recalled grant. The leader confirms no keep-alive of an owner that is
+//! `claims` notes each look at a recalled delegation. The leader confirms no keep-alive of a holder that is
 //! overdue, so its session expires as if it were cut off. Holds: no tenant blocks a directory for good.
 
 use std::collections::BTreeMap;
@@ -9,11 +9,11 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{Claim, ClaimKind, InodeId, OwnerUpdate, SessionId};
 
-/// An owner has this long for a recall: several times what its log takes, also on a slow link.
+/// A holder has this long for a recall: several times what its log takes, also on a slow link.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// A wait that pauses for this long begins anew: the owner may have released the inode, and taken it again.
+/// A wait that pauses for this long begins anew: the holder may have released the inode, and taken it again.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// An overdue grant is remembered for this long, which no session survives without a keep-alive.
+/// An overdue delegation is remembered for this long, which no session survives without a keep-alive.
 const KEPT_FOR: Duration = Duration::from_secs(660);
 
 /// When each wait began, and when it was last seen.
@@ -29,8 +29,8 @@ impl Overdue {
         let earlier = BTreeMap::from_iter(wanted.iter().filter_map(|claim| self.0.remove_entry(claim)));
         let is_checked =
             |kind| matches!(kind, ClaimKind::Delegation { number } if OwnerUpdate::is_checked(number));
-        for grant in standing.iter().filter(|claim| is_checked(claim.kind())) {
-            self.0.insert(*grant, (earlier.get(grant).map_or(now, |(began, _)| *began), now));
+        for delegation in standing.iter().filter(|claim| is_checked(claim.kind())) {
+            self.0.insert(*delegation, (earlier.get(delegation).map_or(now, |(began, _)| *began), now));
         }
     }
 

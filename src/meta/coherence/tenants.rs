@@ -2,11 +2,12 @@
 //! a directory moves out (decision 0060).
 //!
 //! ```text
-//! mv /ann/x /old ──> the grants of /ann end ──> the move ──> the leases of /ann end ──> done
+//! mv /ann/x /old ──> the delegations of /ann end ──> the move ──> the leases of /ann end ──> done
 //! ```
 //!
 //! The table is in memory, and a new leader learns it from the next requests. Until then, each move recalls
-//! the checked grants of unknown sessions. The bound itself does not rest on any of this (`rights/guard`).
+//! the checked delegations of unknown sessions. The bound itself does not rest on any of this
+//! (`rights/guard`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use crate::wire::owners::OwnerRequest;
 const SILENCE_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of holders for one path: clients choose these ids themselves.
 const HOLDERS_MAX: usize = 16_384;
-/// For this long after the check of a move, owners take nothing. Nor do they get records: their take may
+/// For this long after the check of a move, holders take nothing. Nor do they get records: their take may
 /// have overtaken the move.
 const CLOSED_FOR: Duration = Duration::from_secs(1);
 
@@ -67,8 +68,8 @@ pub(crate) struct Tenants {
 #[derive(Default)]
 pub(crate) struct Losers {
     pub(crate) paths: Vec<String>,
-    /// Their grants, each as a whole.
-    pub(crate) grants: Vec<Claim>,
+    /// Their delegations, each as a whole.
+    pub(crate) delegations: Vec<Claim>,
 }
 
 impl Tenants {
@@ -102,23 +103,25 @@ impl Tenants {
     pub(crate) fn losers(&self, session: SessionId, update: &Update) -> Result<Losers, RpcError> {
         let mut losers = Losers::default();
         if !matches!(update, Update::Rename(_) | Update::RenameWithWhiteout(_) | Update::Resend(_))
-            && update.of_owner().is_none()
+            && update.of_holder().is_none()
         {
             return Ok(losers);
         }
         self.reader.read(|view, _| {
             // The steps of a batch are decoded only in a cluster with tenants.
-            let is_unheard = update.of_owner().is_some() && self.table.lock().paths.is_empty();
-            if is_unheard && namespace::checked_grants(view)?.is_empty() {
+            let is_unheard = update.of_holder().is_some() && self.table.lock().paths.is_empty();
+            if is_unheard && namespace::checked_delegations(view)?.is_empty() {
                 return Ok(losers);
             }
             let Some(departures) = Departures::by(view, update)? else { return Ok(losers) };
-            losers.grants = namespace::checked_grants(view)?;
-            losers.grants.retain(|grant| grant.session != session && !self.knows(grant.session));
+            losers.delegations = namespace::checked_delegations(view)?;
+            losers
+                .delegations
+                .retain(|delegation| delegation.session != session && !self.knows(delegation.session));
             for path in self.paths_beside(session) {
                 if departures.concern(view, &path)? {
-                    for owner in self.close(&path) {
-                        losers.grants.extend(namespace::grant_of(view, owner)?);
+                    for holder in self.close(&path) {
+                        losers.delegations.extend(namespace::delegation_of(view, holder)?);
                     }
                     losers.paths.push(path);
                 }
@@ -157,7 +160,7 @@ impl Tenants {
 const fn takes(request: &MetaRequest) -> bool {
     match request {
         MetaRequest::Update(request) | MetaRequest::Change(ChangeRequest { update: request, .. }) => {
-            matches!(request.update.of_owner(), Some(OwnerUpdate::Take { .. }))
+            matches!(request.update.of_holder(), Some(OwnerUpdate::Take { .. }))
         }
         other => matches!(other, MetaRequest::Owner(OwnerRequest::Records { .. })),
     }

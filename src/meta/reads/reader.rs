@@ -112,7 +112,7 @@ impl StateReader {
         as_of: impl FnOnce(LogIndex) -> Option<LogIndex>,
     ) -> Result<MetaReply, RpcError> {
         self.read_at(|at, view, now| {
-            let finder = namespace::GrantFinder::new(view);
+            let finder = namespace::DelegationFinder::new(view);
             let mut result = match query {
                 Query::AccessKeys => Ok(namespace::access_keys(view)?),
                 _ => namespace::query(&finder, cred, query)?,

@@ -199,7 +199,7 @@ impl Guard {
         Ok(Pass::new(key, signing, tokens))
     }
 
-    /// Admits a request of a tenant about leases or grants.
+    /// Admits a request of a tenant about leases or delegations.
     async fn admit_tenant(
         &self,
         key: &Arc<KeyInfo>,
@@ -303,10 +303,10 @@ impl Guard {
             require_readable_blocks(&pass.signing, key, update, tokens)?;
         }
         let uses = uses_of(request).ok_or_else(|| Denial::Forbidden.of(key, "may not make this request"))?;
-        let (verdict, grants) = self.reader.read(|view, _| {
+        let (verdict, delegations) = self.reader.read(|view, _| {
             let verdict = namespace::judge(view, key, &uses, &pass.reached)?;
             let is_missing = verdict == Verdict::NoDirectory;
-            Ok((verdict, if is_missing { namespace::grants_on_the_way(view, key)? } else { Vec::new() }))
+            Ok((verdict, if is_missing { namespace::delegations_on_the_way(view, key)? } else { Vec::new() }))
         })?;
         if verdict != Verdict::Allowed && !self.is_answered(request)? {
             let epoch = self.reader.map()?.epoch;
@@ -315,11 +315,15 @@ impl Guard {
                     self.failed(FsError::Stale)
                 }
                 (Verdict::Gone, MetaRequest::Query { .. }) => self.stale().map(Admitted::answered),
-                // The key's directory was not found, but an owner has a grant on the path to it, so the
-                // directory may exist at the owner. The client recalls these grants and asks again.
-                (_, MetaRequest::Query { .. }) if !grants.is_empty() => {
-                    let met =
-                        OwnerReply::Met { result: Err(FsError::Denied), claims: grants, epoch, as_of: None };
+                // The key's directory was not found, but a holder has a delegation on the path to it, so the
+                // directory may exist at the holder. The client recalls these delegations and asks again.
+                (_, MetaRequest::Query { .. }) if !delegations.is_empty() => {
+                    let met = OwnerReply::Met {
+                        result: Err(FsError::Denied),
+                        claims: delegations,
+                        epoch,
+                        as_of: None,
+                    };
                     Ok(Admitted::answered(MetaReply::Owner(met)))
                 }
                 _ => Err(objection(key, verdict)),
@@ -386,7 +390,7 @@ impl Guard {
             }
             MetaReply::Updated { result: Ok(reply), .. } | MetaReply::Changed { result: Ok(reply), .. } => {
                 match reply {
-                    // The owner will make these files without asking.
+                    // The holder will make these files without asking.
                     UpdateReply::Owner(OwnerOutcome::Done { ids, .. }) if pass.reserves => {
                         ids.clone().map(InodeId).map(Scope::File).collect()
                     }

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 use super::check;
 use super::coherence::claims::Claims;
-use super::coherence::delegations::{self, Owners};
+use super::coherence::delegations::{self, Delegations};
 use super::coherence::leases::Recalls;
 use super::coherence::tenants::Tenants;
 use super::data_servers::{DataServers, bounded};
@@ -96,7 +96,7 @@ pub struct Service {
     pub(super) trustee: Trustee,
     pub(super) recalls: Arc<Recalls>,
     pub(super) claims: Arc<Claims>,
-    owners: Owners,
+    delegations: Delegations,
     tenants: Tenants,
     pub(super) peer_health: Arc<PeerHealth>,
     /// Tables of the leader, while this server leads and has applied everything of earlier terms.
@@ -156,7 +156,7 @@ impl Service {
         let settings = delegations::Settings { address: own.address.clone(), write_back, wait_max };
         Self {
             node: own.node,
-            owners: Owners::new(
+            delegations: Delegations::new(
                 settings,
                 reader.clone(),
                 linearizer.clone(),
@@ -520,7 +520,7 @@ impl Service {
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(leader, node, kept),
             MetaRequest::Lease(request) => Box::pin(self.answer_without_lease(request)).await,
-            MetaRequest::Owner(request) => self.owners.answer(request).await.map(MetaReply::Owner),
+            MetaRequest::Owner(request) => self.delegations.answer(request).await.map(MetaReply::Owner),
             MetaRequest::Troubles { node, troubles } => {
                 self.data_servers.has_troubles(leader, node, troubles)
             }

@@ -1,4 +1,4 @@
-//! Answers a query on any server: waits until the state is new enough, and until no grant is in the way.
+//! Answers a query on any server: waits until the state is new enough, and until no delegation is in the way.
 //!
 //! Not here: what a query means (`namespace`), the rounds of linearizable reads (`linearizer`).
 
@@ -51,7 +51,7 @@ impl Service {
         let answer = || self.reader.answer(cred, query, epoch, with_claims, as_of);
         let mut reply = answer()?;
         if matches!(reply, MetaReply::Owner(_)) && !delegations::recalls_by_itself(caller) {
-            reply = Box::pin(self.answer_past_owners(answer, deadline)).await?;
+            reply = Box::pin(self.answer_past_delegations(answer, deadline)).await?;
         }
         if let MetaReply::Answered { result: Ok(QueryReply::Totals(totals)), .. } = &mut reply
             && self.peer_health.is_full()
@@ -88,9 +88,9 @@ impl Service {
         })
     }
 
-    /// Answers a query for a client that does not recall grants itself. If the query touches inodes that have
-    /// an owner, recalls the grants on them, and calls `answer` again.
-    async fn answer_past_owners(
+    /// Answers a query for a client that does not recall delegations itself. If the query touches inodes that
+    /// have a holder, recalls the delegations on them, and calls `answer` again.
+    async fn answer_past_delegations(
         self: &Arc<Self>,
         answer: impl Fn() -> Result<MetaReply, RpcError>,
         deadline: Instant,
@@ -100,7 +100,7 @@ impl Service {
             let reply = answer()?;
             let MetaReply::Owner(OwnerReply::Met { mut claims, .. }) = reply else { return Ok(reply) };
             claims.retain(|claim| claim.is_grant());
-            let request = MetaRequest::Claims(self.owners.recall_before(until, claims)?);
+            let request = MetaRequest::Claims(self.delegations.recall_before(until, claims)?);
             let bytes = codec::encode(&request).map_err(|e| RpcError::Internal { reason: e.to_string() })?;
             self.through_leader(bytes.into(), request, deadline).await?;
             self.linearize(deadline).await?;
@@ -108,19 +108,19 @@ impl Service {
     }
 
     /// Answers an older client that asks for a lease which cannot be recalled. It gets a lease of no length.
-    /// If the query touches inodes that have an owner, recalls the grants on them first.
+    /// If the query touches inodes that have a holder, recalls the delegations on them first.
     pub(super) async fn answer_without_lease(&self, request: LeaseRequest) -> Result<MetaReply, RpcError> {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         loop {
             self.linearize(runtime::now() + self.bounds.request_max).await?;
-            let (result, grants) = self.read(|view, _| {
-                let finder = namespace::GrantFinder::new(view);
+            let (result, delegations) = self.read(|view, _| {
+                let finder = namespace::DelegationFinder::new(view);
                 Ok((namespace::query(&finder, &request.cred, &request.query)?, finder.finish()))
             })?;
-            if grants.is_empty() {
+            if delegations.is_empty() {
                 return Ok(MetaReply::Leased { result, span_ms: 0 });
             }
-            self.claims.answer(self.owners.recall_before(until, grants)?).await?;
+            self.claims.answer(self.delegations.recall_before(until, delegations)?).await?;
         }
     }
 }

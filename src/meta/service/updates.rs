@@ -43,7 +43,7 @@ impl Service {
             return Err(RpcError::Refused { reason });
         }
         self.allowed(request.update.level())?;
-        let is_owner = self.owners.admit(&mut request);
+        let is_holder = self.delegations.admit(&mut request);
         let may_narrow = matches!(request.update, Update::ClaimRanges(_, RangeClaim::Change { .. }));
         self.counts.updates.fetch_add(1, Ordering::Relaxed);
         if self.peer_health.is_full() && self.takes_room(&request.update)? && self.is_new(&request)? {
@@ -61,11 +61,11 @@ impl Service {
             return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
         };
         let result = self.proposer.submit_in_turn(client_op(request, self.bounds.ttl_ms_max), turn).await?;
-        if is_owner || may_narrow {
+        if is_holder || may_narrow {
             self.claims.look_again();
         } else if result == Err(FsError::TooManyInFlight) {
-            // The update may have been refused because of a grant that an earlier leader gave.
-            self.owners.expect_grants();
+            // The update may have been refused because of a delegation that an earlier leader gave.
+            self.delegations.expect_delegations();
         }
         if result == Err(FsError::Restoring) {
             return Err(RpcError::NotReady { reason: RESTORING.into() });
@@ -81,8 +81,8 @@ impl Service {
         Ok((result, epoch))
     }
 
-    /// Recalls the leases and grants that are in the way of an update. Also returns the paths of the tenants
-    /// that lose a directory. `None`: that took too long, and the client must send the update again.
+    /// Recalls the leases and delegations that are in the way of an update. Also returns the paths of the
+    /// tenants that lose a directory. `None`: that took too long, and the client must send the update again.
     async fn clear_the_way(
         &self,
         request: &UpdateRequest,
@@ -92,15 +92,15 @@ impl Service {
         loop {
             let turn = self.recalls.recall(&request.update, own).await?;
             let losers = self.tenants.losers(request.session, &request.update)?;
-            let grants = self.owners.grants_in_the_way(&request.update, turn.as_ref())?;
+            let delegations = self.delegations.delegations_in_the_way(&request.update, turn.as_ref())?;
             // A batch waits for tenants only once: its moves have returned, and its log must go on.
-            let is_due = grants.is_none() && request.update.of_owner().is_some();
-            if grants.is_none() && (losers.grants.is_empty() || (is_due && until.is_some())) {
+            let is_due = delegations.is_none() && request.update.of_holder().is_some();
+            if delegations.is_none() && (losers.delegations.is_empty() || (is_due && until.is_some())) {
                 return Ok(Some((turn, losers.paths)));
             }
             drop(turn);
             let until = *until.get_or_insert_with(|| runtime::now() + ClaimsRequest::WAIT_MAX);
-            self.claims.recall([losers.grants, grants.unwrap_or_default()].concat(), until).await?;
+            self.claims.recall([losers.delegations, delegations.unwrap_or_default()].concat(), until).await?;
             if runtime::now() >= until && !is_due {
                 return Ok(None);
             }

@@ -186,13 +186,13 @@ impl MountFs {
         accesses.is_refused.store(false, Ordering::Relaxed);
     }
 
-    /// Sends the reads that are not reported yet. If the mount owns an inode (write-back), reporting a read
+    /// Sends the reads that are not reported yet. If an inode is delegated (write-back), reporting a read
     /// would release that inode. So such a read is reported only after the mount has released the inode for
     /// another reason, or when the mount ends.
     pub(super) async fn report(&self, is_last: bool) -> Result<(), ClientError> {
         let (accesses, client) = (&self.shared.accesses, &self.shared.client);
         let mut inodes = accesses.unsent();
-        inodes.retain(|inode| is_last || !client.owns(*inode));
+        inodes.retain(|inode| is_last || !client.is_delegated(*inode));
         // Sort, because inodes with neighbouring numbers share pages of the servers' databases.
         inodes.sort_unstable();
         for inodes in inodes.chunks(Update::ACCESSED_MAX) {

@@ -331,8 +331,8 @@ impl MountFs {
                 // The request may have been given up.
                 let _ = told.send(closed);
             });
-            // Poll once on this thread. If the mount owns the file (write-back), the close only adds to the
-            // owner's log, and need not wake another thread.
+            // Poll once on this thread. If the file is delegated (write-back), the close only adds to the
+            // holder's log, and need not wake another thread.
             if (&mut closing).now_or_never().is_none() {
                 runtime::spawn("mount-flush", closing).detach();
             }

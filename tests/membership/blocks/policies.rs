@@ -143,12 +143,12 @@ async fn new_files_follow_a_policy_at_once_and_moved_ones_later() {
     becomes(&client, "/a/b/written", "2", 4).await;
     becomes(&client, "/a/b/put", "2", 4).await;
     // In the write-back mode, the first blocks are stored before the servers know the file.
-    let owner = cluster.client().await;
-    assert!(owner.start_write_back());
-    owner.mkdir_all("/a/b/c/d", 0o755).await.unwrap();
-    write(&owner, "/a/b/c/d/owned").await;
-    becomes(&client, "/a/b/c/d/owned", "2", 4).await;
-    owner.close().await;
+    let holder = cluster.client().await;
+    assert!(holder.start_write_back());
+    holder.mkdir_all("/a/b/c/d", 0o755).await.unwrap();
+    write(&holder, "/a/b/c/d/delegated").await;
+    becomes(&client, "/a/b/c/d/delegated", "2", 4).await;
+    holder.close().await;
     run(&cluster, "workers resume rewrite").unwrap();
     run(&cluster, "fs mv /file /a/b/file").unwrap();
     becomes(&client, "/a/b/file", "2", 4).await;
@@ -274,28 +274,28 @@ async fn with_keys_only_an_admin_sets_a_policy_and_every_client_follows_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_pack_is_compacted_while_the_owner_of_its_files_keeps_writing() {
+async fn a_pack_is_compacted_while_the_holder_of_its_files_keeps_writing() {
     const SMALL: usize = 10_000;
-    let (cluster, owner) = start(1, 1).await;
-    assert!(owner.start_write_back());
-    owner.mkdir_all("/a/b", 0o755).await.unwrap();
+    let (cluster, holder) = start(1, 1).await;
+    assert!(holder.start_write_back());
+    holder.mkdir_all("/a/b", 0o755).await.unwrap();
     let (dir, paths) =
-        (owner.stat("/a/b").await.unwrap().inode, (0..30).map(|number| format!("/a/b/{number}")));
+        (holder.stat("/a/b").await.unwrap().inode, (0..30).map(|number| format!("/a/b/{number}")));
     for path in paths.clone() {
-        let file = owner.open(&path, OpenOptions::writing()).await.unwrap();
+        let file = holder.open(&path, OpenOptions::writing()).await.unwrap();
         file.write_at(0, content_of(&path, SMALL).into()).await.unwrap();
         file.close().await.unwrap();
     }
-    owner.sync_changes(dir, &owner.sync_mark()).await.unwrap();
+    holder.sync_changes(dir, &holder.sync_mark()).await.unwrap();
     assert!(super::block_files(&cluster.data()[0].dir).len() < 30, "some files share a block");
     for path in paths.clone().filter(|path| !path.ends_with('0')) {
-        owner.unlink(path).await.unwrap();
+        holder.unlink(path).await.unwrap();
     }
     until("the dead bytes to be freed", async || {
-        // This change keeps the grant.
-        owner.create("/a/b/busy").await.unwrap();
+        // This change keeps the delegation.
+        holder.create("/a/b/busy").await.unwrap();
         for path in paths.clone().step_by(10) {
-            assert!(read_all(&owner, &path).await.unwrap() == content_of(&path, SMALL), "{path} differs");
+            assert!(read_all(&holder, &path).await.unwrap() == content_of(&path, SMALL), "{path} differs");
         }
         let df = told(&cluster, "fs df --stored");
         if df["stored"] == 3 * SMALL { Ok(()) } else { Err(df.to_string()) }

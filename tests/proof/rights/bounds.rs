@@ -223,41 +223,41 @@ async fn users(keyed: &Keyed, admin: &Client) {
     }
 }
 
-/// Changes `dir` through a write-back client until that client owns the directory.
-async fn take(owner: &Client, dir: &str) {
-    let logged = owner.write_back_use().changes;
+/// Changes `dir` through a write-back client until that client holds the directory.
+async fn take(holder: &Client, dir: &str) {
+    let logged = holder.write_back_use().changes;
     until("a logged change", async || {
-        owner.write(format!("{dir}/busy"), "x").await.unwrap();
-        owner.unlink(format!("{dir}/busy")).await.unwrap();
-        (owner.write_back_use().changes > logged).then_some(()).ok_or_else(String::new)
+        holder.write(format!("{dir}/busy"), "x").await.unwrap();
+        holder.unlink(format!("{dir}/busy")).await.unwrap();
+        (holder.write_back_use().changes > logged).then_some(()).ok_or_else(String::new)
     })
     .await;
 }
 
-/// A confined client must recall what an owner has not sent yet, like every other client.
+/// A confined client must recall what a holder has not sent yet, like every other client.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_confined_key_sees_the_changes_of_an_owner_at_once() {
+async fn a_confined_key_sees_the_changes_of_a_holder_at_once() {
     let (keyed, admin) = Keyed::start(1, 1).await;
-    let owner = keyed.client(&key(KeyRole::Client)).await;
-    assert!(owner.start_write_back());
+    let holder = keyed.client(&key(KeyRole::Client)).await;
+    assert!(holder.start_write_back());
     for (home, is_made_before) in [("/above", true), ("/missing", false)] {
         let dir = format!("{home}/photos");
         admin.mkdir_all(if is_made_before { &dir } else { home }, 0o755).await.unwrap();
         let photos = keyed.client(&key_for(&dir)).await;
-        take(&owner, home).await;
-        owner.mkdir_all(&dir, 0o755).await.unwrap();
+        take(&holder, home).await;
+        holder.mkdir_all(&dir, 0o755).await.unwrap();
         photos.stat(&dir).await.unwrap();
     }
     admin.mkdir("/photos", 0o755).await.unwrap();
     let photos = keyed.client(&key_for("/photos")).await;
-    take(&owner, "/photos").await;
+    take(&holder, "/photos").await;
     for name in ["/photos/a", "/photos/b"] {
-        owner.write(name, CONTENT).await.unwrap();
+        holder.write(name, CONTENT).await.unwrap();
     }
     assert_eq!(photos.read("/photos/a").await.unwrap(), CONTENT);
 
-    // A listing does not recall the listed files from their owner. So a reply can name an inode that is still
-    // owned, and such a reply must carry tokens too.
+    // A listing does not recall the listed files from their holder. So a reply can name an inode that is
+    // still delegated, and such a reply must carry tokens too.
     let (caller, dir) =
         (Caller::new(&keyed, 0, &key_for("/photos"), Role::Client), inode(&admin, "/photos").await);
     let (_, tokens) = caller.meta(&query(Query::Lookup { parent: dir, name: name("b") }), &[]).await.unwrap();

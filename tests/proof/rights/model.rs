@@ -34,8 +34,8 @@ struct Ann {
     holder: Holder,
     session: SessionId,
     ended: SessionId,
-    grant: u64,
-    ended_grant: u64,
+    delegation: u64,
+    ended_delegation: u64,
     request: RequestId,
     tokens: BTreeMap<Scope, Token>,
     /// The inodes that requests name, inside and outside.
@@ -82,7 +82,7 @@ impl Ann {
                 ("leased records", Vec::from_iter(subjects(&brought.records)))
             }
             MetaReply::Owner(OwnerReply::Records(records, _)) => {
-                ("owned records", subjects(records).collect())
+                ("delegated records", subjects(records).collect())
             }
             MetaReply::Answered { result: Ok(reply), .. }
             | MetaReply::Claimed { reply, .. }
@@ -122,10 +122,10 @@ impl Ann {
         }
     }
 
-    /// Begins a grant. The leader refuses that for a moment after a move.
+    /// Begins a delegation. The leader refuses that for a moment after a move.
     async fn take(&mut self, inodes: Vec<InodeId>) -> InodeId {
-        self.grant += 1;
-        let take = Update::Owner(OwnerUpdate::Take { grant: self.grant, inodes, id_count: 4 });
+        self.delegation += 1;
+        let take = Update::Owner(OwnerUpdate::Take { grant: self.delegation, inodes, id_count: 4 });
         pohmelfs_kit::until("a take", async || match self.change(take.clone()).await {
             Some(UpdateReply::Owner(OwnerOutcome::Done { ids, .. })) => Ok(InodeId(ids.start)),
             other => Err(format!("{other:?}")),
@@ -133,16 +133,16 @@ impl Ann {
         .await
     }
 
-    /// Also tries to begin the grant again, and one that is not checked.
-    async fn end_grant(&mut self) {
+    /// Also tries to begin the delegation again, and one that is not checked.
+    async fn end_delegation(&mut self) {
         self.change(Update::Owner(OwnerUpdate::Batch {
-            grant: self.grant,
+            grant: self.delegation,
             block: None,
             steps: vec![Logged::End],
         }))
         .await;
-        for grant in [self.grant, 1] {
-            let take = OwnerUpdate::Take { grant, inodes: Vec::new(), id_count: 0 };
+        for delegation in [self.delegation, 1] {
+            let take = OwnerUpdate::Take { grant: delegation, inodes: Vec::new(), id_count: 0 };
             assert_eq!(self.change(Update::Owner(take)).await, None);
         }
     }
@@ -152,7 +152,7 @@ impl Ann {
         let Some(UpdateReply::Session { session, .. }) = self.change(open).await else {
             panic!("no session")
         };
-        (self.ended, self.ended_grant, self.session) = (self.session, self.grant, session);
+        (self.ended, self.ended_delegation, self.session) = (self.session, self.delegation, session);
         self.send(&MetaRequest::Rights(RightsRequest::Tokens(session))).await.unwrap();
     }
 
@@ -227,11 +227,12 @@ impl Ann {
         .await;
         if let Some(make) = &stray {
             let steps = vec![Logged::Release(make.parent)];
-            self.change(Update::Owner(OwnerUpdate::Batch { grant: self.grant, block: None, steps })).await;
+            self.change(Update::Owner(OwnerUpdate::Batch { grant: self.delegation, block: None, steps }))
+                .await;
         }
         let step = |update| Logged::Change { at: Timestamp(1), cred: Cred::root(), update };
         let batch = OwnerUpdate::Batch {
-            grant: self.grant,
+            grant: self.delegation,
             block: None,
             steps: self.steps().into_iter().map(step).collect(),
         };
@@ -242,7 +243,7 @@ impl Ann {
         let is_done =
             matches!(self.change(update).await, Some(UpdateReply::Owner(OwnerOutcome::Done { .. })));
         *self.seen.entry("batches").or_default() += usize::from(is_done);
-        self.end_grant().await;
+        self.end_delegation().await;
     }
 
     async fn resend(&mut self, made: InodeId) {
@@ -250,12 +251,16 @@ impl Ann {
         let resent = |update| Resent { at: Timestamp(1), cred: Cred::root(), update, expected: expected() };
         let changes = self.steps().into_iter().map(resent).collect();
         let reply = self
-            .change(Update::Resend(Resend { session: self.ended, grant: self.ended_grant, changes }))
+            .change(Update::Resend(Resend {
+                session: self.ended,
+                delegation: self.ended_delegation,
+                changes,
+            }))
             .await;
         *self.seen.entry("resends").or_default() += usize::from(reply.is_some());
     }
 
-    /// `reserved` is an id of the grant that has ended with the last session.
+    /// `reserved` is an id of the delegation that has ended with the last session.
     async fn act(&mut self, reserved: InodeId) {
         for _ in 0..20 {
             self.send(&MetaRequest::KeepAlive(KeepAlive { session: self.session, handles: Vec::new() }))
@@ -287,7 +292,7 @@ impl Ann {
     async fn picture(&mut self, judge: &Caller, way: [InodeId; 3]) -> BTreeMap<InodeId, String> {
         let ask = async |asked| match judge.meta(&query(asked), &[]).await.unwrap().0 {
             MetaReply::Answered { result, .. } => result.unwrap(),
-            other => panic!("an inode outside is claimed or owned: {other:?}"),
+            other => panic!("an inode outside is claimed or delegated: {other:?}"),
         };
         let (mut picture, mut dirs) = (BTreeMap::new(), vec![ROOT_INODE]);
         while let Some(inode) = dirs.pop() {
@@ -369,8 +374,8 @@ async fn random_requests_of_a_bound_key_stay_in_its_directory() {
         holder: HOLDER,
         session: SessionId(0),
         ended: SessionId(0),
-        grant: OwnerUpdate::CHECKED_MIN,
-        ended_grant: 0,
+        delegation: OwnerUpdate::CHECKED_MIN,
+        ended_delegation: 0,
         request: RequestId(0),
         tokens: BTreeMap::new(),
         dirs: [&way[..], &[bob]].concat(),

@@ -49,9 +49,10 @@ async fn packed_files_are_cached_and_their_records_outlive_their_tokens() {
     read_all(&reader).await;
 }
 
-/// With the unused ids of another client's grant, a key could make the files into which that client writes.
+/// With the unused ids of another client's delegation, a key could make the files into which that client
+/// writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn only_its_own_key_continues_an_ended_grant() {
+async fn only_its_own_key_continues_an_ended_delegation() {
     let (keyed, admin) = Keyed::start(1, 1).await;
     admin.mkdir("/ann", 0o755).await.unwrap();
     let keys = [key_for("/ann"), key_for("/ann")];
@@ -64,7 +65,8 @@ async fn only_its_own_key_continues_an_ended_grant() {
     caller.meta(&update(session, Update::CloseSession), &[]).await.unwrap();
     for (key, may) in keys.iter().zip([true, false]) {
         let next = keyed.client(key).await;
-        let resend = Update::Resend(Resend { session, grant: OwnerUpdate::CHECKED_MIN, changes: Vec::new() });
+        let resend =
+            Update::Resend(Resend { session, delegation: OwnerUpdate::CHECKED_MIN, changes: Vec::new() });
         let request = update(next.session_id().unwrap(), resend);
         let (reply, _) = Caller::new(&keyed, 0, key, Role::Client).meta(&request, &tokens).await.unwrap();
         assert_eq!(matches!(reply, MetaReply::Updated { result: Ok(_), .. }), may, "{reply:?}");
@@ -73,7 +75,7 @@ async fn only_its_own_key_continues_an_ended_grant() {
 
 /// Records show contents and attributes whatever the permissions say.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_is_bound_to_users_gets_neither_records_nor_grants() {
+async fn a_key_that_is_bound_to_users_gets_neither_records_nor_delegations() {
     let (keyed, admin) = Keyed::start(1, 1).await;
     let inode = admin.mkdir("/ann", 0o777).await.unwrap().inode;
     for users in [KeyUsers::SquashRoot, KeyUsers::Only { uid: 1000, gid: 1000 }] {

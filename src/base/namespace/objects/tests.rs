@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::super::ops::fixture::{Bench, name};
-use super::super::{Op, Owned, Recorder, Reply, check, owned_records, query};
+use super::super::{DelegatedRecords, Op, Recorder, Reply, check, delegated_records, query};
 use crate::types::copies::ACCESS_LIST;
 use crate::types::objects::*;
 use crate::types::snapshots::{Period, SnapshotUpdate};
@@ -195,14 +195,14 @@ fn a_page_of_a_large_directory_reads_few_records_while_names_change() {
 }
 
 #[test]
-fn an_owner_changes_objects_in_a_sorted_directory_by_itself() {
+fn a_holder_changes_objects_in_a_sorted_directory_by_itself() {
     let mut bench = bench();
     let inode = Vec::from_iter((0..300).map(|n| put(&mut bench, &format!("d/{n}"))))[0].inode;
     let dir = find(&bench, "d").steps[1].inode;
     send(&mut bench, Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![dir, inode], id_count: 0 }))
         .unwrap();
-    let mut owned = Owned::new(bench.session, 1);
-    owned.learn(owned_records(&bench.view, bench.session, &[dir, inode], true).unwrap(), |_| true);
+    let mut delegated = DelegatedRecords::new(bench.session, 1);
+    delegated.learn(delegated_records(&bench.view, bench.session, &[dir, inode], true).unwrap(), |_| true);
     let cut = SetAttrs { inode, set: SetAttr { size: Some(0), ..SetAttr::default() }, by_handle: true };
     let moved = Rename {
         from_parent: dir,
@@ -212,7 +212,7 @@ fn an_owner_changes_objects_in_a_sorted_directory_by_itself() {
         mode: RenameMode::Replace,
     };
     let steps = [Update::SetAttrs(cut), Update::Rename(moved)].map(|update| {
-        owned.change(bench.now, &Cred::root(), &update).unwrap().unwrap();
+        delegated.change(bench.now, &Cred::root(), &update).unwrap().unwrap();
         Logged::Change { at: bench.now, cred: Cred::root(), update: codec::encode(&update).unwrap().into() }
     });
     send(&mut bench, Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps: steps.into() }))

@@ -9,8 +9,8 @@ use super::super::command::Caller;
 use super::super::txn::Step;
 use crate::types::{Accessed, Timestamp, UpdateReply};
 
-/// Sets the access times of `reads`. Skips inodes that are gone or owned, or whose access time was set since
-/// the read.
+/// Sets the access times of `reads`. Skips inodes that are gone or delegated, or whose access time was set
+/// since the read.
 pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -> Step<UpdateReply> {
     // Allow one nanosecond more than the command's time: the inode's last change may have exactly that time,
     // and the access time must be later than that change.
@@ -18,7 +18,7 @@ pub(crate) fn note(txn: &mut Txn<'_>, caller: &Caller<'_>, reads: &[Accessed]) -
     for Accessed { inode, before, at } in reads {
         let at = latest.min(*at);
         let is_due = at > *before && txn.any_inode(*inode)?.is_some_and(|inode| inode.atime == *before);
-        if is_due && super::grant::standing(txn, *inode)?.is_none() {
+        if is_due && super::delegation::standing(txn, *inode)?.is_none() {
             txn.with_inode(*inode, |inode| inode.atime = at)?;
         }
     }
@@ -52,12 +52,12 @@ mod tests {
         assert_eq!(bench.update(too_many), Err(FsError::Invalid));
     }
 
-    /// A report of access times skips an owned inode. If the report waited for the owner instead, a silent
-    /// owner would hold up the reader's other updates.
+    /// A report of access times skips a delegated inode. If the report waited for the holder instead, a
+    /// silent holder would hold up the reader's other updates.
     #[test]
-    fn an_owned_inode_is_skipped_and_the_others_get_their_time() {
+    fn a_delegated_inode_is_skipped_and_the_others_get_their_time() {
         let mut bench = Bench::new();
-        let inodes = ["owned", "free"].map(|name| bench.make_file(name));
+        let inodes = ["delegated", "free"].map(|name| bench.make_file(name));
         let take = OwnerUpdate::Take { grant: 1, inodes: vec![inodes[0]], id_count: 0 };
         bench.update(Update::Owner(take)).unwrap();
         let reads = inodes.map(|inode| {

@@ -6,7 +6,9 @@
 
 use super::super::command::Caller;
 use super::super::store::keys;
-use super::super::store::records::{Inode, Record, StoredInodeClaimed, StoredInodeOwned, StoredInodeShared};
+use super::super::store::records::{
+    Inode, Record, StoredInodeClaimed, StoredInodeDelegated, StoredInodeShared,
+};
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError};
 use super::share;
@@ -55,7 +57,7 @@ fn claimed(view: &dyn View, inode: InodeId) -> Result<Option<Inode>, ViewError> 
     let record = view.get(&keys::inode(inode))?.filter(|r| {
         matches!(
             r.first().map(|v| v & !Inode::HINTED),
-            Some(StoredInodeClaimed::VERSION | StoredInodeShared::VERSION | StoredInodeOwned::VERSION)
+            Some(StoredInodeClaimed::VERSION | StoredInodeShared::VERSION | StoredInodeDelegated::VERSION)
         )
     });
     record.map(|record| Inode::decode(&record)).transpose()

@@ -1,7 +1,7 @@
-//! Runs the changes that an owner sends again after its session has ended.
+//! Runs the changes that a holder sends again after its session has ended.
 //!
-//! Holds: such a change overwrites or removes only what the owner had seen. A new inode gets the id that the
-//! owner's programs know, and no id is used twice.
+//! Holds: such a change overwrites or removes only what the holder had seen. A new inode gets the id that the
+//! holder's programs know, and no id is used twice.
 //! Not here: what becomes of a change that conflicts (`client/coherence/delegations/resend`). (Decision
 //! 0031.)
 
@@ -9,52 +9,59 @@ use std::ops::ControlFlow;
 
 use super::super::command::Caller;
 use super::super::store::keys;
-use super::super::store::records::{Grant, read};
+use super::super::store::records::{Delegation, read};
 use super::super::store::view::scan;
 use super::super::txn::{Step, Stop};
 use super::super::{Touched, Txn, View, ViewError, access, locks};
-use super::grant::{Run, is_checked};
+use super::delegation::{Run, is_checked};
 use crate::types::{FsError, InodeId, Level, Resend, Resent, SessionId, UpdateReply};
 
-/// How many ended grants are kept. A killed owner never comes back, so those of the oldest sessions go.
+/// How many ended delegations are kept. A killed holder never comes back, so those of the oldest sessions go.
 const ENDED_MAX: usize = 1024;
 
-/// Keeps the grant of a session that ends. Its unused ids tell the owner which new inodes have arrived.
-pub(super) fn keep_grant(txn: &Txn<'_>, session: SessionId) -> Result<(), ViewError> {
-    let Some(grant) = txn.records.get(&keys::grant(session))? else { return Ok(()) };
+/// Keeps the delegation of a session that ends. Its unused ids tell the holder which new inodes have arrived.
+pub(super) fn keep_delegation(txn: &Txn<'_>, session: SessionId) -> Result<(), ViewError> {
+    let Some(delegation) = txn.records.get(&keys::delegation(session))? else { return Ok(()) };
     if !super::level::is_reached(txn, Level::SAFEGUARDS)? {
         return Ok(());
     }
     let mut count = 1_usize;
-    scan(&txn.records, &keys::all_ended_grants(), |_, _| {
+    scan(&txn.records, &keys::all_ended_delegations(), |_, _| {
         count += 1;
         Ok(ControlFlow::Continue(()))
     })?;
-    txn.records.delete_range(&keys::all_ended_grants(), count.saturating_sub(ENDED_MAX))?;
-    txn.records.put_bytes(&keys::ended_grant(session), grant)
+    txn.records.delete_range(&keys::all_ended_delegations(), count.saturating_sub(ENDED_MAX))?;
+    txn.records.put_bytes(&keys::ended_delegation(session), delegation)
 }
 
-/// Fails with [`FsError::Stale`] if the grant is not kept, and with [`FsError::Quota`] if the first change
-/// of a checked grant lacks room.
+/// Fails with [`FsError::Stale`] if the delegation is not kept, and with [`FsError::Quota`] if the first
+/// change of a checked delegation lacks room.
 pub(crate) fn resend(txn: &mut Txn<'_>, sender: &Caller<'_>, resend: &Resend, run: Run) -> Step<UpdateReply> {
-    let key = keys::ended_grant(resend.session);
-    let kept = read::<Grant>(&txn.records, &key)?.filter(|grant| grant.number == resend.grant);
-    let (mut grant, mut done) = (kept.ok_or(FsError::Stale)?, 0);
+    let key = keys::ended_delegation(resend.session);
+    let kept =
+        read::<Delegation>(&txn.records, &key)?.filter(|delegation| delegation.number == resend.delegation);
+    let (mut delegation, mut done) = (kept.ok_or(FsError::Stale)?, 0);
     for resent in &resend.changes {
-        match change(txn, sender, &mut grant, resent, run) {
+        match change(txn, sender, &mut delegation, resent, run) {
             Ok(()) => done += 1,
-            Err(full @ Stop::Fs(FsError::Quota)) if done == 0 && is_checked(txn, grant.number)? => {
+            Err(full @ Stop::Fs(FsError::Quota)) if done == 0 && is_checked(txn, delegation.number)? => {
                 return Err(full);
             }
             Err(Stop::Fs(_)) => break,
             Err(unreadable) => return Err(unreadable),
         }
     }
-    txn.records.put(&key, &grant)?;
-    Ok(UpdateReply::Resent { done, unused: InodeId(grant.ids.start) })
+    txn.records.put(&key, &delegation)?;
+    Ok(UpdateReply::Resent { done, unused: InodeId(delegation.ids.start) })
 }
 
-fn change(txn: &mut Txn<'_>, sender: &Caller<'_>, grant: &mut Grant, resent: &Resent, run: Run) -> Step<()> {
+fn change(
+    txn: &mut Txn<'_>,
+    sender: &Caller<'_>,
+    delegation: &mut Delegation,
+    resent: &Resent,
+    run: Run,
+) -> Step<()> {
     let (update, Resent { at, cred, expected, .. }) = (resent.update().ok_or(FsError::Invalid)?, resent);
     if let Some(id) = update.subject()
         && (!expected.allows_subject(&txn.inode(id)?.attr(id)) || is_in_use(txn, id)?)
@@ -72,12 +79,12 @@ fn change(txn: &mut Txn<'_>, sender: &Caller<'_>, grant: &mut Grant, resent: &Re
     }
     let caller = Caller { at: *at, cred, rights: access::rights_of(&txn.records, cred)?, ..*sender };
     if update.describe().reach.makes {
-        let id = expected.made.filter(|id| grant.ids.contains(&id.0)).ok_or(FsError::Invalid)?;
+        let id = expected.made.filter(|id| delegation.ids.contains(&id.0)).ok_or(FsError::Invalid)?;
         let of_cluster = std::mem::replace(&mut txn.founded()?.next_inode, id);
         let reply = run(txn, &caller, &update);
         txn.founded()?.next_inode = of_cluster;
         reply?;
-        grant.ids.start = id.next().0;
+        delegation.ids.start = id.next().0;
     } else {
         run(txn, &caller, &update)?;
     }
@@ -107,7 +114,7 @@ mod tests {
         Cred, Expected, OpenSession, OwnerUpdate, SetAttr, SetAttrs, Timestamp, Update, codec,
     };
 
-    /// A bench in its second session. The first one has ended with a grant that reserved the ids 2 to 5.
+    /// A bench in its second session. The first one has ended with a delegation that reserved the ids 2 to 5.
     fn after_outage(level: Level) -> Bench {
         let mut bench = Bench::new();
         bench.command(Op::RaiseLevel(level)).unwrap();
@@ -121,7 +128,7 @@ mod tests {
     fn takes(bench: &mut Bench, update: &Update, expected: Expected) -> bool {
         let update = codec::encode(update).unwrap().into();
         let changes = vec![Resent { at: Timestamp(5), cred: Cred::root(), update, expected }];
-        let reply = bench.update(Update::Resend(Resend { session: SessionId(1), grant: 1, changes }));
+        let reply = bench.update(Update::Resend(Resend { session: SessionId(1), delegation: 1, changes }));
         matches!(reply.unwrap(), UpdateReply::Resent { done: 1, .. })
     }
 
@@ -151,7 +158,10 @@ mod tests {
     }
 
     #[test]
-    fn no_grant_is_kept_at_an_older_level() {
-        assert_eq!(after_outage(Level::OWNERS).view.get(&keys::ended_grant(SessionId(1))).unwrap(), None);
+    fn no_delegation_is_kept_at_an_older_level() {
+        assert_eq!(
+            after_outage(Level::OWNERS).view.get(&keys::ended_delegation(SessionId(1))).unwrap(),
+            None
+        );
     }
 }

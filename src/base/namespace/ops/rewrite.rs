@@ -17,7 +17,7 @@ use super::super::store::keys;
 use super::super::store::records::{Reclaim, Record, Slot, read, records};
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError, retained};
-use super::{backup, grant, level, nodes};
+use super::{backup, delegation, level, nodes};
 use crate::types::{
     BlockRef, Cookie, Copied, Extent, ExtentSource, FileKind, FilesOrder, FsError, InodeId, Level, Policy,
     RewriteStep, SessionId, SwapPiece, Timestamp, UpdateReply,
@@ -76,7 +76,8 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         if (inode, offset) < std::mem::replace(&mut before, (inode, new.end())) {
             return Err(FsError::Invalid.into());
         }
-        is_void |= clone_count(&txn.records, inode)? != counted || grant::standing(txn, inode)?.is_some();
+        is_void |=
+            clone_count(&txn.records, inode)? != counted || delegation::standing(txn, inode)?.is_some();
         let Some(file) = txn.any_inode(inode)?.filter(|file| !file.freeing).cloned() else { continue };
         let Some(old) = range_now(&txn.records, inode, &new)?.filter(|old| copied(old) == Some(was)) else {
             continue;
@@ -93,8 +94,8 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
     }
 
     // The swap is void if a file was cloned after the plan was made: the clone keeps the old blocks, so the
-    // bytes would be stored twice. A grant on a file voids the swap too: the owner has a copy of the extents,
-    // and would go on reading the old blocks.
+    // bytes would be stored twice. A delegation on a file voids the swap too: the holder has a copy of the
+    // extents, and would go on reading the old blocks.
     if is_void || runs.is_empty() {
         if txn.records.get(&keys::block(block.id))?.is_none() {
             txn.records.put(&keys::reclaim(block.id), &Reclaim { group: block.group })?;

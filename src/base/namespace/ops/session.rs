@@ -64,8 +64,8 @@ pub(crate) fn end(txn: &mut Txn<'_>, session: SessionId) -> Step<UpdateReply> {
         super::super::space::session_ended(txn, session)?;
         super::super::feed::closes::session_ended(txn, session)?;
         txn.records.delete(&keys::session(session))?;
-        super::resend::keep_grant(txn, session)?;
-        txn.records.delete(&keys::grant(session))?;
+        super::resend::keep_delegation(txn, session)?;
+        txn.records.delete(&keys::delegation(session))?;
         txn.records.delete(&keys::writer(session))?;
         txn.records.delete_range(&keys::replies(session), usize::MAX)?;
         txn.records.delete_range(&keys::reclaimed_of(session), usize::MAX)?;

@@ -13,7 +13,7 @@ pub(crate) fn unlink(txn: &mut Txn<'_>, caller: &Caller<'_>, unlink: &Unlink) ->
     Ok(UpdateReply::Removed(Some(remove(txn, caller, unlink)?)))
 }
 
-/// Checks the level itself, because an owner logs the update without asking the leader.
+/// Checks the level itself, because a holder logs the update without asking the leader.
 pub(crate) fn unlink_by(txn: &mut Txn<'_>, caller: &Caller<'_>, name: &Unlink) -> Step<UpdateReply> {
     if !super::level::is_reached(txn, Level::ACCOUNTS)? {
         return Err(FsError::Unsupported.into());
@@ -72,8 +72,8 @@ pub(super) fn drop_dentry(
     let forgets = nlink > 0 && !super::level::is_reached(txn, Level::SAFEGUARDS)?;
     txn.with_inode(id, |inode| {
         inode.nlink = nlink;
-        // An orphan leaves its grant, because the leader frees orphans without asking an owner.
-        inode.grant.take_if(|_| nlink == 0);
+        // An orphan leaves its delegation, because the leader frees orphans without asking a holder.
+        inode.delegation.take_if(|_| nlink == 0);
         if forgets {
             // The file forgets the directory whose policy it follows, because it may have just lost its name
             // in that directory.

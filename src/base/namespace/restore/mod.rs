@@ -10,7 +10,7 @@
 //!               sorted names, access keys
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
-//! dropped       sessions, grants, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
+//! dropped       sessions, delegations, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
 //!               the running time, marks of watched directories
 //! computed      the list of groups whose members are all up
 //! ```
@@ -215,8 +215,8 @@ impl Fate {
             }
             Some(
                 keys::SESSION
-                | keys::GRANT
-                | keys::ENDED_GRANT
+                | keys::DELEGATION
+                | keys::ENDED_DELEGATION
                 | keys::WRITER
                 | keys::FEED
                 | keys::REPLY

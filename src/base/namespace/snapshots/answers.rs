@@ -346,9 +346,9 @@ pub fn chore(view: &dyn View) -> Result<Option<SnapshotStep>, ViewError> {
 /// # Errors
 /// When the view cannot be read.
 pub fn in_the_way(view: &dyn View, update: &Update) -> Result<Option<Snapshot>, ViewError> {
-    // The calls of an owner have returned, and access times save nothing.
+    // The calls of a holder have returned, and access times save nothing.
     let is_exempt =
-        matches!(update.describe().payload, Payload::Owner(_) | Payload::Resend(_) | Payload::Reads(_));
+        matches!(update.describe().payload, Payload::Delegation(_) | Payload::Resend(_) | Payload::Reads(_));
     if is_exempt || State::of(view)?.count == 0 {
         return Ok(None);
     }

@@ -160,7 +160,7 @@ impl World {
             id_count: 4,
         }))
         .unwrap();
-        let (grant, at) = (self.draws, self.bench.now);
+        let (delegation, at) = (self.draws, self.bench.now);
         if self.draw(4) == 0 {
             self.snapshot(ROOT_INODE);
         }
@@ -170,7 +170,7 @@ impl World {
             update: codec::encode(&self.change()).unwrap().into(),
         });
         let steps = steps.chain([Logged::End]).collect();
-        self.update(Update::Owner(OwnerUpdate::Batch { grant, block: None, steps })).unwrap();
+        self.update(Update::Owner(OwnerUpdate::Batch { grant: delegation, block: None, steps })).unwrap();
     }
 
     /// Compaction and erasure coding both move a range into a new block.

@@ -159,7 +159,7 @@ fn changes(
             && now.is_none_or(|now| differs(old, now))
             && txn.records.get(&old_key(&key, state.era))?.is_none()
         {
-            let old = Inode { grant: None, ..old.unclaimed() };
+            let old = Inode { delegation: None, ..old.unclaimed() };
             all.entry(id).or_default().unsaved.push((key.into(), Some(old.encode())));
         }
         if is_older
@@ -186,8 +186,8 @@ fn changes(
     Ok(all)
 }
 
-/// Reads, claims, grants and swaps are not worth an old record of the inode.
+/// Reads, claims, delegations and swaps are not worth an old record of the inode.
 fn differs(old: &Inode, now: &Inode) -> bool {
-    let Inode { atime, grant, home, .. } = *now;
-    old.version != now.version || Inode { atime, grant, home, ..old.unclaimed() } != now.unclaimed()
+    let Inode { atime, delegation, home, .. } = *now;
+    old.version != now.version || Inode { atime, delegation, home, ..old.unclaimed() } != now.unclaimed()
 }

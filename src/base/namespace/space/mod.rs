@@ -43,9 +43,9 @@ pub(super) enum Author<'a> {
     Leader,
     /// A caller that waits for the answer, so that a quota may refuse the update.
     Waiting(&'a Caller<'a>, &'a Update),
-    /// A caller whose call has returned: the update comes from an owner's log.
+    /// A caller whose call has returned: the update comes from a holder's log.
     Returned(&'a Caller<'a>, &'a Update),
-    /// The same for a checked grant: a quota refuses what the caller cannot have paid for.
+    /// The same for a checked delegation: a quota refuses what the caller cannot have paid for.
     Checked(&'a Caller<'a>, &'a Update),
 }
 

@@ -81,7 +81,8 @@ fn is_beyond(limit: Limit, total: Sums, growth: Sums, lent: Amount) -> bool {
         || (growth.inodes() > 0 && is_over(limit.inodes, total.inodes(), lent.inodes))
 }
 
-/// True if a step of a checked grant fits. Only a borrower gets lent room, and overdrafts pay for the rest.
+/// True if a step of a checked delegation fits. Only a borrower gets lent room, and overdrafts pay for the
+/// rest.
 pub(super) fn admit_step(
     records: &Overlay<'_>,
     moves: &Moves,

@@ -26,7 +26,7 @@
 //! 16                                orders of operators for recovery, once there are any
 //! 17                                signing keys of tokens, in a cluster with keys
 //! 18 serial:8                       revoked key
-//! 19 session:8                      grant of a session that owns inodes
+//! 19 session:8                      delegation of a session that holds inodes
 //! 1b inode:8                        policy of a directory
 //! 1c 00                             when the last dumps began
 //! 1c 01 inode%4096:2                number of clones from or into the files that share this key
@@ -37,7 +37,7 @@
 //! 1e                                how far the crawl of names has come, while it runs
 //! 1f session:8                      session that has claimed or taken an inode
 //! 23 to 2a                          snapshots: see `snapshots/records.rs`
-//! 22 session:8                      grant that has ended with its session
+//! 22 session:8                      delegation that has ended with its session
 //! 20 node:8                         signature of a data server
 //! 30 to 37                          sums, quotas and the trash (`space/records`)
 //! 38 dir:8 name                     name in a large directory, in the order of S3
@@ -80,9 +80,9 @@ pub(in crate::namespace) const LOCK: u8 = 16;
 pub(in crate::namespace) const LOCK_COUNT: u8 = 17;
 pub(in crate::namespace) const ROUTE: u8 = 21;
 pub(in crate::namespace) const REVOKED: u8 = 24;
-pub(in crate::namespace) const GRANT: u8 = 25;
+pub(in crate::namespace) const DELEGATION: u8 = 25;
 pub(in crate::namespace) const SIGNATURE: u8 = 32;
-pub(in crate::namespace) const ENDED_GRANT: u8 = 34;
+pub(in crate::namespace) const ENDED_DELEGATION: u8 = 34;
 
 /// The length of the keys in the table `tag`, if these keys end in a number that counts up, such as an inode
 /// id. None for the other tables. In such a table, records that are written together are adjacent.
@@ -147,12 +147,12 @@ pub(in crate::namespace) fn session(id: SessionId) -> [u8; 9] {
     one(SESSION, id.0)
 }
 
-pub(in crate::namespace) fn grant(session: SessionId) -> [u8; 9] {
-    one(GRANT, session.0)
+pub(in crate::namespace) fn delegation(session: SessionId) -> [u8; 9] {
+    one(DELEGATION, session.0)
 }
 
-pub(in crate::namespace) fn ended_grant(session: SessionId) -> [u8; 9] {
-    one(ENDED_GRANT, session.0)
+pub(in crate::namespace) fn ended_delegation(session: SessionId) -> [u8; 9] {
+    one(ENDED_DELEGATION, session.0)
 }
 
 pub(in crate::namespace) fn reply(session: SessionId, request: RequestId) -> [u8; 17] {
@@ -336,12 +336,12 @@ pub(in crate::namespace) fn all_revoked() -> Range {
     Range::prefix(&[REVOKED])
 }
 
-pub(in crate::namespace) fn all_grants() -> Range {
-    Range::prefix(&[GRANT])
+pub(in crate::namespace) fn all_delegations() -> Range {
+    Range::prefix(&[DELEGATION])
 }
 
-pub(in crate::namespace) fn all_ended_grants() -> Range {
-    Range::prefix(&[ENDED_GRANT])
+pub(in crate::namespace) fn all_ended_delegations() -> Range {
+    Range::prefix(&[ENDED_DELEGATION])
 }
 
 pub(in crate::namespace) fn all_replies() -> Range {

@@ -77,7 +77,7 @@ records! {
     Block = "block";
     Orphan = "orphan";
     Session = "session";
-    Grant = "grant";
+    Delegation = "grant";
     StoredReply = "reply";
     DataNode = "data node";
     MetaNode = "meta node";
@@ -211,9 +211,9 @@ pub(in crate::namespace) struct Inode {
     pub(in crate::namespace) claim: Option<(SessionId, u64)>,
     /// For a file: the claims on ranges, the oldest first. Beside `claim`, all of them have lapsed.
     pub(in crate::namespace) shares: Vec<Share>,
-    /// The grant that took this inode: the owner's session and the grant's number. If that grant has ended,
-    /// the inode is no longer owned, even if this field is still set.
-    pub(in crate::namespace) grant: Option<(SessionId, u64)>,
+    /// The delegation that took this inode: the holder's session and the delegation's number. If that
+    /// delegation has ended, the inode is no longer delegated, even if this field is still set.
+    pub(in crate::namespace) delegation: Option<(SessionId, u64)>,
 }
 
 /// An inode as it is stored. Times are relative to the creation time, so in an inode that was never changed,
@@ -266,15 +266,15 @@ impl Record for StoredInodeClaimed {
     const NAME: &'static str = "inode";
 }
 
-/// The version of the inode record for an inode that a grant has taken. It holds the grant, and the inode's
-/// ordinary record in any of the other versions.
+/// The version of the inode record for an inode that a delegation has taken. It holds the delegation, and the
+/// inode's ordinary record in any of the other versions.
 #[derive(Serialize, Deserialize)]
-pub(in crate::namespace) struct StoredInodeOwned {
-    pub(in crate::namespace) grant: (SessionId, u64),
+pub(in crate::namespace) struct StoredInodeDelegated {
+    pub(in crate::namespace) delegation: (SessionId, u64),
     record: Bytes,
 }
 
-impl Record for StoredInodeOwned {
+impl Record for StoredInodeDelegated {
     const VERSION: u8 = 0x19;
     const NAME: &'static str = "inode";
 }
@@ -331,7 +331,7 @@ impl Inode {
             freeing: false,
             claim: None,
             shares: Vec::new(),
-            grant: None,
+            delegation: None,
         }
     }
 
@@ -341,8 +341,8 @@ impl Inode {
         if !self.shares.is_empty() {
             record = StoredInodeShared { shares: self.shares.clone(), record }.encode();
         }
-        match self.grant {
-            Some(grant) => StoredInodeOwned { grant, record }.encode(),
+        match self.delegation {
+            Some(delegation) => StoredInodeDelegated { delegation, record }.encode(),
             None => record,
         }
     }
@@ -385,14 +385,14 @@ impl Inode {
 
     /// Decodes an inode from its stored bytes.
     pub(in crate::namespace) fn decode(bytes: &[u8]) -> Result<Self, ViewError> {
-        if bytes.first() != Some(&StoredInodeOwned::VERSION) {
-            return Self::decode_without_grant(bytes);
+        if bytes.first() != Some(&StoredInodeDelegated::VERSION) {
+            return Self::decode_without_delegation(bytes);
         }
-        let StoredInodeOwned { grant, record } = StoredInodeOwned::decode(bytes)?;
-        Ok(Self { grant: Some(grant), ..Self::decode_without_grant(&record)? })
+        let StoredInodeDelegated { delegation, record } = StoredInodeDelegated::decode(bytes)?;
+        Ok(Self { delegation: Some(delegation), ..Self::decode_without_delegation(&record)? })
     }
 
-    fn decode_without_grant(bytes: &[u8]) -> Result<Self, ViewError> {
+    fn decode_without_delegation(bytes: &[u8]) -> Result<Self, ViewError> {
         if bytes.first() != Some(&StoredInodeShared::VERSION) {
             return Self::decode_plain(bytes);
         }
@@ -444,7 +444,7 @@ impl Inode {
             freeing: s.freeing,
             claim,
             shares: Vec::new(),
-            grant: None,
+            delegation: None,
         })
     }
 
@@ -620,11 +620,11 @@ pub(in crate::namespace) struct Session {
     pub(in crate::namespace) oldest: RequestId,
 }
 
-/// The grant of a session.
+/// The delegation of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::namespace) struct Grant {
+pub(in crate::namespace) struct Delegation {
     pub(in crate::namespace) number: u64,
-    /// Ids that are reserved for the inodes that the owner's batches make. They are used in order.
+    /// Ids that are reserved for the inodes that the holder's batches make. They are used in order.
     pub(in crate::namespace) ids: std::ops::Range<u64>,
 }
 

@@ -5,8 +5,8 @@
 //! recalled claim that is not in the table can be ended at once. (Decision 0028.)
 //! Not here: when a file is claimed and published (`file/claimed`).
 
+pub(crate) mod delegation_recalls;
 pub(crate) mod exchange;
-pub(crate) mod grants;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -1,4 +1,4 @@
-//! What calls do with the owner's state: they log changes, ask for inodes, and wait for the log.
+//! What calls do with the holder's state: they log changes, ask for inodes, and wait for the log.
 //!
 //! `core` and `write_back` call this module.
 //! Holds: a call may be dropped at every await, because the sender task does all work with the cluster.
@@ -8,7 +8,7 @@ use std::pin::pin;
 use tokio::sync::oneshot;
 
 use super::log::{BATCH_LEN_MAX, Log};
-use super::{Ownership, State, SyncMark};
+use super::{Delegations, State, SyncMark};
 use crate::ClientError;
 use crate::connection::link::Uplink;
 use crate::connection::metadata::session::Session;
@@ -27,17 +27,18 @@ impl State {
         if may_pack { BATCH_LEN_MAX.min(connection.map().layout.block_len as usize).min(carried) } else { 0 }
     }
 
-    fn owns(&self, inode: InodeId) -> bool {
-        self.grant.as_ref().is_some_and(|grant| grant.records.has(inode))
+    fn holds(&self, inode: InodeId) -> bool {
+        self.delegation.as_ref().is_some_and(|delegation| delegation.records.has(inode))
     }
 
     fn may_have(&self, inode: InodeId) -> bool {
-        let is_leaving = self.grant.as_ref().is_some_and(|grant| grant.leaving.contains(&inode));
-        self.owns(inode) || (!is_leaving && self.habits.may_take(inode, runtime::now()))
+        let is_leaving =
+            self.delegation.as_ref().is_some_and(|delegation| delegation.leaving.contains(&inode));
+        self.holds(inode) || (!is_leaving && self.habits.may_take(inode, runtime::now()))
     }
 }
 
-impl Ownership {
+impl Delegations {
     /// Applies an update locally and logs it, if that is possible without waiting for the cluster.
     pub(crate) fn log_now(
         &self,
@@ -51,13 +52,15 @@ impl Ownership {
         }
         let state = &mut *self.state.write();
         let packed_max = if matches!(update, Update::Publish(_)) { state.packed_max(connection) } else { 0 };
-        let grant =
-            state.grant.as_mut().filter(|grant| grant.is_usable() && grant.session.id() == session.id())?;
+        let delegation = state
+            .delegation
+            .as_mut()
+            .filter(|delegation| delegation.is_usable() && delegation.session.id() == session.id())?;
         if !state.log.has_room(connection.uplink.allowance(runtime::now())) {
             return None;
         }
         let is_first = !state.log.ends_with_change();
-        let result = grant.change(cred, update, packed_max, &mut state.log)?;
+        let result = delegation.change(cred, update, packed_max, &mut state.log)?;
         state.counts.changes += u64::from(result.is_ok());
         if let Some(entry) = state.log.newest().filter(|_| result.is_ok()) {
             let changed = || entry.basis.versions().map(|(inode, _)| inode);
@@ -70,11 +73,12 @@ impl Ownership {
         Some(result)
     }
 
-    /// True if the inode is owned, and the log has room for `len` bytes of its contents.
+    /// True if the inode is delegated, and the log has room for `len` bytes of its contents.
     pub(crate) fn may_pack(&self, connection: &Connection, inode: InodeId, len: usize) -> bool {
         // The next create would wait for the block of a stray, whereas closes upload side by side.
-        let is_at_home =
-            self.usable().is_some_and(|grant| grant.records.has(inode) && !grant.strays.contains(&inode));
+        let is_at_home = self
+            .usable()
+            .is_some_and(|delegation| delegation.records.has(inode) && !delegation.strays.contains(&inode));
         is_at_home && len <= self.state.read().packed_max(connection)
     }
 
@@ -98,15 +102,15 @@ impl Ownership {
     pub(crate) fn weigh(&self, grown: Option<InodeId>, inodes: &[InodeId]) -> Option<bool> {
         let (state, now) = (&mut *self.state.write(), runtime::now());
         let is_busy = grown.is_some_and(|inode| {
-            state.habits.changes(inode, now) || state.owns(inode) || self.trail.pays(now)
+            state.habits.changes(inode, now) || state.holds(inode) || self.trail.pays(now)
         });
         inodes.iter().all(|inode| state.may_have(*inode)).then_some(is_busy)
     }
 
-    /// True if the inode is not owned, and was not given up lately.
+    /// True if the inode is not delegated, and was not given up lately.
     pub(crate) fn is_untried(&self, inode: InodeId) -> bool {
         let state = self.state.read();
-        !state.owns(inode) && !state.habits.has_given_up(inode, runtime::now())
+        !state.holds(inode) && !state.habits.has_given_up(inode, runtime::now())
     }
 
     /// Counts a change of an inode in `dir`. True if taking the entries of `dir` ahead would have helped.
@@ -128,7 +132,7 @@ impl Ownership {
             return None;
         }
         inodes.extend(neighbours);
-        inodes.retain(|inode| !state.owns(*inode) && state.may_have(*inode));
+        inodes.retain(|inode| !state.holds(*inode) && state.may_have(*inode));
         inodes.truncate(OwnerUpdate::TAKE_MAX);
         Some(inodes)
     }
@@ -178,7 +182,7 @@ impl Ownership {
         self.wait_for_log(|log| log.has_passed(end), deadline).await
     }
 
-    /// As [`Ownership::flush_log`], but the steps leave at their usual time.
+    /// As [`Delegations::flush_log`], but the steps leave at their usual time.
     pub(crate) async fn follow_log(&self) -> Result<(), ClientError> {
         let end = self.state.read().log.end();
         self.wait_for_log(|log| log.has_passed(end), None).await
@@ -251,7 +255,7 @@ impl Ownership {
         self.state.read().losses.is_any_since(mark)
     }
 
-    /// Writes everything back and ends the grant. If steps remain, the sender reports them as lost.
+    /// Writes everything back and ends the delegation. If steps remain, the sender reports them as lost.
     pub(crate) async fn end_write_back(&self, deadline: Instant) {
         self.state.write().end();
         if let Err(error) = self.flush_log(Some(deadline)).await {

@@ -18,7 +18,7 @@ use crate::types::{InodeId, ROOT_INODE, Version};
 const CHANGES_MIN: u32 = 3;
 /// Two changes count as "in a row" if the second follows the first within this time.
 const GAP_MAX: Duration = Duration::from_secs(1);
-/// Owning an inode was worth a recall if the client has logged this many changes of it, over this time.
+/// Holding an inode was worth a recall if the client has logged this many changes of it, over this time.
 const PAID: (u32, Duration) = (8, Duration::from_millis(100));
 /// After such a recall, the client leaves the inode to others for this long: enough for one look.
 const AVOIDED_MIN: Duration = Duration::from_millis(25);
@@ -27,8 +27,8 @@ const AVOIDED_MIN: Duration = Duration::from_millis(25);
 const AVOIDED_FIRST: Duration = Duration::from_millis(1250);
 /// The longest of these waits.
 const AVOIDED: Duration = Duration::from_secs(5);
-/// If a grant ends because of recalls, or because taking inodes failed, the client takes no inode for this
-/// long.
+/// If a delegation ends because of recalls, or because taking inodes failed, the client takes no inode for
+/// this long.
 const PAUSE: Duration = Duration::from_secs(1);
 /// If the client fails to store a shared block, it stops packing files for this long. Meanwhile each file is
 /// stored by itself, so the `close` of that file can report a failure.
@@ -54,7 +54,7 @@ impl Row {
 pub(super) struct Habits {
     changes: BTreeMap<InodeId, Row>,
     misses: BTreeMap<InodeId, Row>,
-    /// For owned inodes: the number of logged changes, and the time of the first.
+    /// For delegated inodes: the number of logged changes, and the time of the first.
     logged: BTreeMap<InodeId, (u32, Instant)>,
     /// When an inode was given up, and for how long.
     avoided: BTreeMap<InodeId, (Instant, Duration)>,
@@ -84,7 +84,7 @@ impl Habits {
         self.row(inode).add(1, now) > CHANGES_MIN
     }
 
-    /// True if the inode is changed again and again, and the client may have a grant.
+    /// True if the inode is changed again and again, and the client may have a delegation.
     pub(super) fn is_busy(&self, inode: InodeId, now: Instant) -> bool {
         self.changes.get(&inode).is_some_and(|row| row.count > CHANGES_MIN)
             && self.paused_until.is_none_or(|until| until <= now)
@@ -105,18 +105,18 @@ impl Habits {
         self.row(dir).add(CHANGES_MIN, now);
     }
 
-    /// Counts a change of an inode that is not owned. True for the first in a row.
+    /// Counts a change of an inode that is not delegated. True for the first in a row.
     pub(super) fn misses_first(&mut self, inode: InodeId, now: Instant) -> bool {
         slot(&mut self.misses, inode).or_default().add(1, now) == 1
     }
 
-    /// Counts a change of an owned inode.
+    /// Counts a change of a delegated inode.
     pub(super) fn logged(&mut self, inode: InodeId, now: Instant) {
         let (count, _) = slot(&mut self.logged, inode).or_insert((0, now));
         *count = count.saturating_add(1);
     }
 
-    /// Notes that another client needs an owned inode. True if owning it was worth the recall.
+    /// Notes that another client needs a delegated inode. True if holding it was worth the recall.
     pub(super) fn recalled(&mut self, inode: InodeId, now: Instant) -> bool {
         let has_paid =
             self.logged.get(&inode).is_some_and(|(count, since)| *count >= PAID.0 && now >= *since + PAID.1);

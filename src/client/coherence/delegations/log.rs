@@ -1,4 +1,4 @@
-//! The steps that an owner has done and the cluster has not committed yet, in order.
+//! The steps that a holder has done and the cluster has not committed yet, in order.
 //!
 //! Holds: a step stays here until its batch is answered. Not here: sending (`sender`).
 
@@ -201,7 +201,7 @@ impl Log {
     }
 
     /// True if another change may be logged. The log holds no more than the link's `allowance`, because every
-    /// later call, and every other client that needs an owned inode, may have to wait for all of it.
+    /// later call, and every other client that needs a delegated inode, may have to wait for all of it.
     pub(super) fn has_room(&self, allowance: usize) -> bool {
         self.len < LEN_MAX && self.len + self.packed_len * Uplink::COPIES < allowance && !self.is_overdue()
     }

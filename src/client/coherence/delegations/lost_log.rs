@@ -1,4 +1,4 @@
-//! Reports to programs that changes of the owner's log have not reached their place. By then, the calls that
+//! Reports to programs that changes of the holder's log have not reached their place. By then, the calls that
 //! made these changes have long returned, so later calls must fail instead.
 //!
 //! Holds: calls on other inodes do not fail. For each inode that lacks a change, for its directory, and for

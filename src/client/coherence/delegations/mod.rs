@@ -1,20 +1,20 @@
-//! The write-back mode: this client owns inodes, changes them without asking, and sends its log later.
+//! The write-back mode: this client holds inodes, changes them without asking, and sends its log later.
 //!
 //! ```text
-//!   update ──> all of it owned? ── yes ──> runs on the owned records ──> log ──> batches (`sender`)
+//!   update ──> all of it delegated? ── yes ──> runs on the delegated records ──> log ──> batches (`sender`)
 //!                    └── no ──> take the missing inodes, if that seems to pay (`habits`); or else
-//!                               release the owned ones, wait for the log, and send the update as usual
+//!                               release the delegated ones, wait for the log, and send the update as usual
 //! ```
 //!
-//! Holds: changes reach the cluster in the order in which they were done. Owned records are used only while
-//! the session is certainly alive. The client removes an inode from its owned records before it logs the
-//! release of that inode. The log outlives its session. (Decision 0031.)
+//! Holds: changes reach the cluster in the order in which they were done. Delegated records are used only
+//! while the session is certainly alive. The client removes an inode from its delegated records before it
+//! logs the release of that inode. The log outlives its session. (Decision 0031.)
 //!
-//! Reading order: `packs`, `log`, `grant`, `habits`, `lost_log`, this file, `calls`, `strays`, `sender`,
+//! Reading order: `packs`, `log`, `delegation`, `habits`, `lost_log`, this file, `calls`, `strays`, `sender`,
 //! `resend`.
 
 mod calls;
-mod grant;
+mod delegation;
 mod habits;
 mod log;
 mod lost_log;
@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use tokio::sync::{Notify, oneshot};
 
-use self::grant::Grant;
+use self::delegation::Delegation;
 use self::habits::Habits;
 use self::log::Log;
 use self::lost_log::Losses;
@@ -40,8 +40,8 @@ use crate::prefetch::Trail;
 use crate::runtime;
 use crate::types::{Claim, InodeId, Logged, Update};
 
-/// After this many recalls the whole grant ends, because another client is probably walking through all
-/// inodes of the grant. Recalls of inodes that were worth owning do not count.
+/// After this many recalls the whole delegation ends, because another client is probably walking through all
+/// inodes of the delegation. Recalls of inodes that were worth holding do not count.
 const RECALLS_MAX: u32 = 16;
 
 /// Statistics of a client's write-back mode.
@@ -49,11 +49,11 @@ const RECALLS_MAX: u32 = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteBackUse {
-    /// Inodes that the client owns now.
-    pub owned: u64,
+    /// Inodes that the client holds now.
+    pub delegated: u64,
     /// Changes that were done without asking.
     pub changes: u64,
-    /// Creates in directories without an owner that shared their command with a batch.
+    /// Creates in directories without a holder that shared their command with a batch.
     pub strays: u64,
     /// Batches that the cluster has committed.
     pub batches: u64,
@@ -70,7 +70,7 @@ pub struct WriteBackUse {
 
 /// The state of a client's write-back mode.
 #[derive(Debug, Default)]
-pub(crate) struct Ownership {
+pub(crate) struct Delegations {
     is_on: AtomicBool,
     state: RwLock<State>,
     /// Decides which inodes are taken ahead.
@@ -83,16 +83,16 @@ pub(crate) struct Ownership {
 
 #[derive(Debug, Default)]
 struct State {
-    grant: Option<Grant>,
+    delegation: Option<Delegation>,
     last_number: u64,
-    /// The number of the last grant that this client has lost. The cluster may still keep that grant, or an
-    /// earlier one.
+    /// The number of the last delegation that this client has lost. The cluster may still keep that
+    /// delegation, or an earlier one.
     lost_number: Option<u64>,
-    /// The steps of `grant` that are not durable yet.
+    /// The steps of `delegation` that are not durable yet.
     log: Log,
     /// How often the client has begun to send a log again.
     resends: u64,
-    /// Calls that wait for the log do not time out before this. See [`Ownership::prolong`].
+    /// Calls that wait for the log do not time out before this. See [`Delegations::prolong`].
     patient_until: Option<runtime::Instant>,
     habits: Habits,
     losses: Losses,
@@ -106,28 +106,28 @@ impl State {
     /// Gives an inode up, and does not take it again for a while.
     fn release(&mut self, inode: InodeId) {
         self.habits.avoid(inode, runtime::now());
-        if let Some(grant) = &mut self.grant {
-            grant.release(inode, &mut self.log);
+        if let Some(delegation) = &mut self.delegation {
+            delegation.release(inode, &mut self.log);
         }
     }
 
     /// Gives up the inodes that an update of this client needs.
     fn release_for(&mut self, update: &Update) {
-        let Some(grant) = &mut self.grant else { return };
-        for inode in BTreeSet::from_iter(grant.records.needed_by(update)) {
+        let Some(delegation) = &mut self.delegation else { return };
+        for inode in BTreeSet::from_iter(delegation.records.needed_by(update)) {
             self.habits.gave_up(inode, runtime::now());
-            grant.release(inode, &mut self.log);
+            delegation.release(inode, &mut self.log);
         }
     }
 
     /// Gives all inodes up.
     fn end(&mut self) {
-        if let Some(grant) = &mut self.grant {
-            grant.end(&mut self.log);
+        if let Some(delegation) = &mut self.delegation {
+            delegation.end(&mut self.log);
         }
     }
 
-    /// Drops the grant and its log, because the cluster does not accept the log any more.
+    /// Drops the delegation and its log, because the cluster does not accept the log any more.
     fn lose(&mut self, reason: &dyn std::fmt::Display) {
         let changes = self.log.change_count();
         if changes > 0 {
@@ -137,23 +137,24 @@ impl State {
             let subjects = bases().filter_map(|basis| basis.expected.subject).map(|(inode, _)| inode);
             self.losses.add(bases().flat_map(|basis| basis.inodes().chain([basis.home])), subjects);
         }
-        self.drop_grant();
+        self.drop_delegation();
     }
 
-    /// True if the log has steps that the grant may no longer protect. The cluster then answers queries as if
-    /// these steps did not exist.
+    /// True if the log has steps that the delegation may no longer protect. The cluster then answers queries
+    /// as if these steps did not exist.
     fn is_adrift(&self) -> bool {
-        let may_have_ended = |grant: &Grant| grant.session.is_gone() || !grant.session.surely_lives();
-        !self.log.is_empty() && self.grant.as_ref().is_some_and(may_have_ended)
+        let may_have_ended =
+            |delegation: &Delegation| delegation.session.is_gone() || !delegation.session.surely_lives();
+        !self.log.is_empty() && self.delegation.as_ref().is_some_and(may_have_ended)
     }
 
-    fn drop_grant(&mut self) {
+    fn drop_delegation(&mut self) {
         self.log.remove(usize::MAX);
-        self.lost_number = self.grant.take().map(|grant| grant.number);
+        self.lost_number = self.delegation.take().map(|delegation| delegation.number);
     }
 }
 
-impl Ownership {
+impl Delegations {
     pub(crate) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
@@ -162,15 +163,16 @@ impl Ownership {
         self.is_on.store(is_on, Ordering::Relaxed);
     }
 
-    /// The number of the latest grant. `None` while the client owns inodes, asks for some, or has a log.
-    pub(crate) fn last_ended_grant(&self) -> Option<u64> {
+    /// The number of the latest delegation. `None` while the client holds inodes, asks for some, or has a
+    /// log.
+    pub(crate) fn last_ended_delegation(&self) -> Option<u64> {
         let state = self.state.read();
-        let owns = state.grant.as_ref().is_some_and(|grant| grant.records.inode_count() > 0);
-        (!owns && state.log.is_empty() && state.wishes.is_empty()).then_some(state.last_number)
+        let holds = state.delegation.as_ref().is_some_and(|delegation| delegation.records.inode_count() > 0);
+        (!holds && state.log.is_empty() && state.wishes.is_empty()).then_some(state.last_number)
     }
 
-    /// Skips the numbers that another client has used in the same session. Its grants count as lost, so that
-    /// a recall ends one that the cluster still keeps.
+    /// Skips the numbers that another client has used in the same session. Its delegations count as lost, so
+    /// that a recall ends one that the cluster still keeps.
     pub(crate) fn continue_after(&self, last_number: u64) {
         let state = &mut *self.state.write();
         (state.last_number, state.lost_number) = (last_number, Some(last_number));
@@ -196,73 +198,81 @@ impl Ownership {
         (state.resends, if state.is_adrift() { state.log.inodes() } else { BTreeSet::new() })
     }
 
-    /// The grant, if its records are certain to be current. The records do not change while the guard exists.
-    pub(crate) fn usable(&self) -> Option<MappedRwLockReadGuard<'_, Grant>> {
+    /// The delegation, if its records are certain to be current. The records do not change while the guard
+    /// exists.
+    pub(crate) fn usable(&self) -> Option<MappedRwLockReadGuard<'_, Delegation>> {
         let state = self.is_on().then(|| self.state.read())?;
-        RwLockReadGuard::try_map(state, |state| state.grant.as_ref().filter(|grant| grant.is_usable())).ok()
+        RwLockReadGuard::try_map(state, |state| {
+            state.delegation.as_ref().filter(|delegation| delegation.is_usable())
+        })
+        .ok()
     }
 
-    /// True if the inode is owned.
+    /// True if the inode is delegated.
     pub(crate) fn has(&self, inode: InodeId) -> bool {
-        self.usable().is_some_and(|grant| grant.records.has(inode))
+        self.usable().is_some_and(|delegation| delegation.records.has(inode))
     }
 
     /// An inode that the cluster knows, and that has the same policy as `inode`.
     pub(crate) fn policy_source(&self, inode: InodeId) -> InodeId {
-        self.usable().map_or(inode, |grant| grant.records.policy_source(inode))
+        self.usable().map_or(inode, |delegation| delegation.records.policy_source(inode))
     }
 
-    /// Releases each of `inodes` that this client owns.
+    /// Releases each of `inodes` that this client holds.
     pub(crate) fn release(&self, inodes: impl Iterator<Item = InodeId>) {
         for inode in inodes.filter(|inode| self.has(*inode)) {
             self.state.write().release(inode);
         }
     }
 
-    /// True if a kernel may be keeping attributes of an owned inode.
+    /// True if a kernel may be keeping attributes of a delegated inode.
     pub(crate) fn is_shown(&self, inode: InodeId) -> bool {
-        self.is_on() && self.state.read().grant.as_ref().is_some_and(|grant| grant.is_shown(inode))
+        self.is_on()
+            && self.state.read().delegation.as_ref().is_some_and(|delegation| delegation.is_shown(inode))
     }
 
-    /// Carries out a recall. Returns false if the recall is for a grant that this client may have lost. The
-    /// caller must then ask the cluster to end that grant.
+    /// Carries out a recall. Returns false if the recall is for a delegation that this client may have lost.
+    /// The caller must then ask the cluster to end that delegation.
     fn recall(&self, recalled: Claim, number: u64) -> bool {
         let state = &mut *self.state.write();
-        let Some(grant) = state.grant.as_mut().filter(|grant| grant.is_recalled_by(recalled)) else {
+        let Some(delegation) =
+            state.delegation.as_mut().filter(|delegation| delegation.is_recalled_by(recalled))
+        else {
             return state.lost_number < Some(number);
         };
-        let is_new = grant.records.has(recalled.inode);
-        if is_new && !grant.strays.contains(&recalled.inode) {
-            grant.recalls += u32::from(!state.habits.recalled(recalled.inode, runtime::now()));
+        let is_new = delegation.records.has(recalled.inode);
+        if is_new && !delegation.strays.contains(&recalled.inode) {
+            delegation.recalls += u32::from(!state.habits.recalled(recalled.inode, runtime::now()));
             self.trail.disturbed(recalled.inode, runtime::now());
         } else if !state.habits.has_given_up(recalled.inode, runtime::now()) {
             state.habits.avoid(recalled.inode, runtime::now());
         }
         state.counts.recalled += u64::from(is_new);
-        // The recalled id may be one that the grant has reserved for a future inode. The only way to release
-        // such an id is to end the whole grant.
-        let is_whole = recalled.inode == Claim::ALL_INODES || grant.records.reserves(recalled.inode);
-        if is_whole || grant.recalls >= RECALLS_MAX {
+        // The recalled id may be one that the delegation has reserved for a future inode. The only way to
+        // release such an id is to end the whole delegation.
+        let is_whole = recalled.inode == Claim::ALL_INODES || delegation.records.reserves(recalled.inode);
+        if is_whole || delegation.recalls >= RECALLS_MAX {
             state.habits.pause(runtime::now());
-            grant.end(&mut state.log);
+            delegation.end(&mut state.log);
         }
-        grant.release(recalled.inode, &mut state.log);
+        delegation.release(recalled.inode, &mut state.log);
         state.log.hurry();
         self.work.notify_one();
         true
     }
 
-    /// Ends each of `claims` that is on an owned file, by adding a step to the log. A direct request would
+    /// Ends each of `claims` that is on a delegated file, by adding a step to the log. A direct request would
     /// not do, because the cluster may not know such a claim yet. Returns the other claims.
     pub(crate) fn end_claims(&self, mut claims: Vec<Claim>) -> Vec<Claim> {
-        if let State { grant: Some(grant), log, .. } = &mut *self.state.write() {
-            let is_owned =
-                |claim: &mut Claim| claim.session == grant.session.id() && grant.records.has(claim.inode);
-            for claim in Vec::from_iter(claims.extract_if(.., is_owned)) {
+        if let State { delegation: Some(delegation), log, .. } = &mut *self.state.write() {
+            let is_delegated = |claim: &mut Claim| {
+                claim.session == delegation.session.id() && delegation.records.has(claim.inode)
+            };
+            for claim in Vec::from_iter(claims.extract_if(.., is_delegated)) {
                 log.push(Logged::EndClaim(claim.inode, claim.number).into());
                 // Other clients use the directory of a stray, so they may soon need the file.
-                if grant.strays.remove(&claim.inode) {
-                    grant.release(claim.inode, log);
+                if delegation.strays.remove(&claim.inode) {
+                    delegation.release(claim.inode, log);
                 }
             }
         }
@@ -272,7 +282,10 @@ impl Ownership {
     pub(crate) fn usage(&self) -> WriteBackUse {
         let state = self.state.read();
         WriteBackUse {
-            owned: state.grant.as_ref().map_or(0, |grant| grant.records.inode_count() as u64),
+            delegated: state
+                .delegation
+                .as_ref()
+                .map_or(0, |delegation| delegation.records.inode_count() as u64),
             unsent: state.log.change_count(),
             unsent_len: state.log.memory() as u64,
             ..state.counts
@@ -289,18 +302,18 @@ mod tests {
     use crate::connection::metadata::session::Session;
     use crate::types::SessionId;
 
-    /// The client loses two grants in a row. The cluster may have refused the request that began the second
-    /// grant. Then the cluster still has the first grant, and may recall it.
+    /// The client loses two delegations in a row. The cluster may have refused the request that began the
+    /// second delegation. Then the cluster still has the first delegation, and may recall it.
     #[test]
-    fn the_recall_of_an_earlier_lost_grant_is_not_ignored() {
+    fn the_recall_of_an_earlier_lost_delegation_is_not_ignored() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(10), None));
-        let owner = Ownership::default();
+        let delegations = Delegations::default();
         for number in [1, 2] {
-            let mut state = owner.state.write();
-            state.grant = Some(Grant::new(session.clone(), number));
+            let mut state = delegations.state.write();
+            state.delegation = Some(Delegation::new(session.clone(), number));
             state.lose(&"refused");
         }
-        let is_done = |number| owner.recall(Claim::of_grant(session.id(), number, InodeId(9)), number);
+        let is_done = |number| delegations.recall(Claim::of_grant(session.id(), number, InodeId(9)), number);
         assert_eq!([1, 2, 3].map(is_done), [false, false, true]);
     }
 }

@@ -1,6 +1,6 @@
 //! Contents of small files that wait to be stored in a shared block.
 //!
-//! The block does not exist yet when a file is closed. So the owner's extent names a *stand-in*, a
+//! The block does not exist yet when a file is closed. So the holder's extent names a *stand-in*, a
 //! placeholder for that block. The block id of a stand-in has the session id 0, which no real session has.
 //! Holds: no stand-in leaves this client or reaches a reader.
 

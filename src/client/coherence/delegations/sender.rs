@@ -1,8 +1,8 @@
-//! The sender task: it takes inodes and sends the owner's log, one request at a time.
+//! The sender task: it takes inodes and sends the holder's log, one request at a time.
 //!
 //! Holds: the task repeats a batch until the cluster answers or the session is gone, even if no call waits
 //! for the batch. The block with the file contents of a batch is durable before the batch is sent. Only this
-//! task begins grants, drops grants, and removes steps from the log.
+//! task begins delegations, drops delegations, and removes steps from the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use bytes::Bytes;
 use super::super::claims::Claims;
 use super::super::leases::KeptRecords;
 use super::super::leases::shown::KEPT_MAX;
-use super::grant::Grant;
+use super::delegation::Delegation;
 use super::log::{Create, Entry, GATHER};
 use super::packs::{Packs, UPLOAD_PATIENCE};
 use super::resend::resend_log;
-use super::{Ownership, State};
+use super::{Delegations, State};
 use crate::ClientError;
 use crate::blocks::transfers::Transfers;
 use crate::blocks::upload::BlockIds;
@@ -34,9 +34,10 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::{namespace, placement};
 
-/// A grant first reserves this many ids for new inodes. Each later reservation is four times the previous
-/// one, up to `ID_COUNT_MAX`. The first reservation is small, because reserved ids that a grant does not use
-/// may be lost. So large reservations would make inode ids grow fast, and 32-bit programs need small ids.
+/// A delegation first reserves this many ids for new inodes. Each later reservation is four times the
+/// previous one, up to `ID_COUNT_MAX`. The first reservation is small, because reserved ids that a delegation
+/// does not use may be lost. So large reservations would make inode ids grow fast, and 32-bit programs need
+/// small ids.
 const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
 /// File contents are packed only if some group has this many free bytes, which is more than the log can hold.
@@ -48,7 +49,7 @@ const LOOK_PERIOD: Duration = Duration::from_millis(250);
 
 /// The parts of a client that the sender task uses.
 pub(crate) struct Sender {
-    pub(crate) owner: Arc<Ownership>,
+    pub(crate) delegations: Arc<Delegations>,
     pub(crate) claims: Arc<Claims>,
     pub(crate) updates: Arc<Updates>,
     pub(crate) records: Arc<KeptRecords>,
@@ -77,33 +78,32 @@ pub(crate) async fn serve(sender: Sender, stop: StopSignal) {
     // `Client::close` has already waited for the log. Steps that remain at the stop signal are lost.
     tokio::select! {
         biased;
-        () = stop.stopped() => sender.lose_grant(&ClientError::Closed),
+        () = stop.stopped() => sender.lose_delegation(&ClientError::Closed),
         _ = work => {}
     }
 }
 
 impl Sender {
-    /// Waits until a batch is due, or a call asks this task to take inodes. While waiting, ends the grant if
-    /// its session is gone or [`Grant::should_end`] says so.
+    /// Waits until a batch is due, or a call asks this task to take inodes. While waiting, ends the
+    /// delegation if its session is gone or [`Delegation::should_end`] says so.
     async fn next_work(&self) {
         loop {
-            let next_look =
-                {
-                    let (mut state, now) = (self.owner.state.write(), runtime::now());
-                    if state.grant.as_ref().is_some_and(|grant| {
-                        grant.session.is_gone() || grant.should_end(self.connection.epoch())
-                    }) {
-                        state.end();
-                    }
-                    if !state.wishes.is_empty() || state.log.due().is_some_and(|due| due <= now) {
-                        return;
-                    }
-                    state.grant.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER))
-                };
+            let next_look = {
+                let (mut state, now) = (self.delegations.state.write(), runtime::now());
+                if state.delegation.as_ref().is_some_and(|delegation| {
+                    delegation.session.is_gone() || delegation.should_end(self.connection.epoch())
+                }) {
+                    state.end();
+                }
+                if !state.wishes.is_empty() || state.log.due().is_some_and(|due| due <= now) {
+                    return;
+                }
+                state.delegation.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER))
+            };
             match next_look {
                 // The result does not matter: the loop checks again after a wake-up and after a timeout.
-                Some(until) => drop(runtime::timeout_at(until, self.owner.work.notified()).await),
-                None => self.owner.work.notified().await,
+                Some(until) => drop(runtime::timeout_at(until, self.delegations.work.notified()).await),
+                None => self.delegations.work.notified().await,
             }
         }
     }
@@ -114,7 +114,7 @@ impl Sender {
         loop {
             runtime::sleep_until(looked.0 + LOOK_PERIOD).await;
             let (is_moving, deadline) = (self.transfers.data.is_moving(), self.connection.deadline());
-            let mut state = self.owner.state.write();
+            let mut state = self.delegations.state.write();
             let (_, before) = std::mem::replace(looked, (runtime::now(), state.log.position()));
             if state.log.is_overdue() && (is_moving || before != looked.1) {
                 state.patient_until = Some(deadline);
@@ -122,46 +122,48 @@ impl Sender {
         }
     }
 
-    fn lose_grant(&self, reason: &ClientError) {
-        // The grant has the names. Ending it first keeps further changes out of the log.
-        self.owner.state.write().end();
-        if self.owner.state.read().log.change_count() > 0 {
-            for path in self.owner.unstored_paths(&self.records, usize::MAX) {
+    fn lose_delegation(&self, reason: &ClientError) {
+        // The delegation has the names. Ending it first keeps further changes out of the log.
+        self.delegations.state.write().end();
+        if self.delegations.state.read().log.change_count() > 0 {
+            for path in self.delegations.unstored_paths(&self.records, usize::MAX) {
                 logs::error!(path, "a change was not written back: check this path");
             }
         }
-        self.owner.state.write().lose(reason);
-        self.owner.progress.notify_waiters();
+        self.delegations.state.write().lose(reason);
+        self.delegations.progress.notify_waiters();
     }
 
-    fn with_grant<R>(&self, f: impl FnOnce(&mut Grant) -> R) -> R {
-        f(self.owner.state.write().grant.as_mut().expect("only the sender drops a grant"))
+    fn with_delegation<R>(&self, f: impl FnOnce(&mut Delegation) -> R) -> R {
+        f(self.delegations.state.write().delegation.as_mut().expect("only the sender drops a delegation"))
     }
 
     async fn send_due_batch(&self) {
-        let due = self.owner.state.read().log.due();
+        let due = self.delegations.state.read().log.due();
         if due.is_some_and(|due| due <= runtime::now())
             && let Err(error) = self.send_batch().await
         {
-            self.lose_grant(&error);
+            self.lose_delegation(&error);
         }
     }
 
     /// Sends all steps that are in the log now.
     async fn send_log(&self) {
-        let end = self.owner.state.write().log.hurry();
-        while !self.owner.state.read().log.has_passed(end) {
+        let end = self.delegations.state.write().log.hurry();
+        while !self.delegations.state.read().log.has_passed(end) {
             if let Err(error) = self.send_batch().await {
-                self.lose_grant(&error);
+                self.lose_delegation(&error);
             }
         }
     }
 
     async fn send_batch(&self) -> Result<(), ClientError> {
-        let (session, number) = self.with_grant(|grant| (grant.session.clone(), grant.number));
+        let (session, number) =
+            self.with_delegation(|delegation| (delegation.session.clone(), delegation.number));
         let (entries, block) = self.store_contents(&session).await;
-        let steps: Result<Vec<Logged>, _> =
-            self.with_grant(|grant| entries.iter().map(|entry| resolved(entry, &grant.packs)).collect());
+        let steps: Result<Vec<Logged>, _> = self.with_delegation(|delegation| {
+            entries.iter().map(|entry| resolved(entry, &delegation.packs)).collect()
+        });
         let steps = steps.map_err(|e| ClientError::Protocol(e.to_string()))?;
         if let Some(at) = entries.iter().map(|entry| entry.at).max().filter(|at| *at > runtime::now()) {
             runtime::sleep_until(at).await;
@@ -169,38 +171,38 @@ impl Sender {
         let (len, began) = (steps.iter().map(Logged::weight).sum(), runtime::now());
         let create = entries.last().and_then(|entry| entry.create.as_deref());
         let sent =
-            self.send_as_owner(&session, OwnerUpdate::Batch { grant: number, block, steps }, create).await;
+            self.send_as_holder(&session, OwnerUpdate::Batch { grant: number, block, steps }, create).await;
         let sent = self.give_up_if_refused(&session, sent).await;
         if let Err(ClientError::SessionExpired { applied, .. }) = sent {
             if let Some(create) = create {
                 create.answer(Err(ClientError::SessionExpired { session: session.id(), applied }));
             }
             let unanswered = if applied == Applied::No { 0 } else { entries.len() };
-            Box::pin(resend_log(&self.owner, &self.updates, &self.transfers, unanswered)).await?;
-            self.owner.state.write().drop_grant();
-            self.owner.progress.notify_waiters();
+            Box::pin(resend_log(&self.delegations, &self.updates, &self.transfers, unanswered)).await?;
+            self.delegations.state.write().drop_delegation();
+            self.delegations.progress.notify_waiters();
             return Ok(());
         }
         let reply = sent?;
         self.connection.uplink.carried(len, began.elapsed(), runtime::now());
-        let state = &mut *self.owner.state.write();
+        let state = &mut *self.delegations.state.write();
         state.log.remove(entries.len());
         state.counts.batches += 1;
         for entry in &entries {
-            match (&entry.step, &mut state.grant) {
-                (Logged::Release(inode), Some(grant)) => {
-                    grant.leaving.remove(inode);
+            match (&entry.step, &mut state.delegation) {
+                (Logged::Release(inode), Some(delegation)) => {
+                    delegation.leaving.remove(inode);
                     state.habits.released(*inode, runtime::now());
                 }
-                (Logged::Change { .. }, Some(grant)) => grant.busy = runtime::now(),
-                (Logged::End, grant) => *grant = None,
+                (Logged::Change { .. }, Some(delegation)) => delegation.busy = runtime::now(),
+                (Logged::End, delegation) => *delegation = None,
                 _ => {}
             }
         }
         if let Some(create) = create {
             state.adopt(create, reply);
         }
-        self.owner.progress.notify_waiters();
+        self.delegations.progress.notify_waiters();
         Ok(())
     }
 
@@ -213,7 +215,7 @@ impl Sender {
     ) -> Result<UpdateReply, ClientError> {
         let (error, applied) = match sent {
             Ok(UpdateReply::Resent { done, .. }) => {
-                self.owner.state.write().log.remove(done.into());
+                self.delegations.state.write().log.remove(done.into());
                 (FsError::Quota.into(), Applied::No)
             }
             Err(error) if self.is_cut_off(&error) => (error, Applied::Maybe),
@@ -227,7 +229,7 @@ impl Sender {
     fn is_cut_off(&self, error: &ClientError) -> bool {
         let is_refused = self.connection.is_out_of_bounds(error)
             || (self.connection.tokens.is_confined() && error.fs() == Some(FsError::Denied));
-        is_refused && self.owner.state.read().log.change_count() > 0
+        is_refused && self.delegations.state.read().log.change_count() > 0
     }
 
     /// Picks the steps of the next batch, and stores their file contents in a block. Returns the steps and
@@ -236,39 +238,40 @@ impl Sender {
     async fn store_contents(&self, session: &Session) -> (Vec<Entry>, Option<BlockRef>) {
         let allowance = self.connection.uplink.allowance(runtime::now());
         let block_len = self.connection.map().layout.block_len as usize;
-        let entries = self.owner.state.read().log.batch(Some(block_len), allowance);
+        let entries = self.delegations.state.read().log.batch(Some(block_len), allowance);
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
         if packed.is_empty() {
             return (entries, None);
         }
-        if self.owner.state.read().habits.may_pack(runtime::now()) {
-            let bytes = Bytes::from(self.with_grant(|grant| grant.packs.bytes(&packed)).concat());
+        if self.delegations.state.read().habits.may_pack(runtime::now()) {
+            let bytes =
+                Bytes::from(self.with_delegation(|delegation| delegation.packs.bytes(&packed)).concat());
             let deadline = runtime::now() + UPLOAD_PATIENCE;
             match self.transfers.upload(session, bytes.clone(), &BlockIds::default(), deadline).await {
                 Ok(block) => {
                     // Cache the block, because programs often read the small files that they have just
                     // written.
                     self.transfers.sectors.put_block(&block, &bytes);
-                    self.with_grant(|grant| grant.packs.stored(&packed, block));
+                    self.with_delegation(|delegation| delegation.packs.stored(&packed, block));
                     return (entries, Some(block));
                 }
                 // The session is gone, so sending the batch will fail, and `resend` takes over.
                 Err(_) if session.is_gone() => {}
                 Err(error) => {
                     logs::warn!(%error, "cannot store closed files in a block: their bytes go to the metadata servers");
-                    self.owner.state.write().habits.stop_packing(runtime::now());
+                    self.delegations.state.write().habits.stop_packing(runtime::now());
                 }
             }
         }
-        let mut state = self.owner.state.write();
-        // No block was stored, so the grant would have to keep these file contents in memory. End the grant
-        // to free them.
+        let mut state = self.delegations.state.write();
+        // No block was stored, so the delegation would have to keep these file contents in memory. End the
+        // delegation to free them.
         state.end();
         (state.log.batch(None, allowance), None)
     }
 
     /// Sends an `OwnerUpdate`, perhaps with a create, and repeats it until the cluster answers.
-    async fn send_as_owner(
+    async fn send_as_holder(
         &self,
         session: &Arc<Session>,
         update: OwnerUpdate,
@@ -288,12 +291,12 @@ impl Sender {
                     reply @ (UpdateReply::Owner(OwnerOutcome::Done { at, .. })
                     | UpdateReply::MadeOwned { attr: Attr { btime: at, .. }, .. }),
                 ) => {
-                    self.with_grant(|grant| grant.set_clock(at, sent));
+                    self.with_delegation(|delegation| delegation.set_clock(at, sent));
                     return Ok(reply);
                 }
                 Ok(partly @ UpdateReply::Resent { .. }) => return Ok(partly),
                 Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))) => return Err(error.into()),
-                Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to an owner"))),
+                Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to a holder"))),
                 // The update had no effect, so it may be sent again under another request id.
                 Err(ref error @ ClientError::Rpc { ref last, .. })
                     if error.is_outage() || last.retry() != RetryClass::Never =>
@@ -310,7 +313,7 @@ impl Sender {
     async fn take_wished(&self) {
         let (mut inodes, mut waiting) = (Vec::new(), Vec::new());
         let must_send = {
-            let state = &mut *self.owner.state.write();
+            let state = &mut *self.delegations.state.write();
             while state
                 .wishes
                 .front()
@@ -320,7 +323,7 @@ impl Sender {
                 inodes.extend(more);
                 waiting.push(waker);
             }
-            state.grant.as_ref().is_some_and(|grant| grant.is_ending)
+            state.delegation.as_ref().is_some_and(|delegation| delegation.is_ending)
         };
         if waiting.is_empty() {
             return;
@@ -330,54 +333,57 @@ impl Sender {
         }
         if let Err(error) = self.take(inodes).await {
             logs::debug!(%error, "cannot take inodes: changes are sent one by one");
-            let mut state = self.owner.state.write();
+            let mut state = self.delegations.state.write();
             state.habits.pause(runtime::now());
             state.end();
         }
     }
 
-    /// Begins a grant if there is none. True if the grant needs ids for new inodes.
-    fn begin_grant(&self, session: Arc<Session>) -> bool {
-        let State { grant, last_number, habits, .. } = &mut *self.owner.state.write();
-        let grant = grant.get_or_insert_with(|| {
+    /// Begins a delegation if there is none. True if the delegation needs ids for new inodes.
+    fn begin_delegation(&self, session: Arc<Session>) -> bool {
+        let State { delegation, last_number, habits, .. } = &mut *self.delegations.state.write();
+        let delegation = delegation.get_or_insert_with(|| {
             if placement::choose(&self.connection.map(), ROOM_MIN, 0, &[]).is_none() {
                 habits.stop_packing(runtime::now());
             }
             let first = if self.connection.tokens.is_confined() { OwnerUpdate::CHECKED_MIN } else { 1 };
             *last_number = first.max(*last_number + 1);
-            Grant::new(session, *last_number)
+            Delegation::new(session, *last_number)
         });
         self.claims.listen();
-        !grant.records.has_ids()
+        !delegation.records.has_ids()
     }
 
     async fn take(&self, mut inodes: Vec<InodeId>) -> Result<(), ClientError> {
         let Some(session) = self.connection.live_session() else { return Ok(()) };
         if self.connection.tokens.is_confined() {
-            // Once the session has ended, only its token proves whose the grant was.
+            // Once the session has ended, only its token proves whose the delegation was.
             self.connection.may_store(&session, self.connection.deadline()).await?;
         }
-        let needs_ids = self.begin_grant(session);
+        let needs_ids = self.begin_delegation(session);
         if needs_ids {
             // The `Take` update below reserves new inode ids, which replace the old reservation. Send the log
             // first, because its steps may still use ids from the old reservation.
             self.send_log().await;
         }
         let (session, take, with_cluster) = {
-            let mut state = self.owner.state.write();
-            let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
+            let mut state = self.delegations.state.write();
+            let Some(delegation) = state.delegation.as_mut().filter(|delegation| !delegation.is_ending)
+            else {
+                return Ok(());
+            };
             let mut seen = BTreeSet::new();
-            inodes.retain(|inode| !grant.records.has(*inode) && seen.insert(*inode));
+            inodes.retain(|inode| !delegation.records.has(*inode) && seen.insert(*inode));
             if needs_ids {
-                grant.id_count = (grant.id_count * 4).clamp(ID_COUNT_MIN, ID_COUNT_MAX);
+                delegation.id_count = (delegation.id_count * 4).clamp(ID_COUNT_MIN, ID_COUNT_MAX);
             } else if inodes.is_empty() {
                 return Ok(());
             }
-            let id_count = if needs_ids { grant.id_count } else { 0 };
-            let take = OwnerUpdate::Take { grant: grant.number, inodes: inodes.clone(), id_count };
-            (grant.session.clone(), take, grant.epoch.is_none())
+            let id_count = if needs_ids { delegation.id_count } else { 0 };
+            let take = OwnerUpdate::Take { grant: delegation.number, inodes: inodes.clone(), id_count };
+            (delegation.session.clone(), take, delegation.epoch.is_none())
         };
-        let ids = match self.send_as_owner(&session, take, None).await? {
+        let ids = match self.send_as_holder(&session, take, None).await? {
             UpdateReply::Owner(OwnerOutcome::Done { ids, .. }) => ids,
             other => return Err(unexpected(&other)),
         };
@@ -388,42 +394,44 @@ impl Sender {
                 MetaReply::Owner(OwnerReply::Records(records, epoch)) => (records, epoch),
                 other => return Err(unexpected(&other)),
             };
-        let state = &mut *self.owner.state.write();
-        let Some(grant) = state.grant.as_mut().filter(|grant| !grant.is_ending) else { return Ok(()) };
+        let state = &mut *self.delegations.state.write();
+        let Some(delegation) = state.delegation.as_mut().filter(|delegation| !delegation.is_ending) else {
+            return Ok(());
+        };
         // Skip the inodes that appear in the log. This client has released or removed them, but has not sent
         // those steps yet. So the cluster's records of these inodes are outdated.
         let logged = state.log.inodes();
-        grant.records.learn(records, |inode| !logged.contains(&inode));
-        if !namespace::level(&grant.records).is_ok_and(|(level, _)| level <= Level::NEWEST) {
+        delegation.records.learn(records, |inode| !logged.contains(&inode));
+        if !namespace::level(&delegation.records).is_ok_and(|(level, _)| level <= Level::NEWEST) {
             return Err(ClientError::Protocol("the cluster works at a newer format level".into()));
         }
-        grant.epoch.get_or_insert(epoch);
-        grant.busy = runtime::now();
+        delegation.epoch.get_or_insert(epoch);
+        delegation.busy = runtime::now();
         if needs_ids {
             self.connection.tokens.reserve(ids.clone());
-            grant.records.set_ids(ids);
+            delegation.records.set_ids(ids);
         }
-        inodes.retain(|inode| !grant.records.has(*inode));
+        inodes.retain(|inode| !delegation.records.has(*inode));
         inodes.into_iter().for_each(|inode| state.release(inode));
         Ok(())
     }
 }
 
-/// Carries out the recall of an owned inode.
-pub(crate) async fn give_back(owner: &Ownership, updates: &Updates, recalled: Claim, number: u64) {
-    if owner.recall(recalled, number) {
+/// Carries out the recall of a delegated inode.
+pub(crate) async fn give_back(delegations: &Delegations, updates: &Updates, recalled: Claim, number: u64) {
+    if delegations.recall(recalled, number) {
         return;
     }
-    // This client has lost the grant, but the cluster still counts the grant as valid. That happens when
-    // the cluster refuses a batch without ending the grant. The kernel may still cache answers from that
-    // grant, so wait for them to expire before ending the grant.
+    // This client has lost the delegation, but the cluster still counts the delegation as valid. That happens
+    // when the cluster refuses a batch without ending the delegation. The kernel may still cache answers from
+    // that delegation, so wait for them to expire before ending the delegation.
     runtime::sleep(KEPT_MAX).await;
     let end = OwnerUpdate::Batch { grant: number, block: None, steps: vec![Logged::Abandon] };
     if let Some(session) =
         updates.connection.live_session().filter(|session| session.id() == recalled.session)
         && let Err(error) = updates.send_for_sure(&session, &Cred::root(), Update::Owner(end)).await
     {
-        logs::debug!(%error, "cannot end a lost grant");
+        logs::debug!(%error, "cannot end a lost delegation");
     }
 }
 

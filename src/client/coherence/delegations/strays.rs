@@ -1,7 +1,7 @@
-//! Creates files in a directory that this client cannot own, with one command for each file.
+//! Creates files in a directory that this client cannot take, with one command for each file.
 //!
 //! Such a create must wait for the cluster, and for all earlier steps of the log. So it travels with these
-//! steps. The new file joins the grant as a *stray*, and its bytes travel with the next create.
+//! steps. The new file joins the delegation as a *stray*, and its bytes travel with the next create.
 //! Holds: a create has a place in the log like a step, so no later change overtakes it. (Decision 0057.)
 //! Not here: sending (`sender`).
 
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::log::{Create, Entry, Outcome};
-use super::{Ownership, State};
+use super::{Delegations, State};
 use crate::ClientError;
 use crate::connection::metadata::session::Session;
 use crate::namespace;
@@ -22,7 +22,7 @@ use crate::types::{Claim, Cred, FileKind, Level, Logged, Update, UpdateReply};
 /// If a stray has cost a command instead of saving one, creates are sent by themselves for this long.
 const PAUSE: Duration = Duration::from_millis(500);
 
-impl Ownership {
+impl Delegations {
     /// Does an update that could not be logged, if it is one of many creates in its directory.
     pub(crate) async fn make_stray(
         &self,
@@ -38,8 +38,8 @@ impl Ownership {
         if !fits || !self.state.read().habits.is_busy(make.parent, began) {
             return Ok(None);
         }
-        let lacks_grant = self.state.read().grant.is_none();
-        if lacks_grant && runtime::timeout_at(deadline, self.wish(Vec::new())).await.is_err() {
+        let lacks_delegation = self.state.read().delegation.is_none();
+        if lacks_delegation && runtime::timeout_at(deadline, self.wish(Vec::new())).await.is_err() {
             return Ok(None);
         }
         let (caller, outcome) = oneshot::channel();
@@ -61,16 +61,18 @@ impl Ownership {
 impl State {
     /// Puts a create into the log, or drops it if it is better sent by itself.
     fn log_create(&mut self, session: &Session, create: Create) {
-        let grant =
-            self.grant.as_mut().filter(|grant| grant.is_usable() && grant.session.id() == session.id());
-        let Some(grant) = grant else { return };
+        let delegation = self
+            .delegation
+            .as_mut()
+            .filter(|delegation| delegation.is_usable() && delegation.session.id() == session.id());
+        let Some(delegation) = delegation else { return };
         // The log sends one create at a time. Several callers are faster side by side.
         if self.log.entries().any(|entry| entry.create.is_some()) {
-            grant.stray_wasted = Some(runtime::now());
+            delegation.stray_wasted = Some(runtime::now());
         }
-        if grant.stray_wasted.is_none_or(|at| at.elapsed() >= PAUSE)
-            && !grant.records.has(create.make.parent)
-            && namespace::level(&grant.records).is_ok_and(|(level, _)| level >= Level::SHARING)
+        if delegation.stray_wasted.is_none_or(|at| at.elapsed() >= PAUSE)
+            && !delegation.records.has(create.make.parent)
+            && namespace::level(&delegation.records).is_ok_and(|(level, _)| level >= Level::SHARING)
         {
             // No inode has this id, so the step only holds the place.
             let step = Logged::EndClaim(Claim::ALL_INODES, 0);
@@ -86,13 +88,15 @@ impl State {
         };
         self.habits.saw_version(create.make.parent, dir_version, runtime::now());
         // A recall of the file may have overtaken the reply.
-        if let Some(grant) =
-            self.grant.as_mut().filter(|grant| !grant.is_ending && !grant.leaving.contains(&attr.inode))
+        if let Some(delegation) = self
+            .delegation
+            .as_mut()
+            .filter(|delegation| !delegation.is_ending && !delegation.leaving.contains(&attr.inode))
         {
-            grant.records.learn_made(attr.inode, record);
-            grant.names.insert(attr.inode, (create.make.parent, create.make.name.clone()));
-            grant.strays.insert(attr.inode);
-            grant.busy = runtime::now();
+            delegation.records.learn_made(attr.inode, record);
+            delegation.names.insert(attr.inode, (create.make.parent, create.make.name.clone()));
+            delegation.strays.insert(attr.inode);
+            delegation.busy = runtime::now();
             self.counts.strays += 1;
         }
         create.answer(Ok(Some(UpdateReply::Made { attr, created: true })));

@@ -1,11 +1,11 @@
-//! Tells what the owner's log has not stored yet, for a mount that is asked to end.
+//! Tells what the holder's log has not stored yet, for a mount that is asked to end.
 //!
 //! Holds: the answers need no server.
 
 use std::collections::BTreeSet;
 
 use super::super::leases::KeptRecords;
-use super::Ownership;
+use super::Delegations;
 use crate::types::{InodeId, ROOT_INODE};
 
 /// Maximum number of names in a reported path. Names from different moments may form a circle.
@@ -28,22 +28,24 @@ pub(crate) fn path_from(top: InodeId, below: &str) -> String {
     if top == ROOT_INODE { below.to_owned() } else { format!("<inode {top}>{below}") }
 }
 
-impl Ownership {
+impl Delegations {
     /// See [`Client::unstored_paths`](crate::Client::unstored_paths).
     pub(crate) fn unstored_paths(&self, records: &KeptRecords, max: usize) -> Vec<String> {
         let cached = records.names();
         let state = self.state.read();
-        let Some(grant) = &state.grant else { return Vec::new() };
+        let Some(delegation) = &state.delegation else { return Vec::new() };
         let path = |mut inode| {
             let mut below = String::new();
             for _ in 0..DEPTH_MAX {
-                let Some((dir, name)) = grant.names.get(&inode).or_else(|| cached.get(&inode)) else { break };
+                let Some((dir, name)) = delegation.names.get(&inode).or_else(|| cached.get(&inode)) else {
+                    break;
+                };
                 (inode, below) = (*dir, format!("/{name}{below}"));
             }
             path_from(inode, &below)
         };
         let changed = state.log.entries().filter_map(|entry| {
-            let named = entry.basis.inodes().filter(|inode| grant.names.contains_key(inode)).last();
+            let named = entry.basis.inodes().filter(|inode| delegation.names.contains_key(inode)).last();
             entry.basis.expected.subject.map(|(inode, _)| inode).or(named).or(entry.basis.inodes().next())
         });
         BTreeSet::from_iter(changed).into_iter().take(max).map(path).collect()

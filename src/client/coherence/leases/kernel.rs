@@ -1,7 +1,7 @@
 //! What a client tells the kernel above it, and what it asks that kernel.
 //!
 //! A mount attaches a [`Kernel`] to its client. Other programs have none.
-//! Holds: the kernel hears that a lease or a grant is given up before the cluster hears it.
+//! Holds: the kernel hears that a lease or a delegation is given up before the cluster hears it.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -64,9 +64,9 @@ impl State {
         }
     }
 
-    /// Tells the kernel about the owned inodes that `update` gives back.
+    /// Tells the kernel about the delegated inodes that `update` gives back.
     pub(super) fn give_up_released(&self, update: &Update) {
-        let Some(OwnerUpdate::Batch { steps, .. }) = update.of_owner() else { return };
+        let Some(OwnerUpdate::Batch { steps, .. }) = update.of_holder() else { return };
         let Some(kernel) = &self.kernel else { return };
         for step in steps {
             match step {

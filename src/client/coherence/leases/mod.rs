@@ -27,7 +27,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use crate::namespace::{self, Keeps, Lacking, Owned, Partial};
+use crate::namespace::{self, DelegatedRecords, Keeps, Lacking, Partial};
 use crate::runtime::{self, Instant};
 use crate::types::{
     Claim, ClusterMap, Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update,
@@ -271,17 +271,23 @@ impl Default for KeptRecords {
 impl KeptRecords {
     /// Answers a query from the cached records, if possible. `shows` is true if the answer is for a kernel,
     /// which may cache it for a moment.
-    pub(crate) fn answer(&self, owned: Option<&Owned>, cred: &Cred, query: &Query, shows: bool) -> Local {
+    pub(crate) fn answer(
+        &self,
+        delegated: Option<&DelegatedRecords>,
+        cred: &Cred,
+        query: &Query,
+        shows: bool,
+    ) -> Local {
         if !is_about_records(query) {
             return Local::Other;
         }
         let state = self.state.read();
         let mut asked = state.asked();
         if state.until.is_some_and(|until| asked.at < until) {
-            match state.part.answer_with(owned, cred, query) {
+            match state.part.answer_with(delegated, cred, query) {
                 // The cached record says that another session has claimed a file in the reply. That claim may
                 // have ended, so fetch the record again.
-                Ok((reply, _)) if state.part.meets_claim(owned, &reply, state.session) => {}
+                Ok((reply, _)) if state.part.meets_claim(delegated, &reply, state.session) => {}
                 Ok((reply, footprint)) if state.own.are_in_the_way(&footprint, &reply) => {
                     return Local::Other;
                 }
@@ -314,7 +320,7 @@ impl KeptRecords {
     /// Answers the query from the records in a reply, and caches those records that `State::keeps` allows.
     pub(crate) fn take(
         &self,
-        owned: Option<&Owned>,
+        delegated: Option<&DelegatedRecords>,
         asked: &Asked,
         brought: RecordsReply,
         cred: &Cred,
@@ -332,15 +338,15 @@ impl KeptRecords {
         state.lacks_groups = false;
         drop(state);
         self.wanted.notify_one();
-        let answer = alone.answer_with(owned, cred, query);
+        let answer = alone.answer_with(delegated, cred, query);
         if matches!(answer, Err(Lacking::Cluster)) {
             self.state.write().lacks_groups = true;
         }
-        answer.ok().map(|(reply, _)| reply).filter(|reply| !alone.meets_claim(owned, reply, session))
+        answer.ok().map(|(reply, _)| reply).filter(|reply| !alone.meets_claim(delegated, reply, session))
     }
 
-    /// Drops the cached records of inodes that this client now owns. No recall reports the changes of an
-    /// owned inode, so these records would become stale.
+    /// Drops the cached records of inodes that this client now holds. No recall reports the changes of a
+    /// delegated inode, so these records would become stale.
     pub(crate) fn forget(&self, inodes: &[InodeId]) {
         let mut state = self.state.write();
         for inode in inodes {

@@ -35,9 +35,9 @@ impl Touching {
             Payload::Unlinks(_) | Payload::Resend(_) => return None,
             // The reply to this update contains the new attributes anyway, so `then` needs no query.
             Payload::Reads(_) => return Some(Self { only_attrs: true, ..touching }),
-            // When an owner takes inodes, it fetches their records with a separate request.
-            Payload::Owner(_) if touched.names.is_empty() => return Some(touching),
-            Payload::Owner(_) | Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
+            // When a holder takes inodes, it fetches their records with a separate request.
+            Payload::Delegation(_) if touched.names.is_empty() => return Some(touching),
+            Payload::Delegation(_) | Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
         }
         for (dir, name) in touched.names {
             touching.slots.push(part.slot(dir, &name)?);

@@ -29,7 +29,7 @@ pub const SLACK: Duration = Duration::from_millis(15);
 /// The longest time for which a kernel may really keep an answer.
 pub(crate) const KEPT_MAX: Duration = TTL_MAX.saturating_add(SLACK);
 /// After this many answers in a row, the time to live rises from [`TTL_MIN`] to [`TTL_MAX`]. A recall, or a
-/// change that this client makes as an owner, restarts the count.
+/// change that this client makes as a holder, restarts the count.
 const CALM_AFTER: u32 = 256;
 /// After other clients have changed a directory, the kernel must not cache names or attributes from it for
 /// this long.
@@ -58,8 +58,8 @@ impl Calm {
         (left >= TTL_MIN).then(|| if is_calm { left.min(TTL_MAX) } else { TTL_MIN })
     }
 
-    /// Notes that this client has made a change as an owner. Answers then get [`TTL_MIN`] again. The reason:
-    /// a busy owner may soon have to release an inode for one of its own updates. That release must wait
+    /// Notes that this client has made a change as a holder. Answers then get [`TTL_MIN`] again. The reason:
+    /// a busy holder may soon have to release an inode for one of its own updates. That release must wait
     /// until the kernel's cached copy of the inode has expired.
     pub(crate) const fn changed(&mut self) {
         self.answer_count = 0;

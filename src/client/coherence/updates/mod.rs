@@ -1,9 +1,9 @@
 //! Sends updates to the cluster, each until it is answered.
 //!
-//! `core` sends the updates of calls through here, and `owner` its log.
+//! `core` sends the updates of calls through here, and `delegations` its log.
 //! Holds: an update keeps its request id, however often it is sent. The cached records that it touches answer
 //! no query meanwhile.
-//! Not here: updates that enter the owner's log (`core/updates`).
+//! Not here: updates that enter the holder's log (`core/updates`).
 
 pub(crate) mod ticket;
 

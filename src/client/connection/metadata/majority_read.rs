@@ -61,7 +61,7 @@ pub(crate) struct Answer {
     pub(crate) epoch: Epoch,
     /// The answer shows every update up to this index. None if the server did not say.
     pub(crate) as_of: Option<LogIndex>,
-    /// The claims on the files in the answer, and the grants on inodes that the query has read.
+    /// The claims on the files in the answer, and the delegations on inodes that the query has read.
     pub(crate) claims: Vec<Claim>,
 }
 

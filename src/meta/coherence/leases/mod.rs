@@ -169,14 +169,14 @@ impl Recalls {
         queries: &[Query],
     ) -> Result<(LogIndex, Epoch, Records), RpcError> {
         self.reader.read_at(|at, view, now| {
-            let finder = namespace::GrantFinder::new(view);
+            let finder = namespace::DelegationFinder::new(view);
             let recorder = Recorder::new(&finder);
             for query in queries {
                 // Only the records are sent, not the answer: the client computes the answer from them.
                 let _ = namespace::query(&recorder, cred, query)?;
             }
             let mut records = recorder.finish();
-            namespace::leave_out_owned(&mut records, &finder.finish());
+            namespace::leave_out_delegated(&mut records, &finder.finish());
             Ok((at, now, records))
         })
     }

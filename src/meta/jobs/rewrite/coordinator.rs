@@ -82,7 +82,9 @@ impl Coordinator {
                 serde_json::from_str(&line).map_err(|e| RpcError::Refused { reason: e.to_string() })?,
             ),
             RewriteRequest::Commit(step) => result = Some(self.propose(step).await?),
-            RewriteRequest::Recall(grants) => grants.into_iter().for_each(|grant| self.claims.tell(grant)),
+            RewriteRequest::Recall(delegations) => {
+                delegations.into_iter().for_each(|delegation| self.claims.tell(delegation))
+            }
         }
         Ok(Assigned { has_job, result, index: self.reader.read_at(|at, _, _| Ok(at))? })
     }

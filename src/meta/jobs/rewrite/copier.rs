@@ -28,7 +28,7 @@ use crate::work_division::RewriteRequest;
 const RESERVE_MAX: u64 = 10 << 30;
 /// For the rate limit, a block counts as at least this long, because even a small one costs a few fsyncs.
 const CHARGED_MIN: u64 = 64 << 10;
-/// The maximum number of checks whether an owner has released its files, and the pause between two checks.
+/// The maximum number of checks whether a holder has released its files, and the pause between two checks.
 const LOOKS_MAX: u32 = 20;
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 /// The maximum number of attempts to store a block, and the pause between two attempts. If all fail, the
@@ -127,19 +127,19 @@ impl Copier<'_> {
             .any(|source| matches!(source, ExtentSource::Block { block, .. } if grace.covers(block.id))))
     }
 
-    /// Recalls the files of `rewrite` from their owners, which are mounts in the write-back mode. False if
-    /// some files are still owned after the wait.
+    /// Recalls the files of `rewrite` from their holders, which are mounts in the write-back mode. False if
+    /// some files are still delegated after the wait.
     async fn is_released(&self, rewrite: &Rewrite) -> Result<bool, RpcError> {
         let files = BTreeSet::from_iter(rewrite.parts.iter().map(|part| part.inode));
         for _ in 0..LOOKS_MAX {
-            let grants: Vec<Claim> = self.tools.reader.read(|view, _| {
-                files.iter().filter_map(|file| namespace::grant_on(view, *file).transpose()).collect()
+            let delegations: Vec<Claim> = self.tools.reader.read(|view, _| {
+                files.iter().filter_map(|file| namespace::delegation_on(view, *file).transpose()).collect()
             })?;
-            if grants.is_empty() {
+            if delegations.is_empty() {
                 return Ok(true);
             }
-            for grants in grants.chunks(Claim::BATCH_MAX) {
-                self.tools.coordinator.ask(RewriteRequest::Recall(grants.to_vec())).await?;
+            for delegations in delegations.chunks(Claim::BATCH_MAX) {
+                self.tools.coordinator.ask(RewriteRequest::Recall(delegations.to_vec())).await?;
             }
             runtime::sleep(LOOK_PAUSE).await;
         }

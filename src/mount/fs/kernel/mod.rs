@@ -1,7 +1,7 @@
 //! What the kernel has from this mount: inodes, names, and answers with a time to live.
 //!
 //! Every request passes [`KernelCache::begin`] and [`Call::end`]. The client calls in as well: when it gives
-//! up a lease or a grant, and when the cluster asks who holds an orphan.
+//! up a lease or a delegation, and when the cluster asks who holds an orphan.
 //!
 //! Holds: a caller that wakes late keeps no answer beyond a change (`answers`). An orphan lives while the
 //! kernel has it (`nodes`); the mount makes the kernel drop the orphan's names, so that only programs keep
@@ -350,7 +350,7 @@ impl KernelCache {
     }
 
     /// Follows answers until they have expired; never returns. `is_protected` tells whether the client's
-    /// lease or grant on a node lasts for the given time.
+    /// lease or delegation on a node lasts for the given time.
     pub(super) async fn watch_answers(self: Arc<Self>, is_protected: impl Fn(u64, Duration) -> bool) {
         loop {
             if self.state.lock().answers.is_empty() {

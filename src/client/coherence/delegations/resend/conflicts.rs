@@ -97,7 +97,7 @@ impl Resender<'_> {
 
     /// Makes the next syncs of the first change's inodes, and of their directory, fail.
     fn report(&self, dir: InodeId) {
-        let (state, basis) = (&mut *self.owner.state.write(), &self.changes[0].basis);
+        let (state, basis) = (&mut *self.delegations.state.write(), &self.changes[0].basis);
         state.counts.lost += 1;
         let id = |inode| self.detours.id(inode);
         state

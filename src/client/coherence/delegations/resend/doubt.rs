@@ -1,7 +1,7 @@
 //! Finds out which changes of an unanswered request have taken effect.
 //!
-//! The cluster forgets its replies with the session, so the evidence is the unused ids of the kept grant, and
-//! the versions and times of the inodes.
+//! The cluster forgets its replies with the session, so the evidence is the unused ids of the kept
+//! delegation, and the versions and times of the inodes.
 //! Holds: a change without evidence cannot take effect twice. It expects a version that is gone; or, if it
 //! makes an inode, it counts as a conflict.
 

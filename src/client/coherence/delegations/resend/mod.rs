@@ -1,4 +1,4 @@
-//! Sends the log of a grant that has ended with its session, in a later session.
+//! Sends the log of a delegation that has ended with its session, in a later session.
 //!
 //! ```text
 //! which changes have arrived? ──> store their contents anew ──> send ──> all done? ── no ──> find another
@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use self::change::{Change, Detours, Place};
 use self::contents::Contents;
+use super::super::claims::delegation_recalls::DelegationRecalls;
 use super::super::claims::exchange;
-use super::super::claims::grants::GrantRecalls;
-use super::Ownership;
+use super::Delegations;
 use super::log::BATCH_LEN_MAX;
 use crate::ClientError;
 use crate::blocks::transfers::Transfers;
@@ -50,11 +50,11 @@ struct Doubt {
 }
 
 struct Resender<'c> {
-    owner: &'c Ownership,
+    delegations: &'c Delegations,
     updates: &'c Updates,
     transfers: &'c Transfers,
     connection: &'c Connection,
-    /// The session and the number of the grant.
+    /// The session and the number of the delegation.
     ended: (Arc<Session>, u64),
     /// The session in which the changes are sent.
     session: Arc<Session>,
@@ -63,7 +63,7 @@ struct Resender<'c> {
     made: BTreeSet<InodeId>,
     names: BTreeMap<InodeId, Place>,
     doubt: Option<Doubt>,
-    /// True if the cluster has kept the grant. Otherwise the changes are sent as ordinary updates.
+    /// True if the cluster has kept the delegation. Otherwise the changes are sent as ordinary updates.
     is_kept: bool,
     contents: Contents,
     detours: Detours,
@@ -83,12 +83,14 @@ fn unfit(error: &codec::CodecError) -> ClientError {
 /// # Errors
 /// If the cluster will never take the rest, for example because it refuses the client's key.
 pub(super) async fn resend_log(
-    owner: &Ownership,
+    delegations: &Delegations,
     updates: &Updates,
     transfers: &Transfers,
     unanswered: usize,
 ) -> Result<(), ClientError> {
-    let Some(mut resender) = Resender::begin(owner, updates, transfers, unanswered)? else { return Ok(()) };
+    let Some(mut resender) = Resender::begin(delegations, updates, transfers, unanswered)? else {
+        return Ok(());
+    };
     let (changes, failures) = (resender.changes.len(), Failures::default());
     logs::warn!(changes, "the session has ended before all changes were stored: they are sent again");
     while !resender.changes.is_empty() {
@@ -109,12 +111,12 @@ pub(super) async fn resend_log(
 impl<'c> Resender<'c> {
     /// `None` if there is nothing to send.
     fn begin(
-        owner: &'c Ownership,
+        delegations: &'c Delegations,
         updates: &'c Updates,
         transfers: &'c Transfers,
         unanswered: usize,
     ) -> Result<Option<Self>, ClientError> {
-        let state = &mut *owner.state.write();
+        let state = &mut *delegations.state.write();
         state.end();
         state.resends += 1;
         // An upload that failed during the outage says nothing about the data servers.
@@ -124,16 +126,16 @@ impl<'c> Resender<'c> {
             (first..).zip(state.log.entries()).filter_map(|(at, entry)| Change::of(at, entry).transpose());
         let changes: VecDeque<_> = changes.collect::<Result<_, _>>().map_err(|e| unfit(&e))?;
         let count = changes.partition_point(|change| change.position < first + unanswered as u64);
-        Ok(state.grant.as_ref().filter(|_| !changes.is_empty()).map(|grant| Self {
-            owner,
+        Ok(state.delegation.as_ref().filter(|_| !changes.is_empty()).map(|delegation| Self {
+            delegations,
             updates,
             transfers,
             connection: &updates.connection,
-            ended: (grant.session.clone(), grant.number),
-            session: grant.session.clone(),
+            ended: (delegation.session.clone(), delegation.number),
+            session: delegation.session.clone(),
             made: changes.iter().filter_map(|change| change.basis.expected.made).collect(),
             changes,
-            names: grant.names.clone(),
+            names: delegation.names.clone(),
             doubt: Some(Doubt { count, is_whole: true }),
             is_kept: true,
             contents: Contents::default(),
@@ -189,10 +191,10 @@ impl<'c> Resender<'c> {
         Ok(Some(Resent { at: change.at, cred: change.cred.clone(), update, expected }))
     }
 
-    /// Returns how many of the changes took effect, and the first unused id of the grant. `None` if the
-    /// cluster has not kept the grant.
+    /// Returns how many of the changes took effect, and the first unused id of the delegation. `None` if the
+    /// cluster has not kept the delegation.
     async fn send(&mut self, changes: Vec<Resent>) -> Result<Option<(usize, InodeId)>, ClientError> {
-        let resend = Resend { session: self.ended.0.id(), grant: self.ended.1, changes };
+        let resend = Resend { session: self.ended.0.id(), delegation: self.ended.1, changes };
         match self.updates.send_for_sure(&self.session, &Cred::root(), Update::Resend(resend)).await {
             Ok(UpdateReply::Resent { done, unused }) => Ok(Some((done.into(), unused))),
             Ok(other) => Err(ClientError::Protocol(format!("{other:?} to changes that are sent again"))),
@@ -237,12 +239,12 @@ impl<'c> Resender<'c> {
     /// Takes the first `count` changes out of the log.
     fn finish(&mut self, count: usize) {
         let Some(last) = self.changes.drain(..count).next_back() else { return };
-        let state = &mut *self.owner.state.write();
+        let state = &mut *self.delegations.state.write();
         while !state.log.has_passed(last.position + 1) && !state.log.is_empty() {
             state.log.remove(1);
         }
         state.counts.batches += 1;
-        self.owner.progress.notify_waiters();
+        self.delegations.progress.notify_waiters();
     }
 
     /// Sends an update past the log. `None` if the namespace refuses it.
@@ -259,7 +261,7 @@ impl<'c> Resender<'c> {
     /// Asks the cluster, without waiting for this client's log. `None` if the inode or name is missing.
     async fn ask(&self, query: Query) -> Result<Option<QueryReply>, ClientError> {
         let deadline = self.connection.deadline();
-        let ask = || Box::pin(self.ask_past_owners(&query, deadline));
+        let ask = || Box::pin(self.ask_past_delegations(&query, deadline));
         let mut answer = match ask().await {
             Err(error) if self.connection.is_out_of_bounds(&error) => return Ok(None),
             other => other?,
@@ -274,16 +276,16 @@ impl<'c> Resender<'c> {
         }
     }
 
-    /// No cache is used while the log is adrift, and the new session owns nothing yet.
-    async fn ask_past_owners(&self, query: &Query, deadline: Instant) -> Result<Answer, ClientError> {
-        let mut recalls = GrantRecalls::new(self.connection, query, false);
+    /// No cache is used while the log is adrift, and the new session holds nothing yet.
+    async fn ask_past_delegations(&self, query: &Query, deadline: Instant) -> Result<Answer, ClientError> {
+        let mut recalls = DelegationRecalls::new(self.connection, query, false);
         loop {
             let mut answer = self.connection.query(&Cred::root(), query, None, deadline).await?;
-            let (grants, _) = recalls.due(&mut answer.claims);
-            if grants.is_empty() {
+            let (delegations, _) = recalls.due(&mut answer.claims);
+            if delegations.is_empty() {
                 return Ok(answer);
             }
-            recalls.recall(&grants, deadline).await?;
+            recalls.recall(&delegations, deadline).await?;
         }
     }
 

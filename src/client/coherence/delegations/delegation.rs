@@ -1,7 +1,7 @@
-//! One grant of this client: its records, its clock, and which of its inodes a kernel may have cached.
+//! One delegation of this client: its records, its clock, and which of its inodes a kernel may have cached.
 //!
-//! Holds: a method that changes the records also logs that change before it returns. [`Grant::end`] logs the
-//! last step.
+//! Holds: a method that changes the records also logs that change before it returns. [`Delegation::end`] logs
+//! the last step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,39 +13,40 @@ use super::super::leases::shown::{Calm, SLACK};
 use super::log::{BATCH_LEN_MAX, Entry, Log};
 use super::packs::{Packs, inline_len};
 use crate::connection::metadata::session::Session;
-use crate::namespace::Owned;
+use crate::namespace::DelegatedRecords;
 use crate::runtime::{self, Instant};
 use crate::types::{
     Claim, Cred, Epoch, Extent, ExtentSource, FsResult, INLINE_LEN_MAX, InodeId, Logged, Name, Query,
     QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
 };
 
-/// A grant ends after this time without a change, so that no other client has to wait if an idle mount dies.
+/// A delegation ends after this time without a change, so that no other client has to wait if an idle mount
+/// dies.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// A grant ends when its records take more bytes than this. Inodes that are still in use are then taken
+/// A delegation ends when its records take more bytes than this. Inodes that are still in use are then taken
 /// again.
 const MEMORY_MAX: usize = 64 << 20;
 
 #[derive(Debug)]
-pub(crate) struct Grant {
-    pub(crate) records: Owned,
+pub(crate) struct Delegation {
+    pub(crate) records: DelegatedRecords,
     pub(super) session: Arc<Session>,
     pub(super) number: u64,
     pub(super) packs: Packs,
-    /// The grant keeps records that describe the groups of data servers. This is the epoch of the cluster map
-    /// from which they come; `None` until they have arrived.
+    /// The delegation keeps records that describe the groups of data servers. This is the epoch of the
+    /// cluster map from which they come; `None` until they have arrived.
     pub(super) epoch: Option<Epoch>,
-    /// How many inode ids the grant asked for in its last reservation.
+    /// How many inode ids the delegation asked for in its last reservation.
     pub(super) id_count: u16,
     pub(super) recalls: u32,
     pub(super) is_ending: bool,
     /// Inodes whose release is in the log.
     pub(super) leaving: BTreeSet<InodeId>,
-    /// Open files that were made in directories outside the grant (`strays`).
+    /// Open files that were made in directories outside the delegation (`strays`).
     pub(super) strays: BTreeSet<InodeId>,
     /// When such a file last cost more than an ordinary one.
     pub(super) stray_wasted: Option<Instant>,
-    /// The directory and the name that changes of this grant have last given to an inode, for reports.
+    /// The directory and the name that changes of this delegation have last given to an inode, for reports.
     pub(super) names: BTreeMap<InodeId, (InodeId, Name)>,
     /// The cluster's time, and the local instant at which it was estimated.
     clock: (Timestamp, Instant),
@@ -62,11 +63,11 @@ fn later(time: Timestamp, since: Instant) -> Timestamp {
     Timestamp(time.0.saturating_add(i64::try_from(since.elapsed().as_nanos()).unwrap_or(i64::MAX)))
 }
 
-impl Grant {
+impl Delegation {
     pub(super) fn new(session: Arc<Session>, number: u64) -> Self {
         let start = (Timestamp(0), runtime::now());
         Self {
-            records: Owned::new(session.id(), number),
+            records: DelegatedRecords::new(session.id(), number),
             session,
             number,
             packs: Packs::default(),
@@ -95,25 +96,26 @@ impl Grant {
         claim == Claim::of_grant(self.session.id(), self.number, claim.inode)
     }
 
-    /// True if the grant is idle or too large, or if its records belong to a cluster map older than `epoch`.
+    /// True if the delegation is idle or too large, or if its records belong to a cluster map older than
+    /// `epoch`.
     pub(super) fn should_end(&self, epoch: Epoch) -> bool {
         self.busy.elapsed() > IDLE_MAX
             || self.records.memory() + self.packs.memory() > MEMORY_MAX
             || self.epoch.is_some_and(|own| own < epoch)
     }
 
-    /// Sets the grant's clock from a reply. The cluster's time was `at` at some moment between `sent` and
-    /// now, which gives a lower and an upper bound for the cluster's current time. The grant's clock is the
-    /// local wall clock, clamped to these bounds.
+    /// Sets the delegation's clock from a reply. The cluster's time was `at` at some moment between `sent`
+    /// and now, which gives a lower and an upper bound for the cluster's current time. The delegation's clock
+    /// is the local wall clock, clamped to these bounds.
     pub(super) fn set_clock(&mut self, at: Timestamp, sent: Instant) {
-        // The instant is read first, so that the grant's clock is not behind the time of a write.
+        // The instant is read first, so that the delegation's clock is not behind the time of a write.
         let now = runtime::now();
         self.clock = (runtime::wall_clock().clamp(at, later(at, sent)), now);
     }
 
-    /// Applies an update to the grant's records, and logs it. A publish may contain up to `packed_max` bytes
-    /// of file contents, which are stored later in the shared block of its batch. Returns `None` if the grant
-    /// does not cover the update.
+    /// Applies an update to the delegation's records, and logs it. A publish may contain up to `packed_max`
+    /// bytes of file contents, which are stored later in the shared block of its batch. Returns `None` if the
+    /// delegation does not cover the update.
     pub(super) fn change(
         &mut self,
         cred: &Cred,
@@ -182,7 +184,7 @@ impl Grant {
         Some(result)
     }
 
-    /// Answers a query from the owned records. `None` if the query needs other records too.
+    /// Answers a query from the delegated records. `None` if the query needs other records too.
     pub(crate) fn answer(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
         let mut answer = self.records.answer(cred, query)?;
         if let (Ok(QueryReply::Extents { extents, .. }), Query::Extents { offset, len, .. }) =
@@ -230,7 +232,7 @@ impl Grant {
 
     pub(super) fn end(&mut self, log: &mut Log) {
         if !std::mem::replace(&mut self.is_ending, true) {
-            self.records = Owned::new(self.session.id(), self.number);
+            self.records = DelegatedRecords::new(self.session.id(), self.number);
             let at = self.shown.get_mut().values().copied().fold(runtime::now(), Instant::max);
             log.push(Entry { at, ..Logged::End.into() });
             log.hurry();
@@ -257,25 +259,25 @@ mod tests {
         let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
         let take = OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 };
         client.core.update(&root, Update::Owner(take)).await.unwrap();
-        let mut grant = Grant::new(client.core.connection.live_session().unwrap(), 1);
-        let (session, mut log) = (grant.session.id(), Log::default());
-        let records = namespace::owned_records(&fake.world.view(), session, &[inode], true).unwrap();
-        grant.records.learn(records, |_| true);
+        let mut delegation = Delegation::new(client.core.connection.live_session().unwrap(), 1);
+        let (session, mut log) = (delegation.session.id(), Log::default());
+        let records = namespace::delegated_records(&fake.world.view(), session, &[inode], true).unwrap();
+        delegation.records.learn(records, |_| true);
         let publish = |source| {
             let extents = vec![Extent { offset: 0, len: 9000, source }];
             Update::Publish(Publish { inode, extents, grow_to: None, append: false, mtime: None })
         };
         let block =
             |group| BlockRef { id: BlockId { session, index: 1 }, group, len: 9000, checksum: Checksum(0) };
-        // The second group is newer than the records of the grant.
+        // The second group is newer than the records of the delegation.
         for group in [1, 9999].map(GroupId) {
             let update = publish(ExtentSource::Block { block: block(group), block_offset: 0 });
-            assert_eq!(grant.change(&root, &update, 9000, &mut log), None, "{group:?}");
+            assert_eq!(delegation.change(&root, &update, 9000, &mut log), None, "{group:?}");
         }
 
         let bytes = ExtentSource::Inline(Bytes::from(vec![7; 9000]));
-        grant.change(&root, &publish(bytes.clone()), 9000, &mut log).unwrap().unwrap();
-        grant.packs.stored(&[0], block(GroupId(1)));
+        delegation.change(&root, &publish(bytes.clone()), 9000, &mut log).unwrap().unwrap();
+        delegation.packs.stored(&[0], block(GroupId(1)));
         let entry = log.entries().next().unwrap();
         let Logged::Change { update, .. } = &entry.step else { panic!("{entry:?}") };
         let Ok(Update::Publish(mut logged)) = codec::decode(update) else { panic!("{entry:?}") };
@@ -283,13 +285,13 @@ mod tests {
         assert_eq!(logged.extents[0].source, bytes);
     }
 
-    /// Lifecycle rules count from the ctimes of directories, which an owner sets by this clock.
+    /// Lifecycle rules count from the ctimes of directories, which a holder sets by this clock.
     #[test]
     fn a_slow_wall_clock_dates_no_change_back() {
         let session = Session::new(crate::types::SessionId(7), Duration::from_secs(10), None);
-        let mut grant = Grant::new(Arc::new(session), 1);
+        let mut delegation = Delegation::new(Arc::new(session), 1);
         let of_cluster = Timestamp(runtime::wall_clock().0 + 86_400 * Timestamp::NANOS);
-        grant.set_clock(of_cluster, runtime::now());
-        assert_eq!(grant.clock.0, of_cluster);
+        delegation.set_clock(of_cluster, runtime::now());
+        assert_eq!(delegation.clock.0, of_cluster);
     }
 }

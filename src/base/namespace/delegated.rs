@@ -1,10 +1,10 @@
-//! The records of the inodes that a client owns. The client runs updates and queries on them as a server
+//! The records of the inodes that a client holds. The client runs updates and queries on them as a server
 //! would.
 //!
 //! Holds: an update that succeeds here has the same result when its batch is applied, because it has read
 //! only records that nobody else changes. An update or query that needs any other record gives no result
 //! here. Blocks and orphans are counted by the servers only.
-//! Not here: the log, and for how long the records are valid (`client::owner`).
+//! Not here: the log, and for how long the records are valid (`client/coherence/delegations`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included};
@@ -16,33 +16,33 @@ use super::command::Caller;
 use super::lookup::{hash_rule, inode_of};
 use super::policies::NO_DIR;
 use super::store::keys;
-use super::store::records::Grant;
+use super::store::records::Delegation;
 use super::txn::Stop;
-use super::{Key, Txn, View, ViewError, access, dentry, grants, ops};
+use super::{Key, Txn, View, ViewError, access, delegations, dentry, ops};
 use crate::types::{
     Cred, Expected, FsError, FsResult, InodeId, Query, QueryReply, RecordRange, Records, RequestId,
     SessionId, Timestamp, Update, UpdateResult, Version,
 };
 
-/// Maximum number of bytes of records that are read for one request of an owner.
+/// Maximum number of bytes of records that are read for one request of a holder.
 const FETCH_LEN_MAX: usize = 4 << 20;
-/// If a file has more bytes of records than this, its owner gets only the extents of its tail. A log is taken
-/// again after each look of a reader, and an append needs only the last extent.
+/// If a file has more bytes of records than this, its holder gets only the extents of its tail. A log is
+/// taken again after each look of a reader, and an append needs only the last extent.
 const WHOLE_LEN_MAX: usize = 1 << 20;
-/// The length of that tail in bytes: enough for `tail` on the owner's machine.
+/// The length of that tail in bytes: enough for `tail` on the holder's machine.
 const TAIL_LEN: u64 = 64 << 10;
 /// Memory overhead of a record, in addition to its bytes.
 const RECORD_OVERHEAD: usize = 96;
-/// The tables of the cluster that updates and queries of owned inodes read.
+/// The tables of the cluster that updates and queries of delegated inodes read.
 pub(super) const CLUSTER_TABLES: [u8; 5] =
     [keys::SUPERBLOCK[0], keys::GROUP, keys::HEALTHY[0], keys::LEVEL[0], keys::ROUTE];
 
-/// All records of the inodes in `inodes` that `session` owns, for as many inodes as fit into one answer.
-/// A file of which only the tail is sent is in `ranges`. Older owners ignore those, and give the file back.
+/// All records of the inodes in `inodes` that `session` holds, for as many inodes as fit into one answer.
+/// A file of which only the tail is sent is in `ranges`. Older holders ignore those, and give the file back.
 ///
 /// # Errors
 /// When the view cannot be read.
-pub fn owned_records(
+pub fn delegated_records(
     view: &dyn View,
     session: SessionId,
     inodes: &[InodeId],
@@ -57,7 +57,7 @@ pub fn owned_records(
     }
     let (mut ranges, mut len) = (Vec::new(), 0);
     for &id in inodes {
-        if grants::grant_on(view, id)?.is_none_or(|grant| grant.session != session) {
+        if delegations::delegation_on(view, id)?.is_none_or(|delegation| delegation.session != session) {
             continue;
         }
         let tail = inode_of(view, id)?
@@ -105,7 +105,7 @@ fn read_inode(
     Ok(Some(all))
 }
 
-/// What an update of an owner rests on. The owner needs it if the update outlives the grant.
+/// What an update of a holder rests on. The holder needs it if the update outlives the delegation.
 #[derive(Clone, Debug)]
 #[doc(hidden)]
 pub struct Basis {
@@ -138,12 +138,12 @@ impl Basis {
     }
 }
 
-/// The records under one grant.
+/// The records under one delegation.
 #[derive(Debug)]
-pub struct Owned {
+pub struct DelegatedRecords {
     session: SessionId,
-    grant: Grant,
-    /// The first id that the grant has reserved. Inodes with lower ids are older than the grant.
+    delegation: Delegation,
+    /// The first id that the delegation has reserved. Inodes with lower ids are older than the delegation.
     first_id: Option<u64>,
     inodes: BTreeSet<InodeId>,
     records: BTreeMap<Key, Bytes>,
@@ -152,14 +152,14 @@ pub struct Owned {
     len: usize,
 }
 
-impl Owned {
-    /// A grant without inodes.
+impl DelegatedRecords {
+    /// A delegation without inodes.
     #[must_use]
     pub const fn new(session: SessionId, number: u64) -> Self {
-        let grant = Grant { number, ids: 0..0 };
+        let delegation = Delegation { number, ids: 0..0 };
         Self {
             session,
-            grant,
+            delegation,
             first_id: None,
             inodes: BTreeSet::new(),
             records: BTreeMap::new(),
@@ -168,51 +168,57 @@ impl Owned {
         }
     }
 
-    /// Runs an update. Returns `None` and changes nothing if the update needs a record that is not owned. An
-    /// inode that loses its last name is no longer owned.
+    /// Runs an update. Returns `None` and changes nothing if the update needs a record that is not delegated.
+    /// An inode that loses its last name is no longer delegated.
     pub fn change(&mut self, at: Timestamp, cred: &Cred, update: &Update) -> Option<UpdateResult> {
         let rights = access::rights_of(self, cred).ok()?;
         let caller = Caller { at, session: self.session, request: RequestId(0), cred, rights };
-        let (mut grant, mut txn) = (self.grant.clone(), Txn::new(self));
+        let (mut delegation, mut txn) = (self.delegation.clone(), Txn::new(self));
         txn.records.counts_blocks = false;
-        let reply =
-            match ops::grant::change(&mut txn, &caller, &mut grant, update, super::apply::client_update) {
-                Ok(reply) => reply,
-                Err(Stop::View(_) | Stop::Fs(FsError::TooManyInFlight)) => return None,
-                Err(Stop::Fs(error)) => return Some(Err(error)),
-            };
+        let reply = match ops::delegation::change(
+            &mut txn,
+            &caller,
+            &mut delegation,
+            update,
+            super::apply::client_update,
+        ) {
+            Ok(reply) => reply,
+            Err(Stop::View(_) | Stop::Fs(FsError::TooManyInFlight)) => return None,
+            Err(Stop::Fs(error)) => return Some(Err(error)),
+        };
         for change in txn.finish() {
             match keys::first(&change.key) {
                 Some(orphan) if change.key[0] == keys::ORPHAN => self.release(InodeId(orphan)),
                 _ => self.set(change.key, change.new),
             }
         }
-        self.grant = grant;
+        self.delegation = delegation;
         Some(Ok(reply))
     }
 
-    /// Answers a query. Returns `None` if the query needs a record that is not owned.
+    /// Answers a query. Returns `None` if the query needs a record that is not delegated.
     #[must_use]
     pub fn answer(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
         query.subject().filter(|inode| self.has(*inode))?;
         super::query(self, cred, query).ok()
     }
 
-    /// The owned inodes that an update needs.
+    /// The delegated inodes that an update needs.
     #[must_use]
     pub fn needed_by(&self, update: &Update) -> Vec<InodeId> {
-        let mut needed = grants::needed_by(update);
+        let mut needed = delegations::needed_by(update);
         needed.names.retain(|(parent, _)| self.has(*parent));
         needed.targets = !needed.names.is_empty();
-        // Only names in owned directories are left. All their records are here, so the lookup cannot fail.
+        // Only names in delegated directories are left. All their records are here, so the lookup cannot
+        // fail.
         let targets = needed.find_targets(self).unwrap_or_default();
         needed.inodes.into_iter().chain(targets).filter(|inode| self.has(*inode)).collect()
     }
 
-    /// What an update finds if it runs now. `None` if it needs an inode that is not owned.
+    /// What an update finds if it runs now. `None` if it needs an inode that is not delegated.
     #[doc(hidden)]
     pub fn basis(&self, update: &Update) -> Option<Basis> {
-        let (needed, mut basis) = (grants::needed_by(update), Basis::default());
+        let (needed, mut basis) = (delegations::needed_by(update), Basis::default());
         let version = |id| Some((id, inode_of(self, id).ok()??.version));
         for (dir, name) in &needed.names {
             basis.dirs.push(version(*dir)?);
@@ -231,22 +237,22 @@ impl Owned {
     }
 
     /// Finds an inode that has the same policy as `inode`, and that the cluster knows already. The search
-    /// goes from `inode` towards the root, and skips the directories that were made under the grant. These
-    /// directories have no policy of their own, because setting a policy ends the grant.
+    /// goes from `inode` towards the root, and skips the directories that were made under the delegation.
+    /// These directories have no policy of their own, because setting a policy ends the delegation.
     #[must_use]
     pub fn policy_source(&self, mut inode: InodeId) -> InodeId {
-        while let Ok(Some(owned)) = inode_of(self, inode) {
-            let is_old_dir = owned.is_dir() && self.first_id.is_none_or(|first| inode.0 < first);
-            if is_old_dir || owned.parent == NO_DIR {
+        while let Ok(Some(delegated)) = inode_of(self, inode) {
+            let is_old_dir = delegated.is_dir() && self.first_id.is_none_or(|first| inode.0 < first);
+            if is_old_dir || delegated.parent == NO_DIR {
                 break;
             }
-            inode = owned.parent;
+            inode = delegated.parent;
         }
         inode
     }
 
-    /// Adds the records that [`owned_records`] has returned. Skips the records of an inode if that inode is
-    /// here already, or if `wanted` rejects it.
+    /// Adds the records that [`delegated_records`] has returned. Skips the records of an inode if that inode
+    /// is here already, or if `wanted` rejects it.
     pub fn learn(&mut self, mut records: Records, wanted: impl Fn(InodeId) -> bool) {
         let is_new = |key: &[u8]| keys::subject(key).is_none_or(|inode| !self.has(inode) && wanted(inode));
         records.single.retain(|(key, _)| is_new(key));
@@ -262,7 +268,7 @@ impl Owned {
         }
     }
 
-    /// Adds an empty file that the cluster has made for this grant.
+    /// Adds an empty file that the cluster has made for this delegation.
     #[doc(hidden)]
     pub fn learn_made(&mut self, file: InodeId, record: Bytes) {
         self.set(keys::inode(file).into(), Some(record));
@@ -291,31 +297,31 @@ impl Owned {
         self.len -= old.map_or(0, |old| weight(&key, &old));
     }
 
-    /// True if the inode is owned.
+    /// True if the inode is delegated.
     #[must_use]
     pub fn has(&self, inode: InodeId) -> bool {
         self.inodes.contains(&inode)
     }
 
-    /// True if the grant has reserved this id for a new inode, and has not used it yet.
+    /// True if the delegation has reserved this id for a new inode, and has not used it yet.
     #[must_use]
     pub fn reserves(&self, inode: InodeId) -> bool {
-        self.grant.ids.contains(&inode.0)
+        self.delegation.ids.contains(&inode.0)
     }
 
     /// True if there is an id for a new inode.
     #[must_use]
     pub fn has_ids(&self) -> bool {
-        !self.grant.ids.is_empty()
+        !self.delegation.ids.is_empty()
     }
 
     /// Takes new ids that the cluster has reserved.
     pub fn set_ids(&mut self, ids: Range<u64>) {
         self.first_id.get_or_insert(ids.start);
-        self.grant.ids = ids;
+        self.delegation.ids = ids;
     }
 
-    /// The number of owned inodes.
+    /// The number of delegated inodes.
     #[must_use]
     pub fn inode_count(&self) -> usize {
         self.inodes.len()
@@ -337,7 +343,7 @@ impl Owned {
                 .first()
                 .is_some_and(|t| CLUSTER_TABLES.contains(t) || [keys::BLOCK, keys::ORPHAN].contains(t)),
         };
-        if is_known { Ok(()) } else { Err(ViewError { reason: "not owned".into() }) }
+        if is_known { Ok(()) } else { Err(ViewError { reason: "not delegated".into() }) }
     }
 }
 
@@ -345,7 +351,7 @@ fn weight(key: &[u8], value: &Bytes) -> usize {
     RECORD_OVERHEAD + key.len() + value.len()
 }
 
-impl View for Owned {
+impl View for DelegatedRecords {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
         match self.records.get(&Key::from(key)) {
             Some(value) => Ok(Some(value.clone())),

@@ -1,4 +1,4 @@
-//! Samples of what owners send and get.
+//! Samples of what holders send and get.
 
 use super::samples::claims;
 use crate::types::*;

@@ -1,7 +1,7 @@
-//! A grant: one session owns some inodes, changes them without asking, and sends its log in batches.
+//! A delegation: one session holds some inodes, changes them without asking, and sends its log in batches.
 //!
-//! A session has at most one grant at a time. Before another client reads or changes an owned inode, the
-//! owner must release the inode (decision 0031).
+//! A session has at most one delegation at a time. Before another client reads or changes a delegated inode,
+//! the holder must release the inode (decision 0031).
 
 use std::ops::Range;
 
@@ -10,22 +10,22 @@ use serde::{Deserialize, Serialize};
 
 use super::{BlockRef, Cred, FsError, InodeId, Timestamp};
 
-/// An update of an owner. `grant` is the client's number for its grant. New variants go to the end.
+/// An update of a holder. `grant` is the client's number for its delegation. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OwnerUpdate {
-    /// Begin the grant if it is new, and add inodes to it. Inodes that cannot be owned are left out.
+    /// Begin the delegation if it is new, and add inodes to it. Inodes that cannot be delegated are left out.
     Take {
-        /// Which grant.
+        /// Which delegation.
         grant: u64,
         /// The inodes to add, at most [`OwnerUpdate::TAKE_MAX`].
         inodes: Vec<InodeId>,
-        /// How many ids to reserve for new inodes, in place of the grant's unused ids. With 0, the grant
-        /// keeps its unused ids.
+        /// How many ids to reserve for new inodes, in place of the delegation's unused ids. With 0, the
+        /// delegation keeps its unused ids.
         id_count: u16,
     },
-    /// The next steps of the owner's log.
+    /// The next steps of the holder's log.
     Batch {
-        /// Which grant.
+        /// Which delegation.
         grant: u64,
         /// A new block with the contents of several files. No other batch refers to it.
         block: Option<BlockRef>,
@@ -39,8 +39,8 @@ impl OwnerUpdate {
     pub const TAKE_MAX: usize = 512;
     /// Maximum number of steps in a batch: a server applies them within some milliseconds.
     pub const STEPS_MAX: usize = 2048;
-    /// From format level 5 on, a grant with this number or a higher one is *checked*: the cluster believes
-    /// neither that its steps were paid for, nor their times. A tenant gets no other grants.
+    /// From format level 5 on, a delegation with this number or a higher one is *checked*: the cluster
+    /// believes neither that its steps were paid for, nor their times. A tenant gets no other delegations.
     #[doc(hidden)]
     pub const CHECKED_MIN: u64 = 1 << 31;
 
@@ -51,12 +51,12 @@ impl OwnerUpdate {
         number >= Self::CHECKED_MIN
     }
 
-    /// The number of the grant.
+    /// The number of the delegation.
     #[doc(hidden)]
     #[must_use]
-    pub const fn grant(&self) -> u64 {
-        let (Self::Take { grant, .. } | Self::Batch { grant, .. }) = self;
-        *grant
+    pub const fn delegation(&self) -> u64 {
+        let (Self::Take { grant: delegation, .. } | Self::Batch { grant: delegation, .. }) = self;
+        *delegation
     }
 
     /// The inodes that the update asks for.
@@ -72,8 +72,8 @@ impl OwnerUpdate {
     #[must_use]
     pub fn is_bounded(&self) -> bool {
         match self {
-            Self::Take { grant, inodes, .. } => {
-                *grant < super::Claim::GRANT && inodes.len() <= Self::TAKE_MAX
+            Self::Take { grant: delegation, inodes, .. } => {
+                *delegation < super::Claim::GRANT && inodes.len() <= Self::TAKE_MAX
             }
             Self::Batch { steps, .. } => steps.len() <= Self::STEPS_MAX,
         }
@@ -89,12 +89,12 @@ impl OwnerUpdate {
     }
 }
 
-/// One step of an owner's log. New variants go to the end.
+/// One step of a holder's log. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Logged {
-    /// An update that has succeeded on the owner's records.
+    /// An update that has succeeded on the holder's records.
     Change {
-        /// The time that the owner gave the update.
+        /// The time that the holder gave the update.
         at: Timestamp,
         /// The user who asked for the update.
         cred: Cred,
@@ -102,13 +102,13 @@ pub enum Logged {
         /// bound.
         update: Bytes,
     },
-    /// The owner's claim with this number on a file has ended.
+    /// The holder's claim with this number on a file has ended.
     EndClaim(InodeId, u64),
-    /// The inode leaves the grant.
+    /// The inode leaves the delegation.
     Release(InodeId),
-    /// The grant ends, for all its inodes.
+    /// The delegation ends, for all its inodes.
     End,
-    /// Like `End`, for an owner that has lost steps. The lost steps may have used some of the reserved ids,
+    /// Like `End`, for a holder that has lost steps. The lost steps may have used some of the reserved ids,
     /// so the remaining ids are not given back to the cluster.
     Abandon,
 }
@@ -129,12 +129,12 @@ impl Logged {
 pub enum OwnerOutcome {
     /// The whole update took effect.
     Done {
-        /// The time of the cluster. The owner uses it to set the clock from which its updates get their
+        /// The time of the cluster. The holder uses it to set the clock from which its updates get their
         /// times.
         at: Timestamp,
         /// The unused ids for new inodes.
         ids: Range<u64>,
     },
-    /// A step of the batch failed. The steps before it took effect, and the grant has ended.
+    /// A step of the batch failed. The steps before it took effect, and the delegation has ended.
     Stopped(FsError),
 }

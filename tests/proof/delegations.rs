@@ -19,64 +19,65 @@ async fn sync(client: &Client) {
     client.sync_changes(ROOT_INODE, &client.sync_mark()).await.unwrap();
 }
 
-/// A client with a bound key can read a file that another client owns. Two limits of the key must not prevent
-/// the recall: the key may not name the directories above its own, and it may name a file only with a token.
+/// A client with a bound key can read a file that another client holds. Two limits of the key must not
+/// prevent the recall: the key may not name the directories above its own, and it may name a file only with a
+/// token.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bound_key_reads_what_another_client_owns() {
+async fn a_bound_key_reads_what_another_client_holds() {
     let (keyed, _admin) = Keyed::start(1, 1).await;
-    let (owner, photos) =
+    let (holder, photos) =
         (keyed.client(&key(KeyRole::Client)).await, keyed.client(&key_for("/home/photos")).await);
-    assert!(owner.start_write_back());
-    owner.mkdir_all("/home/photos", 0o755).await.unwrap();
-    sync(&owner).await;
-    write(&owner, "/home/photos/a", SMALL).await;
+    assert!(holder.start_write_back());
+    holder.mkdir_all("/home/photos", 0o755).await.unwrap();
+    sync(&holder).await;
+    write(&holder, "/home/photos/a", SMALL).await;
     assert_eq!(photos.read("/home/photos/a").await.unwrap(), SMALL);
-    assert!(owner.write_back_use().changes > 0);
+    assert!(holder.write_back_use().changes > 0);
 }
 
-/// A file that an owner makes gets as many replicas as the policy of its directory asks for. This holds
-/// although the file exists only in the owner's log when it is closed.
+/// A file that a holder makes gets as many replicas as the policy of its directory asks for. This holds
+/// although the file exists only in the holder's log when it is closed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_made_in_write_back_mode_follows_the_policy_of_its_directory() {
     let cluster = Cluster::start(1, 3).await;
     cluster.at_newest_level().await;
-    let owner = cluster.client().await;
-    owner.mkdir("/two", 0o755).await.unwrap();
+    let holder = cluster.client().await;
+    holder.mkdir("/two", 0o755).await.unwrap();
     let set = cluster.command(&["policy", "set", "/two", "--replicas", "2"]);
     assert!(set.status.success(), "{set:?}");
     let class_of = async |path: &str| {
-        let (_, ranges) = owner.locate(owner.stat(path).await.unwrap().inode).await.unwrap();
+        let (_, ranges) = holder.locate(holder.stat(path).await.unwrap().inode).await.unwrap();
         let Place::Block { block, .. } = &ranges[0].place else { panic!("{path} has no block") };
         block.group.class().to_string()
     };
     // The leader forms the groups of a new class within moments.
     until("a block with two replicas", async || {
-        write(&owner, "/two/first", SMALL).await;
+        write(&holder, "/two/first", SMALL).await;
         let class = class_of("/two/first").await;
         if class == "2 replicas" { Ok(()) } else { Err(class) }
     })
     .await;
-    owner.start_write_back();
-    owner.mkdir_all("/two/new/deeper", 0o755).await.unwrap();
+    holder.start_write_back();
+    holder.mkdir_all("/two/new/deeper", 0o755).await.unwrap();
     for (path, bytes) in [("/two/new/deeper/small", SMALL), ("/two/new/deeper/large", &[8; 600_000])] {
-        write(&owner, path, bytes).await;
-        sync(&owner).await;
+        write(&holder, path, bytes).await;
+        sync(&holder).await;
         assert_eq!(class_of(path).await, "2 replicas", "{path}");
     }
-    assert!(owner.write_back_use().changes > 0);
+    assert!(holder.write_back_use().changes > 0);
 }
 
-/// The removal of a tree respects owners and leases, although one update removes many names. The update waits
-/// for the owner of the names, and recalls the leases on their inodes.
+/// The removal of a tree respects holders and leases, although one update removes many names. The update
+/// waits for the holder of the names, and recalls the leases on their inodes.
 #[tokio::test(flavor = "multi_thread")]
-async fn removing_a_tree_waits_for_owners_and_recalls_leases() {
+async fn removing_a_tree_waits_for_holders_and_recalls_leases() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;
-    let (owner, reader, remover) = (cluster.client().await, cluster.client().await, cluster.client().await);
-    owner.start_write_back();
-    owner.mkdir_all("/tree/below", 0o755).await.unwrap();
+    let (holder, reader, remover) = (cluster.client().await, cluster.client().await, cluster.client().await);
+    holder.start_write_back();
+    holder.mkdir_all("/tree/below", 0o755).await.unwrap();
     for n in 0..1500 {
-        write(&owner, &format!("/tree/below/{n}"), b"text").await;
+        write(&holder, &format!("/tree/below/{n}"), b"text").await;
     }
     let linked = reader.link("/tree/below/7", "/linked").await.unwrap().inode;
     until("a lease", async || {
@@ -95,15 +96,15 @@ async fn removing_a_tree_waits_for_owners_and_recalls_leases() {
         assert_eq!(reader.getattr(linked).await.unwrap().nlink, 1);
     };
     tokio::join!(watching, removing);
-    assert!(owner.stat("/tree").await.unwrap_err().is_not_found());
-    assert_eq!(owner.write_back_use().lost, 0);
+    assert!(holder.stat("/tree").await.unwrap_err().is_not_found());
+    assert_eq!(holder.write_back_use().lost, 0);
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
 
-/// An owner takes the files of a directory in bulk, in whatever order it removes them. This matters for
+/// A holder takes the files of a directory in bulk, in whatever order it removes them. This matters for
 /// `rm *`, which goes by the order of the names, not by the order of the listing.
 #[tokio::test(flavor = "multi_thread")]
-async fn an_owner_needs_few_log_entries_to_remove_files_in_any_order() {
+async fn a_holder_needs_few_log_entries_to_remove_files_in_any_order() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;
     let (maker, remover) = (cluster.client().await, cluster.client().await);
@@ -113,9 +114,9 @@ async fn an_owner_needs_few_log_entries_to_remove_files_in_any_order() {
         write(&maker, &format!("/d/{n}"), b"text").await;
     }
     sync(&maker).await;
-    until("the end of the maker's grant", async || match maker.write_back_use().owned {
+    until("the end of the maker's delegation", async || match maker.write_back_use().delegated {
         0 => Ok(()),
-        owned => Err(format!("{owned} inodes")),
+        delegated => Err(format!("{delegated} inodes")),
     })
     .await;
 

@@ -1,31 +1,33 @@
-//! Grants: a session takes inodes, and from then on only its batches change them.
+//! Delegations: a session takes inodes, and from then on only its batches change them.
 //!
-//! Holds: an inode is covered by at most one grant, and the root and orphans by none. A batch changes only
-//! inodes of its grant. No other update changes them, not even an update from the owner.
-//! Not here: asking an owner to release an inode (`meta::claims`). (Decision 0031.)
+//! Holds: an inode is covered by at most one delegation, and the root and orphans by none. A batch changes
+//! only inodes of its delegation. No other update changes them, not even an update from the holder.
+//! Not here: asking a holder to release an inode (`meta::claims`). (Decision 0031.)
 
 use super::super::command::Caller;
 use super::super::routes::Routes;
 use super::super::store::keys;
-use super::super::store::records::{Grant, Inode, read};
+use super::super::store::records::{Delegation, Inode, read};
 use super::super::txn::{Step, Stop};
-use super::super::{Txn, ViewError, access, extents, grants, writers};
+use super::super::{Txn, ViewError, access, delegations, extents, writers};
 use crate::types::{
     BLOCK_LEN_MAX, BlockRef, Claim, FileKind, FsError, InodeId, Level, Logged, MakeNode, OwnerOutcome,
     OwnerUpdate, ROOT_INODE, SessionId, Update, UpdateReply, codec,
 };
 
-/// A directory with more names than this is not taken into a grant, because the owner has to fetch all names.
+/// A directory with more names than this is not taken into a delegation, because the holder has to fetch all
+/// names.
 const NAMES_MAX: u64 = 32_768;
 
 /// Carries out an ordinary update.
 pub(crate) type Run = fn(&mut Txn<'_>, &Caller<'_>, &Update) -> Step<UpdateReply>;
 
-/// What becomes of a grant after an update of its owner.
+/// What becomes of a delegation after an update of its holder.
 enum Sequel {
     GoesOn,
     Ends,
-    /// A quota has refused the step with this index. The grant stays, so that the rest can be sent again.
+    /// A quota has refused the step with this index. The delegation stays, so that the rest can be sent
+    /// again.
     LacksRoom(u16),
 }
 
@@ -34,26 +36,26 @@ pub(crate) fn is_checked(txn: &Txn<'_>, number: u64) -> Result<bool, ViewError> 
     Ok(OwnerUpdate::is_checked(number) && super::level::is_reached(txn, Level::TENANTS)?)
 }
 
-/// The session and the number of the grant that covers an inode.
+/// The session and the number of the delegation that covers an inode.
 pub(crate) fn standing(txn: &mut Txn<'_>, id: InodeId) -> Result<Option<(SessionId, u64)>, ViewError> {
-    match txn.any_inode(id)?.map(|inode| inode.grant) {
-        None => grants::reserving(&txn.records, id),
+    match txn.any_inode(id)?.map(|inode| inode.delegation) {
+        None => delegations::reserving(&txn.records, id),
         Some(None) => Ok(None),
-        Some(Some(grant)) => grants::unless_ended(&txn.records, grant),
+        Some(Some(delegation)) => delegations::unless_ended(&txn.records, delegation),
     }
 }
 
 /// The inodes on which the result of an update depends.
 fn needed(txn: &mut Txn<'_>, update: &Update) -> Result<Vec<InodeId>, ViewError> {
-    let mut needed = grants::needed_by(update);
+    let mut needed = delegations::needed_by(update);
     for (parent, name) in &needed.names {
         needed.inodes.extend(txn.child(*parent, name)?.map(|(_, entry)| entry.inode));
     }
     Ok(needed.inodes)
 }
 
-/// Refuses an update that needs an owned inode. The refusal must not be stored as the reply to the request,
-/// because the same request will be tried again.
+/// Refuses an update that needs a delegated inode. The refusal must not be stored as the reply to the
+/// request, because the same request will be tried again.
 pub(crate) fn admit(txn: &mut Txn<'_>, update: &Update) -> Step<()> {
     for id in needed(txn, update)? {
         if standing(txn, id)?.is_some() {
@@ -69,42 +71,45 @@ pub(crate) fn update(
     update: &OwnerUpdate,
     run: Run,
 ) -> Step<UpdateReply> {
-    let (number, key) = (update.grant(), keys::grant(caller.session));
-    let stored = read::<Grant>(&txn.records, &key)?.filter(|grant| grant.number == number);
-    let mut grant = stored.clone().unwrap_or(Grant { number, ids: 0..0 });
+    let (number, key) = (update.delegation(), keys::delegation(caller.session));
+    let stored = read::<Delegation>(&txn.records, &key)?.filter(|delegation| delegation.number == number);
+    let mut delegation = stored.clone().unwrap_or(Delegation { number, ids: 0..0 });
     let sequel = match update {
         OwnerUpdate::Take { inodes, id_count, .. } => {
             if stored.is_none() && is_checked(txn, number)? {
                 writers::use_up(&txn.records, caller.session, number)?;
             }
-            take(txn, caller.session, &mut grant, inodes, *id_count).map(|()| Sequel::GoesOn)
+            take(txn, caller.session, &mut delegation, inodes, *id_count).map(|()| Sequel::GoesOn)
         }
         OwnerUpdate::Batch { .. } if stored.is_none() => return Err(FsError::Stale.into()),
-        OwnerUpdate::Batch { block, steps, .. } => batch(txn, caller, &mut grant, *block, steps, run),
+        OwnerUpdate::Batch { block, steps, .. } => batch(txn, caller, &mut delegation, *block, steps, run),
     };
     match sequel {
-        Ok(Sequel::GoesOn | Sequel::LacksRoom(_)) => txn.records.put(&key, &grant)?,
+        Ok(Sequel::GoesOn | Sequel::LacksRoom(_)) => txn.records.put(&key, &delegation)?,
         _ => txn.records.delete(&key)?,
     }
     match sequel {
-        Ok(Sequel::LacksRoom(done)) => Ok(UpdateReply::Resent { done, unused: InodeId(grant.ids.start) }),
-        Ok(_) => Ok(UpdateReply::Owner(OwnerOutcome::Done { at: caller.at, ids: grant.ids })),
+        Ok(Sequel::LacksRoom(done)) => {
+            Ok(UpdateReply::Resent { done, unused: InodeId(delegation.ids.start) })
+        }
+        Ok(_) => Ok(UpdateReply::Owner(OwnerOutcome::Done { at: caller.at, ids: delegation.ids })),
         Err(Stop::Fs(error)) => Ok(UpdateReply::Owner(OwnerOutcome::Stopped(error))),
         Err(unreadable) => Err(unreadable),
     }
 }
 
-/// Makes a file after a batch, and adds the file to the batch's grant. `None` if no file was made: the client
-/// then sends the create by itself, and learns the reason.
-pub(crate) fn make_owned(
+/// Makes a file after a batch, and adds the file to the batch's delegation. `None` if no file was made: the
+/// client then sends the create by itself, and learns the reason.
+pub(crate) fn make_delegated(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
     make: &MakeNode,
     number: u64,
     run: Run,
 ) -> Step<Option<UpdateReply>> {
-    let grant = read::<Grant>(&txn.records, &keys::grant(caller.session))?;
-    let Some(grant) = grant.filter(|_| make.kind == FileKind::File && make.content.is_empty()) else {
+    let delegation = read::<Delegation>(&txn.records, &keys::delegation(caller.session))?;
+    let Some(delegation) = delegation.filter(|_| make.kind == FileKind::File && make.content.is_empty())
+    else {
         return Ok(None);
     };
     let update = Update::MakeClaimed { make: make.clone(), number };
@@ -114,7 +119,7 @@ pub(crate) fn make_owned(
         Err(unreadable) => return Err(unreadable),
     };
     let record = txn.with_inode(attr.inode, |inode| {
-        inode.grant = Some((caller.session, grant.number));
+        inode.delegation = Some((caller.session, delegation.number));
         inode.encode()
     })?;
     Ok(Some(UpdateReply::MadeOwned { attr, record, dir_version: txn.dir(make.parent)?.version }))
@@ -123,11 +128,11 @@ pub(crate) fn make_owned(
 fn take(
     txn: &mut Txn<'_>,
     session: SessionId,
-    grant: &mut Grant,
+    delegation: &mut Delegation,
     ids: &[InodeId],
     id_count: u16,
 ) -> Step<()> {
-    let can_be_owned = |inode: &Inode| {
+    let can_be_delegated = |inode: &Inode| {
         let is_too_large = inode.is_dir() && inode.size > NAMES_MAX;
         let is_shared = inode.standing_shares().next().is_some();
         inode.nlink > 0
@@ -136,18 +141,20 @@ fn take(
             && inode.claim.is_none_or(|(writer, _)| writer == session)
     };
     for id in ids {
-        // No grant covers the root directory: every client needs the root, so a dead owner of it would block
-        // all clients.
-        if *id != ROOT_INODE && txn.any_inode(*id)?.is_some_and(can_be_owned) && standing(txn, *id)?.is_none()
+        // No delegation covers the root directory: every client needs the root, so a dead holder of it would
+        // block all clients.
+        if *id != ROOT_INODE
+            && txn.any_inode(*id)?.is_some_and(can_be_delegated)
+            && standing(txn, *id)?.is_none()
         {
-            txn.with_inode(*id, |inode| inode.grant = Some((session, grant.number)))?;
+            txn.with_inode(*id, |inode| inode.delegation = Some((session, delegation.number)))?;
         }
     }
     writers::enter(&txn.records, session)?;
     if id_count > 0 {
         let next = &mut txn.founded()?.next_inode;
-        grant.ids = next.0..next.0 + u64::from(id_count);
-        *next = InodeId(grant.ids.end);
+        delegation.ids = next.0..next.0 + u64::from(id_count);
+        *next = InodeId(delegation.ids.end);
     }
     Ok(())
 }
@@ -156,7 +163,7 @@ fn take(
 fn batch(
     txn: &mut Txn<'_>,
     sender: &Caller<'_>,
-    grant: &mut Grant,
+    delegation: &mut Delegation,
     mut block: Option<BlockRef>,
     steps: &[Logged],
     run: Run,
@@ -173,7 +180,7 @@ fn batch(
         extents::admit(&txn.records, sender.session, block, group)?;
         extents::count_references(&txn.records, *block, 1, 0)?;
     }
-    let sequel = replay(txn, sender, grant, steps, run);
+    let sequel = replay(txn, sender, delegation, steps, run);
     if let Some(block) = block {
         extents::count_references(&txn.records, block, 0, 1)?;
     }
@@ -183,7 +190,7 @@ fn batch(
 fn replay(
     txn: &mut Txn<'_>,
     sender: &Caller<'_>,
-    grant: &mut Grant,
+    delegation: &mut Delegation,
     steps: &[Logged],
     run: Run,
 ) -> Step<Sequel> {
@@ -194,8 +201,8 @@ fn replay(
                 let update = codec::decode(update).map_err(|_| FsError::Invalid)?;
                 let caller =
                     Caller { at: *at, cred, rights: access::rights_of(&txn.records, cred)?, ..*sender };
-                match change(txn, &caller, grant, &update, run) {
-                    Err(Stop::Fs(FsError::Quota)) if is_checked(txn, grant.number)? => {
+                match change(txn, &caller, delegation, &update, run) {
+                    Err(Stop::Fs(FsError::Quota)) if is_checked(txn, delegation.number)? => {
                         return Ok(Sequel::LacksRoom(index));
                     }
                     changed => drop(changed?),
@@ -204,16 +211,16 @@ fn replay(
             Logged::EndClaim(inode, number) => {
                 super::claim::end(txn, &[Claim { session, number: *number, inode: *inode }])?;
             }
-            Logged::Release(id) if bears(txn, *id, (session, grant.number))? => {
-                txn.with_inode(*id, |inode| inode.grant = None)?;
+            Logged::Release(id) if bears(txn, *id, (session, delegation.number))? => {
+                txn.with_inode(*id, |inode| inode.delegation = None)?;
             }
             Logged::Release(_) => {}
             Logged::Abandon => return Ok(Sequel::Ends),
             Logged::End => {
                 // No program has seen any of the unused ids, so they may be given out again.
                 let next = &mut txn.founded()?.next_inode;
-                if next.0 == grant.ids.end {
-                    *next = InodeId(grant.ids.start);
+                if next.0 == delegation.ids.end {
+                    *next = InodeId(delegation.ids.start);
                 }
                 return Ok(Sequel::Ends);
             }
@@ -222,22 +229,22 @@ fn replay(
     Ok(Sequel::GoesOn)
 }
 
-fn bears(txn: &mut Txn<'_>, id: InodeId, grant: (SessionId, u64)) -> Result<bool, ViewError> {
-    Ok(txn.any_inode(id)?.is_some_and(|inode| inode.grant == Some(grant)))
+fn bears(txn: &mut Txn<'_>, id: InodeId, delegation: (SessionId, u64)) -> Result<bool, ViewError> {
+    Ok(txn.any_inode(id)?.is_some_and(|inode| inode.delegation == Some(delegation)))
 }
 
-/// Runs one update of an owner. The owner runs the update on its own records first, and each server runs it
-/// again later. Fails with [`FsError::TooManyInFlight`] if the grant does not cover the update.
+/// Runs one update of a holder. The holder runs the update on its own records first, and each server runs it
+/// again later. Fails with [`FsError::TooManyInFlight`] if the delegation does not cover the update.
 pub(crate) fn change(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
-    grant: &mut Grant,
+    delegation: &mut Delegation,
     update: &Update,
     run: Run,
 ) -> Step<UpdateReply> {
-    let own = (caller.session, grant.number);
+    let own = (caller.session, delegation.number);
     let makes = update.describe().reach.makes;
-    if !update.can_be_logged() || (makes && grant.ids.is_empty()) {
+    if !update.can_be_logged() || (makes && delegation.ids.is_empty()) {
         return Err(FsError::TooManyInFlight.into());
     }
     for id in needed(txn, update)? {
@@ -245,13 +252,13 @@ pub(crate) fn change(
             return Err(FsError::TooManyInFlight.into());
         }
     }
-    // A new inode gets the next id of the grant.
-    let new = InodeId(grant.ids.start);
+    // A new inode gets the next id of the delegation.
+    let new = InodeId(delegation.ids.start);
     let of_cluster = std::mem::replace(&mut txn.founded()?.next_inode, new);
     let reply = run(txn, caller, update);
-    grant.ids.start = std::mem::replace(&mut txn.founded()?.next_inode, of_cluster).0;
-    if grant.ids.start > new.0 {
-        txn.with_inode(new, |inode| inode.grant = Some(own))?;
+    delegation.ids.start = std::mem::replace(&mut txn.founded()?.next_inode, of_cluster).0;
+    if delegation.ids.start > new.0 {
+        txn.with_inode(new, |inode| inode.delegation = Some(own))?;
     }
     reply
 }

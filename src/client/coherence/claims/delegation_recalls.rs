@@ -1,4 +1,4 @@
-//! Recalls the inodes of other owners that one query meets, round by round.
+//! Recalls the inodes of other holders that one query meets, round by round.
 //!
 //! Holds: each inode is recalled only once. A client may take the inode again after the recall. But its new
 //! changes then come after the start of the query, so the answer need not show them.
@@ -17,7 +17,7 @@ use crate::types::{Claim, InodeId, Query};
 const LISTING_ROUNDS_MAX: usize = 3;
 
 /// The recalls of one query.
-pub(crate) struct GrantRecalls<'q> {
+pub(crate) struct DelegationRecalls<'q> {
     connection: &'q Connection,
     query: &'q Query,
     only_subject: bool,
@@ -25,29 +25,31 @@ pub(crate) struct GrantRecalls<'q> {
     rounds: usize,
 }
 
-impl<'q> GrantRecalls<'q> {
+impl<'q> DelegationRecalls<'q> {
     /// With `only_subject`, no inode but [`Query::subject`] is recalled.
     pub(crate) const fn new(connection: &'q Connection, query: &'q Query, only_subject: bool) -> Self {
         Self { connection, query, only_subject, recalled: BTreeSet::new(), rounds: 0 }
     }
 
-    /// Takes the grants out of the `claims` of an answer. Returns those that must be recalled, and whether
-    /// the answer rests on this client's own grant.
+    /// Takes the delegations out of the `claims` of an answer. Returns those that must be recalled, and
+    /// whether the answer rests on this client's own delegation.
     pub(crate) fn due(&mut self, claims: &mut Vec<Claim>) -> (Vec<Claim>, bool) {
-        let mut grants: Vec<_> = claims.extract_if(.., |claim| claim.is_grant()).collect();
+        let mut delegations: Vec<_> = claims.extract_if(.., |claim| claim.is_grant()).collect();
         let is_listing = matches!(self.query, Query::List { .. } | Query::ReadDir { .. });
         if self.only_subject || (is_listing && self.rounds >= LISTING_ROUNDS_MAX) {
-            grants.retain(|grant| Some(grant.inode) == self.query.subject());
+            delegations.retain(|delegation| Some(delegation.inode) == self.query.subject());
         }
-        let meets_own = grants.iter().any(|grant| self.connection.is_own(grant.session));
-        grants.retain(|grant| !self.connection.is_own(grant.session) && self.recalled.insert(grant.inode));
+        let meets_own = delegations.iter().any(|delegation| self.connection.is_own(delegation.session));
+        delegations.retain(|delegation| {
+            !self.connection.is_own(delegation.session) && self.recalled.insert(delegation.inode)
+        });
         self.rounds += 1;
-        (grants, meets_own)
+        (delegations, meets_own)
     }
 
-    /// Returns when the owners have released the inodes.
-    pub(crate) async fn recall(&self, grants: &[Claim], deadline: Instant) -> Result<(), ClientError> {
-        for part in grants.chunks(Claim::BATCH_MAX) {
+    /// Returns when the holders have released the inodes.
+    pub(crate) async fn recall(&self, delegations: &[Claim], deadline: Instant) -> Result<(), ClientError> {
+        for part in delegations.chunks(Claim::BATCH_MAX) {
             exchange::recall(self.connection, part.to_vec(), deadline).await?;
         }
         Ok(())

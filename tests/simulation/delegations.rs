@@ -21,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::cluster::{DATA, META, meta_addresses};
 use super::faults::{Disturbance, Fault, Timed};
-use super::{owner_stories, workload};
+use super::{delegation_stories, workload};
 
 /// Number of calls that each client makes.
 const CALLS: u32 = 140;
@@ -55,7 +55,7 @@ struct Notes {
 
 /// Shared by all clients of a run.
 #[derive(Clone, Default)]
-pub struct Owners(Arc<Mutex<Notes>>);
+pub struct Delegations(Arc<Mutex<Notes>>);
 
 /// Pauses the first client, in some runs for longer than the ttl of its session.
 pub fn stop_one(seed: u64, from: Duration, to: Duration) -> Disturbance {
@@ -73,13 +73,13 @@ fn contents(inode: InodeId) -> Bytes {
     inode.0.to_le_bytes().repeat(if inode.0.is_multiple_of(3) { 700 } else { 9 }).into()
 }
 
-impl Owners {
+impl Delegations {
     /// Makes the calls of client `number`, spread over about `time`. The first two clients also run the
-    /// stories of `owner_stories`.
+    /// stories of `delegation_stories`.
     pub async fn run(&self, number: u32, seed: u64, time: Duration) {
         let stories = async {
             if number < 2 {
-                let broken = Box::pin(owner_stories::run(number, seed, time)).await;
+                let broken = Box::pin(delegation_stories::run(number, seed, time)).await;
                 self.0.lock().broken.extend(broken);
             }
         };
@@ -89,7 +89,7 @@ impl Owners {
     async fn call(&self, number: u32, seed: u64, time: Duration) {
         let mut dice = StdRng::seed_from_u64(seed ^ (u64::from(number) << 32));
         let key = keys::of(KeyRole::Client);
-        let client = workload::connect_with(key, &format!("owner-{number}"), &meta_addresses()).await;
+        let client = workload::connect_with(key, &format!("holder-{number}"), &meta_addresses()).await;
         client.start_write_back();
         let (first_session, mut unsynced) = (client.session_id(), Vec::new());
         for call in 0..CALLS {
@@ -141,7 +141,7 @@ impl Owners {
             notes.lasting.extend(client.session_id());
             notes.counts = (notes.counts.0 + usage.changes, notes.counts.1 + usage.lost);
             if usage.lost > 0 && client.session_id() == first_session {
-                notes.broken.push(format!("owner {number} has lost changes although its session lives"));
+                notes.broken.push(format!("holder {number} has lost changes although its session lives"));
             }
         }
         client.close().await;
@@ -194,13 +194,13 @@ impl Owners {
         let mut notes = self.0.lock();
         notes.missed.extend(is_missed.then_some(index));
         if is_missed && made.is_synced {
-            notes.broken.push(format!("a synced file of an owner was not seen whole: {made:?}"));
+            notes.broken.push(format!("a synced file of a holder was not seen whole: {made:?}"));
         }
     }
 
     /// Reads all files once more, and returns the rules that were broken.
     pub async fn judge(self) -> Vec<String> {
-        let client = workload::connect("judge of the owners", &meta_addresses()).await;
+        let client = workload::connect("judge of the holders", &meta_addresses()).await;
         let count = self.0.lock().files.len();
         let mut gone = BTreeSet::new();
         for index in 0..count {
@@ -217,7 +217,7 @@ impl Owners {
         let Notes { files, missed, lasting, survivors, mut broken, counts, .. } =
             std::mem::take(&mut *self.0.lock());
         println!(
-            "OWNERS {count} files, {} missed; {} changes logged, {} lost",
+            "HOLDERS {count} files, {} missed; {} changes logged, {} lost",
             missed.len(),
             counts.0,
             counts.1
@@ -225,15 +225,15 @@ impl Owners {
         let mut cut = BTreeSet::new();
         for (index, made) in files.iter().enumerate() {
             if missed.contains(&index) && lasting.contains(&made.session) {
-                broken.push(format!("a closed file of an owner was not seen whole: {made:?}"));
+                broken.push(format!("a closed file of a holder was not seen whole: {made:?}"));
             }
             if gone.contains(&index) {
                 cut.insert(made.session);
                 if survivors.contains(&made.client) {
-                    broken.push(format!("an owner that lives has lost a closed file: {made:?}"));
+                    broken.push(format!("a holder that lives has lost a closed file: {made:?}"));
                 }
             } else if cut.remove(&made.session) {
-                broken.push(format!("an owner has left no prefix: a file before {made:?} is missing"));
+                broken.push(format!("a holder has left no prefix: a file before {made:?} is missing"));
             }
         }
         broken

@@ -1,10 +1,10 @@
-//! Stories about owners, the clients in write-back mode. A story is a scripted sequence of events that random
-//! calls seldom produce. Each tests one rule of decision 0031 (`docs/decisions`). The stories run while the
-//! faults of the run strike.
+//! Stories about holders, the clients in write-back mode. A story is a scripted sequence of events that
+//! random calls seldom produce. Each tests one rule of decision 0031 (`docs/decisions`). The stories run
+//! while the faults of the run strike.
 //!
 //! A story holds (passes) if its last call sees the expected result. The story proves nothing if a call gets
-//! no answer, or if an owner's session ends: others then miss its changes until it sends them again
-//! (`owner_outage`). No change of an owner conflicts as long as its session stays alive.
+//! no answer, or if a holder's session ends: others then miss its changes until it sends them again
+//! (`delegation_outage`). No change of a holder conflicts as long as its session stays alive.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use rand::{RngExt, SeedableRng};
 use super::cluster::meta_addresses;
 use super::workload;
 
-/// File contents that are too long to be stored inline, so the owner packs them into the block of a batch.
+/// File contents that are too long to be stored inline, so the holder packs them into the block of a batch.
 pub const PACKED: &[u8] = &[7; 5000];
 
 #[derive(Clone, Copy, Debug)]
@@ -36,9 +36,9 @@ enum Story {
     WalkBesideChanges,
 }
 
-/// The clients of the stories. `owner` and `rival` are in write-back mode; `plain` is not.
+/// The clients of the stories. `holder` and `rival` are in write-back mode; `plain` is not.
 struct Cast {
-    owner: Client,
+    holder: Client,
     rival: Client,
     plain: Client,
 }
@@ -63,10 +63,13 @@ pub async fn run(number: u32, seed: u64, time: Duration) -> Vec<String> {
     ];
     stories.shuffle(&mut dice);
     let connect = async |part| workload::connect(&format!("{part}-{number}"), &meta_addresses()).await;
-    let cast =
-        Cast { owner: connect("owner").await, rival: connect("rival").await, plain: connect("plain").await };
-    cast.owner.set_cache_max(1 << 20);
-    cast.owner.start_write_back();
+    let cast = Cast {
+        holder: connect("holder").await,
+        rival: connect("rival").await,
+        plain: connect("plain").await,
+    };
+    cast.holder.set_cache_max(1 << 20);
+    cast.holder.start_write_back();
     cast.rival.start_write_back();
     let mut broken = Vec::new();
     for story in stories {
@@ -82,7 +85,7 @@ pub async fn run(number: u32, seed: u64, time: Duration) -> Vec<String> {
             broken.push(format!("the story {story:?} has lost changes although the sessions live"));
         }
     }
-    for client in [cast.owner, cast.rival, cast.plain] {
+    for client in [cast.holder, cast.rival, cast.plain] {
         client.close().await;
     }
     broken
@@ -108,7 +111,7 @@ async fn create(client: &Client, parent: InodeId, text: &str) -> Result<InodeId,
     Ok(client.create_at(parent, name(text), 0o644, true).await?.0.inode)
 }
 
-/// Changes `dir` often enough that the client takes a grant on `dir` with its next change.
+/// Changes `dir` often enough that the client takes a delegation on `dir` with its next change.
 async fn get_busy(client: &Client, dir: InodeId) -> Result<(), ClientError> {
     for text in ["1", "2", "3"] {
         create(client, dir, text).await?;
@@ -117,43 +120,43 @@ async fn get_busy(client: &Client, dir: InodeId) -> Result<(), ClientError> {
 }
 
 impl Cast {
-    /// Waits until `owner` and `rival` have sent all their logged changes. Returns their sessions, and how
+    /// Waits until `holder` and `rival` have sent all their logged changes. Returns their sessions, and how
     /// many changes they have lost.
     async fn settled(&self) -> ([Option<SessionId>; 2], u64) {
-        let owners = [&self.owner, &self.rival];
-        for client in owners {
+        let holders = [&self.holder, &self.rival];
+        for client in holders {
             while client.sync_changes(ROOT_INODE, &client.sync_mark()).await.is_err() {}
         }
-        (owners.map(Client::session_id), owners.iter().map(|client| client.write_back_use().lost).sum())
+        (holders.map(Client::session_id), holders.iter().map(|client| client.write_back_use().lost).sum())
     }
 
     async fn play(&self, story: Story, number: u32, delay: Duration) -> Held {
-        let Self { owner, plain, .. } = self;
+        let Self { holder, plain, .. } = self;
         let top = format!("{story:?}-{number}");
         let dir = mkdir(plain, ROOT_INODE, &top).await?;
         match story {
             Story::LeaseThroughHardLink => return self.lease_through_hard_link(dir).await,
             Story::CrossedMoves => return self.crossed_moves(dir).await,
             Story::WalkBesideChanges => return Box::pin(self.walk_beside_changes(dir, delay)).await,
-            _ => get_busy(owner, dir).await?,
+            _ => get_busy(holder, dir).await?,
         }
         if matches!(story, Story::CreateBehindTake) {
             let late = async {
                 runtime::sleep(delay).await;
                 create(plain, dir, "a").await
             };
-            let (first, second) = futures::join!(create(owner, dir, "a"), late);
+            let (first, second) = futures::join!(create(holder, dir, "a"), late);
             return Ok(succeeds(first, FsError::Exists)? != succeeds(second, FsError::Exists)?);
         }
-        let file = create(owner, dir, "a").await?;
+        let file = create(holder, dir, "a").await?;
         match story {
             Story::ChangeAfterRelease => {
                 create(plain, dir, "b").await?;
-                succeeds(owner.lookup(dir, &name("b")).await, FsError::NotFound)
+                succeeds(holder.lookup(dir, &name("b")).await, FsError::NotFound)
             }
             Story::KilledSync => {
-                let mark = owner.sync_mark();
-                drop(futures::FutureExt::now_or_never(owner.sync_changes(dir, &mark)));
+                let mark = holder.sync_mark();
+                drop(futures::FutureExt::now_or_never(holder.sync_changes(dir, &mark)));
                 succeeds(plain.lookup(dir, &name("a")).await, FsError::NotFound)
             }
             Story::TruncateWithinBatch => self.truncate_within_batch(&top).await,
@@ -161,23 +164,23 @@ impl Cast {
         }
     }
 
-    /// A file has two hard links, and the client `plain` has a lease on the file. When the owner removes one
+    /// A file has two hard links, and the client `plain` has a lease on the file. When the holder removes one
     /// link, `plain` must see the new link count.
     async fn lease_through_hard_link(&self, dir: InodeId) -> Held {
-        let Self { owner, plain, .. } = self;
+        let Self { holder, plain, .. } = self;
         let below = mkdir(plain, dir, "below").await?;
         let file = create(plain, below, "a").await?;
         plain.link_at(file, dir, name("link")).await?;
-        get_busy(owner, below).await?;
+        get_busy(holder, below).await?;
         plain.getattr(file).await?;
-        owner.unlink_at(below, name("a")).await?;
+        holder.unlink_at(below, name("a")).await?;
         Ok(plain.getattr(file).await?.nlink == 1)
     }
 
-    /// One owner moves `p/x` below `q/y`, and the other moves `q/y` below `p/x`. The second move must fail,
+    /// One holder moves `p/x` below `q/y`, and the other moves `q/y` below `p/x`. The second move must fail,
     /// because it would create a cycle.
     async fn crossed_moves(&self, dir: InodeId) -> Held {
-        let Self { owner, rival, plain } = self;
+        let Self { holder, rival, plain } = self;
         let (p, q) = (mkdir(plain, dir, "p").await?, mkdir(plain, dir, "q").await?);
         let in_x = mkdir(plain, mkdir(plain, p, "x").await?, "in").await?;
         let in_y = mkdir(plain, mkdir(plain, q, "y").await?, "in").await?;
@@ -189,15 +192,16 @@ impl Cast {
             mode: RenameMode::Replace,
         };
         get_busy(rival, q).await?;
-        get_busy(owner, p).await?;
-        owner.rename_at(moving(p, "x", in_y)).await?;
+        get_busy(holder, p).await?;
+        holder.rename_at(moving(p, "x", in_y)).await?;
         Ok(!succeeds(rival.rename_at(moving(q, "y", in_x)).await, FsError::Invalid)?)
     }
 
-    /// The owner reads and changes the files of a directory in turn. From the fourth on, it fetches and takes
-    /// the others ahead (decision 0046), while `plain` truncates the last one. Each sees the other's changes.
+    /// The holder reads and changes the files of a directory in turn. From the fourth on, it fetches and
+    /// takes the others ahead (decision 0046), while `plain` truncates the last one. Each sees the other's
+    /// changes.
     async fn walk_beside_changes(&self, dir: InodeId, delay: Duration) -> Held {
-        let Self { owner, plain, .. } = self;
+        let Self { holder, plain, .. } = self;
         let file = |text| MakeNode {
             parent: dir,
             name: name(text),
@@ -210,10 +214,11 @@ impl Cast {
         };
         let made = try_join_all(["a", "b", "c", "d", "e", "f"].map(|text| plain.make(file(text)))).await?;
         let files = Vec::from_iter(made.iter().map(|(attr, _)| attr.inode));
-        owner.page_with_attrs(dir, Cookie(0), 10).await?;
+        holder.page_with_attrs(dir, Cookie(0), 10).await?;
         let read =
-            async |file| Reader::new(owner.share(file).await?).read(0, 9).await.map(|all| all.concat());
-        let chmod = |file| owner.setattr_at(file, SetAttr { mode: Some(0o600), ..SetAttr::default() }, false);
+            async |file| Reader::new(holder.share(file).await?).read(0, 9).await.map(|all| all.concat());
+        let chmod =
+            |file| holder.setattr_at(file, SetAttr { mode: Some(0o600), ..SetAttr::default() }, false);
         let mut holds = true;
         for file in &files[..3] {
             holds &= read(*file).await? == b"old";
@@ -228,7 +233,7 @@ impl Cast {
             plain.setattr_at(files[5], SetAttr { size: Some(1), ..SetAttr::default() }, false).await
         };
         futures::try_join!(ahead, beside)?;
-        println!("WALK took ahead: {}", owner.owns(files[4]));
+        println!("WALK took ahead: {}", holder.is_delegated(files[4]));
         chmod(files[4]).await?;
         Ok(holds && read(files[5]).await? == b"o" && plain.getattr(files[4]).await?.mode == 0o600)
     }
@@ -237,7 +242,7 @@ impl Cast {
     /// written, and the second must still be readable.
     async fn truncate_within_batch(&self, top: &str) -> Held {
         for (text, size) in [("a", 0), ("b", PACKED.len() as u64)] {
-            let file = self.owner.open(format!("/{top}/{text}"), OpenOptions::writing()).await?;
+            let file = self.holder.open(format!("/{top}/{text}"), OpenOptions::writing()).await?;
             file.write_at(0, PACKED.into()).await?;
             file.truncate(size).await?;
             // If the data servers have no room, the truncate still succeeds and the bytes stay dirty. The

@@ -1,30 +1,33 @@
-//! Compares the records of an owner with those of the cluster.
+//! Compares the records of a holder with those of the cluster.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::super::ops::fixture::{Bench, name};
-use super::super::{Op, Reply, check, grant_on};
+use super::super::{Op, Reply, check, delegation_on};
 use super::*;
 use crate::types::*;
 
-const GRANT: u64 = 7;
+const DELEGATION: u64 = 7;
 
-/// A cluster with the directory `d`, and the owner of that directory.
-fn owner(id_count: u16) -> (Bench, Owned, InodeId) {
+/// A cluster with the directory `d`, and the holder of that directory.
+fn holder(id_count: u16) -> (Bench, DelegatedRecords, InodeId) {
     let mut bench = Bench::new();
     bench.with_groups();
     bench.command(Op::RaiseLevel(Level::OWNERS)).unwrap();
     let dir = bench.made(MakeNode { kind: FileKind::Dir, mode: 0o777, ..bench.file("d") });
     let inodes = vec![ROOT_INODE, dir];
-    let taken =
-        bench.update(Update::Owner(OwnerUpdate::Take { grant: GRANT, inodes: inodes.clone(), id_count }));
+    let taken = bench.update(Update::Owner(OwnerUpdate::Take {
+        grant: DELEGATION,
+        inodes: inodes.clone(),
+        id_count,
+    }));
     let Ok(UpdateReply::Owner(OwnerOutcome::Done { ids, .. })) = taken else { panic!("{taken:?}") };
-    let mut owned = Owned::new(bench.session, GRANT);
-    owned.learn(owned_records(&bench.view, bench.session, &inodes, true).unwrap(), |_| true);
-    owned.set_ids(ids);
-    assert!(owned.has(dir) && !owned.has(ROOT_INODE));
-    (bench, owned, dir)
+    let mut delegated = DelegatedRecords::new(bench.session, DELEGATION);
+    delegated.learn(delegated_records(&bench.view, bench.session, &inodes, true).unwrap(), |_| true);
+    delegated.set_ids(ids);
+    assert!(delegated.has(dir) && !delegated.has(ROOT_INODE));
+    (bench, delegated, dir)
 }
 
 fn step(update: &Update) -> Logged {
@@ -32,7 +35,7 @@ fn step(update: &Update) -> Logged {
 }
 
 fn send(bench: &mut Bench, block: Option<BlockRef>, steps: Vec<Logged>) -> Reply {
-    bench.update(Update::Owner(OwnerUpdate::Batch { grant: GRANT, block, steps }))
+    bench.update(Update::Owner(OwnerUpdate::Batch { grant: DELEGATION, block, steps }))
 }
 
 fn is_done(reply: &Reply) -> bool {
@@ -81,23 +84,24 @@ fn any_update(bench: &Bench, inodes: &[InodeId], block: BlockRef, dice: &mut Std
     }
 }
 
-/// After each batch, owner and cluster have the same bytes for every owned inode, although other updates take
-/// ids and advance the time in between. An update that fails on the owner's records gets the same error from
-/// the cluster.
+/// After each batch, holder and cluster have the same bytes for every delegated inode, although other updates
+/// take ids and advance the time in between. An update that fails on the holder's records gets the same error
+/// from the cluster.
 #[test]
-fn an_owner_computes_what_the_cluster_computes() {
+fn a_holder_computes_what_the_cluster_computes() {
     let mut logged = 0;
     for seed in 0..20 {
-        let (mut bench, mut owned, dir) = owner(100);
+        let (mut bench, mut delegated, dir) = holder(100);
         let mut dice = StdRng::seed_from_u64(seed);
         for round in 1..30 {
             let mut steps = Vec::new();
             for time in 0..dice.random_range(1..60) {
-                let inodes: Vec<InodeId> = owned.inodes.iter().copied().chain([dir, ROOT_INODE]).collect();
+                let inodes: Vec<InodeId> =
+                    delegated.inodes.iter().copied().chain([dir, ROOT_INODE]).collect();
                 let update = any_update(&bench, &inodes, block(round), &mut dice);
                 let (at, cred) =
                     (Timestamp(time), Cred { uid: dice.random_range(0..2) * 7, gid: 7, groups: vec![] });
-                let result = owned.change(at, &cred, &update);
+                let result = delegated.change(at, &cred, &update);
                 let change = Logged::Change { at, cred, update: codec::encode(&update).unwrap().into() };
                 match result {
                     Some(Ok(_)) => steps.push(change),
@@ -113,8 +117,8 @@ fn an_owner_computes_what_the_cluster_computes() {
                     _ => {}
                 }
             }
-            if let Some(newest) = owned.inodes.last().copied().filter(|id| *id != dir && round % 7 == 0) {
-                owned.release(newest);
+            if let Some(newest) = delegated.inodes.last().copied().filter(|id| *id != dir && round % 7 == 0) {
+                delegated.release(newest);
                 steps.push(Logged::Release(newest));
             }
             logged += steps.len();
@@ -122,11 +126,11 @@ fn an_owner_computes_what_the_cluster_computes() {
             let reply = send(&mut bench, Some(block(round)), steps);
             assert!(is_done(&reply), "seed {seed}: {reply:?}");
             let all: Vec<InodeId> = (1..200).map(InodeId).collect();
-            let mut theirs = Owned::new(bench.session, GRANT);
-            theirs.learn(owned_records(&bench.view, bench.session, &all, true).unwrap(), |_| true);
+            let mut theirs = DelegatedRecords::new(bench.session, DELEGATION);
+            theirs.learn(delegated_records(&bench.view, bench.session, &all, true).unwrap(), |_| true);
             // The first record is the superblock, whose counters differ.
             assert!(
-                owned.records.iter().skip(1).eq(theirs.records.iter().skip(1)),
+                delegated.records.iter().skip(1).eq(theirs.records.iter().skip(1)),
                 "seed {seed}, round {round}"
             );
             assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
@@ -136,14 +140,14 @@ fn an_owner_computes_what_the_cluster_computes() {
 }
 
 #[test]
-fn other_updates_wait_until_the_inode_is_released_or_the_grant_ends() {
+fn other_updates_wait_until_the_inode_is_released_or_the_delegation_ends() {
     let ends: [fn(&mut Bench, InodeId) -> Reply; 3] = [
         |bench, dir| send(bench, None, vec![Logged::Release(dir)]),
         |bench, _| send(bench, None, vec![Logged::End]),
         |bench, _| bench.command(Op::ExpireSessions(vec![SessionId(1)])),
     ];
     for end in ends {
-        let (mut bench, _, dir) = owner(9);
+        let (mut bench, _, dir) = holder(9);
         bench.update(Update::OpenSession(OpenSession { ttl_ms: 9_000, label: String::new() })).unwrap();
         let (session, request) = (SessionId(2), RequestId(1));
         let other =
@@ -155,28 +159,28 @@ fn other_updates_wait_until_the_inode_is_released_or_the_grant_ends() {
             assert_eq!(bench.command(other(update)), Err(FsError::TooManyInFlight));
         }
         end(&mut bench, dir).unwrap();
-        assert!(!is_done(&send(&mut bench, None, vec![step(&make)])), "the former owner is kept out");
+        assert!(!is_done(&send(&mut bench, None, vec![step(&make)])), "the former holder is kept out");
         assert!(matches!(bench.command(other(make)), Ok(UpdateReply::Made { created: true, .. })));
     }
 }
 
 #[test]
-fn a_bad_step_ends_the_grant_and_leaves_the_steps_before_it() {
+fn a_bad_step_ends_the_delegation_and_leaves_the_steps_before_it() {
     let file = |parent, text| step(&Update::Make(MakeNode { parent, ..Bench::new().file(text) }));
-    let nested = step(&Update::Owner(OwnerUpdate::Batch { grant: GRANT, block: None, steps: vec![] }));
+    let nested = step(&Update::Owner(OwnerUpdate::Batch { grant: DELEGATION, block: None, steps: vec![] }));
     let noise = Logged::Change { at: Timestamp(0), cred: Cred::root(), update: Bytes::from_static(b"\xff") };
     for (id_count, bad) in [(9, file(ROOT_INODE, "x")), (9, nested), (9, noise), (1, file(InodeId(2), "x"))] {
-        let (mut bench, _, dir) = owner(id_count);
+        let (mut bench, _, dir) = holder(id_count);
         let reply = send(&mut bench, Some(block(1)), vec![file(dir, "a"), bad, file(dir, "b")]);
         assert!(matches!(reply, Ok(UpdateReply::Owner(OwnerOutcome::Stopped(_)))), "{reply:?}");
-        assert_eq!((bench.attr(dir).size, grant_on(&bench.view, dir).unwrap()), (1, None));
+        assert_eq!((bench.attr(dir).size, delegation_on(&bench.view, dir).unwrap()), (1, None));
         assert_eq!(check(&bench.view).unwrap(), Vec::<String>::new());
     }
 }
 
 #[test]
-fn the_owner_of_a_long_log_appends_to_its_tail_and_knows_nothing_before_it() {
-    let (mut bench, mut owned, _) = owner(0);
+fn the_holder_of_a_long_log_appends_to_its_tail_and_knows_nothing_before_it() {
+    let (mut bench, mut delegated, _) = holder(0);
     let [inode, next] = ["log", "next"].map(|text| bench.made(bench.file(text)));
     let write = |len: usize, append| {
         let source = ExtentSource::Inline(vec![7; len].into());
@@ -187,12 +191,15 @@ fn the_owner_of_a_long_log_appends_to_its_tail_and_knows_nothing_before_it() {
     for _ in 0..count {
         bench.update(write(4000, true)).unwrap();
     }
-    let take = OwnerUpdate::Take { grant: GRANT, inodes: vec![inode, next], id_count: 0 };
+    let take = OwnerUpdate::Take { grant: DELEGATION, inodes: vec![inode, next], id_count: 0 };
     assert!(is_done(&bench.update(Update::Owner(take))));
-    let records = owned_records(&bench.view, bench.session, &[inode, next], false).unwrap();
-    assert!(records.single.iter().all(|(key, _)| keys::subject(key) == Some(next)), "what older owners read");
-    owned.learn(records, |_| true);
-    assert!(owned.has(next) && (owned.memory() as u64) < 2 * TAIL_LEN);
+    let records = delegated_records(&bench.view, bench.session, &[inode, next], false).unwrap();
+    assert!(
+        records.single.iter().all(|(key, _)| keys::subject(key) == Some(next)),
+        "what older holders read"
+    );
+    delegated.learn(records, |_| true);
+    assert!(delegated.has(next) && (delegated.memory() as u64) < 2 * TAIL_LEN);
 
     let (root, end) = (Cred::root(), count as u64 * 4000);
     let cut = |size| {
@@ -201,16 +208,16 @@ fn the_owner_of_a_long_log_appends_to_its_tail_and_knows_nothing_before_it() {
     };
     let from = |offset| Query::Extents { inode, offset, len: u64::MAX, limit: 100 };
     for update in [write(50, true), write(50, true), cut(end - 5000), write(50, true)] {
-        owned.change(Timestamp(5), &root, &update).unwrap().unwrap();
+        delegated.change(Timestamp(5), &root, &update).unwrap().unwrap();
         assert!(is_done(&send(&mut bench, None, vec![step(&update)])));
         let tail = from(end - TAIL_LEN);
         assert_eq!(
-            owned.answer(&root, &tail).unwrap(),
+            delegated.answer(&root, &tail).unwrap(),
             super::super::query(&bench.view, &root, &tail).unwrap()
         );
     }
-    assert_eq!(owned.answer(&root, &from(0)), None);
+    assert_eq!(delegated.answer(&root, &from(0)), None);
     for update in [write(50, false), cut(0)] {
-        assert_eq!(owned.change(Timestamp(5), &root, &update), None);
+        assert_eq!(delegated.change(Timestamp(5), &root, &update), None);
     }
 }
