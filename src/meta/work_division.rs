@@ -13,8 +13,8 @@ pub(crate) const RANGES_MAX: usize = 64;
 /// A request of one metadata server to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Division {
-    /// To the leader, which refuses unless `season` is the current one. Answered by [`Lent`].
-    Borrow { borrower: Borrower, season: Season, ranges: Vec<Range> },
+    /// To the leader, which refuses unless `lease_epoch` is the current one. Answered by [`Lent`].
+    Borrow { borrower: Borrower, lease_epoch: LeaseEpoch, ranges: Vec<Range> },
     /// To a borrower: ends its loans. Answered by a list of [`Leases`].
     Collect { book: u64, ranges: Vec<Range> },
     /// From a server to the leader. Answered by [`Assigned`].
@@ -44,14 +44,14 @@ impl Range {
 
 /// Names a time in which one leader can find all leases. It is the upper half of each client's `life`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Season(u64);
+pub(crate) struct LeaseEpoch(u64);
 
-impl Season {
+impl LeaseEpoch {
     pub(crate) const fn of(life: u64) -> Self {
         Self(life >> 32)
     }
 
-    /// A life in this season; never 0.
+    /// A life in this lease epoch; never 0.
     pub(crate) const fn life(self, random: u64) -> u64 {
         (self.0 << 32) | (random >> 32) | 1
     }
@@ -118,7 +118,11 @@ mod tests {
             RewriteRequest::Recall(Vec::new()),
         ];
         let loans = [
-            Division::Borrow { borrower: Borrower { node, book: 3 }, season: Season(4), ranges: vec![range] },
+            Division::Borrow {
+                borrower: Borrower { node, book: 3 },
+                lease_epoch: LeaseEpoch(4),
+                ranges: vec![range],
+            },
             Division::Collect { book: 3, ranges: vec![range] },
         ];
         let mut all = of("Division", loans.into_iter().chain(errands.map(|e| Division::Rewrite(node, e))));

@@ -63,8 +63,8 @@ impl Service {
                 Err(RpcError::Refused { reason: format!("more than {RANGES_MAX} ranges") })
             }
             Division::Borrow { .. } if !self.leads() => Err(RpcError::NoLeader),
-            Division::Borrow { borrower, season, ranges } => {
-                encode(&self.recalls.lend_ranges(borrower, season, &ranges).await?)
+            Division::Borrow { borrower, lease_epoch, ranges } => {
+                encode(&self.recalls.lend_ranges(borrower, lease_epoch, &ranges).await?)
             }
             Division::Collect { book, ranges } => encode(&self.recalls.borrowing.hand_over(book, &ranges)?),
             Division::Rewrite(node, request) => encode(&self.coordinator().answer(node, request).await?),

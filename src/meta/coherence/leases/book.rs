@@ -1,4 +1,5 @@
-//! The loans that a follower has in one season, and the leases that it has given on them (decision 0043).
+//! The loans that a follower has in one lease epoch, and the leases that it has given on them (decision
+//! 0043).
 //!
 //! Holds: a lease is noted only under a loan, and leaves the book only with that loan.
 //! Not here: messages, and reading the state (`borrower`).
@@ -6,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::types::{InodeId, LogIndex};
-use crate::work_division::{Leases, Lent, Mask, Range, Season};
+use crate::work_division::{LeaseEpoch, Leases, Lent, Mask, Range};
 
 /// Maximum number of leases in a book. The leader takes them over even if its own table is full.
 const BOOKED_MAX: u32 = 250_000;
@@ -23,8 +24,8 @@ struct Loan {
 /// Why the follower cannot vouch for records.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Lack {
-    /// The client's leases are of another season.
-    Season,
+    /// The client's leases are of another lease epoch.
+    LeaseEpoch,
     Loans(Vec<Range>),
     /// The records must be read from a state with this index.
     Index(LogIndex),
@@ -35,15 +36,15 @@ pub(super) enum Lack {
 #[derive(Debug, Default)]
 pub(super) struct Book {
     pub(super) id: u64,
-    pub(super) season: Season,
+    pub(super) lease_epoch: LeaseEpoch,
     loans: BTreeMap<Range, Loan>,
     lease_count: u32,
     collection_count: u64,
 }
 
 impl Book {
-    pub(super) fn new(id: u64, season: Season) -> Self {
-        Self { id, season, ..Self::default() }
+    pub(super) fn new(id: u64, lease_epoch: LeaseEpoch) -> Self {
+        Self { id, lease_epoch, ..Self::default() }
     }
 
     /// A value that changes whenever loans end.
@@ -67,12 +68,12 @@ impl Book {
     pub(super) fn grant(
         &mut self,
         client: u64,
-        season: Season,
+        lease_epoch: LeaseEpoch,
         wanted: &BTreeMap<Range, Mask>,
         at: LogIndex,
     ) -> Result<Vec<InodeId>, Lack> {
-        if season != self.season {
-            return Err(Lack::Season);
+        if lease_epoch != self.lease_epoch {
+            return Err(Lack::LeaseEpoch);
         }
         let (mut missing, mut index) = (Vec::new(), at);
         for (range, inodes) in wanted {
@@ -124,12 +125,12 @@ mod tests {
 
     #[test]
     fn a_full_book_answers_without_leases_until_it_is_collected() {
-        let (mut book, season, index) = (Book::default(), Season::default(), LogIndex(1));
+        let (mut book, lease_epoch, index) = (Book::default(), LeaseEpoch::default(), LogIndex(1));
         let all = (Range::of(InodeId(1)).0, Mask::MAX);
         for (has_room, expected) in [(true, BOOKED_MAX.div_ceil(Mask::BITS) as usize), (false, 0)].repeat(2) {
             book.enter(book.stamp(), Lent { inodes: vec![all], index, has_room });
             let leased = (0..3000)
-                .filter(|client| book.grant(*client, season, &[all].into(), index).unwrap().is_empty());
+                .filter(|client| book.grant(*client, lease_epoch, &[all].into(), index).unwrap().is_empty());
             assert_eq!(leased.count(), expected);
             assert_eq!(book.hand_over(0, &[all.0]).unwrap().len(), expected);
         }

@@ -19,11 +19,11 @@ use crate::runtime;
 use crate::types::{Epoch, LogIndex, Records};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, RecordsReply, Terms};
-use crate::work_division::{Borrower, Division, Leases, Lent, Mask, RANGES_MAX, Range, Season};
+use crate::work_division::{Borrower, Division, LeaseEpoch, Leases, Lent, Mask, RANGES_MAX, Range};
 
 /// Longest wait for loans and for the log. It ends before the client gives up on this server (50 ms).
 const PATIENCE: Duration = Duration::from_millis(40);
-/// Maximum number of attempts: one each may fail for the season, the loans and the index.
+/// Maximum number of attempts: one each may fail for the lease epoch, the loans and the index.
 const ATTEMPTS_MAX: usize = 4;
 
 /// The follower's side of loans.
@@ -35,7 +35,7 @@ pub(crate) struct Borrowing {
 
 impl Borrowing {
     pub(super) fn new(consensus: Consensus, peers: Arc<Peers>) -> Self {
-        Self { consensus, peers, book: Mutex::new(Book::new(runtime::random_u64(), Season::default())) }
+        Self { consensus, peers, book: Mutex::new(Book::new(runtime::random_u64(), LeaseEpoch::default())) }
     }
 
     /// Leases the records that `read` returns to a client whose map has this `epoch`. `None`: this server
@@ -46,7 +46,7 @@ impl Borrowing {
         epoch: Epoch,
         read: impl Fn() -> Result<(LogIndex, Epoch, Records), RpcError>,
     ) -> Result<Option<RecordsReply>, RpcError> {
-        let (season, deadline) = (Season::of(holder.life), runtime::now() + PATIENCE);
+        let (lease_epoch, deadline) = (LeaseEpoch::of(holder.life), runtime::now() + PATIENCE);
         let (mut as_of, mut own_epoch, mut records) = read()?;
         for _ in 0..ATTEMPTS_MAX {
             // No loan is collected for a new map or a new inode, so this server may not know of them.
@@ -57,7 +57,7 @@ impl Borrowing {
             for (range, bit) in namespace::subjects(&records).map(Range::of) {
                 *wanted.entry(range).or_default() |= bit;
             }
-            let granted = self.book.lock().grant(holder.client, season, &wanted, as_of);
+            let granted = self.book.lock().grant(holder.client, lease_epoch, &wanted, as_of);
             let lack = match granted {
                 Ok(refused) => {
                     if own_epoch == epoch {
@@ -69,7 +69,7 @@ impl Borrowing {
                 Err(lack) => lack,
             };
             let made_up = match &lack {
-                Lack::Season => self.open_book(season).await,
+                Lack::LeaseEpoch => self.open_book(lease_epoch).await,
                 Lack::Loans(ranges) => {
                     try_join_all(ranges.chunks(RANGES_MAX).map(|ranges| self.borrow(ranges))).await.map(drop)
                 }
@@ -87,33 +87,33 @@ impl Borrowing {
         Ok(None)
     }
 
-    /// Replaces the book, if the leader confirms that the client's season is the current one.
-    async fn open_book(&self, season: Season) -> Result<(), RpcError> {
+    /// Replaces the book, if the leader confirms that the client's lease epoch is the current one.
+    async fn open_book(&self, lease_epoch: LeaseEpoch) -> Result<(), RpcError> {
         let id = runtime::random_u64();
-        self.ask(id, season, &[]).await?;
+        self.ask(id, lease_epoch, &[]).await?;
         let mut book = self.book.lock();
-        if book.season != season {
-            *book = Book::new(id, season);
+        if book.lease_epoch != lease_epoch {
+            *book = Book::new(id, lease_epoch);
         }
         Ok(())
     }
 
     async fn borrow(&self, ranges: &[Range]) -> Result<(), RpcError> {
-        let (id, season, stamp) = {
+        let (id, lease_epoch, stamp) = {
             let book = self.book.lock();
-            (book.id, book.season, book.stamp())
+            (book.id, book.lease_epoch, book.stamp())
         };
-        let lent = self.ask(id, season, ranges).await?;
+        let lent = self.ask(id, lease_epoch, ranges).await?;
         let is_whole = lent.inodes.len() == ranges.len();
         self.book.lock().enter(stamp, lent);
         if is_whole { Ok(()) } else { Err(RpcError::NotReady { reason: "the leader keeps a range".into() }) }
     }
 
-    async fn ask(&self, book: u64, season: Season, ranges: &[Range]) -> Result<Lent, RpcError> {
+    async fn ask(&self, book: u64, lease_epoch: LeaseEpoch, ranges: &[Range]) -> Result<Lent, RpcError> {
         // An index of a leader with another history says nothing about the state of this server.
         let leader = self.consensus.leader().filter(|leader| self.consensus.agrees_with(leader.node));
         let borrower = Borrower { node: self.consensus.node(), book };
-        let request = Division::Borrow { borrower, season, ranges: ranges.to_vec() };
+        let request = Division::Borrow { borrower, lease_epoch, ranges: ranges.to_vec() };
         self.peers.divide(leader.ok_or(RpcError::NoLeader)?.node, &request, PATIENCE).await
     }
 

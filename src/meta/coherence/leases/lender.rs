@@ -1,7 +1,7 @@
 //! Collects loans: the leader takes over the leases that followers have given (decision 0043).
 //!
-//! Holds: a collection ends with the follower's leases in the leader's table, or with a new season. It goes
-//! on if its update is cancelled, because a follower hands its leases over only once.
+//! Holds: a collection ends with the follower's leases in the leader's table, or with a new lease epoch. It
+//! goes on if its update is cancelled, because a follower hands its leases over only once.
 //! Not here: what is lent (`loans`), the follower's side (`borrower`).
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::table::Table;
 use crate::peers::Peers;
 use crate::runtime::{self, Instant};
 use crate::types::{InodeId, NodeId};
-use crate::work_division::{Borrower, Division, Leases, RANGES_MAX, Range, Season};
+use crate::work_division::{Borrower, Division, LeaseEpoch, Leases, RANGES_MAX, Range};
 
 /// Longest time of a collection for which no update waits.
 const COLLECTION_MAX: Duration = Duration::from_secs(2);
@@ -62,22 +62,23 @@ impl Lender {
 
     fn begin(&self, term: u64, call_in: impl FnOnce(&mut Table, Instant) -> Due) {
         let (mut table, now) = (self.table.lock(), runtime::now());
-        let (season, due) = (table.season(term, now), call_in(&mut table, now));
+        let (lease_epoch, due) = (table.lease_epoch(term, now), call_in(&mut table, now));
         drop(table);
         for (borrower, ranges) in due {
             for ranges in ranges.chunks(RANGES_MAX) {
                 // The task ends within `COLLECTION_MAX`.
-                runtime::spawn("collect-loans", self.clone().ask(borrower, season, ranges.to_vec())).detach();
+                runtime::spawn("collect-loans", self.clone().ask(borrower, lease_epoch, ranges.to_vec()))
+                    .detach();
             }
         }
     }
 
-    async fn ask(self, borrower: Borrower, season: Season, ranges: Vec<Range>) {
+    async fn ask(self, borrower: Borrower, lease_epoch: LeaseEpoch, ranges: Vec<Range>) {
         let request = Division::Collect { book: borrower.book, ranges: ranges.clone() };
         let answer = self.peers.divide::<Vec<Leases>>(borrower.node, &request, COLLECTION_MAX).await;
         let mut table = self.table.lock();
         match answer {
-            _ if !table.is_in(season) => {}
+            _ if !table.is_in(lease_epoch) => {}
             Ok(leases) => {
                 table.take_over(&leases);
                 table.loans.returned(borrower, &ranges);
@@ -94,7 +95,7 @@ impl Lender {
             logs::warn!(%node, reason, "a follower does not hand over its leases: clients fetch their records anew");
             table.loans.bar(node, now);
         }
-        table.begin_season(now);
+        table.begin_lease_epoch(now);
         self.ended.notify_waiters();
     }
 }

@@ -1,7 +1,7 @@
 //! Which inodes the leader has lent to which followers (decision 0043).
 //!
 //! Holds: all borrowers of a range have the same inodes of it. A loan stays here until its borrower has
-//! returned it, or its season has ended. Not here: messages and waiting (`lender`); methods take `now`.
+//! returned it, or its lease epoch has ended. Not here: messages and waiting (`lender`); methods take `now`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -52,7 +52,7 @@ impl Loan {
 #[derive(Debug, Default)]
 pub(super) struct Loans {
     ranges: BTreeMap<Range, Loan>,
-    /// Ranges that were lent in an earlier season, and when their unknown leases end.
+    /// Ranges that were lent in an earlier lease epoch, and when their unknown leases end.
     void: BTreeMap<Range, Instant>,
     barred: BTreeMap<NodeId, Instant>,
 }

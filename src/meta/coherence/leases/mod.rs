@@ -46,7 +46,7 @@ use crate::runtime::{self, Instant};
 use crate::types::{Cred, Epoch, InodeId, LogIndex, Query, Records, Update};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, MetaReply, RecordsReply, Terms};
-use crate::work_division::{Borrower, Lent, Range, Season};
+use crate::work_division::{Borrower, LeaseEpoch, Lent, Range};
 
 /// Time between two searches for clients that have fallen silent.
 const FORGET_PERIOD: Duration = Duration::from_secs(5);
@@ -121,8 +121,8 @@ impl Recalls {
     /// leases (see `table`).
     fn heard(&self, holder: &Holder, term: u64, now: Instant) -> u64 {
         let mut table = self.table.lock();
-        let season = table.season(term, now);
-        let (life, has_seen) = table.heard(holder, season.life(runtime::random_u64()), season, now);
+        let lease_epoch = table.lease_epoch(term, now);
+        let (life, has_seen) = table.heard(holder, lease_epoch.life(runtime::random_u64()), lease_epoch, now);
         drop(table);
         if has_seen {
             self.seen.notify_waiters();
@@ -141,8 +141,8 @@ impl Recalls {
         let until = runtime::now() + self.consensus.promise_max();
         let (leads, term) = (self.consensus.leads_until(until), self.term());
         let mut table = self.table.lock();
-        let season = table.season(term, began);
-        let is_sure = leads && table.is_current(client, life, season);
+        let lease_epoch = table.lease_epoch(term, began);
+        let is_sure = leads && table.is_current(client, life, lease_epoch);
         let span = if is_sure { until.saturating_duration_since(began) } else { Duration::ZERO };
         let recalls = table.prolong(client, is_sure.then_some(until));
         Terms { life, span_ms: u32::try_from(span.as_millis()).unwrap_or(0), recalls }
@@ -185,14 +185,14 @@ impl Recalls {
     pub(crate) async fn lend_ranges(
         &self,
         to: Borrower,
-        season: Season,
+        lease_epoch: LeaseEpoch,
         ranges: &[Range],
     ) -> Result<Lent, RpcError> {
         self.catch_up(runtime::now()).await?;
         let (term, now) = (self.term(), runtime::now());
         let mut table = self.table.lock();
-        if table.season(term, now) != season {
-            return Err(RpcError::NotReady { reason: "the leases of this season are over".into() });
+        if table.lease_epoch(term, now) != lease_epoch {
+            return Err(RpcError::NotReady { reason: "the leases of this lease epoch are over".into() });
         }
         let inodes = ranges.iter().filter_map(|range| Some((*range, table.lend(to, *range, now)?))).collect();
         let has_room = table.has_room();

@@ -20,7 +20,7 @@ use crate::namespace::Touched;
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, InodeId, Name};
 use crate::wire::message::{self, Recall};
-use crate::work_division::{Borrower, Leases, Mask, Range, Season};
+use crate::work_division::{Borrower, LeaseEpoch, Leases, Mask, Range};
 
 /// Maximum number of leases of all clients together; each takes about 100 bytes. Beyond this number, answers
 /// come without a lease.
@@ -42,8 +42,8 @@ const CROWDED_SILENCE_MAX: Duration = Duration::from_secs(1);
 struct Holder {
     /// A random number that distinguishes these leases from earlier ones of the same client.
     life: u64,
-    /// The season in which `life` was drawn. The client must forget its records in each new season.
-    season: Season,
+    /// The lease epoch in which `life` was drawn. The client must forget its records in each new lease epoch.
+    lease_epoch: LeaseEpoch,
     /// When these leases end, unless they are prolonged.
     until: Instant,
     /// When the client last sent a request.
@@ -97,10 +97,10 @@ pub(super) struct Marks {
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
-    /// See [`Table::season`]; `term` is the raft term in which the season began.
-    season: Season,
+    /// See [`Table::lease_epoch`]; `term` is the raft term in which the lease epoch began.
+    lease_epoch: LeaseEpoch,
     term: Option<u64>,
-    /// When the leases of earlier seasons end.
+    /// When the leases of earlier lease epochs end.
     old_until: Option<Instant>,
     pub(super) loans: Loans,
     holders: HashMap<u64, Holder>,
@@ -126,22 +126,22 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// The current season. Each raft term begins a new one: another server may lead between two terms of this
-    /// server, and the updates of that leader recall none of these leases.
-    pub(super) fn season(&mut self, term: u64, now: Instant) -> Season {
+    /// The current lease epoch. Each raft term begins a new one: another server may lead between two terms of
+    /// this server, and the updates of that leader recall none of these leases.
+    pub(super) fn lease_epoch(&mut self, term: u64, now: Instant) -> LeaseEpoch {
         if self.term.replace(term) != Some(term) {
-            self.begin_season(now);
+            self.begin_lease_epoch(now);
         }
-        self.season
+        self.lease_epoch
     }
 
-    pub(super) fn is_in(&self, season: Season) -> bool {
-        self.season == season
+    pub(super) fn is_in(&self, lease_epoch: LeaseEpoch) -> bool {
+        self.lease_epoch == lease_epoch
     }
 
     /// Voids all loans, and lets all leases run out.
-    pub(super) fn begin_season(&mut self, now: Instant) {
-        self.season = Season::of(runtime::random_u64());
+    pub(super) fn begin_lease_epoch(&mut self, now: Instant) {
+        self.lease_epoch = LeaseEpoch::of(runtime::random_u64());
         self.old_until = self.holders.values().map(|holder| holder.until).max();
         self.loans.void_all(self.old_until.unwrap_or(now));
     }
@@ -171,18 +171,18 @@ impl Table {
     }
 
     /// Notes the state that a client reports. Returns the [`Holder::life`] of the client's leases, and
-    /// whether the client has confirmed a recall. At the client's first report in this `season`, `life` is
-    /// set to the random number `fresh`.
+    /// whether the client has confirmed a recall. At the client's first report in this `lease_epoch`, `life`
+    /// is set to the random number `fresh`.
     pub(super) fn heard(
         &mut self,
         told: &message::Holder,
         fresh: u64,
-        season: Season,
+        lease_epoch: LeaseEpoch,
         now: Instant,
     ) -> (u64, bool) {
         let holder = self.holders.entry(told.client).or_insert_with(|| Holder {
             life: fresh,
-            season,
+            lease_epoch,
             until: now,
             heard: now,
             inodes: HashSet::new(),
@@ -191,8 +191,8 @@ impl Table {
             news: Arc::default(),
         });
         holder.heard = now;
-        if holder.season != season {
-            (holder.life, holder.season) = (fresh, season);
+        if holder.lease_epoch != lease_epoch {
+            (holder.life, holder.lease_epoch) = (fresh, lease_epoch);
         }
         let before = holder.recalls.len();
         // Confirmations count only if they are about the current life.
@@ -204,9 +204,11 @@ impl Table {
         (holder.life, holder.recalls.len() < before)
     }
 
-    /// True if the client's leases have the given `life` and `season`, so that they may be prolonged.
-    pub(super) fn is_current(&self, client: u64, life: u64, season: Season) -> bool {
-        self.holders.get(&client).is_some_and(|holder| (holder.life, holder.season) == (life, season))
+    /// True if the client's leases have the given `life` and `lease_epoch`, so that they may be prolonged.
+    pub(super) fn is_current(&self, client: u64, life: u64, lease_epoch: LeaseEpoch) -> bool {
+        self.holders
+            .get(&client)
+            .is_some_and(|holder| (holder.life, holder.lease_epoch) == (life, lease_epoch))
     }
 
     /// Gives a client leases on the records of `inodes`. Returns the inodes for which the lease is refused.
@@ -403,8 +405,8 @@ mod tests {
 
     const A: u64 = 10;
     const B: u64 = 20;
-    const SEASON: Season = Season::of(0);
-    const NEXT: Season = Season::of(u64::MAX);
+    const LEASE_EPOCH: LeaseEpoch = LeaseEpoch::of(0);
+    const NEXT: LeaseEpoch = LeaseEpoch::of(u64::MAX);
     const FILE: InodeId = InodeId(7);
 
     fn told(client: u64, life: u64, seen: u64) -> message::Holder {
@@ -428,7 +430,7 @@ mod tests {
     fn shared(now: Instant) -> Table {
         let mut table = Table::default();
         for client in [A, B] {
-            table.heard(&told(client, 0, 0), client + 1, SEASON, now);
+            table.heard(&told(client, 0, 0), client + 1, LEASE_EPOCH, now);
             assert_eq!(table.grant(client, [FILE], now), []);
             table.prolong(client, Some(after(now, 300)));
         }
@@ -455,8 +457,11 @@ mod tests {
             "nobody goes on without having heard of it"
         );
         assert!(!table.is_over(&waits[0], now));
-        assert!(!table.heard(&told(B, 99, 1), 1, SEASON, now).1, "a number from another life says nothing");
-        assert_eq!(table.heard(&told(B, B + 1, 1), 1, SEASON, now), (B + 1, true));
+        assert!(
+            !table.heard(&told(B, 99, 1), 1, LEASE_EPOCH, now).1,
+            "a number from another life says nothing"
+        );
+        assert_eq!(table.heard(&told(B, B + 1, 1), 1, LEASE_EPOCH, now), (B + 1, true));
         assert!(table.is_over(&waits[0], now));
         assert_eq!(table.counts(), (1, 1));
     }
@@ -472,16 +477,16 @@ mod tests {
         table.unmark(&mut first);
         let second = table.mark(&chmod(FILE), None).unwrap();
         assert_eq!(table.recall(&second, None, now), waits);
-        table.heard(&told(A, A + 1, 1), 1, SEASON, now);
+        table.heard(&told(A, A + 1, 1), 1, LEASE_EPOCH, now);
         assert_eq!(table.recall(&second, None, now), waits[1..]);
         assert_eq!(table.recall(&second, None, after(now, 300)), []);
     }
 
     #[test]
-    fn leases_of_an_earlier_season_are_not_prolonged() {
+    fn leases_of_an_earlier_lease_epoch_are_not_prolonged() {
         let now = crate::runtime::now();
         let mut table = shared(now);
-        assert!(table.is_current(A, A + 1, SEASON) && !table.is_current(A, A + 1, NEXT));
+        assert!(table.is_current(A, A + 1, LEASE_EPOCH) && !table.is_current(A, A + 1, NEXT));
         assert_eq!(table.heard(&told(A, A + 1, 0), 77, NEXT, now).0, 77);
         assert!(table.is_current(A, 77, NEXT) && !table.is_current(A, A + 1, NEXT));
     }
@@ -529,7 +534,7 @@ mod tests {
         const READER: u64 = 30;
         let now = crate::runtime::now();
         let mut table = shared(now);
-        table.heard(&told(READER, 0, 0), 1, SEASON, now);
+        table.heard(&told(READER, 0, 0), 1, LEASE_EPOCH, now);
         for client in [A, B] {
             assert_eq!(change(&mut table, client, &unlink("a"), now), 1);
         }
@@ -552,12 +557,12 @@ mod tests {
     }
 
     #[test]
-    fn in_a_new_season_a_confirmation_counts_only_after_the_old_leases() {
+    fn in_a_new_lease_epoch_a_confirmation_counts_only_after_the_old_leases() {
         let now = crate::runtime::now();
         let mut table = shared(now);
         let marks = table.mark(&chmod(FILE), None).unwrap();
         let wait = table.recall(&marks, None, now)[0];
-        table.begin_season(now);
+        table.begin_lease_epoch(now);
         assert_eq!(table.heard(&told(A, 77, 1), 77, NEXT, now), (77, true));
         assert!(!table.is_over(&wait, after(now, 299)) && table.is_over(&wait, after(now, 300)));
     }
@@ -592,6 +597,10 @@ mod tests {
         table.forget_silent(later);
         assert_eq!(table.counts(), (0, 0));
         assert!(table.leases.is_empty());
-        assert_eq!(table.heard(&told(A, A + 1, 0), 5, SEASON, later), (5, false), "it hears of another life");
+        assert_eq!(
+            table.heard(&told(A, A + 1, 0), 5, LEASE_EPOCH, later),
+            (5, false),
+            "it hears of another life"
+        );
     }
 }
