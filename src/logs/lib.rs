@@ -29,6 +29,8 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_data::store::io_pool", "pohmelfs::data::store::crew"),
     ("pohmelfs_data::store::reattach", "pohmelfs::data::store::take_back"),
     ("pohmelfs_meta::coherence::delegations", "pohmelfs::meta::owners"),
+    ("pohmelfs_meta::coherence::leases::collector", "pohmelfs::meta::recalls::lender"),
+    ("pohmelfs_meta::coherence::leases::sublessee", "pohmelfs::meta::recalls::borrower"),
     ("pohmelfs_meta::coherence::leases", "pohmelfs::meta::recalls"),
     ("pohmelfs_meta::coherence", "pohmelfs::meta"),
     ("pohmelfs_meta::dumps", "pohmelfs::meta::backup"),

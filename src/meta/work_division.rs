@@ -1,4 +1,4 @@
-//! The messages by which the leader divides work among the servers: loans, and the job of the rewriter.
+//! The messages by which the leader divides work among the servers: subleases, and the job of the rewriter.
 //!
 //! They travel in frames of the kind `DIVISION`, from format level 4 on. Holds: new variants go to the end.
 //! Not here: what they cause (`recalls`, `rewrite`).
@@ -13,10 +13,10 @@ pub(crate) const RANGES_MAX: usize = 64;
 /// A request of one metadata server to another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Division {
-    /// To the leader, which refuses unless `lease_epoch` is the current one. Answered by [`Lent`].
-    Borrow { borrower: Borrower, lease_epoch: LeaseEpoch, ranges: Vec<Range> },
-    /// To a borrower: ends its loans. Answered by a list of [`Leases`].
-    Collect { book: u64, ranges: Vec<Range> },
+    /// To the leader, which refuses unless `lease_epoch` is the current one. Answered by [`Subleased`].
+    Sublease { sublessee: Sublessee, lease_epoch: LeaseEpoch, ranges: Vec<Range> },
+    /// To a sublessee: ends its subleases. Answered by a list of [`Leases`].
+    Collect { table_id: u64, ranges: Vec<Range> },
     /// From a server to the leader. Answered by [`Assigned`].
     Rewrite(NodeId, RewriteRequest),
 }
@@ -57,16 +57,16 @@ impl LeaseEpoch {
     }
 }
 
-/// A follower, and the random id of the book in which it notes leases.
+/// A follower, and the random id of the table in which it notes leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Borrower {
+pub(crate) struct Sublessee {
     pub(crate) node: NodeId,
-    pub(crate) book: u64,
+    pub(crate) table_id: u64,
 }
 
-/// New loans.
+/// New subleases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Lent {
+pub(crate) struct Subleased {
     pub(crate) inodes: Vec<(Range, Mask)>,
     /// A state with this index has every change of these inodes.
     pub(crate) index: LogIndex,
@@ -117,18 +117,23 @@ mod tests {
             RewriteRequest::Commit(RewriteStep::Adopt(Vec::new())),
             RewriteRequest::Recall(Vec::new()),
         ];
-        let loans = [
-            Division::Borrow {
-                borrower: Borrower { node, book: 3 },
+        let subleases = [
+            Division::Sublease {
+                sublessee: Sublessee { node, table_id: 3 },
                 lease_epoch: LeaseEpoch(4),
                 ranges: vec![range],
             },
-            Division::Collect { book: 3, ranges: vec![range] },
+            Division::Collect { table_id: 3, ranges: vec![range] },
         ];
-        let mut all = of("Division", loans.into_iter().chain(errands.map(|e| Division::Rewrite(node, e))));
-        all.extend(of("Lent", [Lent { inodes: vec![(range, inodes)], index, has_room: true }]));
+        let mut all =
+            of("Division", subleases.into_iter().chain(errands.map(|e| Division::Rewrite(node, e))));
+        all.extend(of("Lent", [Subleased { inodes: vec![(range, inodes)], index, has_room: true }]));
         all.extend(of("Leases", [Leases { client: 5, range, inodes }]));
         all.extend(of("Assigned", [Assigned { has_job: true, result: None, index }]));
+        // The names of the frozen samples.
+        for (name, _) in &mut all {
+            *name = name.replace("Lent::Subleased", "Lent").replace("::Sublease", "::Borrow");
+        }
         check("division", all);
     }
 }

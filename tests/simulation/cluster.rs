@@ -22,9 +22,9 @@ use pohmelfs::wire::status::{MetaStatus, StatusSource};
 use pohmelfs_kit::judges::keys;
 use tokio::sync::Notify;
 
-use super::borrowers::{Borrowers, answers_on_loan};
 use super::host::{Host, Program, TICK};
 use super::roll::Roll;
+use super::sublessees::{Sublessees, answers_on_sublease};
 
 /// Number of founders: the metadata servers that form the cluster at the start.
 pub const META: usize = 3;
@@ -71,8 +71,8 @@ pub struct Look {
     pub node: NodeId,
     pub name: String,
     pub meta: MetaStatus,
-    /// See [`answers_on_loan`].
-    pub on_loan: u64,
+    /// See [`answers_on_sublease`].
+    pub on_sublease: u64,
 }
 
 /// See [`Cluster::begin_ambush`].
@@ -103,7 +103,7 @@ pub struct Cluster {
     /// Hosts that stay down until they are started explicitly.
     down: Vec<HostId>,
     ambush: Option<Ambush>,
-    pub borrowers: Borrowers,
+    pub sublessees: Sublessees,
 }
 
 impl Cluster {
@@ -140,7 +140,7 @@ impl Cluster {
             restarts: BTreeMap::new(),
             down: Vec::new(),
             ambush: None,
-            borrowers: Borrowers::default(),
+            sublessees: Sublessees::default(),
         }
     }
 
@@ -302,8 +302,8 @@ impl Cluster {
         let running = sources.into_iter().filter(|(host, _)| self.hosts[*host].is_running());
         let asked = running.filter_map(|(host, source)| {
             let status = self.hosts[host].ask(async move { source.server().await })?;
-            let (name, on_loan) = (self.hosts[host].name.clone(), answers_on_loan(&status));
-            Some(Look { host, node: status.node, name, on_loan, meta: status.meta? })
+            let (name, on_sublease) = (self.hosts[host].name.clone(), answers_on_sublease(&status));
+            Some(Look { host, node: status.node, name, on_sublease, meta: status.meta? })
         });
         asked.collect()
     }

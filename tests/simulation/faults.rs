@@ -16,11 +16,11 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use rustix::io::Errno;
 
-use super::borrowers::Silence;
 use super::cluster::{Cluster, DATA, META, meta_addresses, node_of};
 use super::host::Program;
 use super::members::{self, Event};
 use super::roll::Standing;
+use super::sublessees::Silence;
 use super::{moves, slowness, workload};
 
 /// One event of a run: the start or the end of a fault.
@@ -36,8 +36,8 @@ pub enum Fault {
     /// Waits for the next leader: see [`Cluster::begin_ambush`].
     BeginAmbush,
     EndAmbush,
-    /// Waits for a follower that gives a lease, or with `None` no longer: see `borrowers`.
-    AwaitBorrower(Option<Silence>),
+    /// Waits for a follower that gives a lease, or with `None` no longer: see `sublessees`.
+    AwaitSublessee(Option<Silence>),
     Pause(HostId),
     Resume(HostId),
     /// The whole machine is suspended: see `sleepers`.
@@ -222,13 +222,13 @@ pub fn stop_clients(seed: u64, clients: u32, from: Duration, to: Duration) -> Ve
 }
 
 /// Silences a follower that gives leases, for longer than the leader waits for them.
-pub fn silent_borrower(seed: u64, from: Duration, to: Duration) -> Disturbance {
+pub fn silent_sublessee(seed: u64, from: Duration, to: Duration) -> Disturbance {
     let mut dice = StdRng::seed_from_u64(seed.rotate_left(16) ^ TIME_STREAM);
     let silence =
         Silence { is_stopped: dice.random(), span: Duration::from_millis(dice.random_range(200..1_500)) };
     vec![
-        Timed { at: dice.random_range(from..(from + to) / 2), fault: Fault::AwaitBorrower(Some(silence)) },
-        Timed { at: to - silence.span, fault: Fault::AwaitBorrower(None) },
+        Timed { at: dice.random_range(from..(from + to) / 2), fault: Fault::AwaitSublessee(Some(silence)) },
+        Timed { at: to - silence.span, fault: Fault::AwaitSublessee(None) },
     ]
 }
 
@@ -331,7 +331,7 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
         Fault::Transfer => transfer(cluster),
         Fault::BeginAmbush => cluster.begin_ambush(),
         Fault::EndAmbush => cluster.end_ambush(),
-        Fault::AwaitBorrower(silence) => cluster.borrowers.planned = silence,
+        Fault::AwaitSublessee(silence) => cluster.sublessees.planned = silence,
         Fault::Rot(host, draw) => rot(cluster, host, draw),
         Fault::Pause(host) => cluster.hosts[host].is_paused = true,
         Fault::Resume(host) => cluster.hosts[host].is_paused = false,

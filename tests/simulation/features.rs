@@ -36,7 +36,7 @@ pub enum Feature {
     /// Bits flip in many blocks.
     MuchRot,
     /// A follower falls silent while it gives leases.
-    SilentBorrower,
+    SilentSublessee,
     /// A quota and a trash (`judges::tenants`).
     Quotas,
     /// Snapshots of files with unpublished writes (`judges::snapshots`).
@@ -77,7 +77,7 @@ const CHANCES: &[(Feature, f64)] = &[
     (Moves, 0.35),
     (Ambushes, 0.125),
     (MuchRot, 0.125),
-    (SilentBorrower, 0.8),
+    (SilentSublessee, 0.8),
     (Quotas, 0.5),
     (Snapshots, 0.5),
     (Objects, 0.5),

@@ -9,7 +9,6 @@
 //! the servers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
-mod borrowers;
 mod cluster;
 mod delegation_outage;
 mod delegation_stories;
@@ -24,7 +23,6 @@ mod host;
 mod large_files;
 mod lease_stories;
 mod link_stories;
-mod loan_stories;
 mod members;
 mod mirror;
 mod moves;
@@ -42,6 +40,8 @@ mod sleepers;
 mod slow_stories;
 mod slowness;
 mod stage;
+mod sublease_stories;
+mod sublessees;
 mod tenant_stories;
 mod timer_stories;
 mod walk_stories;
@@ -83,8 +83,8 @@ const BROKE_ONCE: &[(u64, &[Feature])] = &[
     (9_122_027_908, &[]),
     (7_122_800_343, &[Newcomers, Keys, Rewrites, Moves]),
     (7_122_801_324, &[Moves]),
-    (8_600_000_213, &[Delegations, UnequalTimers, Rewrites, SilentBorrower, Snapshots]),
-    (8_700_000_330, &[Keys, AccessTimes, UnequalTimers, Moves, Ambushes, SilentBorrower]),
+    (8_600_000_213, &[Delegations, UnequalTimers, Rewrites, SilentSublessee, Snapshots]),
+    (8_700_000_330, &[Keys, AccessTimes, UnequalTimers, Moves, Ambushes, SilentSublessee]),
 ];
 /// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.
 const FRESH: u64 = 6;
@@ -218,7 +218,7 @@ fn a_run() {
     }
     println!(
         "RUN {} calls ({} unknown), {} records, {} reads, {} faults, {} orders, {:.1} s, {} looks, \
-         {} answers on loan, {} borrowers silenced, progress after {:.1?}, trace {:016x}",
+         {} answers under subleases, {} sublessees silenced, progress after {:.1?}, trace {:016x}",
         verdict.calls,
         verdict.unknown,
         verdict.records,
@@ -227,7 +227,7 @@ fn a_run() {
         verdict.orders.len(),
         verdict.took.as_secs_f64(),
         verdict.looks,
-        verdict.on_loan,
+        verdict.on_sublease,
         verdict.silenced,
         verdict.progress,
         verdict.trace,

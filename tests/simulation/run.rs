@@ -32,13 +32,13 @@ use super::progress::{self, Prober};
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{
-    borrowers, delegation_outage, disasters, large_files, lease_stories, members, mirror, moves, rewrites,
-    rights, sharers, sleepers, slowness,
+    delegation_outage, disasters, large_files, lease_stories, members, mirror, moves, rewrites, rights,
+    sharers, sleepers, slowness, sublessees,
 };
 
 /// Time between two checks of the metadata servers' status.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
-/// The same while `borrowers` waits for a loan, which the next update may collect.
+/// The same while `sublessees` waits for a sublease, which the next update may collect.
 const LURK_EVERY: Duration = Duration::from_millis(4);
 /// After all faults have ended, all calls must return within this time. A single call or connection attempt
 /// may take up to half a minute.
@@ -93,7 +93,7 @@ impl Plan {
             disturbances.push(moves.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect());
         }
         disturbances.extend(features.has(Delegations).then(|| delegations::stop_one(seed, from, to)));
-        disturbances.extend(features.has(SilentBorrower).then(|| faults::silent_borrower(seed, from, to)));
+        disturbances.extend(features.has(SilentSublessee).then(|| faults::silent_sublessee(seed, from, to)));
         let mut hosts = Vec::from_iter((META + DATA..).take(clients as usize));
         // `run` adds the hosts in this order: clients, newcomers, the prober, the sleepers, the sharers.
         let mut next = META + DATA + hosts.len() + usize::from(features.has(Newcomers)) * members::NEWCOMERS;
@@ -139,7 +139,7 @@ pub struct Verdict {
     /// How many times the status of a metadata server was checked.
     pub looks: u64,
     /// How many questions for records followers answered, and how many of these followers were silenced.
-    pub on_loan: u64,
+    pub on_sublease: u64,
     pub silenced: u32,
     /// How long each update took that the judge of progress awaited.
     pub progress: Vec<Duration>,
@@ -267,7 +267,7 @@ impl Running {
         let until = self.cluster.at + limit;
         while self.cluster.at < until && !is_done() {
             self.cluster.tick();
-            let pause = if self.cluster.borrowers.planned.is_some() { LURK_EVERY } else { LOOK_EVERY };
+            let pause = if self.cluster.sublessees.planned.is_some() { LURK_EVERY } else { LOOK_EVERY };
             if self.cluster.at >= self.looked + pause {
                 self.looked = self.cluster.at;
                 self.look();
@@ -329,7 +329,7 @@ impl Running {
     fn look(&mut self) {
         let looks = self.cluster.looks();
         self.cluster.roll.look(&looks);
-        borrowers::look(&mut self.cluster, &looks);
+        sublessees::look(&mut self.cluster, &looks);
         for look in looks {
             let (name, meta) = (&look.name, &look.meta);
             (name, meta.term, &meta.raft_state, meta.applied, &meta.state_hash).hash(&mut self.trace);
@@ -556,8 +556,8 @@ impl Running {
         self.verdict.unknown = history.calls().iter().filter(|call| call.outcome().is_none()).count();
         self.verdict.took = self.cluster.at;
         self.verdict.looks = self.watch.looks;
-        self.verdict.on_loan = self.cluster.borrowers.answer_count;
-        self.verdict.silenced = self.cluster.borrowers.silenced_count;
+        self.verdict.on_sublease = self.cluster.sublessees.answer_count;
+        self.verdict.silenced = self.cluster.sublessees.silenced_count;
         self.verdict.orders = self.cluster.roll.orders();
         self.verdict.gave_up = self.cluster.shared.gave_up.lock().clone();
         format!("{:?}", self.cluster.network.counts()).hash(&mut self.trace);

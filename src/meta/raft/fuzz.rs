@@ -17,7 +17,7 @@ use super::messages::{
 use super::types::{Commands, LogId, RaftEntryOf, TypeConfig, Vote, read_position};
 use crate::Position;
 use crate::types::LogIndex;
-use crate::work_division::{Assigned, Division, Leases, Lent};
+use crate::work_division::{Assigned, Division, Leases, Subleased};
 
 /// Decodes `meta` as a `T`. A decoded message must survive being encoded and decoded again.
 fn again<T: Serialize + DeserializeOwned>(meta: &[u8]) {
@@ -44,7 +44,7 @@ pub fn message(input: &[u8]) {
     again::<TransferLeaderRequest<TypeConfig>>(meta);
     again::<SnapshotResponse<TypeConfig>>(meta);
     again::<Division>(meta);
-    again::<Lent>(meta);
+    again::<Subleased>(meta);
     again::<Vec<Leases>>(meta);
     again::<Assigned>(meta);
     again::<Probed>(meta);

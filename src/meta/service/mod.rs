@@ -476,7 +476,7 @@ impl Service {
             MetaRequest::Records(asked) => {
                 self.allow_records(&asked.holder)?;
                 Ok(MetaReply::Records(
-                    self.recalls.lend(&asked.holder, &asked.cred, &[asked.query], asked.epoch).await?,
+                    self.recalls.lease(&asked.holder, &asked.cred, &[asked.query], asked.epoch).await?,
                 ))
             }
             MetaRequest::Watch { holder, wait_ms, prolongs } => {
@@ -663,7 +663,7 @@ impl Handler for Entrance {
         }
         match request.kind {
             kind::LEASED if !service.leads() => {
-                service.answer_on_loan(from, request.meta, request.deadline).await
+                service.answer_on_sublease(from, request.meta, request.deadline).await
             }
             kind::META | kind::LEASED => service.meta(from, request.meta, request.deadline).await,
             kind::PEER | kind::DIVISION | kind::RAFT_FIRST..=kind::RAFT_LAST if from.role != Role::Meta => {

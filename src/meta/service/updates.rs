@@ -128,10 +128,10 @@ impl Service {
         let (result, epoch) = self.update(leader, update, own).await?;
         // The update is done, so a failure to read the new records is not an error.
         //
-        // Passing the current `epoch` makes `lend` leave the groups of data servers out of the reply. The
+        // Passing the current `epoch` makes `lease` leave the groups of data servers out of the reply. The
         // update has changed no group, and the client either has the groups or asks when it needs them.
         let then = match result {
-            Ok(_) if has_leases => self.recalls.lend(&holder, &Cred::root(), &then, epoch).await.ok(),
+            Ok(_) if has_leases => self.recalls.lease(&holder, &Cred::root(), &then, epoch).await.ok(),
             _ => None,
         };
         Ok(MetaReply::Changed { result, epoch, then })

@@ -1,7 +1,7 @@
 //! Answers the requests by which followers share the leader's work.
 //!
 //! Holds: a follower admits a question for records by the same rules as the leader.
-//! Not here: loans (`recalls`), the job of the rewriter (`rewrite`).
+//! Not here: subleases (`coherence/leases`), the job of the rewriter (`rewrite`).
 
 use std::sync::atomic::Ordering;
 
@@ -26,7 +26,7 @@ impl Service {
     }
 
     /// Answers a client whose leases hold, without the leader. An empty reply declines.
-    pub(super) async fn answer_on_loan(
+    pub(super) async fn answer_on_sublease(
         &self,
         caller: &PeerInfo,
         bytes: Bytes,
@@ -44,7 +44,7 @@ impl Service {
             MetaRequest::Records(asked) if self.level()? >= Level::SAFEGUARDS => {
                 self.allow_records(&asked.holder)?;
                 let read = || self.recalls.read(&asked.cred, std::slice::from_ref(&asked.query));
-                self.recalls.borrowing.answer(&asked.holder, asked.epoch, read).await?
+                self.recalls.follower.answer(&asked.holder, asked.epoch, read).await?
             }
             _ => None,
         };
@@ -52,21 +52,23 @@ impl Service {
             self.counts.declined.fetch_add(1, Ordering::Relaxed);
             return Ok(Reply::default());
         };
-        self.counts.on_loan.fetch_add(1, Ordering::Relaxed);
+        self.counts.on_sublease.fetch_add(1, Ordering::Relaxed);
         self.signed(pass, MetaReply::Records(records), deadline).await
     }
 
     /// Answers another metadata server.
     pub(super) async fn divide(&self, bytes: &[u8]) -> Result<Reply, RpcError> {
         let meta = match codec::decode(bytes).map_err(|e| RpcError::Refused { reason: e.to_string() })? {
-            Division::Borrow { ranges, .. } if ranges.len() > RANGES_MAX => {
+            Division::Sublease { ranges, .. } if ranges.len() > RANGES_MAX => {
                 Err(RpcError::Refused { reason: format!("more than {RANGES_MAX} ranges") })
             }
-            Division::Borrow { .. } if !self.leads() => Err(RpcError::NoLeader),
-            Division::Borrow { borrower, lease_epoch, ranges } => {
-                encode(&self.recalls.lend_ranges(borrower, lease_epoch, &ranges).await?)
+            Division::Sublease { .. } if !self.leads() => Err(RpcError::NoLeader),
+            Division::Sublease { sublessee, lease_epoch, ranges } => {
+                encode(&self.recalls.sublease_ranges(sublessee, lease_epoch, &ranges).await?)
             }
-            Division::Collect { book, ranges } => encode(&self.recalls.borrowing.hand_over(book, &ranges)?),
+            Division::Collect { table_id, ranges } => {
+                encode(&self.recalls.follower.hand_over(table_id, &ranges)?)
+            }
             Division::Rewrite(node, request) => encode(&self.coordinator().answer(node, request).await?),
         };
         Ok(Reply { meta: meta?.into(), ..Reply::default() })

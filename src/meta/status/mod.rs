@@ -307,7 +307,7 @@ impl MetaStatusSource {
             address: self.address.clone(),
             http: self.http.clone(),
             resident_bytes: runtime::resident_bytes(),
-            workers: [proposer, counts.loans()].into_iter().chain(parts.board.workers()).collect(),
+            workers: [proposer, counts.subleases()].into_iter().chain(parts.board.workers()).collect(),
             traffic: self.listener.get().map(Server::traffic),
             key_notes: self.listener.get().map(Server::key_notes).unwrap_or_default(),
             keys: self.listener.get().map(Server::keys_in_use).unwrap_or_default(),

@@ -52,15 +52,16 @@ pub(crate) struct Counts {
     /// Requests passed on to the leader.
     pub forwarded: AtomicU64,
     /// Questions for records that this server has answered as a follower.
-    pub on_loan: AtomicU64,
+    pub on_sublease: AtomicU64,
     /// Those that it has left to the leader.
     pub declined: AtomicU64,
 }
 
 impl Counts {
-    /// The line about loans in the status.
-    pub(super) fn loans(&self) -> WorkerStatus {
-        let [answered, declined] = [&self.on_loan, &self.declined].map(|count| count.load(Ordering::Relaxed));
+    /// The line about subleases in the status.
+    pub(super) fn subleases(&self) -> WorkerStatus {
+        let [answered, declined] =
+            [&self.on_sublease, &self.declined].map(|count| count.load(Ordering::Relaxed));
         let line = format!("{answered} questions for records answered as a follower, {declined} declined");
         WorkerStatus { name: "loans".into(), line, error_count: 0 }
     }

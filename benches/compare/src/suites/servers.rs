@@ -15,8 +15,8 @@ use crate::table::{Table, highest, median};
 
 const MOUNTS: usize = 6;
 const CLIENTS: usize = 15;
-/// Inodes that the leader lends together. Only the first update among them has to ask the follower, so the
-/// measured files are this far apart.
+/// Inodes that the leader subleases together. Only the first update among them has to ask the follower, so
+/// the measured files are this far apart.
 const RANGE: usize = 128;
 
 pub fn measure(plan: &Plan) -> Vec<Table> {

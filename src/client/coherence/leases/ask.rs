@@ -40,7 +40,7 @@ const WATCH_PATIENCE: Duration = Duration::from_millis(300);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 impl Asked {
-    /// True if a follower may answer. Epoch 0 asks for the records of the cluster, which no loan covers.
+    /// True if a follower may answer. Epoch 0 asks for the records of the cluster, which no sublease covers.
     pub(super) fn suits_follower(&self) -> bool {
         self.is_leased && self.epoch != Epoch(0)
     }

@@ -290,7 +290,7 @@ impl MetaServer {
     }
 
     /// True if the server's program can give records as a follower.
-    pub(super) fn knows_loans(&self) -> bool {
+    pub(super) fn knows_subleases(&self) -> bool {
         self.of_peer(Channel::peer_program).is_some_and(|program| program.levels.has(Level::SAFEGUARDS))
     }
 

@@ -158,7 +158,7 @@ impl Sources {
 
     fn pick(&self, servers: &MetaServers) -> Option<(NodeId, Arc<MetaServer>)> {
         let (list, mut turns) = (servers.list(), self.0.lock());
-        // A writer mostly asks about what it is changing, and loans would only delay its next update.
+        // A writer mostly asks about what it is changing, and subleases would only delay its next update.
         if turns.chosen.is_none() && servers.has_updated_lately() {
             return None;
         }
@@ -173,7 +173,7 @@ impl Sources {
             .iter()
             .filter(|server| !server.is_suspect())
             .chain(&*learners)
-            .filter(|server| server.knows_loans());
+            .filter(|server| server.knows_subleases());
         let (nodes, usable): (Vec<_>, Vec<_>) =
             usable.filter_map(|server| Some((server.node()?, server))).filter(is_wanted).unzip();
         turns.next(&nodes, runtime::now()).map(|at| (nodes[at], usable[at].clone()))

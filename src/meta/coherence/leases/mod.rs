@@ -15,15 +15,15 @@
 //! client has confirmed the recall, or its leases have ended. A lease ends before another server can lead
 //! ([`Consensus::leads_until`]), so a new leader begins without leases; `raft/promises` sets the longest
 //! time. A lease is noted before the records are read. All leases are in memory only. (Decision 0026.)
-//! Followers give leases too, on inodes that the leader has lent them (`loans` and `lender`, `book` and
-//! `borrower`). An update first collects these leases. (Decision 0043.)
+//! Followers give leases too, on inodes that the leader has subleased to them (`subleases` and `collector`,
+//! `follower_table` and `sublessee`). An update first collects these leases. (Decision 0043.)
 //! Not here: which client has which lease (`table`), what a client does with records
 //! (`client/coherence/leases`).
 
-mod book;
-mod borrower;
-mod lender;
-mod loans;
+mod collector;
+mod follower_table;
+mod subleases;
+mod sublessee;
 mod table;
 
 use std::collections::BTreeSet;
@@ -33,8 +33,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use self::borrower::Borrowing;
-use self::lender::Lender;
+use self::collector::Collector;
+use self::sublessee::FollowerLeases;
 pub(crate) use self::table::Own;
 use self::table::{Marks, Table, Wait};
 use crate::namespace::{self, Recorder, Touched};
@@ -46,7 +46,7 @@ use crate::runtime::{self, Instant};
 use crate::types::{Cred, Epoch, InodeId, LogIndex, Query, Records, Update};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, MetaReply, RecordsReply, Terms};
-use crate::work_division::{Borrower, LeaseEpoch, Lent, Range};
+use crate::work_division::{LeaseEpoch, Range, Subleased, Sublessee};
 
 /// Time between two searches for clients that have fallen silent.
 const FORGET_PERIOD: Duration = Duration::from_secs(5);
@@ -59,8 +59,8 @@ pub(crate) struct Recalls {
     /// Longest wait until the state is new enough for an answer.
     wait_max: Duration,
     table: Arc<Mutex<Table>>,
-    lender: Lender,
-    pub(crate) borrowing: Borrowing,
+    collector: Collector,
+    pub(crate) follower: FollowerLeases,
     /// Notified when a client has carried out recalls.
     seen: Notify,
     /// Notified when an update has ended: another update may now change the same names.
@@ -98,9 +98,9 @@ impl Recalls {
         wait_max: Duration,
     ) -> Self {
         let (table, seen, freed) = Default::default();
-        let lender = Lender::new(Arc::clone(&table), peers.clone());
-        let borrowing = Borrowing::new(consensus.clone(), peers);
-        Self { consensus, reader, linearizer, wait_max, table, lender, borrowing, seen, freed }
+        let collector = Collector::new(Arc::clone(&table), peers.clone());
+        let follower = FollowerLeases::new(consensus.clone(), peers);
+        Self { consensus, reader, linearizer, wait_max, table, collector, follower, seen, freed }
     }
 
     /// Waits until no other update changes the same names, and marks what this one touches.
@@ -181,38 +181,39 @@ impl Recalls {
         })
     }
 
-    /// Lends a follower those of `ranges` that are at rest.
-    pub(crate) async fn lend_ranges(
+    /// Subleases to a follower those of `ranges` that are at rest.
+    pub(crate) async fn sublease_ranges(
         &self,
-        to: Borrower,
+        to: Sublessee,
         lease_epoch: LeaseEpoch,
         ranges: &[Range],
-    ) -> Result<Lent, RpcError> {
+    ) -> Result<Subleased, RpcError> {
         self.catch_up(runtime::now()).await?;
         let (term, now) = (self.term(), runtime::now());
         let mut table = self.table.lock();
         if table.lease_epoch(term, now) != lease_epoch {
-            return Err(RpcError::NotReady { reason: "the leases of this lease epoch are over".into() });
+            return Err(RpcError::NotReady { reason: "this lease epoch is over".into() });
         }
-        let inodes = ranges.iter().filter_map(|range| Some((*range, table.lend(to, *range, now)?))).collect();
+        let inodes =
+            ranges.iter().filter_map(|range| Some((*range, table.sublease(to, *range, now)?))).collect();
         let has_room = table.has_room();
         drop(table);
         // Read the index last: an update that was no longer marked above has been applied.
-        Ok(Lent { inodes, has_room, index: self.reader.read_at(|at, _, _| Ok(at))? })
+        Ok(Subleased { inodes, has_room, index: self.reader.read_at(|at, _, _| Ok(at))? })
     }
 
-    /// Ends the loans of marked inodes. If a follower's leases are lost, returns the moment when they end.
+    /// Ends the subleases of marked inodes. If a follower's leases are lost, returns their end.
     async fn collect(&self, inodes: &[InodeId]) -> Option<Instant> {
-        if !self.table.lock().loans.borrowers(inodes).is_empty() {
+        if !self.table.lock().subleases.sublessees(inodes).is_empty() {
             // Half a lease is more than the longest round trip that the timers allow between voters.
             let deadline = runtime::now() + self.consensus.promise_max() / 2;
-            self.lender.collect(inodes, self.term(), deadline).await;
+            self.collector.collect(inodes, self.term(), deadline).await;
         }
-        self.table.lock().loans.void_until(inodes).filter(|until| runtime::now() < *until)
+        self.table.lock().subleases.void_until(inodes).filter(|until| runtime::now() < *until)
     }
 
     /// Reads the records from which `queries` are answered, and notes that the client relies on them.
-    pub(crate) async fn lend(
+    pub(crate) async fn lease(
         self: &Arc<Self>,
         holder: &Holder,
         cred: &Cred,
@@ -321,10 +322,10 @@ impl Recalls {
     }
 }
 
-/// Forgets clients that have fallen silent, and collects old loans.
+/// Forgets clients that have fallen silent, and collects old subleases.
 pub(crate) async fn forget_silent(recalls: Arc<Recalls>, stop: runtime::StopSignal) {
     while stop.until(runtime::sleep(FORGET_PERIOD)).await.is_some() {
         recalls.table.lock().forget_silent(runtime::now());
-        recalls.lender.collect_old(recalls.term());
+        recalls.collector.collect_old(recalls.term());
     }
 }

@@ -14,13 +14,13 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use super::loans::Loans;
+use super::subleases::Subleases;
 use crate::config::resources;
 use crate::namespace::Touched;
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, InodeId, Name};
 use crate::wire::message::{self, Recall};
-use crate::work_division::{Borrower, LeaseEpoch, Leases, Mask, Range};
+use crate::work_division::{LeaseEpoch, Leases, Mask, Range, Sublessee};
 
 /// Maximum number of leases of all clients together; each takes about 100 bytes. Beyond this number, answers
 /// come without a lease.
@@ -102,7 +102,7 @@ pub(super) struct Table {
     term: Option<u64>,
     /// When the leases of earlier lease epochs end.
     old_until: Option<Instant>,
-    pub(super) loans: Loans,
+    pub(super) subleases: Subleases,
     holders: HashMap<u64, Holder>,
     /// Holders by inode.
     leases: HashMap<InodeId, Vec<u64>>,
@@ -139,20 +139,20 @@ impl Table {
         self.lease_epoch == lease_epoch
     }
 
-    /// Voids all loans, and lets all leases run out.
+    /// Voids all subleases, and lets all leases run out.
     pub(super) fn begin_lease_epoch(&mut self, now: Instant) {
         self.lease_epoch = LeaseEpoch::of(runtime::random_u64());
         self.old_until = self.holders.values().map(|holder| holder.until).max();
-        self.loans.void_all(self.old_until.unwrap_or(now));
+        self.subleases.void_all(self.old_until.unwrap_or(now));
     }
 
-    /// Lends a follower the inodes of a range on which any client may get a lease.
-    pub(super) fn lend(&mut self, to: Borrower, range: Range, now: Instant) -> Option<Mask> {
+    /// Subleases to a follower the inodes of a range on which any client may get a lease.
+    pub(super) fn sublease(&mut self, to: Sublessee, range: Range, now: Instant) -> Option<Mask> {
         let is_busy = |inode: &InodeId| {
             self.marked.contains_key(inode) || self.cooling.get(inode).is_some_and(|until| *until > now)
         };
         let busy = range.inodes(Mask::MAX).filter(is_busy).map(|inode| Range::of(inode).1).sum();
-        self.loans.lend(to, range, busy, now)
+        self.subleases.give(to, range, busy, now)
     }
 
     pub(super) fn has_room(&self) -> bool {

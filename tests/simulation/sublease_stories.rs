@@ -11,10 +11,10 @@ use pohmelfs::types::{InodeId, ROOT_INODE, SetAttr};
 use pohmelfs::wire::members::MembersRequest;
 use pohmelfs::wire::message::MetaRequest;
 
-use super::borrowers::answers_on_loan;
 use super::cluster::{META, address_of, node_of};
 use super::delegation_stories::mkdir;
 use super::stage::{NEWCOMER, SHORT, STEP_MAX, Stage};
+use super::sublessees::answers_on_sublease;
 
 /// Inodes in a range.
 const RANGE: u64 = 128;
@@ -101,7 +101,7 @@ impl Play {
 
     /// The number of questions that a server has answered as a follower.
     fn answers(&self, server: usize) -> u64 {
-        answers_on_loan(&self.stage.status(server).unwrap())
+        answers_on_sublease(&self.stage.status(server).unwrap())
     }
 
     /// Lets the follower give the reader a lease.
@@ -144,7 +144,7 @@ fn an_update_collects_the_leases_of_a_follower_in_one_round_trip() {
 }
 
 #[test]
-fn an_inode_is_not_lent_while_its_update_is_on_its_way() {
+fn an_inode_is_not_subleased_while_its_update_is_on_its_way() {
     let mut play = Play::new(1, 2).busy();
     play.lease(InodeId(2 * RANGE));
     play.stage.set_round_trip(10);
@@ -153,12 +153,12 @@ fn an_inode_is_not_lent_while_its_update_is_on_its_way() {
 }
 
 #[test]
-fn a_follower_that_lags_does_not_answer_from_before_its_loan() {
+fn a_follower_that_lags_does_not_answer_from_before_its_sublease() {
     let mut play = Play::new(1, 2).busy();
     play.lease(InodeId(2 * RANGE));
     play.cut_off_follower(true);
     play.change(A);
-    // The lost entries are sent again only after a while, so the loan arrives first.
+    // The lost entries are sent again only after a while, so the sublease arrives first.
     play.cut_off_follower(false);
     assert_eq!(play.mode(A), NEW);
 }
@@ -187,13 +187,13 @@ fn a_lost_follower_delays_one_update_by_less_than_half_a_second() {
             play.stage.hosts[1].start();
             play.stage.pass(1500);
         }
-        let [unlent, first, second] = [InodeId(2 * RANGE), A, B].map(|inode| {
+        let [unused, first, second] = [InodeId(2 * RANGE), A, B].map(|inode| {
             let took = play.change(inode).as_millis();
             assert!(inode > B || play.mode(inode) == NEW, "{fault}: a stale read");
             took
         });
-        println!("{fault}: {unlent}, {first} and {second} ms");
-        assert!(first < 500 && unlent.max(second) < 50);
+        println!("{fault}: {unused}, {first} and {second} ms");
+        assert!(first < 500 && unused.max(second) < 50);
     }
 }
 
@@ -208,7 +208,7 @@ fn a_client_whose_leases_have_ended_asks_no_follower() {
 }
 
 #[test]
-fn loans_end_with_their_leader_and_the_next_one_lends_anew() {
+fn subleases_end_with_their_leader_and_the_next_one_subleases_anew() {
     let mut play = Play::new(1, 1).busy();
     play.lease(A);
     play.order(MembersRequest::TransferLeader { from: node_of(0), to: Some(node_of(2)) });
@@ -259,7 +259,7 @@ async fn race(reader: &Client, writer: &Client, inode: u64, neighbours: u64) {
 /// Messages overtake each other. In the last rounds, the follower is also stopped or cut off at a random
 /// moment. `POHMELFS_RACES` sets the number of seeds.
 #[test]
-fn loans_and_collections_race() {
+fn subleases_and_collections_race() {
     const RANGES: u64 = 4;
     for seed in 0..super::number("POHMELFS_RACES").unwrap_or(2) {
         let mut play = Play::new(seed, RANGES).busy();

@@ -1,8 +1,9 @@
-//! A follower gives records and leases from its own state, under loans from the leader (decision 0043).
+//! A follower gives records and leases from its own state, under subleases from the leader (decision 0043).
 //!
 //! Holds: if the client's leases held when it asked, the answer is as exact as one of the leader. In any
 //! doubt the follower declines. It prolongs no lease and recalls none.
-//! Not here: which records answer a question (the caller reads them), the table of loans (`book`).
+//! Not here: which records answer a question (the caller reads them), the table of subleases
+//! (`follower_table`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 
-use super::book::{Book, Lack};
+use super::follower_table::{FollowerTable, Lack};
 use crate::namespace;
 use crate::peers::Peers;
 use crate::raft::Consensus;
@@ -19,23 +20,27 @@ use crate::runtime;
 use crate::types::{Epoch, LogIndex, Records};
 use crate::wire::RpcError;
 use crate::wire::message::{Holder, RecordsReply, Terms};
-use crate::work_division::{Borrower, Division, LeaseEpoch, Leases, Lent, Mask, RANGES_MAX, Range};
+use crate::work_division::{Division, LeaseEpoch, Leases, Mask, RANGES_MAX, Range, Subleased, Sublessee};
 
-/// Longest wait for loans and for the log. It ends before the client gives up on this server (50 ms).
+/// Longest wait for subleases and for the log. It ends before the client gives up on this server (50 ms).
 const PATIENCE: Duration = Duration::from_millis(40);
-/// Maximum number of attempts: one each may fail for the lease epoch, the loans and the index.
+/// Maximum number of attempts: one each may fail for the lease epoch, the subleases and the index.
 const ATTEMPTS_MAX: usize = 4;
 
-/// The follower's side of loans.
-pub(crate) struct Borrowing {
+/// The follower's side of subleases.
+pub(crate) struct FollowerLeases {
     consensus: Consensus,
     peers: Arc<Peers>,
-    book: Mutex<Book>,
+    table: Mutex<FollowerTable>,
 }
 
-impl Borrowing {
+impl FollowerLeases {
     pub(super) fn new(consensus: Consensus, peers: Arc<Peers>) -> Self {
-        Self { consensus, peers, book: Mutex::new(Book::new(runtime::random_u64(), LeaseEpoch::default())) }
+        Self {
+            consensus,
+            peers,
+            table: Mutex::new(FollowerTable::new(runtime::random_u64(), LeaseEpoch::default())),
+        }
     }
 
     /// Leases the records that `read` returns to a client whose map has this `epoch`. `None`: this server
@@ -49,7 +54,7 @@ impl Borrowing {
         let (lease_epoch, deadline) = (LeaseEpoch::of(holder.life), runtime::now() + PATIENCE);
         let (mut as_of, mut own_epoch, mut records) = read()?;
         for _ in 0..ATTEMPTS_MAX {
-            // No loan is collected for a new map or a new inode, so this server may not know of them.
+            // No sublease is collected for a new map or a new inode, so this server may not know of them.
             if own_epoch < epoch || namespace::lacks_inode(&records) {
                 break;
             }
@@ -57,7 +62,7 @@ impl Borrowing {
             for (range, bit) in namespace::subjects(&records).map(Range::of) {
                 *wanted.entry(range).or_default() |= bit;
             }
-            let granted = self.book.lock().grant(holder.client, lease_epoch, &wanted, as_of);
+            let granted = self.table.lock().grant(holder.client, lease_epoch, &wanted, as_of);
             let lack = match granted {
                 Ok(refused) => {
                     if own_epoch == epoch {
@@ -69,9 +74,11 @@ impl Borrowing {
                 Err(lack) => lack,
             };
             let made_up = match &lack {
-                Lack::LeaseEpoch => self.open_book(lease_epoch).await,
-                Lack::Loans(ranges) => {
-                    try_join_all(ranges.chunks(RANGES_MAX).map(|ranges| self.borrow(ranges))).await.map(drop)
+                Lack::LeaseEpoch => self.open_table(lease_epoch).await,
+                Lack::Subleases(ranges) => {
+                    try_join_all(ranges.chunks(RANGES_MAX).map(|ranges| self.ask_for_subleases(ranges)))
+                        .await
+                        .map(drop)
                 }
                 Lack::Index(index) => self.consensus.wait_applied(*index, deadline).await.map_err(Into::into),
                 Lack::Inode => break,
@@ -87,40 +94,45 @@ impl Borrowing {
         Ok(None)
     }
 
-    /// Replaces the book, if the leader confirms that the client's lease epoch is the current one.
-    async fn open_book(&self, lease_epoch: LeaseEpoch) -> Result<(), RpcError> {
+    /// Replaces the table, if the leader confirms that the client's lease epoch is the current one.
+    async fn open_table(&self, lease_epoch: LeaseEpoch) -> Result<(), RpcError> {
         let id = runtime::random_u64();
         self.ask(id, lease_epoch, &[]).await?;
-        let mut book = self.book.lock();
-        if book.lease_epoch != lease_epoch {
-            *book = Book::new(id, lease_epoch);
+        let mut table = self.table.lock();
+        if table.lease_epoch != lease_epoch {
+            *table = FollowerTable::new(id, lease_epoch);
         }
         Ok(())
     }
 
-    async fn borrow(&self, ranges: &[Range]) -> Result<(), RpcError> {
+    async fn ask_for_subleases(&self, ranges: &[Range]) -> Result<(), RpcError> {
         let (id, lease_epoch, stamp) = {
-            let book = self.book.lock();
-            (book.id, book.lease_epoch, book.stamp())
+            let table = self.table.lock();
+            (table.id, table.lease_epoch, table.stamp())
         };
-        let lent = self.ask(id, lease_epoch, ranges).await?;
-        let is_whole = lent.inodes.len() == ranges.len();
-        self.book.lock().enter(stamp, lent);
+        let subleased = self.ask(id, lease_epoch, ranges).await?;
+        let is_whole = subleased.inodes.len() == ranges.len();
+        self.table.lock().enter(stamp, subleased);
         if is_whole { Ok(()) } else { Err(RpcError::NotReady { reason: "the leader keeps a range".into() }) }
     }
 
-    async fn ask(&self, book: u64, lease_epoch: LeaseEpoch, ranges: &[Range]) -> Result<Lent, RpcError> {
+    async fn ask(
+        &self,
+        table_id: u64,
+        lease_epoch: LeaseEpoch,
+        ranges: &[Range],
+    ) -> Result<Subleased, RpcError> {
         // An index of a leader with another history says nothing about the state of this server.
         let leader = self.consensus.leader().filter(|leader| self.consensus.agrees_with(leader.node));
-        let borrower = Borrower { node: self.consensus.node(), book };
-        let request = Division::Borrow { borrower, lease_epoch, ranges: ranges.to_vec() };
+        let sublessee = Sublessee { node: self.consensus.node(), table_id };
+        let request = Division::Sublease { sublessee, lease_epoch, ranges: ranges.to_vec() };
         self.peers.divide(leader.ok_or(RpcError::NoLeader)?.node, &request, PATIENCE).await
     }
 
     /// Answers a collection.
-    pub(crate) fn hand_over(&self, book: u64, ranges: &[Range]) -> Result<Vec<Leases>, RpcError> {
+    pub(crate) fn hand_over(&self, table_id: u64, ranges: &[Range]) -> Result<Vec<Leases>, RpcError> {
         let lost =
             || RpcError::NotReady { reason: "it has forgotten these leases, as after a restart".into() };
-        self.book.lock().hand_over(book, ranges).ok_or_else(lost)
+        self.table.lock().hand_over(table_id, ranges).ok_or_else(lost)
     }
 }

@@ -1,0 +1,147 @@
+//! The subleases that a follower has in one lease epoch, and the leases that it has given on them (decision
+//! 0043).
+//!
+//! Holds: a lease is noted only under a sublease, and leaves the table only with that sublease.
+//! Not here: messages, and reading the state (`sublessee`).
+
+use std::collections::BTreeMap;
+
+use crate::types::{InodeId, LogIndex};
+use crate::work_division::{LeaseEpoch, Leases, Mask, Range, Subleased};
+
+/// Maximum number of leases in a table. The leader takes them over even if its own table is full.
+const LEASES_MAX: u32 = 250_000;
+
+#[derive(Debug)]
+struct Sublease {
+    inodes: Mask,
+    index: LogIndex,
+    has_room: bool,
+    /// By client.
+    leases: BTreeMap<u64, Mask>,
+}
+
+/// Why the follower cannot vouch for records.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Lack {
+    /// The client's leases are of another lease epoch.
+    LeaseEpoch,
+    Subleases(Vec<Range>),
+    /// The records must be read from a state with this index.
+    Index(LogIndex),
+    /// The leader has left an inode out of a sublease.
+    Inode,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct FollowerTable {
+    pub(super) id: u64,
+    pub(super) lease_epoch: LeaseEpoch,
+    subleases: BTreeMap<Range, Sublease>,
+    lease_count: u32,
+    collection_count: u64,
+}
+
+impl FollowerTable {
+    pub(super) fn new(id: u64, lease_epoch: LeaseEpoch) -> Self {
+        Self { id, lease_epoch, ..Self::default() }
+    }
+
+    /// A value that changes whenever subleases end.
+    pub(super) const fn stamp(&self) -> (u64, u64) {
+        (self.id, self.collection_count)
+    }
+
+    /// Enters the subleases that were asked for at `stamp`, unless their collection may have overtaken them.
+    pub(super) fn enter(&mut self, stamp: (u64, u64), subleased: Subleased) {
+        if stamp != self.stamp() {
+            return;
+        }
+        let Subleased { inodes, index, has_room } = subleased;
+        for (range, inodes) in inodes {
+            self.subleases.entry(range).or_insert(Sublease {
+                inodes,
+                index,
+                has_room,
+                leases: BTreeMap::new(),
+            });
+        }
+    }
+
+    /// Gives leases on records that were read at the index `at`. Returns the inodes whose records are exact
+    /// but not leased, for lack of room.
+    pub(super) fn grant(
+        &mut self,
+        client: u64,
+        lease_epoch: LeaseEpoch,
+        wanted: &BTreeMap<Range, Mask>,
+        at: LogIndex,
+    ) -> Result<Vec<InodeId>, Lack> {
+        if lease_epoch != self.lease_epoch {
+            return Err(Lack::LeaseEpoch);
+        }
+        let (mut missing, mut index) = (Vec::new(), at);
+        for (range, inodes) in wanted {
+            match self.subleases.get(range) {
+                None => missing.push(*range),
+                Some(sublease) if inodes & !sublease.inodes != 0 => return Err(Lack::Inode),
+                Some(sublease) => index = index.max(sublease.index),
+            }
+        }
+        if !missing.is_empty() {
+            return Err(Lack::Subleases(missing));
+        }
+        if index > at {
+            return Err(Lack::Index(index));
+        }
+        let mut refused = Vec::new();
+        for (range, inodes) in wanted {
+            match self
+                .subleases
+                .get_mut(range)
+                .filter(|sublease| sublease.has_room && self.lease_count < LEASES_MAX)
+            {
+                Some(sublease) => {
+                    let leased = sublease.leases.entry(client).or_default();
+                    self.lease_count += (inodes & !*leased).count_ones();
+                    *leased |= inodes;
+                }
+                None => refused.extend(range.inodes(*inodes)),
+            }
+        }
+        Ok(refused)
+    }
+
+    /// Ends subleases, and returns their leases. `None` if the subleases went to another table than this one.
+    pub(super) fn hand_over(&mut self, table_id: u64, ranges: &[Range]) -> Option<Vec<Leases>> {
+        if table_id != self.id {
+            return None;
+        }
+        self.collection_count += 1;
+        let mut all = Vec::new();
+        for &range in ranges {
+            let Some(sublease) = self.subleases.remove(&range) else { continue };
+            all.extend(sublease.leases.into_iter().map(|(client, inodes)| Leases { client, range, inodes }));
+        }
+        self.lease_count -= all.iter().map(|leases| leases.inodes.count_ones()).sum::<u32>();
+        Some(all)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_answers_without_leases_until_it_is_collected() {
+        let (mut table, lease_epoch, index) = (FollowerTable::default(), LeaseEpoch::default(), LogIndex(1));
+        let all = (Range::of(InodeId(1)).0, Mask::MAX);
+        for (has_room, expected) in [(true, LEASES_MAX.div_ceil(Mask::BITS) as usize), (false, 0)].repeat(2) {
+            table.enter(table.stamp(), Subleased { inodes: vec![all], index, has_room });
+            let leased = (0..3000)
+                .filter(|client| table.grant(*client, lease_epoch, &[all].into(), index).unwrap().is_empty());
+            assert_eq!(leased.count(), expected);
+            assert_eq!(table.hand_over(0, &[all.0]).unwrap().len(), expected);
+        }
+    }
+}
