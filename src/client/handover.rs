@@ -1,8 +1,8 @@
 //! Moves a session, with its locks and orphans, to a client in another process.
 //!
 //! A mount uses this when its program is replaced. The servers take no part: they see one session.
-//! Holds: only one of the two clients sends updates, and no id of a request, block, claim, delegation or loan
-//! is used twice. Until [`Frozen::leave`], the first client can go on.
+//! Holds: only one of the two clients sends updates, and no id of a request, block, claim, delegation or
+//! reservation is used twice. Until [`Frozen::leave`], the first client can go on.
 //! Not here: unpublished writes, which the caller stores first; leases, which expire.
 
 use std::collections::BTreeSet;
@@ -28,7 +28,8 @@ pub struct HandedClient {
     last_claim: u64,
     #[serde(rename = "last_grant")]
     last_delegation: u64,
-    loans: (u64, BTreeSet<u64>),
+    #[serde(rename = "loans")]
+    reservations: (u64, BTreeSet<u64>),
     tokens: Vec<Token>,
     #[serde(default, skip_serializing_if = "LostWrites::is_empty")]
     lost_writes: LostWrites,
@@ -49,7 +50,7 @@ impl Frozen {
             session: self.session.handed()?,
             last_claim: core.claims.last_number(),
             last_delegation: core.delegations.last_ended_delegation()?,
-            loans: core.loans.handed(),
+            reservations: core.reservations.handed(),
             tokens: core.connection.tokens.all(),
             lost_writes: core.lost_writes.lock().clone(),
         })
@@ -77,7 +78,7 @@ impl Drop for Frozen {
 #[derive(Debug)]
 pub struct Inherited {
     session: Arc<Session>,
-    loans: (u64, BTreeSet<u64>),
+    reservations: (u64, BTreeSet<u64>),
     _holds_all: Making,
     _writes_all: Creating,
 }
@@ -124,13 +125,18 @@ impl Client {
         core.delegations.continue_after(handed.last_delegation);
         core.connection.tokens.keep(handed.tokens);
         core.lost_writes.lock().clone_from(&handed.lost_writes);
-        Ok(Inherited { _holds_all: session.making(), _writes_all: writes_all, session, loans: handed.loans })
+        Ok(Inherited {
+            _holds_all: session.making(),
+            _writes_all: writes_all,
+            session,
+            reservations: handed.reservations,
+        })
     }
 
     /// Continues the session. The other client must have left it.
     pub async fn resume(&self, inherited: &Inherited) {
         self.core.connection.adopt(inherited.session.clone()).await;
-        self.core.loans.inherit(&inherited.loans);
+        self.core.reservations.inherit(&inherited.reservations);
         // The cluster may recall claims of the other client. Their writes are published, so they end at once.
         self.core.claims.listen();
     }

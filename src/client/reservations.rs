@@ -1,7 +1,7 @@
-//! The room in quotas that this client has borrowed, so that its calls may return before they are sent.
+//! The room in quotas that this client has reserved, so that its calls may return before they are sent.
 //!
-//! Whoever spends from a [`Loan`] keeps the loan until the change is in the cluster or in the holder's log.
-//! The loan is repaid after its last holder has dropped it.
+//! Whoever spends from a [`Reservation`] keeps the reservation until the change is in the cluster or in the
+//! holder's log. The reservation is released after its last user has dropped it.
 //! Holds: in a cluster without quotas, a change costs one atomic read here. (Decision 0049.)
 //! Not here: the requests (`core/quotas`).
 
@@ -17,23 +17,23 @@ use crate::runtime::{self, Instant};
 use crate::types::space::{Amount, Payer};
 use crate::types::{Attr, Cred, Epoch, InodeId, SessionId, Update};
 
-/// For how long a loan is spent, or its refusal remembered. Nobody recalls a loan, so an update that needs
-/// the room waits for this time and a flush.
+/// For how long a reservation is spent, or its refusal remembered. Nobody recalls a reservation, so an update
+/// that needs the room waits for this time and a flush.
 const TERM: Duration = Duration::from_secs(1);
 /// For how long payers are remembered. Another client may move a tree to another quota meanwhile.
 const PAYERS_TERM: Duration = Duration::from_secs(5);
 /// A directory with this bit in its mode gives its group to new inodes.
 const SETGID: u32 = 0o2000;
 
-/// A loan, granted or only asked for.
+/// A reservation, granted or only asked for.
 #[derive(Debug)]
-pub(super) struct Loan {
+pub(super) struct Reservation {
     pub(super) number: u64,
     pub(super) session: SessionId,
     due: Arc<Mutex<Vec<u64>>>,
 }
 
-impl Drop for Loan {
+impl Drop for Reservation {
     fn drop(&mut self) {
         self.due.lock().push(self.number);
     }
@@ -41,29 +41,29 @@ impl Drop for Loan {
 
 /// What the cluster has answered for a payer.
 #[derive(Debug)]
-pub(super) enum Purse {
+pub(super) enum Balance {
     Unlimited,
-    /// A loan, and what is left of it.
-    Lent(Arc<Loan>, Amount),
+    /// A reservation, and what is left of it.
+    Reserved(Arc<Reservation>, Amount),
 }
 
-/// Why a change cannot be paid now.
+/// Why a change cannot be charged now.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Lack {
     /// It is not known whether the cluster has quotas.
-    Outlook,
+    QuotaState,
     Payer(InodeId),
-    Loan(Payer, Amount),
+    Reservation(Payer, Amount),
     /// Only the cluster can decide about the change.
     Room,
 }
 
-/// The loan from which a change was paid, if it needed one.
-pub(super) type Paid = Result<Option<Arc<Loan>>, Lack>;
+/// The reservation to which a change was charged, if it needed one.
+pub(super) type Charged = Result<Option<Arc<Reservation>>, Lack>;
 
 /// A change that would return before the cluster has seen it.
 #[derive(Clone, Copy)]
-pub(super) enum Expense<'a> {
+pub(super) enum Charge<'a> {
     Write(InodeId, u64),
     Logged(&'a Cred, &'a Update),
     /// A user and a group get an inode with so many bytes.
@@ -71,13 +71,13 @@ pub(super) enum Expense<'a> {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Loans {
+pub(super) struct Reservations {
     /// An epoch in which the cluster has no quotas. Each change of a quota raises the epoch.
     free_in: AtomicU64,
-    book: Mutex<Book>,
-    /// The numbers of the loans to repay.
+    state: Mutex<State>,
+    /// The numbers of the reservations to release.
     due: Arc<Mutex<Vec<u64>>>,
-    /// The numbers of all loans that the cluster may still keep.
+    /// The numbers of all reservations that the cluster may still keep.
     open: Mutex<BTreeSet<u64>>,
     /// Locked during a request, so that many writers make only one.
     pub(super) asking: tokio::sync::Mutex<()>,
@@ -86,7 +86,7 @@ pub(super) struct Loans {
 }
 
 #[derive(Debug, Default)]
-struct Book {
+struct State {
     /// The epoch for which the rest holds. `None` if the last answer was that there are no quotas.
     epoch: Option<Epoch>,
     /// True if any user or group has a quota.
@@ -95,28 +95,28 @@ struct Book {
     unasked_until: Option<Instant>,
     /// The payer and the mode of each inode, and when the cluster was asked.
     payers: BTreeMap<InodeId, (Payer, u32, Instant)>,
-    purses: BTreeMap<Payer, (Purse, Instant)>,
-    /// When a loan was refused: one for inodes (true), or one for bytes alone.
+    balances: BTreeMap<Payer, (Balance, Instant)>,
+    /// When a reservation was refused: one for inodes (true), or one for bytes alone.
     refused: BTreeMap<(Payer, bool), Instant>,
     last_number: u64,
 }
 
-impl Book {
+impl State {
     fn payer(&self, inode: InodeId) -> Result<(Payer, u32), Lack> {
         self.payers.get(&inode).map(|(payer, mode, _)| (*payer, *mode)).ok_or(Lack::Payer(inode))
     }
 
     /// Who pays for a change, and how much at most.
-    fn cost(&self, expense: Expense<'_>) -> Result<Option<(Payer, Amount)>, Lack> {
+    fn cost(&self, charge: Charge<'_>) -> Result<Option<(Payer, Amount)>, Lack> {
         let of_file = |file, bytes| Ok(Some((self.payer(file)?.0, Amount { bytes, inodes: 0 })));
         let free_if = |stays: bool| if stays { Ok(None) } else { Err(Lack::Room) };
-        let (cred, update) = match expense {
-            Expense::Write(file, len) => return of_file(file, len),
-            Expense::Chown(owner, bytes) => {
+        let (cred, update) = match charge {
+            Charge::Write(file, len) => return of_file(file, len),
+            Charge::Chown(owner, bytes) => {
                 let payer = Payer { dir: None, owner: Some(owner) };
                 return Ok(self.limits_owners.then_some((payer, Amount { bytes, inodes: 1 })));
             }
-            Expense::Logged(cred, update) => (cred, update),
+            Charge::Logged(cred, update) => (cred, update),
         };
         match update {
             Update::Make(make) | Update::MakeClaimed { make, .. } => {
@@ -142,50 +142,57 @@ impl Book {
     }
 }
 
-impl Loans {
+impl Reservations {
     pub(super) fn is_free(&self, epoch: Epoch) -> bool {
         self.free_in.load(Ordering::Relaxed) == epoch.0
     }
 
-    /// Pays for a change if `spends` is true. Otherwise only tells whether that would work.
-    pub(super) fn pay(&self, epoch: Epoch, session: SessionId, expense: Expense<'_>, spends: bool) -> Paid {
+    /// Charges a change to a reservation if `spends` is true. Otherwise only tells whether that would work.
+    pub(super) fn charge(
+        &self,
+        epoch: Epoch,
+        session: SessionId,
+        charge: Charge<'_>,
+        spends: bool,
+    ) -> Charged {
         if self.is_free(epoch) {
             return Ok(None);
         }
-        let book = &mut *self.book.lock();
-        if book.epoch != Some(epoch) {
-            let goes_on = book.unasked_until.is_some_and(|until| runtime::now() < until);
-            return if goes_on { Ok(None) } else { Err(Lack::Outlook) };
+        let state = &mut *self.state.lock();
+        if state.epoch != Some(epoch) {
+            let goes_on = state.unasked_until.is_some_and(|until| runtime::now() < until);
+            return if goes_on { Ok(None) } else { Err(Lack::QuotaState) };
         }
-        let Some((payer, need)) = book.cost(expense)? else { return Ok(None) };
-        match book.purses.get_mut(&payer) {
-            Some((Purse::Unlimited, _)) => return Ok(None),
-            Some((Purse::Lent(loan, left), _)) if loan.session == session => {
+        let Some((payer, need)) = state.cost(charge)? else { return Ok(None) };
+        match state.balances.get_mut(&payer) {
+            Some((Balance::Unlimited, _)) => return Ok(None),
+            Some((Balance::Reserved(reservation, left), _)) if reservation.session == session => {
                 if let Some(rest) = left.minus(need) {
                     *left = if spends { rest } else { *left };
-                    return Ok(Some(loan.clone()));
+                    return Ok(Some(reservation.clone()));
                 }
             }
             Some(_) | None => {}
         }
-        Err(if book.refused.contains_key(&(payer, need.inodes > 0)) {
+        Err(if state.refused.contains_key(&(payer, need.inodes > 0)) {
             Lack::Room
         } else {
-            Lack::Loan(payer, need)
+            Lack::Reservation(payer, need)
         })
     }
 
     /// Notes what the cluster has said in `epoch` or later about an inode.
     pub(super) fn learn(&self, epoch: Epoch, inode: InodeId, payer: Option<(Payer, u32)>) {
-        let book = &mut *self.book.lock();
-        if book.epoch != payer.and(Some(epoch)) {
-            *book = Book { epoch: payer.and(Some(epoch)), last_number: book.last_number, ..Book::default() };
+        let state = &mut *self.state.lock();
+        if state.epoch != payer.and(Some(epoch)) {
+            *state =
+                State { epoch: payer.and(Some(epoch)), last_number: state.last_number, ..State::default() };
         }
         match payer {
             None => self.free_in.store(epoch.0, Ordering::Relaxed),
             Some((payer, mode)) => {
-                book.limits_owners = payer.owner.is_some();
-                book.payers.insert(inode, (payer, mode, runtime::now()));
+                state.limits_owners = payer.owner.is_some();
+                state.payers.insert(inode, (payer, mode, runtime::now()));
                 self.used.notify_one();
             }
         }
@@ -193,18 +200,18 @@ impl Loans {
 
     /// True if the cluster had no quotas when it answered last.
     pub(super) fn was_free(&self) -> bool {
-        self.free_in.load(Ordering::Relaxed) > 0 && self.book.lock().epoch.is_none()
+        self.free_in.load(Ordering::Relaxed) > 0 && self.state.lock().epoch.is_none()
     }
 
     /// Goes on without quotas for a while.
     pub(super) fn stay_free(&self) {
-        self.book.lock().unasked_until = Some(runtime::now() + PAYERS_TERM);
+        self.state.lock().unasked_until = Some(runtime::now() + PAYERS_TERM);
     }
 
     /// Notes the attributes of an inode that lies under the same quotas of directories as `like`. False if
     /// those are not known.
     pub(super) fn follow(&self, like: InodeId, attr: &Attr) -> bool {
-        let payers = &mut self.book.lock().payers;
+        let payers = &mut self.state.lock().payers;
         let Some(&(Payer { dir, owner }, _, asked)) = payers.get(&like) else { return false };
         let payer = Payer { dir, owner: owner.and(Some((attr.uid, attr.gid))) };
         payers.insert(attr.inode, (payer, attr.mode, asked));
@@ -212,52 +219,54 @@ impl Loans {
     }
 
     pub(super) fn forget_payers(&self) {
-        self.book.lock().payers.clear();
+        self.state.lock().payers.clear();
     }
 
     /// Something with the payer of `from` has got a name in the directory `to`.
     pub(super) fn moved(&self, from: InodeId, to: InodeId) {
-        let book = &mut *self.book.lock();
-        if !matches!((book.payer(from), book.payer(to)), (Ok((from, _)), Ok((to, _))) if from.dir == to.dir) {
-            book.payers.clear();
+        let state = &mut *self.state.lock();
+        if !matches!((state.payer(from), state.payer(to)), (Ok((from, _)), Ok((to, _))) if from.dir == to.dir)
+        {
+            state.payers.clear();
         }
     }
 
-    /// A loan to ask for in place of the payer's last one. It is repaid even if the answer never arrives.
-    pub(super) fn begin(&self, payer: Payer, session: SessionId) -> Arc<Loan> {
-        let mut book = self.book.lock();
-        book.purses.remove(&payer);
-        book.last_number += 1;
-        self.open.lock().insert(book.last_number);
-        Arc::new(Loan { number: book.last_number, session, due: self.due.clone() })
+    /// A reservation to ask for in place of the payer's last one. It is released even if the answer never
+    /// arrives.
+    pub(super) fn begin(&self, payer: Payer, session: SessionId) -> Arc<Reservation> {
+        let mut state = self.state.lock();
+        state.balances.remove(&payer);
+        state.last_number += 1;
+        self.open.lock().insert(state.last_number);
+        Arc::new(Reservation { number: state.last_number, session, due: self.due.clone() })
     }
 
     /// Notes the answer to a request for `need`; `None` is a refusal. An answer from before a change of the
     /// limits is dropped.
-    pub(super) fn answered(&self, epoch: Epoch, payer: Payer, need: Amount, purse: Option<Purse>) {
-        let (mut book, now) = (self.book.lock(), runtime::now());
-        if book.epoch != Some(epoch) {
+    pub(super) fn answered(&self, epoch: Epoch, payer: Payer, need: Amount, balance: Option<Balance>) {
+        let (mut state, now) = (self.state.lock(), runtime::now());
+        if state.epoch != Some(epoch) {
             return;
         }
-        if let Some(purse) = purse {
-            book.purses.insert(payer, (purse, now));
+        if let Some(balance) = balance {
+            state.balances.insert(payer, (balance, now));
         } else {
-            book.refused.insert((payer, need.inodes > 0), now);
+            state.refused.insert((payer, need.inodes > 0), now);
         }
     }
 
-    pub(super) fn repaid(&self, numbers: &[u64]) {
+    pub(super) fn released(&self, numbers: &[u64]) {
         self.open.lock().retain(|number| !numbers.contains(number));
     }
 
-    /// The number of the latest loan, and those of the open ones, for the next client of the session.
+    /// The number of the latest reservation, and those of the open ones, for the next client of the session.
     pub(super) fn handed(&self) -> (u64, BTreeSet<u64>) {
-        (self.book.lock().last_number, self.open.lock().clone())
+        (self.state.lock().last_number, self.open.lock().clone())
     }
 
-    /// Takes over the loans of a client that has stored all its changes, in order to repay them.
+    /// Takes over the reservations of a client that has stored all its changes, in order to release them.
     pub(super) fn inherit(&self, (last_number, open): &(u64, BTreeSet<u64>)) {
-        self.book.lock().last_number = *last_number;
+        self.state.lock().last_number = *last_number;
         self.open.lock().extend(open);
         self.due.lock().extend(open);
         if !open.is_empty() {
@@ -265,12 +274,12 @@ impl Loans {
         }
     }
 
-    /// Forgets what is too old, and returns the numbers of the loans that nobody holds any more.
+    /// Forgets what is too old, and returns the numbers of the reservations that nobody holds any more.
     pub(super) fn tidy(&self) -> Vec<u64> {
-        let (mut book, now) = (self.book.lock(), runtime::now());
-        book.payers.retain(|_, (_, _, asked)| now < *asked + PAYERS_TERM);
-        book.purses.retain(|_, (_, asked)| now < *asked + TERM);
-        book.refused.retain(|_, asked| now < *asked + TERM);
+        let (mut state, now) = (self.state.lock(), runtime::now());
+        state.payers.retain(|_, (_, _, asked)| now < *asked + PAYERS_TERM);
+        state.balances.retain(|_, (_, asked)| now < *asked + TERM);
+        state.refused.retain(|_, asked| now < *asked + TERM);
         std::mem::take(&mut *self.due.lock())
     }
 }

@@ -58,7 +58,7 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>)
     tasks.spawn("client-recalls", leases::watch(connection.clone(), core.records.clone(), tasks.stopping()));
     tasks.spawn_until_stop("client-claims", recalls::serve(core.clone()));
     tasks.spawn("client-write-back", sender::serve(core.sender(), tasks.stopping()));
-    tasks.spawn_until_stop("client-loans", super::core::quotas::repay(core.clone()));
+    tasks.spawn_until_stop("client-reservations", super::core::quotas::release(core.clone()));
     tasks.spawn("client-probe", probe(connection.clone(), tasks.stopping()));
     tasks.spawn_until_stop("client-leader", follow_leader(connection.clone()));
     tasks.spawn_until_stop("client-closes", report_closes(core.clone()));

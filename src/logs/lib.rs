@@ -19,7 +19,6 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::connection::metadata", "pohmelfs::client::metadata"),
     ("pohmelfs_client::connection::tokens", "pohmelfs::client::tokens"),
     ("pohmelfs_client::prefetch", "pohmelfs::client::trail"),
-    ("pohmelfs_client::reservations", "pohmelfs::client::loans"),
     ("pohmelfs_data::health_checks", "pohmelfs::data::troubles"),
     ("pohmelfs_data::history_check", "pohmelfs::data::history"),
     ("pohmelfs_data::replacement_id", "pohmelfs::data::succession"),

@@ -209,7 +209,7 @@ def history() -> None:
             pohmelfs("mount", "--replace", directory)
         assert past.read() == Path("n/file").read_text() == "old"
     assert stats()["settings"]["pagecache"] == "yes"
-    # This fits only if the successor has repaid the room that the write has borrowed.
+    # This fits only if the successor has released the room that the write has reserved.
     Path("large").write_bytes(b"l" * ((8 << 20) - 100))
     pohmelfs("fs", "put", "large", "/dir")
 

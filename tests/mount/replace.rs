@@ -29,7 +29,7 @@ async fn a_crashed_mount_comes_back_on_all_its_directories_and_names_its_losses(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshots_and_loans_pass_to_the_successor() {
+async fn snapshots_and_reservations_pass_to_the_successor() {
     run("history").await;
 }
 

@@ -18,8 +18,8 @@ const PAYER: Payer = Payer { dir: Some(DIR), owner: Some((6, 7)) };
 pub(super) fn updates() -> [SpaceUpdate; 8] {
     [
         SpaceUpdate::SetLimit { account: Account::Group(7), limit: LIMIT, force: true },
-        SpaceUpdate::Borrow { number: 2, payer: PAYER, need: AMOUNT },
-        SpaceUpdate::Repay(vec![2]),
+        SpaceUpdate::Reserve { number: 2, payer: PAYER, need: AMOUNT },
+        SpaceUpdate::Release(vec![2]),
         SpaceUpdate::SetTrash { dir: DIR, keep_ms: Some(9) },
         SpaceUpdate::Restore {
             below: DIR,

@@ -40,7 +40,8 @@ impl OwnerUpdate {
     /// Maximum number of steps in a batch: a server applies them within some milliseconds.
     pub const STEPS_MAX: usize = 2048;
     /// From format level 5 on, a delegation with this number or a higher one is *checked*: the cluster
-    /// believes neither that its steps were paid for, nor their times. A tenant gets no other delegations.
+    /// believes neither that its steps fit into the quotas, nor their times. A tenant gets no other
+    /// delegations.
     #[doc(hidden)]
     pub const CHECKED_MIN: u64 = 1 << 31;
 

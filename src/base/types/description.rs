@@ -271,8 +271,10 @@ const fn of_space(update: &SpaceUpdate) -> Description<'_> {
         | SpaceUpdate::SetTrash { dir, .. } => (Space::Stays, Need::Admin, reads(*dir, Use::Checked), 0),
         SpaceUpdate::SetLimit { .. } => (Space::Stays, Need::Admin, NOTHING, 0),
         SpaceUpdate::Empty(items) => (Space::Stays, Need::Admin, NOTHING, size_of_val(items.as_slice())),
-        SpaceUpdate::Borrow { .. } => (Space::Stays, Need::Write, NOTHING, 0),
-        SpaceUpdate::Repay(numbers) => (Space::Stays, Need::Write, NOTHING, size_of_val(numbers.as_slice())),
+        SpaceUpdate::Reserve { .. } => (Space::Stays, Need::Write, NOTHING, 0),
+        SpaceUpdate::Release(numbers) => {
+            (Space::Stays, Need::Write, NOTHING, size_of_val(numbers.as_slice()))
+        }
         SpaceUpdate::Restore { inode, parent, name, .. } => {
             (Space::Grows, Need::Write, Reach { names: [Some((*parent, name)), None], ..changes(*inode) }, 0)
         }

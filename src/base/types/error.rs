@@ -97,7 +97,7 @@ fs_errors! {
     TooManyInFlight = 1022, 11, "too many unanswered requests of this session, or another client is writing the file (EAGAIN)";
     /// An extent names a block or a group that cannot exist.
     BadExtent = 1023, 5, "the extents of this publish are not valid (EIO)";
-    /// No call returns this error. Servers send it for an update that must wait for lent room in a quota.
+    /// No call returns this error. Servers send it for an update that must wait for reserved room in a quota.
     Fenced = 1024, 5, "the lease this write belongs to has ended (EIO)";
     /// EBUSY.
     Busy = 1025, 16, "device or resource busy (EBUSY)";

@@ -213,7 +213,7 @@ impl Amount {
     }
 }
 
-/// Stands for all quotas that an inode counts against. Inodes with the same payer share a loan.
+/// Stands for all quotas that an inode counts against. Inodes with the same payer share a reservation.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Payer {
@@ -230,9 +230,9 @@ pub enum SpaceUpdate {
     /// Without `force`, a new limit below the usage is refused.
     SetLimit { account: Account, limit: Limit, force: bool },
     /// Reserves room for changes that return before they are sent.
-    Borrow { number: u64, payer: Payer, need: Amount },
-    /// All changes under these loans have arrived.
-    Repay(Vec<u64>),
+    Reserve { number: u64, payer: Payer, need: Amount },
+    /// All changes under these reservations have arrived.
+    Release(Vec<u64>),
     /// 0 keeps nothing. With `None`, the directory follows those above it.
     SetTrash { dir: InodeId, keep_ms: Option<u64> },
     /// Gives a name to the inode of an item that was removed below the directory `below`.

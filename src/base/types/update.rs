@@ -180,14 +180,14 @@ pub enum UpdateReply {
         /// The first reserved id that no inode has got.
         unused: InodeId,
     },
-    /// The room that was lent; `None` if no quota applies.
+    /// The room that was reserved; `None` if no quota applies.
     #[doc(hidden)]
     Lent(Option<super::space::Amount>),
     /// The snapshot that was taken.
     #[doc(hidden)]
     Snapshot(Box<super::snapshots::Snapshot>),
-    /// The update has changed nothing: it fits into a quota only after mounts have repaid their loans. The
-    /// client sends it again, as a new request.
+    /// The update has changed nothing: it fits into a quota only after mounts have released their
+    /// reservations. The client sends it again, as a new request.
     #[doc(hidden)]
     RoomIsLent,
     /// Answer to `ClaimRanges`: the published attributes, and the last range of the claim.

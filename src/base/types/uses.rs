@@ -59,13 +59,13 @@ impl SpaceUpdate {
     /// The inodes by which a confined key is judged.
     pub(super) fn uses(&self) -> Vec<(InodeId, Use<'static>)> {
         match self {
-            Self::Borrow { payer, .. } => Vec::from_iter(payer.dir.map(|dir| (dir, Use::Walk(&[])))),
+            Self::Reserve { payer, .. } => Vec::from_iter(payer.dir.map(|dir| (dir, Use::Walk(&[])))),
             Self::Restore { below, parent: dir, .. } | Self::RestoreMarker { below, dir, .. } => {
                 vec![(*below, Use::Checked), (*dir, Use::Checked)]
             }
             Self::PublishAccepted(publish) => vec![(publish.inode, Use::Write)],
             // These name no inode, or need an admin's key.
-            Self::SetLimit { .. } | Self::Repay(_) | Self::SetTrash { .. } | Self::Empty(_) => Vec::new(),
+            Self::SetLimit { .. } | Self::Release(_) | Self::SetTrash { .. } | Self::Empty(_) => Vec::new(),
         }
     }
 }

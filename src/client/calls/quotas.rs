@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::connection::unexpected;
-use crate::reservations::Expense;
+use crate::reservations::Charge;
 use crate::runtime;
 use crate::types::space::{Account, Limit, Quota, Room, SpaceAnswer, SpaceQuery, SpaceUpdate};
 use crate::types::{FsError, FsTotals, InodeId, ROOT_INODE, Update, UpdateReply};
@@ -118,7 +118,7 @@ impl Client {
         if !self.core.has_no_quotas()
             && self.core.claims.is_any_held()
             && let Some(session) = self.core.connection.live_session()
-            && let Ok(Err(_)) = self.core.pay(&session, Expense::Logged(&self.cred, &update()), false).await
+            && let Ok(Err(_)) = self.core.charge(&session, Charge::Logged(&self.cred, &update()), false).await
         {
             // Bytes that cannot be stored now are covered by the overdraft of the quota.
             Box::pin(self.core.claims.store_all()).await;

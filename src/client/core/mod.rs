@@ -30,7 +30,7 @@ use super::connection::Connection;
 use super::connection::metadata::servers::MetaServers;
 use super::error::ClientError;
 use super::options::ClientOptions;
-use super::reservations::Loans;
+use super::reservations::Reservations;
 use crate::runtime::{Handle, Instant};
 use crate::types::{InodeId, Policy};
 
@@ -38,7 +38,7 @@ use crate::types::{InodeId, Policy};
 pub(super) struct Core {
     pub(super) ahead: ahead::Ahead,
     pub(super) lost_writes: Mutex<losses::LostWrites>,
-    pub(super) loans: Loans,
+    pub(super) reservations: Reservations,
     pub(super) delegations: Arc<Delegations>,
     pub(super) claims: Arc<Claims>,
     pub(super) updates: Arc<Updates>,
@@ -61,7 +61,7 @@ impl Core {
         Self {
             ahead: ahead::Ahead::default(),
             lost_writes: Mutex::default(),
-            loans: Loans::default(),
+            reservations: Reservations::default(),
             delegations: Arc::default(),
             claims: Arc::default(),
             updates: Arc::new(Updates { connection: connection.clone(), records: records.clone(), settle }),

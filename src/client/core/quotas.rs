@@ -1,7 +1,7 @@
-//! Keeps changes within the quotas: borrows room for those that return early, and lets the others wait while
-//! the room is lent.
+//! Keeps changes within the quotas: reserves room for those that return early, and lets the others wait while
+//! the room is reserved.
 //!
-//! Holds: a loan is repaid only after the holder's log has brought all that was paid from it.
+//! Holds: a reservation is released only after the holder's log has brought all that was charged to it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::super::ClientError;
 use super::super::connection::metadata::session::Session;
 use super::super::connection::{Boxed, unexpected};
-use super::super::reservations::{Expense, Lack, Paid, Purse};
+use super::super::reservations::{Balance, Charge, Charged, Lack};
 use super::Core;
 use crate::runtime::{self, Instant};
 use crate::types::space::{Amount, Payer, SpaceAnswer, SpaceQuery, SpaceUpdate};
@@ -19,11 +19,11 @@ use crate::types::{
 };
 use crate::wire::message::{MetaReply, MetaRequest};
 
-/// Time between two repayments, and between two attempts of an update that waits for one.
+/// Time between two releases, and between two attempts of an update that waits for one.
 const PAUSE: Duration = Duration::from_millis(200);
 /// In a cluster that had no quotas, a write waits this long at most to hear whether it has some now.
-const OUTLOOK_MAX: Duration = Duration::from_secs(1);
-/// A change lacks at most the outlook, two payers and a loan. Further rounds are lost races.
+const QUOTA_STATE_MAX: Duration = Duration::from_secs(1);
+/// A change lacks at most the quota state, two payers and a reservation. Further rounds are lost races.
 const ROUNDS_MAX: usize = 8;
 
 impl Core {
@@ -40,16 +40,16 @@ impl Core {
         }
     }
 
-    /// Pays for an update and logs it, if both is possible without waiting for the cluster.
+    /// Charges an update and logs it, if both is possible without waiting for the cluster.
     pub(crate) fn log_now(&self, session: &Session, cred: &Cred, update: &Update) -> Option<UpdateResult> {
         is_loggable(update).then_some(())?;
-        let _loan = self.pay_now(session, Expense::Logged(cred, update), true).ok()?;
+        let _reservation = self.charge_now(session, Charge::Logged(cred, update), true).ok()?;
         let result = self.delegations.log_now(&self.connection, session, cred, update)?;
         Some(result.inspect(|reply| self.follow_payer(update, reply)))
     }
 
-    /// Prepares the payment for an update that is about to be logged. True if a quota lacks the room.
-    pub(super) async fn lacks_loan(
+    /// Prepares the charge for an update that is about to be logged. True if a quota lacks the room.
+    pub(super) async fn lacks_reservation(
         &self,
         session: &Arc<Session>,
         cred: &Cred,
@@ -58,11 +58,11 @@ impl Core {
         let is_delegated =
             || crate::namespace::needed_by(update).inodes.first().is_some_and(|id| self.delegations.has(*id));
         let may_log = !self.has_no_quotas() && is_loggable(update) && is_delegated();
-        Ok(may_log && self.pay(session, Expense::Logged(cred, update), false).await?.is_err())
+        Ok(may_log && self.charge(session, Charge::Logged(cred, update), false).await?.is_err())
     }
 
     pub(crate) fn has_no_quotas(&self) -> bool {
-        self.loans.is_free(self.connection.newest_epoch())
+        self.reservations.is_free(self.connection.newest_epoch())
     }
 
     pub(super) fn follow_payer(&self, update: &Update, reply: &UpdateReply) {
@@ -72,36 +72,36 @@ impl Core {
                 Update::Make(make) | Update::MakeClaimed { make, .. },
                 UpdateReply::Made { attr, created: true },
             ) => {
-                self.loans.follow(make.parent, attr);
+                self.reservations.follow(make.parent, attr);
             }
             (Update::SetAttrs(_), UpdateReply::Attr(attr)) => {
-                self.loans.follow(attr.inode, attr);
+                self.reservations.follow(attr.inode, attr);
             }
             _ => {}
         }
     }
 
-    fn pay_now(&self, session: &Session, expense: Expense<'_>, spends: bool) -> Paid {
-        let expense = if self.has_no_quotas() { expense } else { self.with_new_owner(expense)? };
+    fn charge_now(&self, session: &Session, charge: Charge<'_>, spends: bool) -> Charged {
+        let charge = if self.has_no_quotas() { charge } else { self.with_new_owner(charge)? };
         loop {
-            match self.loans.pay(self.connection.newest_epoch(), session.id(), expense, spends) {
+            match self.reservations.charge(self.connection.newest_epoch(), session.id(), charge, spends) {
                 Err(Lack::Payer(inode)) => self.derive_payer(inode)?,
-                paid => return paid,
+                charged => return charged,
             }
         }
     }
 
     /// The cost of a `chown` follows from the delegated inode.
-    fn with_new_owner<'e>(&self, expense: Expense<'e>) -> Result<Expense<'e>, Lack> {
-        if let Expense::Logged(_, Update::SetAttrs(attrs)) = expense
+    fn with_new_owner<'e>(&self, charge: Charge<'e>) -> Result<Charge<'e>, Lack> {
+        if let Charge::Logged(_, Update::SetAttrs(attrs)) = charge
             && attrs.set.uid.or(attrs.set.gid).is_some()
             && let old = self.delegated_attr(attrs.inode).ok_or(Lack::Room)?
             && let owner = (attrs.set.uid.unwrap_or(old.uid), attrs.set.gid.unwrap_or(old.gid))
             && owner != (old.uid, old.gid)
         {
-            return Ok(Expense::Chown(owner, old.used));
+            return Ok(Charge::Chown(owner, old.used));
         }
-        Ok(expense)
+        Ok(charge)
     }
 
     fn delegated_attr(&self, inode: InodeId) -> Option<Attr> {
@@ -116,35 +116,35 @@ impl Core {
         let dir = self.delegations.policy_source(inode);
         match &self.delegated_attr(inode) {
             Some(attr) if attr.kind == FileKind::Dir || attr.nlink == 1 => {
-                self.loans.follow(dir, attr).then_some(()).ok_or(Lack::Payer(dir))
+                self.reservations.follow(dir, attr).then_some(()).ok_or(Lack::Payer(dir))
             }
             _ => Err(Lack::Payer(inode)),
         }
     }
 
-    /// Gets from the cluster what is needed to pay for a change, and pays if `spends` is true.
-    pub(crate) fn pay<'a>(
+    /// Gets from the cluster what is needed to charge a change, and charges it if `spends` is true.
+    pub(crate) fn charge<'a>(
         &'a self,
         session: &'a Arc<Session>,
-        expense: Expense<'a>,
+        charge: Charge<'a>,
         spends: bool,
-    ) -> Boxed<'a, Result<Paid, ClientError>> {
+    ) -> Boxed<'a, Result<Charged, ClientError>> {
         Box::pin(async move {
             let mut turn = None;
             for _ in 0..ROUNDS_MAX {
-                let asked = match self.pay_now(session, expense, spends) {
-                    paid @ (Ok(_) | Err(Lack::Room)) => return Ok(paid),
+                let asked = match self.charge_now(session, charge, spends) {
+                    charged @ (Ok(_) | Err(Lack::Room)) => return Ok(charged),
                     Err(_) if turn.is_none() => {
-                        turn = Some(self.loans.asking.lock().await);
+                        turn = Some(self.reservations.asking.lock().await);
                         Ok(())
                     }
-                    Err(Lack::Outlook) => self.learn_outlook().await,
+                    Err(Lack::QuotaState) => self.learn_quota_state().await,
                     Err(Lack::Payer(inode)) => {
                         // The inode may exist only in the log so far.
                         self.delegations.flush_log(Some(self.deadline())).await?;
                         self.learn_payer(inode, self.deadline()).await
                     }
-                    Err(Lack::Loan(payer, need)) => self.borrow(session, payer, need).await,
+                    Err(Lack::Reservation(payer, need)) => self.reserve(session, payer, need).await,
                 };
                 match asked {
                     // The change is sent at once, and gets an answer of its own.
@@ -160,21 +160,22 @@ impl Core {
     /// Makes all later changes follow the limits that the cluster has now.
     pub(super) async fn learn_limits(&self) -> Result<(), ClientError> {
         self.connection.refresh_map(self.deadline()).await?;
-        if !self.has_no_quotas() && self.loans.was_free() {
+        if !self.has_no_quotas() && self.reservations.was_free() {
             self.learn_payer(ROOT_INODE, self.deadline()).await?;
         }
         Ok(())
     }
 
-    async fn learn_outlook(&self) -> Result<(), ClientError> {
-        if !self.loans.was_free() {
+    async fn learn_quota_state(&self) -> Result<(), ClientError> {
+        if !self.reservations.was_free() {
             return self.learn_payer(ROOT_INODE, self.deadline()).await;
         }
-        if let Err(error) =
-            self.learn_payer(ROOT_INODE, runtime::now() + OUTLOOK_MAX + self.connection.servers.lag()).await
+        if let Err(error) = self
+            .learn_payer(ROOT_INODE, runtime::now() + QUOTA_STATE_MAX + self.connection.servers.lag())
+            .await
         {
             logs::debug!(%error, "cannot ask for new quotas: writes go on without them");
-            self.loans.stay_free();
+            self.reservations.stay_free();
         }
         Ok(())
     }
@@ -187,27 +188,28 @@ impl Core {
             Err(error) if error.is_unknown_to_servers() => None,
             Err(error) => return Err(error),
         };
-        self.loans.learn(epoch, inode, payer);
+        self.reservations.learn(epoch, inode, payer);
         Ok(())
     }
 
-    async fn borrow(&self, session: &Arc<Session>, payer: Payer, need: Amount) -> Result<(), ClientError> {
-        let (epoch, loan) = (self.connection.newest_epoch(), self.loans.begin(payer, session.id()));
-        let update = Update::Space(SpaceUpdate::Borrow { number: loan.number, payer, need });
-        let purse = match self.updates.send(session, &Cred::root(), update, self.deadline()).await {
+    async fn reserve(&self, session: &Arc<Session>, payer: Payer, need: Amount) -> Result<(), ClientError> {
+        let (epoch, reservation) =
+            (self.connection.newest_epoch(), self.reservations.begin(payer, session.id()));
+        let update = Update::Space(SpaceUpdate::Reserve { number: reservation.number, payer, need });
+        let balance = match self.updates.send(session, &Cred::root(), update, self.deadline()).await {
             Ok(UpdateReply::Lent(amount)) => {
-                Some(amount.map_or(Purse::Unlimited, |amount| Purse::Lent(loan, amount)))
+                Some(amount.map_or(Balance::Unlimited, |amount| Balance::Reserved(reservation, amount)))
             }
             Ok(other) => return Err(unexpected(&other)),
             Err(ClientError::Fs(FsError::Quota)) => None,
             Err(error) => return Err(error),
         };
-        self.loans.answered(epoch, payer, need, purse);
+        self.reservations.answered(epoch, payer, need, balance);
         Ok(())
     }
 
-    /// Sends an update, and repeats it while it needs room that is lent. Without a deadline, it is sent until
-    /// it has an answer.
+    /// Sends an update, and repeats it while it needs room that is reserved. Without a deadline, it is sent
+    /// until it has an answer.
     pub(super) async fn send_within_quotas(
         &self,
         session: &Arc<Session>,
@@ -230,44 +232,45 @@ impl Core {
         };
         match &update {
             Update::Rename(rename) if rename.from_parent != rename.to_parent => {
-                self.loans.moved(rename.from_parent, rename.to_parent);
+                self.reservations.moved(rename.from_parent, rename.to_parent);
             }
-            Update::Link(link) => self.loans.moved(link.inode, link.parent),
+            Update::Link(link) => self.reservations.moved(link.inode, link.parent),
             _ => self.follow_payer(&update, &reply),
         }
         Ok(reply)
     }
 
-    async fn repay(&self, numbers: &[u64]) -> Result<(), ClientError> {
+    async fn release(&self, numbers: &[u64]) -> Result<(), ClientError> {
         self.delegations.flush_log(Some(self.deadline())).await?;
-        // Loans end with their session. Numbers are never used twice, so a later session ignores them.
+        // Reservations end with their session. Numbers are never used twice, so a later session ignores them.
         let Some(session) = self.connection.live_session() else { return Ok(()) };
         for numbers in numbers.chunks(SpaceUpdate::LIST_MAX) {
-            let update = Update::Space(SpaceUpdate::Repay(numbers.to_vec()));
+            let update = Update::Space(SpaceUpdate::Release(numbers.to_vec()));
             self.updates.send(&session, &Cred::root(), update, self.deadline()).await?;
         }
         Ok(())
     }
 }
 
-/// A publish of blocks is never logged, so it must not use up a loan.
+/// A publish of blocks is never logged, so it must not use up a reservation.
 fn is_loggable(update: &Update) -> bool {
     let extents = update.describe().payload.extents();
     update.can_be_logged()
         && !extents.iter().any(|extent| matches!(extent.source, ExtentSource::Block { .. }))
 }
 
-/// Repays loans until the client closes. The session ends with the client, and its loans with it.
-pub(crate) async fn repay(core: Arc<Core>) {
-    core.loans.used.notified().await;
+/// Releases reservations until the client closes. The session ends with the client, and its reservations with
+/// it.
+pub(crate) async fn release(core: Arc<Core>) {
+    core.reservations.used.notified().await;
     let mut due = Vec::new();
     loop {
         runtime::sleep(PAUSE).await;
-        due.extend(core.loans.tidy());
+        due.extend(core.reservations.tidy());
         if !due.is_empty() {
-            match Box::pin(core.repay(&due)).await {
-                Ok(()) => core.loans.repaid(&std::mem::take(&mut due)),
-                Err(error) => logs::debug!(%error, "loans are repaid later"),
+            match Box::pin(core.release(&due)).await {
+                Ok(()) => core.reservations.released(&std::mem::take(&mut due)),
+                Err(error) => logs::debug!(%error, "reservations are released later"),
             }
         }
     }

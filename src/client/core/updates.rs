@@ -127,7 +127,7 @@ impl Core {
         for may_take in [true, false] {
             self.delegations.wait_for_room(&self.connection.uplink, deadline).await?;
             self.tell_loss(update).await?;
-            if self.lacks_loan(session, cred, update).await? {
+            if self.lacks_reservation(session, cred, update).await? {
                 break;
             }
             if let Some(result) = self.log_now(session, cred, update) {

@@ -51,7 +51,9 @@ impl File {
     }
 
     async fn may_pack(&self, len: usize) -> bool {
-        len > INLINE_LEN_MAX && self.core().may_pack(self.inode(), len).await && self.has_loan(len).await
+        len > INLINE_LEN_MAX
+            && self.core().may_pack(self.inode(), len).await
+            && self.has_reservation(len).await
     }
 
     fn pack(&self, state: &mut State, pieces: Vec<(u64, Bytes)>, append: bool) -> Option<Attr> {

@@ -37,9 +37,9 @@ mod next_session;
 pub(super) mod objects;
 pub(super) mod overlay;
 mod own_changes;
-mod paid;
 mod peek;
 pub(super) mod put;
+mod quota_charge;
 pub(super) mod read_ahead;
 pub(super) mod reader;
 pub(super) mod replace;
@@ -404,8 +404,8 @@ impl File {
             return Err(FsError::TooBig.into());
         }
         self.writable(state).await?;
-        if !self.pay(state, data.len()).await? {
-            return Box::pin(self.write_unpaid(state, cred, offset, data)).await;
+        if !self.charge(state, data.len()).await? {
+            return Box::pin(self.write_uncharged(state, cred, offset, data)).await;
         }
         self.follow_policy(state.dirty.len(), data.len()).await;
         // Write in parts, so that at most one block is dirty, however long `data` is.
@@ -502,7 +502,7 @@ impl File {
     /// Records that all writes are published, so that the attributes come from the cluster alone again.
     fn published(&self, state: &mut State) {
         state.writer = None;
-        state.loans.clear();
+        state.reservations.clear();
         *self.0.overlay.lock() = Overlay::default();
         self.finish_closing();
     }

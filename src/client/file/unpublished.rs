@@ -87,8 +87,8 @@ pub(crate) struct State {
     pub(super) claim: Option<super::super::coherence::claims::HeldClaim>,
     /// How many of the next small writes are each published immediately, without a claim.
     pub(super) unclaimed_writes: u32,
-    /// The loans that have paid for the unpublished writes.
-    pub(super) loans: Vec<std::sync::Arc<super::super::reservations::Loan>>,
+    /// The reservations to which the unpublished writes were charged.
+    pub(super) reservations: Vec<std::sync::Arc<super::super::reservations::Reservation>>,
 }
 
 impl State {

@@ -24,7 +24,7 @@ impl Service {
     }
 }
 
-/// An older client cannot wait for lent room, so for that client the quota is full.
+/// An older client cannot wait for reserved room, so for that client the quota is full.
 pub(super) fn as_known_to(caller: &PeerInfo, mut reply: MetaReply) -> MetaReply {
     if let MetaReply::Updated { result, .. } | MetaReply::Changed { result, .. } = &mut reply
         && matches!(result, Ok(UpdateReply::RoomIsLent))

@@ -31,7 +31,7 @@ pub async fn run(addresses: Vec<NodeAddress>, top: String, span: Duration) -> Ve
     };
     let tenant = |number| Box::pin(live(&addresses, format!("{top}/{number}"), account, until));
     let (one, two) = tokio::join!(tenant(0), tenant(1));
-    // Loans end with their session, and a log that is sent again then may exceed the quota.
+    // Reservations end with their session, and a log that is sent again then may exceed the quota.
     let mut broken =
         if one.has_lived && two.has_lived { [one.doubtful, two.doubtful].concat() } else { Vec::new() };
     broken.extend([one.broken, two.broken].concat());

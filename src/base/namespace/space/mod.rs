@@ -45,7 +45,7 @@ pub(super) enum Author<'a> {
     Waiting(&'a Caller<'a>, &'a Update),
     /// A caller whose call has returned: the update comes from a holder's log.
     Returned(&'a Caller<'a>, &'a Update),
-    /// The same for a checked delegation: a quota refuses what the caller cannot have paid for.
+    /// The same for a checked delegation: a quota refuses what the caller cannot have reserved room for.
     Checked(&'a Caller<'a>, &'a Update),
 }
 
@@ -106,12 +106,12 @@ pub(super) fn update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &SpaceUpdat
     let bounded = |len| if len > SpaceUpdate::LIST_MAX { Err(FsError::Invalid) } else { Ok(()) };
     match update {
         SpaceUpdate::SetLimit { account, limit, force } => quotas::set(txn, *account, *limit, *force)?,
-        SpaceUpdate::Borrow { number, payer, need } => {
-            return quotas::lend(txn, caller, *number, *payer, *need).map(UpdateReply::Lent);
+        SpaceUpdate::Reserve { number, payer, need } => {
+            return quotas::reserve(txn, caller, *number, *payer, *need).map(UpdateReply::Lent);
         }
-        SpaceUpdate::Repay(numbers) => {
+        SpaceUpdate::Release(numbers) => {
             bounded(numbers.len())?;
-            numbers.iter().try_for_each(|number| quotas::repay(&txn.records, caller.session, *number))?;
+            numbers.iter().try_for_each(|number| quotas::release(&txn.records, caller.session, *number))?;
         }
         SpaceUpdate::SetTrash { dir, keep_ms } => trash::set(txn, *dir, *keep_ms)?,
         SpaceUpdate::Restore { below, item, inode, parent, name } => {

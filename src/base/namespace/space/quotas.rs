@@ -1,37 +1,39 @@
-//! Limits, and the loans that let a mount return from a call before the cluster has seen the change.
+//! Limits, and the reservations that let a mount return from a call before the cluster has seen the change.
 //!
-//! Holds: no loan and no ordinary update takes usage and loans together beyond a limit. So whatever was paid
-//! from a loan fits, unless the limit was lowered or the file has moved since. An overdraft covers these
-//! cases.
-//! Not here: spending a loan (`client/reservations`).
+//! Holds: no reservation and no ordinary update takes usage and reservations together beyond a limit. So
+//! whatever was charged to a reservation fits, unless the limit was lowered or the file has moved since. An
+//! overdraft covers these cases.
+//! Not here: spending a reservation (`client/reservations`).
 
 use super::super::command::Caller;
 use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
 use super::super::{Txn, View, ViewError};
 use super::records::{
-    self, LENT, LIMIT, LOAN, Lent, Loan, Overdraft, State, Sums, account_key, key, loan_key, overdraft_key,
+    self, LIMIT, Overdraft, RESERVATION, RESERVED, Reservation, Reserved, State, Sums, account_key, key,
+    overdraft_key, reservation_key,
 };
 use super::sums::{self, Moves};
 use super::{charges, cross_quota_links};
 use crate::types::space::{Account, Amount, Limit, Payer, SpaceUpdate};
 use crate::types::{FsError, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
 
-/// A loan takes this part of the free room, so that other mounts find room too.
-const LOAN_PARTS: u64 = 8;
-/// The largest loan: enough for some tenths of a second of the fastest writer.
-const LOAN_MAX: Amount = Amount { bytes: 256 << 20, inodes: 16_384 };
-/// A smaller loan would cost more commands than it saves.
-const LOAN_MIN: Amount = Amount { bytes: 256 << 10, inodes: 8 };
-/// Maximum number of quotas behind one loan, which must fit into a record.
+/// A reservation takes this part of the free room, so that other mounts find room too.
+const RESERVATION_PARTS: u64 = 8;
+/// The largest reservation: enough for some tenths of a second of the fastest writer.
+const RESERVATION_MAX: Amount = Amount { bytes: 256 << 20, inodes: 16_384 };
+/// A smaller reservation would cost more commands than it saves.
+const RESERVATION_MIN: Amount = Amount { bytes: 256 << 10, inodes: 8 };
+/// Maximum number of quotas behind one reservation, which must fit into a record.
 const ACCOUNTS_MAX: usize = 256;
-/// For how long an update that waits for lent room stops new loans. Its client asks again much sooner.
+/// For how long an update that waits for reserved room stops new reservations. Its client asks again much
+/// sooner.
 const WANTED_MS: u64 = 1_000;
 /// The size of an overdraft: some seconds of the fastest writer. Its bounds keep a client with a bound key
 /// from calling all its bytes accepted.
 const OVERDRAFT_BYTES: u64 = 16 << 30;
-/// An inode beyond a limit takes this much of an overdraft, which so covers four of the largest loans.
-const OVERDRAFT_INODE_BYTES: u64 = OVERDRAFT_BYTES / LOAN_MAX.inodes / 4;
+/// An inode beyond a limit takes this much of an overdraft, which so covers four of the largest reservations.
+const OVERDRAFT_INODE_BYTES: u64 = OVERDRAFT_BYTES / RESERVATION_MAX.inodes / 4;
 /// For how long an overdraft lasts. The data servers may be away while a mount has accepted bytes.
 const OVERDRAFT_MS: u64 = 3_600_000;
 
@@ -52,7 +54,7 @@ pub(super) fn set(txn: &mut Txn<'_>, account: Account, limit: Limit, force: bool
     }
     if limit != old {
         records::put_limit(&txn.records, account, limit)?;
-        // Clients forget their payers and loans when they hear of a new epoch.
+        // Clients forget their payers and reservations when they hear of a new epoch.
         let superblock = txn.founded()?;
         superblock.epoch = superblock.epoch.next();
     }
@@ -73,16 +75,17 @@ pub(super) fn allow_overdraft(txn: &mut Txn<'_>, account: Account) -> Result<(),
     txn.records.put(&overdraft_key(account), &Overdraft { until, bytes: OVERDRAFT_BYTES })
 }
 
-/// True if `total` and `lent` together are beyond a limit towards which the account has grown.
-fn is_beyond(limit: Limit, total: Sums, growth: Sums, lent: Amount) -> bool {
+/// True if `total` and `reserved` together are beyond a limit towards which the account has grown.
+fn is_beyond(limit: Limit, total: Sums, growth: Sums, reserved: Amount) -> bool {
     let total = total.usage();
-    let is_over = |max: Option<u64>, used: u64, lent| max.is_some_and(|max| used.saturating_add(lent) > max);
-    (growth.used > 0 && is_over(limit.bytes, total.used, lent.bytes))
-        || (growth.inodes() > 0 && is_over(limit.inodes, total.inodes(), lent.inodes))
+    let is_over =
+        |max: Option<u64>, used: u64, reserved| max.is_some_and(|max| used.saturating_add(reserved) > max);
+    (growth.used > 0 && is_over(limit.bytes, total.used, reserved.bytes))
+        || (growth.inodes() > 0 && is_over(limit.inodes, total.inodes(), reserved.inodes))
 }
 
-/// True if a step of a checked delegation fits. Only a borrower gets lent room, and overdrafts pay for the
-/// rest.
+/// True if a step of a checked delegation fits. Only its holder gets reserved room, and overdrafts pay for
+/// the rest.
 pub(super) fn admit_step(
     records: &Overlay<'_>,
     moves: &Moves,
@@ -93,9 +96,9 @@ pub(super) fn admit_step(
     for (account, growth) in moves.growth() {
         let Some(limit) = read::<Limit>(records, &account_key(LIMIT, account))? else { continue };
         let total = moves.total(records, account)?;
-        let exceeds = |lent| is_beyond(limit, total, growth, lent);
-        if !exceeds(records::of::<Lent>(records, LENT, account)?.amount)
-            || (!exceeds(Amount::default()) && has_loan(records, session, account)?)
+        let exceeds = |reserved| is_beyond(limit, total, growth, reserved);
+        if !exceeds(records::of::<Reserved>(records, RESERVED, account)?.amount)
+            || (!exceeds(Amount::default()) && has_reservation(records, session, account)?)
         {
             continue;
         }
@@ -141,12 +144,12 @@ pub(super) fn refusal(
             continue;
         }
         let total = moves.total(records, account)?;
-        let exceeds = |lent| is_beyond(limit, total, growth, lent);
+        let exceeds = |reserved| is_beyond(limit, total, growth, reserved);
         if exceeds(Amount::default()) {
             return Ok(Some(Err(FsError::Quota)));
         }
-        if exceeds(records::of::<Lent>(records, LENT, account)?.amount)
-            && !is_paid(records, caller, update, account)?
+        if exceeds(records::of::<Reserved>(records, RESERVED, account)?.amount)
+            && !is_charged(records, caller, update, account)?
         {
             crowded.push(account);
         }
@@ -156,13 +159,15 @@ pub(super) fn refusal(
     }
     let until = caller.at.plus_millis(WANTED_MS);
     for account in &crowded {
-        records::change(records, &account_key(LENT, *account), |lent: &mut Lent| lent.wanted_until = until)?;
+        records::change(records, &account_key(RESERVED, *account), |reserved: &mut Reserved| {
+            reserved.wanted_until = until
+        })?;
     }
     Ok(Some(Ok(UpdateReply::RoomIsLent)))
 }
 
-/// True for a publish of writes that have returned under a loan. Such a publish brings their time.
-fn is_paid(
+/// True for a publish of writes that have returned under a reservation. Such a publish brings their time.
+fn is_charged(
     view: &dyn View,
     caller: &Caller<'_>,
     update: &Update,
@@ -171,19 +176,20 @@ fn is_paid(
     let (Update::Publish(publish) | Update::Space(SpaceUpdate::PublishAccepted(publish))) = update else {
         return Ok(false);
     };
-    Ok(publish.mtime.is_some() && has_loan(view, caller.session, account)?)
+    Ok(publish.mtime.is_some() && has_reservation(view, caller.session, account)?)
 }
 
-fn has_loan(view: &dyn View, session: SessionId, account: Account) -> Result<bool, ViewError> {
-    Ok(loans(view, session)?.iter().any(|(_, loan)| loan.accounts.contains(&account)))
+fn has_reservation(view: &dyn View, session: SessionId, account: Account) -> Result<bool, ViewError> {
+    Ok(reservations(view, session)?.iter().any(|(_, reservation)| reservation.accounts.contains(&account)))
 }
 
-fn loans(view: &dyn View, session: SessionId) -> Result<Vec<(Vec<u8>, Loan)>, ViewError> {
-    records::page(view, &key(LOAN, session.0), None, usize::MAX)
+fn reservations(view: &dyn View, session: SessionId) -> Result<Vec<(Vec<u8>, Reservation)>, ViewError> {
+    records::page(view, &key(RESERVATION, session.0), None, usize::MAX)
 }
 
-/// Fails with [`FsError::Quota`] if the room is too small for a loan. `None` if nothing limits the payer.
-pub(super) fn lend(
+/// Fails with [`FsError::Quota`] if the room is too small for a reservation. `None` if nothing limits the
+/// payer.
+pub(super) fn reserve(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
     number: u64,
@@ -203,45 +209,51 @@ pub(super) fn lend(
     if accounts.is_empty() {
         return Ok(None);
     }
-    let (key, mut amount) = (loan_key(caller.session, number), LOAN_MAX);
+    let (key, mut amount) = (reservation_key(caller.session, number), RESERVATION_MAX);
     for &account in &accounts {
-        let (limit, lent): (Limit, Lent) =
-            (records::of(records, LIMIT, account)?, records::of(records, LENT, account)?);
-        if caller.at < lent.wanted_until {
+        let (limit, reserved): (Limit, Reserved) =
+            (records::of(records, LIMIT, account)?, records::of(records, RESERVED, account)?);
+        if caller.at < reserved.wanted_until {
             return Err(FsError::Quota.into());
         }
         let usage = records::total(records, account)?.usage();
-        let share = |max: Option<u64>, used, lent, min| {
-            let share =
-                max.map_or(u64::MAX, |max| max.saturating_sub(used).saturating_sub(lent) / LOAN_PARTS);
+        let share = |max: Option<u64>, used, reserved, min| {
+            let share = max.map_or(u64::MAX, |max| {
+                max.saturating_sub(used).saturating_sub(reserved) / RESERVATION_PARTS
+            });
             if share < min { 0 } else { share }
         };
-        amount.bytes = amount.bytes.min(share(limit.bytes, usage.used, lent.amount.bytes, LOAN_MIN.bytes));
-        amount.inodes =
-            amount.inodes.min(share(limit.inodes, usage.inodes(), lent.amount.inodes, LOAN_MIN.inodes));
+        amount.bytes =
+            amount.bytes.min(share(limit.bytes, usage.used, reserved.amount.bytes, RESERVATION_MIN.bytes));
+        amount.inodes = amount.inodes.min(share(
+            limit.inodes,
+            usage.inodes(),
+            reserved.amount.inodes,
+            RESERVATION_MIN.inodes,
+        ));
     }
-    let is_too_much =
-        accounts.len() > ACCOUNTS_MAX || loans(records, caller.session)?.len() >= SpaceUpdate::LIST_MAX;
+    let is_too_much = accounts.len() > ACCOUNTS_MAX
+        || reservations(records, caller.session)?.len() >= SpaceUpdate::LIST_MAX;
     if amount.minus(need).is_none() || is_too_much || records.get(&key)?.is_some() {
         return Err(FsError::Quota.into());
     }
     for account in &accounts {
-        records::change(records, &account_key(LENT, *account), |lent: &mut Lent| {
-            lent.amount.bytes += amount.bytes;
-            lent.amount.inodes += amount.inodes;
-            lent.wanted_until = Timestamp::default();
+        records::change(records, &account_key(RESERVED, *account), |reserved: &mut Reserved| {
+            reserved.amount.bytes += amount.bytes;
+            reserved.amount.inodes += amount.inodes;
+            reserved.wanted_until = Timestamp::default();
         })?;
     }
-    records.put(&key, &Loan { amount, accounts })?;
+    records.put(&key, &Reservation { amount, accounts })?;
     Ok(Some(amount))
 }
 
-pub(super) fn repay(records: &Overlay<'_>, session: SessionId, number: u64) -> Result<(), ViewError> {
-    let key = loan_key(session, number);
-    let Some(loan) = read::<Loan>(records, &key)? else { return Ok(()) };
-    for account in loan.accounts {
-        records::change(records, &account_key(LENT, account), |lent: &mut Lent| {
-            lent.amount = lent.amount.minus(loan.amount).unwrap_or_default();
+pub(super) fn release(records: &Overlay<'_>, session: SessionId, number: u64) -> Result<(), ViewError> {
+    let key = reservation_key(session, number);
+    let Some(reservation) = read::<Reservation>(records, &key)? else { return Ok(()) };
+    for account in reservation.accounts {
+        records::change(records, &account_key(RESERVED, account), |reserved: &mut Reserved| {
+            reserved.amount = reserved.amount.minus(reservation.amount).unwrap_or_default();
         })?;
     }
     records.delete(&key)
@@ -249,5 +261,7 @@ pub(super) fn repay(records: &Overlay<'_>, session: SessionId, number: u64) -> R
 
 pub(crate) fn session_ended(txn: &Txn<'_>, session: SessionId) -> Result<(), ViewError> {
     let records = &txn.records;
-    loans(records, session)?.iter().try_for_each(|(key, _)| repay(records, session, records::last(key)?))
+    reservations(records, session)?
+        .iter()
+        .try_for_each(|(key, _)| release(records, session, records::last(key)?))
 }

@@ -4,8 +4,8 @@
 //! 30                       state
 //! 31 kind:1 id:8           sums of an account
 //! 32 kind:1 id:8           limit of an account
-//! 33 kind:1 id:8           all loans of an account together
-//! 34 session:8 number:8    loan
+//! 33 kind:1 id:8           all reservations of an account together
+//! 34 session:8 number:8    reservation
 //! 35 inode:8               where a file without a name counts
 //! 36 00 inode:8            rule of the trash on a directory
 //! 36 01 dir:8 number:8     item in the trash
@@ -36,8 +36,8 @@ pub(crate) const TAGS: RangeInclusive<u8> = 0x30..=0x37;
 const STATE: &[u8] = &[0x30];
 pub(super) const SUMS: &[u8] = &[0x31];
 pub(super) const LIMIT: &[u8] = &[0x32];
-pub(super) const LENT: &[u8] = &[0x33];
-pub(super) const LOAN: &[u8] = &[0x34];
+pub(super) const RESERVED: &[u8] = &[0x33];
+pub(super) const RESERVATION: &[u8] = &[0x34];
 pub(super) const LOOSE: &[u8] = &[0x35];
 pub(super) const RULE: &[u8] = &[0x36, 0];
 pub(super) const ITEM: &[u8] = &[0x36, 1];
@@ -69,8 +69,8 @@ pub(super) fn overdraft_key(account: Account) -> Vec<u8> {
     [OVERDRAFT, &account_key(LIMIT, account)[1..]].concat()
 }
 
-pub(super) fn loan_key(session: SessionId, number: u64) -> Vec<u8> {
-    key(&key(LOAN, session.0), number)
+pub(super) fn reservation_key(session: SessionId, number: u64) -> Vec<u8> {
+    key(&key(RESERVATION, session.0), number)
 }
 
 pub(super) fn item_key(id: ItemId) -> Vec<u8> {
@@ -228,15 +228,15 @@ impl Neg for Sums {
 
 /// The room of an account that is reserved for mounts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Lent {
+pub(super) struct Reserved {
     pub(super) amount: Amount,
-    /// An update waits for this room, so the account gives no loan until then.
+    /// An update waits for this room, so the account gives no reservation until then.
     pub(super) wanted_until: Timestamp,
 }
 
 /// The same amount, reserved in each of some accounts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Loan {
+pub(super) struct Reservation {
     pub(super) amount: Amount,
     pub(super) accounts: Vec<Account>,
 }
@@ -347,8 +347,8 @@ records! {
     State = "state of quotas";
     Sums = "sums";
     Limit = "limit";
-    Lent = "lent room";
-    Loan = "loan";
+    Reserved = "lent room";
+    Reservation = "loan";
     Loose = "file without a name";
     Rule = "rule of the trash";
     Overdraft = "overdraft";
@@ -394,8 +394,8 @@ pub(super) fn put_rule(records: &Overlay<'_>, dir: InodeId, rule: Option<Rule>) 
 /// Deletes the records of a directory that was freed.
 pub(super) fn forget_dir(records: &Overlay<'_>, dir: InodeId) -> Result<(), ViewError> {
     records.delete(&account_key(SUMS, Account::Dir(dir)))?;
-    let lent = account_key(LENT, Account::Dir(dir));
-    change(records, &lent, |lent: &mut Lent| lent.wanted_until = Timestamp::default())?;
+    let reserved = account_key(RESERVED, Account::Dir(dir));
+    change(records, &reserved, |reserved: &mut Reserved| reserved.wanted_until = Timestamp::default())?;
     put_limit(records, Account::Dir(dir), Limit::default())?;
     put_rule(records, dir, None)
 }
@@ -409,14 +409,14 @@ pub(crate) fn is_in_trash(view: &dyn View, inode: InodeId) -> Result<bool, ViewE
     Ok(view.get(&key(TRASHED_INODE, inode.0))?.is_some())
 }
 
-/// Validates a record of a dump. False for loans and overdrafts, which end with their sessions.
+/// Validates a record of a dump. False for reservations and overdrafts, which end with their sessions.
 pub(crate) fn survives_restore(key: &[u8], value: &[u8]) -> Result<bool, ViewError> {
     let is = |table: &[u8], len: usize| key.starts_with(table) && key.len() == len;
     match () {
         () if is(STATE, 1) => State::decode(value).map(|_| true),
         () if is(SUMS, 10) => account_in(key).and(Sums::decode(value)).map(|_| true),
         () if is(LIMIT, 10) => account_in(key).and(Limit::decode(value)).map(|_| true),
-        () if is(LENT, 10) || is(LOAN, 17) => Ok(false),
+        () if is(RESERVED, 10) || is(RESERVATION, 17) => Ok(false),
         () if is(LOOSE, 9) => Loose::decode(value).map(|_| true),
         () if is(RULE, 10) => Rule::decode(value).map(|_| true),
         () if is(ITEM, 18) => Item::decode(value).map(|_| true),
@@ -459,8 +459,11 @@ mod tests {
             of(STATE, &state),
             of(&account_key(SUMS, Account::Dir(dir)), &Sums { used: 1, size: 2, files: 3, dirs: 4 }),
             of(&account_key(LIMIT, Account::User(6)), &MAX),
-            of(&account_key(LENT, Account::Group(7)), &Lent { amount: AMOUNT, wanted_until: at }),
-            of(&loan_key(SessionId(2), 3), &Loan { amount: AMOUNT, accounts: vec![Account::User(6)] }),
+            of(&account_key(RESERVED, Account::Group(7)), &Reserved { amount: AMOUNT, wanted_until: at }),
+            of(
+                &reservation_key(SessionId(2), 3),
+                &Reservation { amount: AMOUNT, accounts: vec![Account::User(6)] },
+            ),
             of(&key(LOOSE, 3), &Loose { dir: Some(dir), uncounted: 4 }),
             of(&key(RULE, 3), &Rule { keep_ms: 9 }),
             of(&item_key(id), &item),

@@ -1,4 +1,4 @@
-//! Random histories with `check` after each command, and stories of loans and the trash.
+//! Random histories with `check` after each command, and stories of reservations and the trash.
 
 use super::super::ops::fixture::{Bench, name};
 use super::super::{Command, Op, Reply, Txn, apply, check, orphans};
@@ -247,7 +247,7 @@ fn files_that_change_while_they_are_counted_count_once() {
 }
 
 #[test]
-fn lent_room_is_kept_for_its_borrower_and_a_removed_file_is_no_way_around() {
+fn reserved_room_is_kept_for_its_holder_and_a_removed_file_is_no_way_around() {
     const MIB: u64 = 1 << 20;
     let mut bench = bench();
     let dir = make(&mut bench, ROOT_INODE, "dir", FileKind::Dir);
@@ -255,13 +255,13 @@ fn lent_room_is_kept_for_its_borrower_and_a_removed_file_is_no_way_around() {
     let mut send = |update| run(&mut bench, 0, update);
     send(limit(Account::Dir(dir), Some(80 * MIB), None, false)).unwrap();
     let (payer, need) = (Payer { dir: Some(dir), owner: None }, Amount { bytes: 1, inodes: 0 });
-    let borrow = |number| Update::Space(SpaceUpdate::Borrow { number, payer, need });
-    assert!(matches!(send(borrow(1)), Ok(UpdateReply::Lent(Some(lent))) if lent.bytes == 10 * MIB));
+    let reserve = |number| Update::Space(SpaceUpdate::Reserve { number, payer, need });
+    assert!(matches!(send(reserve(1)), Ok(UpdateReply::Lent(Some(reserved))) if reserved.bytes == 10 * MIB));
     assert_eq!(send(Update::Publish(write(file, 0, 71 * MIB))), Ok(UpdateReply::RoomIsLent));
-    assert_eq!(send(borrow(2)), Err(FsError::Quota), "the update that waits comes first");
+    assert_eq!(send(reserve(2)), Err(FsError::Quota), "the update that waits comes first");
     send(Update::Publish(write(file, 0, 70 * MIB))).unwrap();
     send(Update::Publish(write(file, 0, 79 * MIB).written(Timestamp(1)))).unwrap();
-    send(Update::Space(SpaceUpdate::Repay(vec![1]))).unwrap();
+    send(Update::Space(SpaceUpdate::Release(vec![1]))).unwrap();
     send(Update::Publish(write(file, 0, 80 * MIB))).unwrap();
     assert_eq!(send(Update::Publish(write(file, 80 * MIB, 1))), Err(FsError::Quota));
     send(unlink(dir, "file", false)).unwrap();
@@ -269,7 +269,7 @@ fn lent_room_is_kept_for_its_borrower_and_a_removed_file_is_no_way_around() {
     assert_eq!(send(Update::Publish(write(file, 160 * MIB, 1))), Err(FsError::Quota));
     bench.command(Op::FreeOrphans(vec![file])).unwrap();
     bench.now = bench.now.plus_millis(2_000);
-    run(&mut bench, 0, borrow(3)).unwrap();
+    run(&mut bench, 0, reserve(3)).unwrap();
     run(&mut bench, 0, Update::CloseSession).unwrap();
 }
 

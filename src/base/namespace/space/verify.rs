@@ -1,4 +1,4 @@
-//! The invariants of sums, loans and the trash, for `check`.
+//! The invariants of sums, reservations and the trash, for `check`.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -11,8 +11,8 @@ use super::super::{Txn, View, ViewError, backrefs};
 use super::attributes;
 use super::charges::Charge;
 use super::records::{
-    self, Attributes, Expiry, Item, Lent, Loan, Loose, Rule, State, Sums, TrashedInode, account_in,
-    expiry_key, item_key, last,
+    self, Attributes, Expiry, Item, Loose, Reservation, Reserved, Rule, State, Sums, TrashedInode,
+    account_in, expiry_key, item_key, last,
 };
 use super::sums::Moves;
 use crate::types::space::{Account, Amount, Limit};
@@ -23,7 +23,7 @@ pub(crate) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
     let (state, mut bad) = (State::of(view)?, Vec::new());
     sums(view, &state, &mut bad)?;
     shares(view, &mut bad)?;
-    loans(view, &mut bad)?;
+    reservations(view, &mut bad)?;
     settings(view, &state, &mut bad)?;
     trash(view, &state, &mut bad)?;
     Ok(bad)
@@ -77,25 +77,27 @@ fn shares(view: &dyn View, bad: &mut Vec<String>) -> Result<(), ViewError> {
     Ok(())
 }
 
-fn loans(view: &dyn View, bad: &mut Vec<String>) -> Result<(), ViewError> {
-    let mut lent = BTreeMap::<Account, [Amount; 2]>::new();
-    for (key, loan) in all::<Loan>(view, records::LOAN)? {
+fn reservations(view: &dyn View, bad: &mut Vec<String>) -> Result<(), ViewError> {
+    let mut reserved = BTreeMap::<Account, [Amount; 2]>::new();
+    for (key, reservation) in all::<Reservation>(view, records::RESERVATION)? {
         let session = SessionId(keys::first(&key).unwrap_or_default());
         if view.get(&keys::session(session))?.is_none() {
-            bad.push(format!("session {session} has ended, but still has a loan"));
+            bad.push(format!("session {session} has ended, but still has a reservation"));
         }
-        for account in loan.accounts {
-            let [sum, _] = lent.entry(account).or_default();
-            sum.bytes = sum.bytes.saturating_add(loan.amount.bytes);
-            sum.inodes = sum.inodes.saturating_add(loan.amount.inodes);
+        for account in reservation.accounts {
+            let [sum, _] = reserved.entry(account).or_default();
+            sum.bytes = sum.bytes.saturating_add(reservation.amount.bytes);
+            sum.inodes = sum.inodes.saturating_add(reservation.amount.inodes);
         }
     }
-    for (key, stored) in all::<Lent>(view, records::LENT)? {
-        lent.entry(account_in(&key)?).or_default()[1] = stored.amount;
+    for (key, stored) in all::<Reserved>(view, records::RESERVED)? {
+        reserved.entry(account_in(&key)?).or_default()[1] = stored.amount;
     }
-    let wrong = lent.iter().filter(|(_, [sum, stored])| sum != stored);
+    let wrong = reserved.iter().filter(|(_, [sum, stored])| sum != stored);
     bad.extend(
-        wrong.map(|(account, [sum, stored])| format!("{account:?} has lent {sum:?}, but counts {stored:?}")),
+        wrong.map(|(account, [sum, stored])| {
+            format!("{account:?} has reserved {sum:?}, but counts {stored:?}")
+        }),
     );
     Ok(())
 }

@@ -1,15 +1,15 @@
 //! Makes `write(2)` itself fail when a quota is full.
 //!
-//! Holds: under a quota, a mount buffers a write only if a loan pays for it. Any other write is published
-//! before it returns, and leaves nothing behind if it is refused. A buffered write is stored even if its file
-//! comes under a full quota meanwhile.
+//! Holds: under a quota, a mount buffers a write only if a reservation covers it. Any other write is
+//! published before it returns, and leaves nothing behind if it is refused. A buffered write is stored even
+//! if its file comes under a full quota meanwhile.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::super::ClientError;
-use super::super::reservations::Expense;
+use super::super::reservations::Charge;
 use super::File;
 use super::unpublished::State;
 use crate::types::space::SpaceUpdate;
@@ -17,24 +17,28 @@ use crate::types::{Cred, FsError, Update};
 
 impl File {
     /// True if a write of `len` bytes may be buffered.
-    pub(super) async fn pay(&self, state: &mut State, len: usize) -> Result<bool, ClientError> {
-        // Only a mount flushes in the background. Another program might keep a loan for ever.
+    pub(super) async fn charge(&self, state: &mut State, len: usize) -> Result<bool, ClientError> {
+        // Only a mount flushes in the background. Another program might keep a reservation for ever.
         if !self.0.shared || len == 0 || self.core().has_no_quotas() {
             return Ok(true);
         }
-        let expense = Expense::Write(self.inode(), len as u64);
-        let Ok(loan) = self.core().pay(&self.session(), expense, true).await? else { return Ok(false) };
-        let new = loan.filter(|loan| !state.loans.last().is_some_and(|last| Arc::ptr_eq(last, loan)));
-        state.loans.extend(new);
+        let charge = Charge::Write(self.inode(), len as u64);
+        let Ok(reservation) = self.core().charge(&self.session(), charge, true).await? else {
+            return Ok(false);
+        };
+        let new = reservation.filter(|reservation| {
+            !state.reservations.last().is_some_and(|last| Arc::ptr_eq(last, reservation))
+        });
+        state.reservations.extend(new);
         // The session may have ended during the wait.
         self.writable(state).await.map(|()| true)
     }
 
-    /// True if the holder's log can pay for `len` bytes. After an error they are sent as usual, and that
-    /// request reports it.
-    pub(super) async fn has_loan(&self, len: usize) -> bool {
-        let (core, expense) = (self.core(), Expense::Write(self.inode(), len as u64));
-        core.has_no_quotas() || matches!(core.pay(&self.session(), expense, false).await, Ok(Ok(_)))
+    /// True if the holder's log has a reservation for `len` bytes. After an error they are sent as usual, and
+    /// that request reports it.
+    pub(super) async fn has_reservation(&self, len: usize) -> bool {
+        let (core, charge) = (self.core(), Charge::Write(self.inode(), len as u64));
+        core.has_no_quotas() || matches!(core.charge(&self.session(), charge, false).await, Ok(Ok(_)))
     }
 
     /// Publishes the next pending writes once more, if a quota has refused them with `error`.
@@ -47,7 +51,7 @@ impl File {
             return Err(error);
         }
         // Later writes must ask the quota that the file is under now.
-        self.core().loans.forget_payers();
+        self.core().reservations.forget_payers();
         let (extents, pending_count) = state.next_publish();
         let update = Update::Space(SpaceUpdate::PublishAccepted(self.stamped(state, extents, false)));
         match self.update(state, update, pending_count).await {
@@ -56,7 +60,7 @@ impl File {
         }
     }
 
-    pub(super) async fn write_unpaid(
+    pub(super) async fn write_uncharged(
         &self,
         state: &mut State,
         cred: &Cred,
