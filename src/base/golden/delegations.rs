@@ -27,7 +27,7 @@ pub(super) fn peeks() -> Vec<MetaRequest> {
     [Peek::Ask(claim), Peek::Tell(claim, Some(WRITTEN))].map(MetaRequest::Peek).into()
 }
 
-pub(super) fn sharing(make: MakeNode) -> impl Iterator<Item = Update> {
+pub(super) fn range_claims(make: MakeNode) -> impl Iterator<Item = Update> {
     let steps = [
         RangeClaim::Begin { number: 7, range: 5..300, or_whole: true },
         RangeClaim::Change { number: 7, ranges: vec![1..2, 5..300], ahead_to: 600 },

@@ -166,7 +166,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend(super::space::unlinks());
     all.extend(super::snapshots::updates());
     all.extend(super::objects::updates());
-    all.extend(super::delegations::sharing(make(FileKind::File)));
+    all.extend(super::delegations::range_claims(make(FileKind::File)));
     all.extend(super::feed::updates());
     all
 }

@@ -190,7 +190,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Owner(update) => {
             ops::delegation::update(txn, caller, update, runner(txn, update.delegation())?)
         }
-        Update::ClaimRanges(inode, step) => ops::share::update(txn, caller, *inode, step),
+        Update::ClaimRanges(inode, step) => ops::range_claim::update(txn, caller, *inode, step),
         Update::MakeOwned { batch, make, number } => {
             let outcome = ops::delegation::update(txn, caller, batch, runner(txn, batch.delegation())?)?;
             if matches!(outcome, UpdateReply::Resent { .. }) {
@@ -207,7 +207,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::OpenSession(_) | Update::CloseSession => Err(FsError::Invalid.into()),
     };
     if reply.is_ok() {
-        ops::share::forget_overwritten(txn, update)?;
+        ops::range_claim::forget_overwritten(txn, update)?;
     }
     backrefs::follow(txn)?;
     reply

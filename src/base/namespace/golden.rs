@@ -170,7 +170,10 @@ fn of_files_and_servers() -> Vec<Sample> {
         ),
         of_inode("of a device", &Inode { rdev: 0x0103, ..sample_inode(FileKind::CharDev) }),
         of_inode("with a claim", &Inode { claim: Some((SessionId(300), 7)), ..sample_inode(FileKind::File) }),
-        of_inode("with a share", &Inode { shares: vec![sample_share()], ..sample_inode(FileKind::File) }),
+        of_inode(
+            "with a share",
+            &Inode { range_claims: vec![sample_range_claim()], ..sample_inode(FileKind::File) },
+        ),
         of_inode(
             "with a grant",
             &Inode { delegation: Some((SessionId(300), 7)), ..sample_inode(FileKind::File) },
@@ -419,7 +422,7 @@ fn golden_keys() {
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
 }
 
-fn sample_share() -> super::store::records::Share {
+fn sample_range_claim() -> super::store::records::StoredRangeClaim {
     let ranges = vec![1..2, 5..300];
-    super::store::records::Share { claim: (SessionId(300), 7), rank: 2, ranges, has_lapsed: true }
+    super::store::records::StoredRangeClaim { claim: (SessionId(300), 7), rank: 2, ranges, has_lapsed: true }
 }

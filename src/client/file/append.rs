@@ -35,7 +35,7 @@ impl File {
         self.flush_locked(&mut state).await?;
         let len = data.len() as u64;
         if data.is_empty() {
-            self.stop_sharing(&mut state);
+            self.end_range_claim(&mut state);
             return Ok(self.0.client.getattr(self.inode()).await?.size);
         }
         Ok(self.write_through(&mut state, cred, None, data).await?.size.saturating_sub(len))

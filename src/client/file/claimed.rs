@@ -6,7 +6,7 @@
 //! certainly alive. A claim begins and ends only while the mutex of the file's state is held.
 //! (Decision 0028.)
 //! Not here: the table of claims, and messages about them (`claims`); several writers at a time
-//! (`sharing`).
+//! (`range_claims`).
 
 use std::ops::Range;
 use std::pin::pin;
@@ -18,7 +18,7 @@ use futures::future::BoxFuture;
 
 use super::super::coherence::claims::{Claimant, HeldClaim};
 use super::super::{Client, ClientError};
-use super::cover::{Cover, Next};
+use super::claimed_ranges::{ClaimedRanges, Next};
 use super::unpublished::State;
 use super::{File, Inner, SIZE_MAX, attr_of};
 use crate::runtime;
@@ -63,7 +63,7 @@ impl Client {
                 claim.grant(handle.session().clone(), attr.inode);
                 let file = self.shared_file(handle, Some(&attr));
                 let mut state = file.0.state.lock().await;
-                *file.0.cover.lock() = Cover::new(claim.number, RangeClaim::WHOLE);
+                *file.0.claimed_ranges.lock() = ClaimedRanges::new(claim.number, RangeClaim::WHOLE);
                 state.claim.insert(claim).belongs_to(Arc::<Inner>::downgrade(&file.0));
                 drop(state);
                 Ok((attr, Some(file)))
@@ -169,7 +169,7 @@ impl File {
         let mut takes_turns = false;
         while !state.has_live_claim() || !self.reserve(state, range) {
             if state.has_live_claim() {
-                let next = self.0.cover.lock().next(range);
+                let next = self.0.claimed_ranges.lock().next(range);
                 takes_turns = next == Next::TakeTurns;
                 if let Next::Widen(ranges, ahead_to) = next
                     && self.widen(ranges, ahead_to).await?
@@ -184,14 +184,14 @@ impl File {
             state.claim = None;
             self.writable(state).await?;
             let Some(claim) = self.core().claims.begin() else { break };
-            let may_share = !takes_turns
+            let may_claim_range = !takes_turns
                 && !range.is_empty()
                 && state.is_published()
                 && self.core().claims.may_claim_ranges();
-            match self.begin_claim(state, claim, may_share.then_some(range)).await {
+            match self.begin_claim(state, claim, may_claim_range.then_some(range)).await {
                 // The next round of the loop moves the file to a new session, or fails.
                 Ok(()) | Err(ClientError::SessionExpired { .. }) => {}
-                Err(e) if e.is_unknown_to_servers() && may_share => self.core().claims.pause_ranges(),
+                Err(e) if e.is_unknown_to_servers() && may_claim_range => self.core().claims.pause_ranges(),
                 Err(e) if e.is_unknown_to_servers() => self.core().claims.pause(&e),
                 Err(e) => return Err(e),
             }
@@ -223,11 +223,11 @@ impl File {
             if claimed != RangeClaim::WHOLE {
                 core.claims.count_range();
             }
-            *self.0.cover.lock() = Cover::new(number, claimed);
+            *self.0.claimed_ranges.lock() = ClaimedRanges::new(number, claimed);
             state.builds_on(&attr);
             return Ok(());
         }
-        *self.0.cover.lock() = Cover::new(number, RangeClaim::WHOLE);
+        *self.0.claimed_ranges.lock() = ClaimedRanges::new(number, RangeClaim::WHOLE);
         // Earlier writes without a claim may be anywhere.
         self.reserve(state, &RangeClaim::WHOLE);
         self.catch_up(state).await

@@ -10,7 +10,7 @@
 //! Holds: a flush publishes bytes only after all their blocks are durable. After a failed flush the file is
 //! unchanged, and the bytes are kept for the next flush as long as the file exists. Publishes keep the order
 //! of the writes, and none takes effect twice.
-//! Not here: writes that other clients see before a flush (`claimed`, `cover`, `sharing`).
+//! Not here: writes that other clients see before a flush (`claimed`, `claimed_ranges`, `range_claims`).
 //!
 //! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `kept`,
 //! `next_session`, `changes`;
@@ -22,10 +22,10 @@ mod blocks;
 pub(super) mod by_inode;
 mod changes;
 mod claimed;
+mod claimed_ranges;
 mod clone_range;
 mod conflict_copy;
 mod contents;
-mod cover;
 pub(super) mod cursor;
 mod discard_blocks;
 pub(super) mod extents;
@@ -40,11 +40,11 @@ mod own_changes;
 mod peek;
 pub(super) mod put;
 mod quota_charge;
+mod range_claims;
 pub(super) mod read_ahead;
 pub(super) mod reader;
 pub(super) mod replace;
 mod runs;
-mod sharing;
 mod stamp;
 pub(super) mod truncate_in_steps;
 mod unknown_outcome;
@@ -74,7 +74,7 @@ use super::error::At;
 use super::options::OpenOptions;
 use super::{Client, ClientError};
 
-use self::cover::Cover;
+use self::claimed_ranges::ClaimedRanges;
 use self::lost_writes::Losses;
 pub use self::lost_writes::{Told, Untold};
 use self::overlay::Overlay;
@@ -116,7 +116,7 @@ struct Inner {
     state: Mutex<State>,
     overlay: Lock<Overlay>,
     /// The ranges of the latest claim.
-    cover: Lock<Cover>,
+    claimed_ranges: Lock<ClaimedRanges>,
     losses: Lock<Losses>,
     sync_mark: super::SyncMark,
     /// Records how many losses of written-back changes had happened before the file was opened.
@@ -215,7 +215,7 @@ impl Client {
             block_len,
             state: Mutex::new(state),
             overlay: Lock::new(Overlay::default()),
-            cover: Lock::new(Cover::new(0, RangeClaim::WHOLE)),
+            claimed_ranges: Lock::new(ClaimedRanges::new(0, RangeClaim::WHOLE)),
             losses: Lock::default(),
             sync_mark: self.sync_mark(),
             opened_mark: self.sync_mark(),
@@ -389,7 +389,7 @@ impl File {
     /// Those of [`File::write_at`].
     pub async fn write_at_as(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let mut state = self.0.state.lock().await;
-        self.stop_sharing_outside(&mut state, &(offset..offset.saturating_add(data.len() as u64))).await;
+        self.end_range_claim_outside(&mut state, &(offset..offset.saturating_add(data.len() as u64))).await;
         self.write_locked(&mut state, cred, offset, data).await
     }
 
@@ -579,7 +579,7 @@ impl File {
         pending_count: usize,
     ) -> Result<UpdateReply, ClientError> {
         if pending_count == 0 {
-            self.stop_sharing(state);
+            self.end_range_claim(state);
         }
         if let Some(result) = self.log(state, &update, pending_count > 0) {
             return Ok(result.inspect(|_| drop(state.pending.drain(..pending_count)))?);

@@ -2,16 +2,16 @@
 //!
 //! Holds: a byte has at most one claim; a claim changes no attribute. A claim stays in the record after its
 //! session has ended: the leader ends such a claim when another session needs the file.
-//! Not here: claims on ranges (`share`); asking a client to end its claim (`meta::claims`).
+//! Not here: claims on ranges (`range_claim`); asking a client to end its claim (`meta::claims`).
 
 use super::super::command::Caller;
 use super::super::store::keys;
 use super::super::store::records::{
-    Inode, Record, StoredInodeClaimed, StoredInodeDelegated, StoredInodeShared,
+    Inode, Record, StoredInodeClaimed, StoredInodeDelegated, StoredInodeRangeClaimed,
 };
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError};
-use super::share;
+use super::range_claim;
 use crate::types::{Claim, FileKind, FsError, InodeId, MakeNode, QueryReply, SessionId, Update, UpdateReply};
 
 /// The claim on a file, if it has one. Several claims count as one: see [`Claim::is_joint`].
@@ -30,8 +30,8 @@ pub fn claims_behind(view: &dyn View, claim: Claim) -> Result<Vec<Claim>, ViewEr
     let Some(file) = claimed(view, claim.inode)? else { return Ok(Vec::new()) };
     let of_file = |(session, number)| Claim { session, number, ..claim };
     Ok(if claim.is_joint() {
-        let older = file.standing_shares().filter(|share| share.rank <= claim.number);
-        older.map(|share| of_file(share.claim)).collect()
+        let older = file.standing_range_claims().filter(|held| held.rank <= claim.number);
+        older.map(|held| of_file(held.claim)).collect()
     } else {
         file.claims().map(of_file).filter(|standing| *standing == claim).collect()
     })
@@ -47,7 +47,8 @@ pub fn claims_in_the_way(
     update: &Update,
 ) -> Result<Vec<Claim>, ViewError> {
     let Some(inode) = update.subject() else { return Ok(Vec::new()) };
-    let all = claimed(view, inode)?.into_iter().flat_map(|file| share::in_the_way(&file, session, update));
+    let all =
+        claimed(view, inode)?.into_iter().flat_map(|file| range_claim::in_the_way(&file, session, update));
     Ok(all.map(|(session, number)| Claim { session, number, inode }).collect())
 }
 
@@ -57,7 +58,11 @@ fn claimed(view: &dyn View, inode: InodeId) -> Result<Option<Inode>, ViewError> 
     let record = view.get(&keys::inode(inode))?.filter(|r| {
         matches!(
             r.first().map(|v| v & !Inode::HINTED),
-            Some(StoredInodeClaimed::VERSION | StoredInodeShared::VERSION | StoredInodeDelegated::VERSION)
+            Some(
+                StoredInodeClaimed::VERSION
+                    | StoredInodeRangeClaimed::VERSION
+                    | StoredInodeDelegated::VERSION
+            )
         )
     });
     record.map(|record| Inode::decode(&record)).transpose()
@@ -77,7 +82,7 @@ pub fn claims_in(view: &dyn View, reply: &QueryReply) -> Result<Vec<Claim>, View
 pub(crate) fn admit(txn: &mut Txn<'_>, session: SessionId, update: &Update) -> Step<()> {
     let Some(inode) = update.subject() else { return Ok(()) };
     match txn.any_inode(inode)? {
-        Some(file) if !share::in_the_way(file, session, update).is_empty() => {
+        Some(file) if !range_claim::in_the_way(file, session, update).is_empty() => {
             Err(FsError::TooManyInFlight.into())
         }
         _ => Ok(()),
@@ -89,7 +94,7 @@ pub(crate) fn begin(txn: &mut Txn<'_>, caller: &Caller<'_>, id: InodeId, number:
     if txn.inode(id)?.kind != FileKind::File {
         return Err(FsError::Invalid.into());
     }
-    share::claim_whole(txn, id, (caller.session, number))?;
+    range_claim::claim_whole(txn, id, (caller.session, number))?;
     Ok(UpdateReply::Done)
 }
 
@@ -113,7 +118,7 @@ pub(crate) fn end(txn: &mut Txn<'_>, claims: &[Claim]) -> Step<UpdateReply> {
         if txn.any_inode(*inode)?.is_some_and(|inode| inode.claim == Some((*session, *number))) {
             txn.with_inode(*inode, |inode| inode.claim = None)?;
         } else {
-            share::end(txn, *inode, (*session, *number))?;
+            range_claim::end(txn, *inode, (*session, *number))?;
         }
     }
     Ok(UpdateReply::Done)

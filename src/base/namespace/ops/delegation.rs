@@ -134,10 +134,10 @@ fn take(
 ) -> Step<()> {
     let can_be_delegated = |inode: &Inode| {
         let is_too_large = inode.is_dir() && inode.size > NAMES_MAX;
-        let is_shared = inode.standing_shares().next().is_some();
+        let has_range_claims = inode.standing_range_claims().next().is_some();
         inode.nlink > 0
             && !is_too_large
-            && !is_shared
+            && !has_range_claims
             && inode.claim.is_none_or(|(writer, _)| writer == session)
     };
     for id in ids {

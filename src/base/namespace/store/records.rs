@@ -210,7 +210,7 @@ pub(in crate::namespace) struct Inode {
     /// For a file with a claim: the session and the number of the claim.
     pub(in crate::namespace) claim: Option<(SessionId, u64)>,
     /// For a file: the claims on ranges, the oldest first. Beside `claim`, all of them have lapsed.
-    pub(in crate::namespace) shares: Vec<Share>,
+    pub(in crate::namespace) range_claims: Vec<StoredRangeClaim>,
     /// The delegation that took this inode: the holder's session and the delegation's number. If that
     /// delegation has ended, the inode is no longer delegated, even if this field is still set.
     pub(in crate::namespace) delegation: Option<(SessionId, u64)>,
@@ -281,23 +281,25 @@ impl Record for StoredInodeDelegated {
 
 /// The claim of one session on ranges of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::namespace) struct Share {
+pub(in crate::namespace) struct StoredRangeClaim {
     pub(in crate::namespace) claim: (SessionId, u64),
-    /// Higher than that of all older shares of the file. A joint claim has the highest rank as its number.
+    /// Higher than that of all older range claims of the file. A joint claim has the highest rank as its
+    /// number.
     pub(in crate::namespace) rank: u64,
     pub(in crate::namespace) ranges: Vec<std::ops::Range<u64>>,
-    /// True if the session has ended. The share then only proves that nobody has changed its ranges since.
+    /// True if the session has ended. The range claim then only proves that nobody has changed its ranges
+    /// since.
     pub(in crate::namespace) has_lapsed: bool,
 }
 
-/// The version of the inode record for a file with shares. It wraps a record of the versions 1 to 3.
+/// The version of the inode record for a file with range claims. It wraps a record of the versions 1 to 3.
 #[derive(Serialize, Deserialize)]
-pub(in crate::namespace) struct StoredInodeShared {
-    shares: Vec<Share>,
+pub(in crate::namespace) struct StoredInodeRangeClaimed {
+    range_claims: Vec<StoredRangeClaim>,
     record: Bytes,
 }
 
-impl Record for StoredInodeShared {
+impl Record for StoredInodeRangeClaimed {
     const VERSION: u8 = 4;
     const NAME: &'static str = "inode";
 }
@@ -330,7 +332,7 @@ impl Inode {
             acl: None,
             freeing: false,
             claim: None,
-            shares: Vec::new(),
+            range_claims: Vec::new(),
             delegation: None,
         }
     }
@@ -338,8 +340,8 @@ impl Inode {
     /// The stored bytes of the inode.
     pub(in crate::namespace) fn encode(&self) -> Bytes {
         let mut record = self.encode_plain();
-        if !self.shares.is_empty() {
-            record = StoredInodeShared { shares: self.shares.clone(), record }.encode();
+        if !self.range_claims.is_empty() {
+            record = StoredInodeRangeClaimed { range_claims: self.range_claims.clone(), record }.encode();
         }
         match self.delegation {
             Some(delegation) => StoredInodeDelegated { delegation, record }.encode(),
@@ -393,11 +395,11 @@ impl Inode {
     }
 
     fn decode_without_delegation(bytes: &[u8]) -> Result<Self, ViewError> {
-        if bytes.first() != Some(&StoredInodeShared::VERSION) {
+        if bytes.first() != Some(&StoredInodeRangeClaimed::VERSION) {
             return Self::decode_plain(bytes);
         }
-        let StoredInodeShared { shares, record } = StoredInodeShared::decode(bytes)?;
-        Ok(Self { shares, ..Self::decode_plain(&record)? })
+        let StoredInodeRangeClaimed { range_claims, record } = StoredInodeRangeClaimed::decode(bytes)?;
+        Ok(Self { range_claims, ..Self::decode_plain(&record)? })
     }
 
     fn decode_plain(bytes: &[u8]) -> Result<Self, ViewError> {
@@ -443,24 +445,24 @@ impl Inode {
             acl,
             freeing: s.freeing,
             claim,
-            shares: Vec::new(),
+            range_claims: Vec::new(),
             delegation: None,
         })
     }
 
-    /// The shares that keep other sessions out.
-    pub(in crate::namespace) fn standing_shares(&self) -> impl Iterator<Item = &Share> {
-        self.shares.iter().filter(|share| !share.has_lapsed)
+    /// The range claims that keep other sessions out.
+    pub(in crate::namespace) fn standing_range_claims(&self) -> impl Iterator<Item = &StoredRangeClaim> {
+        self.range_claims.iter().filter(|held| !held.has_lapsed)
     }
 
     /// The session and the number of each claim, on the whole file or on ranges.
     pub(in crate::namespace) fn claims(&self) -> impl Iterator<Item = (SessionId, u64)> {
-        self.claim.into_iter().chain(self.standing_shares().map(|share| share.claim))
+        self.claim.into_iter().chain(self.standing_range_claims().map(|held| held.claim))
     }
 
     /// The one claim that readers recall.
     pub(in crate::namespace) fn shown_claim(&self, inode: InodeId) -> Option<Claim> {
-        let (session, number) = match self.standing_shares().skip(1).last() {
+        let (session, number) = match self.standing_range_claims().skip(1).last() {
             Some(newest) => (Claim::JOINT, newest.rank),
             None => self.claims().next()?,
         };
@@ -469,7 +471,7 @@ impl Inode {
 
     /// A copy without any claim.
     pub(in crate::namespace) fn unclaimed(&self) -> Self {
-        Self { claim: None, shares: Vec::new(), ..self.clone() }
+        Self { claim: None, range_claims: Vec::new(), ..self.clone() }
     }
 
     /// The attributes that `stat` shows.

@@ -9,7 +9,7 @@
 //!
 //! Holds: while a file has a claim on ranges, nothing that holds its state waits for another client. A recall
 //! needs that state, so two writers could otherwise wait for each other. (Decision 0057.)
-//! Not here: which ranges to ask for (`cover`); beginning and ending claims (`claimed`).
+//! Not here: which ranges to ask for (`claimed_ranges`); beginning and ending claims (`claimed`).
 
 use std::ops::Range;
 use std::time::Duration;
@@ -30,27 +30,27 @@ impl File {
     #[doc(hidden)]
     #[must_use]
     pub fn has_other_writers(&self) -> bool {
-        !self.0.cover.lock().is_whole()
+        !self.0.claimed_ranges.lock().is_whole()
     }
 
     /// True if the file has no claim, or one that covers `range` until the file is next published.
     pub(super) fn reserve(&self, state: &State, range: &Range<u64>) -> bool {
-        let mut cover = self.0.cover.lock();
+        let mut claimed = self.0.claimed_ranges.lock();
         if state.is_published() && state.outstanding.is_none() {
-            cover.forget_used();
+            claimed.forget_used();
         }
-        state.claim.is_none() || cover.reserve(range)
+        state.claim.is_none() || claimed.reserve(range)
     }
 
     /// Call this after a flush, before a request that may have to wait for the other writers.
-    pub(super) fn stop_sharing(&self, state: &mut State) {
+    pub(super) fn end_range_claim(&self, state: &mut State) {
         if !self.reserve(state, &RangeClaim::WHOLE) {
             self.drop_claim(state);
         }
     }
 
     /// Call this before a write that needs no claim, because its publish may have to wait for other writers.
-    pub(super) async fn stop_sharing_outside(&self, state: &mut State, range: &Range<u64>) {
+    pub(super) async fn end_range_claim_outside(&self, state: &mut State, range: &Range<u64>) {
         if !self.reserve(state, range) {
             // The write must be kept all the same: the kernel does not send a mapped page again.
             if let Err(error) = Box::pin(self.flush_locked(state)).await {
@@ -62,10 +62,10 @@ impl File {
 
     /// Adds a range to the claim. False if the writer must begin another claim instead.
     pub(super) async fn widen(&self, ranges: Vec<Range<u64>>, ahead_to: u64) -> Result<bool, ClientError> {
-        let number = self.0.cover.lock().number;
+        let number = self.0.claimed_ranges.lock().number;
         match self.send_step(RangeClaim::Change { number, ranges, ahead_to }).await {
             Ok(UpdateReply::Claimed(_, last)) => {
-                self.0.cover.lock().widened(&last);
+                self.0.claimed_ranges.lock().widened(&last);
                 self.core().claims.count_range();
                 Ok(true)
             }
@@ -84,12 +84,12 @@ impl File {
             runtime::sleep(LOOK_PERIOD).await;
             let is_worth = self.overlay().written().is_some_and(|all| all.len >= RangeClaim::WORTH_LEN_MIN)
                 && self.core().claims.may_claim_ranges();
-            let mut cover = self.0.cover.lock();
-            let is_over = cover.began.elapsed() >= turn || cover.last_used.elapsed() >= LOOK_PERIOD;
+            let mut claimed = self.0.claimed_ranges.lock();
+            let is_over = claimed.began.elapsed() >= turn || claimed.last_used.elapsed() >= LOOK_PERIOD;
             if is_worth
                 && is_over
-                && cover.number == number
-                && let Some(ranges) = cover.narrow()
+                && claimed.number == number
+                && let Some(ranges) = claimed.narrow()
             {
                 return ranges;
             }

@@ -1,14 +1,14 @@
 //! Claims on ranges of a file, with which several sessions write it at the same time.
 //!
-//! Holds: the standing shares of a file do not overlap. A share whose session has ended *lapses*: it keeps
-//! nobody out, and is forgotten at the first change of its ranges. (Decision 0057.)
+//! Holds: the standing range claims of a file do not overlap. A range claim whose session has ended *lapses*:
+//! it keeps nobody out, and is forgotten at the first change of its ranges. (Decision 0057.)
 //! Not here: refusing updates, and showing claims to readers (`claim`).
 
 use std::ops::Range;
 
 use super::super::command::Caller;
 use super::super::store::keys;
-use super::super::store::records::{Inode, Share};
+use super::super::store::records::{Inode, StoredRangeClaim};
 use super::super::txn::Step;
 use super::super::{Txn, View, ViewError, writers};
 use crate::types::space::SpaceUpdate;
@@ -18,27 +18,27 @@ use crate::types::{FileKind, FsError, InodeId, RangeClaim, SessionId, Update, Up
 /// 10 to 20 bytes for each.
 const FILE_RANGES_MAX: usize = 512;
 
-fn meets(share: &Share, range: &Range<u64>) -> bool {
-    share.ranges.iter().any(|own| overlap(own, range))
+fn meets(held: &StoredRangeClaim, range: &Range<u64>) -> bool {
+    held.ranges.iter().any(|own| overlap(own, range))
 }
 
-fn range_count<'s>(shares: impl Iterator<Item = &'s Share>) -> usize {
-    shares.map(|share| share.ranges.len()).sum()
+fn range_count<'s>(range_claims: impl Iterator<Item = &'s StoredRangeClaim>) -> usize {
+    range_claims.map(|held| held.ranges.len()).sum()
 }
 
-fn others(file: &Inode, session: SessionId) -> impl Iterator<Item = &Share> {
-    file.standing_shares().filter(move |share| share.claim.0 != session)
+fn others(file: &Inode, session: SessionId) -> impl Iterator<Item = &StoredRangeClaim> {
+    file.standing_range_claims().filter(move |held| held.claim.0 != session)
 }
 
-/// False if the order of `update` and of the writes under `share` does not matter.
-fn concerns(update: &Update, share: &Share) -> bool {
+/// False if the order of `update` and of the writes under `held` does not matter.
+fn concerns(update: &Update, held: &StoredRangeClaim) -> bool {
     match update {
-        Update::ClaimRanges(_, RangeClaim::Begin { range, .. }) => meets(share, range),
+        Update::ClaimRanges(_, RangeClaim::Begin { range, .. }) => meets(held, range),
         // An append needs the size, and a later publish would undo a time that a program has set.
         Update::Publish(publish) | Update::Space(SpaceUpdate::PublishAccepted(publish))
             if !publish.append && publish.mtime == publish.written_at() =>
         {
-            publish.extents.iter().any(|new| meets(share, &(new.offset..new.offset.saturating_add(new.len))))
+            publish.extents.iter().any(|new| meets(held, &(new.offset..new.offset.saturating_add(new.len))))
         }
         _ => true,
     }
@@ -50,13 +50,13 @@ pub(super) fn in_the_way(file: &Inode, session: SessionId, update: &Update) -> V
         // Two writers that both wait with a claim in hand could wait for each other.
         return Vec::new();
     }
-    // In a full record, the oldest share makes room.
+    // In a full record, the oldest range claim makes room.
     let is_full = update.begins_claim() && range_count(others(file, session)) >= FILE_RANGES_MAX;
-    let shares = others(file, session)
+    let range_claims = others(file, session)
         .enumerate()
-        .filter(|(at, share)| concerns(update, share) || (is_full && *at == 0));
+        .filter(|(at, held)| concerns(update, held) || (is_full && *at == 0));
     let whole = file.claim.filter(|(writer, _)| *writer != session);
-    shares.map(|(_, share)| share.claim).chain(whole).collect()
+    range_claims.map(|(_, held)| held.claim).chain(whole).collect()
 }
 
 /// As for a publish, permissions were checked when the file was opened.
@@ -72,7 +72,7 @@ pub(crate) fn update(
     }
     let (number, ranges) = match step {
         RangeClaim::Check { session, number } => {
-            let is_kept = file.shares.iter().any(|share| share.claim == (*session, *number));
+            let is_kept = file.range_claims.iter().any(|held| held.claim == (*session, *number));
             return if is_kept { Ok(UpdateReply::Done) } else { Err(FsError::NotFound.into()) };
         }
         RangeClaim::Begin { number, or_whole: true, .. } if others(&file, session).next().is_none() => {
@@ -87,22 +87,27 @@ pub(crate) fn update(
     let last = ranges.last().filter(|_| !ranges.iter().any(Range::is_empty)).ok_or(FsError::Invalid)?.clone();
     txn.with_inode(id, |file| {
         file.claim = None;
-        if let Some(share) = file.shares.iter_mut().find(|share| share.claim == (session, number)) {
-            share.ranges = ranges;
+        if let Some(held) = file.range_claims.iter_mut().find(|held| held.claim == (session, number)) {
+            held.ranges = ranges;
         } else {
-            let rank = file.shares.last().map_or(0, |newest| newest.rank.saturating_add(1));
-            file.shares.retain(|share| share.claim.0 != session);
-            file.shares.push(Share { claim: (session, number), rank, ranges, has_lapsed: false });
+            let rank = file.range_claims.last().map_or(0, |newest| newest.rank.saturating_add(1));
+            file.range_claims.retain(|held| held.claim.0 != session);
+            file.range_claims.push(StoredRangeClaim {
+                claim: (session, number),
+                rank,
+                ranges,
+                has_lapsed: false,
+            });
         }
     })?;
     writers::enter(&txn.records, session)?;
     Ok(UpdateReply::Claimed(file.attr(id), last))
 }
 
-/// Gives a session the whole file, in place of its share.
+/// Gives a session the whole file, in place of its range claim.
 pub(super) fn claim_whole(txn: &mut Txn<'_>, id: InodeId, claim: (SessionId, u64)) -> Result<(), ViewError> {
     txn.with_inode(id, |file| {
-        file.shares.retain(|share| share.claim.0 != claim.0);
+        file.range_claims.retain(|held| held.claim.0 != claim.0);
         file.claim = Some(claim);
     })?;
     writers::enter(&txn.records, claim.0)
@@ -120,7 +125,7 @@ fn changed(
     if !file.claims().any(|standing| standing == claim) {
         return Err(FsError::NotFound);
     }
-    let foreign = || others(file, claim.0).flat_map(|share| &share.ranges);
+    let foreign = || others(file, claim.0).flat_map(|held| &held.ranges);
     if foreign().count() + ranges.len() > FILE_RANGES_MAX
         || foreign().any(|other| ranges.iter().any(|range| overlap(range, other)))
     {
@@ -131,33 +136,35 @@ fn changed(
     Ok(rest.iter().cloned().chain(std::iter::once(last.start..last.end.max(end))).collect())
 }
 
-/// Ends a share, or lets it lapse if its session is over.
+/// Ends a range claim, or lets it lapse if its session is over.
 pub(super) fn end(txn: &mut Txn<'_>, id: InodeId, claim: (SessionId, u64)) -> Result<(), ViewError> {
-    let found = txn.any_inode(id)?.and_then(|file| file.shares.iter().position(|share| share.claim == claim));
+    let found =
+        txn.any_inode(id)?.and_then(|file| file.range_claims.iter().position(|held| held.claim == claim));
     let Some(at) = found else { return Ok(()) };
     let is_alive = txn.records.get(&keys::session(claim.0))?.is_some();
-    txn.with_inode(id, |Inode { shares, .. }| {
+    txn.with_inode(id, |Inode { range_claims, .. }| {
         if is_alive {
-            shares.remove(at);
+            range_claims.remove(at);
         } else {
-            shares[at].has_lapsed = true;
+            range_claims[at].has_lapsed = true;
         }
-        while range_count(shares.iter().filter(|share| share.has_lapsed)) > FILE_RANGES_MAX
-            && let Some(oldest) = shares.iter().position(|share| share.has_lapsed)
+        while range_count(range_claims.iter().filter(|held| held.has_lapsed)) > FILE_RANGES_MAX
+            && let Some(oldest) = range_claims.iter().position(|held| held.has_lapsed)
         {
-            shares.remove(oldest);
+            range_claims.remove(oldest);
         }
     })
 }
 
-/// Call this after each update that has succeeded. Forgets the lapsed shares whose bytes it may have changed.
+/// Call this after each update that has succeeded. Forgets the lapsed range claims whose bytes it may have
+/// changed.
 pub(crate) fn forget_overwritten(txn: &mut Txn<'_>, update: &Update) -> Result<(), ViewError> {
     let writes = update.writes() && !matches!(update, Update::Claim { .. } | Update::ClaimRanges(..));
-    let is_overwritten = |share: &Share| share.has_lapsed && concerns(update, share);
+    let is_overwritten = |held: &StoredRangeClaim| held.has_lapsed && concerns(update, held);
     if let Some(id) = update.subject().filter(|_| writes)
-        && txn.any_inode(id)?.is_some_and(|file| file.shares.iter().any(is_overwritten))
+        && txn.any_inode(id)?.is_some_and(|file| file.range_claims.iter().any(is_overwritten))
     {
-        txn.with_inode(id, |file| file.shares.retain(|share| !is_overwritten(share)))?;
+        txn.with_inode(id, |file| file.range_claims.retain(|held| !is_overwritten(held)))?;
     }
     Ok(())
 }
@@ -216,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn only_writes_to_other_bytes_pass_a_share() {
+    fn only_writes_to_other_bytes_pass_a_range_claim() {
         let mut bench = shared();
         let append = Publish { append: true, ..byte_at(0) };
         let stamped = Publish { mtime: Some(Timestamp(1)), ..byte_at(0) };
@@ -230,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_grows_up_to_the_next_one_and_never_waits() {
+    fn a_range_claim_grows_up_to_the_next_one_and_never_waits() {
         let mut bench = shared();
         assert!(
             matches!(send(&mut bench, 1, change(10..21, 99)), Ok(UpdateReply::Claimed(_, got)) if got == (10..30))
@@ -252,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lapsed_share_is_kept_until_its_bytes_change() {
+    fn a_lapsed_range_claim_is_kept_until_its_bytes_change() {
         let mut bench = shared();
         bench.command(Op::ExpireSessions([1, 2].map(SessionId).into())).unwrap();
         bench.command(Op::EndClaims([1, 2].map(claim_of).into())).unwrap();

@@ -3,7 +3,7 @@
 //! A recall narrows the claim while a flush holds the state of the file, so this has a lock of its own.
 //! Holds: `used` includes every unpublished write, from before the write is buffered. Each list of ranges
 //! that goes to the cluster includes them too, so the lists may arrive in any order.
-//! Not here: messages (`sharing`).
+//! Not here: messages (`range_claims`).
 
 use std::ops::Range;
 
@@ -11,7 +11,7 @@ use crate::runtime::{self, Instant};
 use crate::types::RangeClaim;
 
 #[derive(Debug)]
-pub(super) struct Cover {
+pub(super) struct ClaimedRanges {
     /// The number of the claim.
     pub(super) number: u64,
     /// Empty once the claim is narrowed: it takes no further write.
@@ -39,7 +39,7 @@ fn join(ranges: &mut Vec<Range<u64>>, new: &Range<u64>) {
     ranges.push(joined);
 }
 
-impl Cover {
+impl ClaimedRanges {
     pub(super) fn new(number: u64, claimed: Range<u64>) -> Self {
         let now = runtime::now();
         Self { number, claimed: vec![claimed], used: Vec::new(), began: now, last_used: now }
@@ -54,7 +54,7 @@ impl Cover {
         self.used.clear();
     }
 
-    /// True if the claim covers `range`. It then goes on doing so until [`Cover::forget_used`].
+    /// True if the claim covers `range`. It then goes on doing so until [`ClaimedRanges::forget_used`].
     pub(super) fn reserve(&mut self, range: &Range<u64>) -> bool {
         let covers = self.claimed.iter().any(|own| own.start <= range.start && range.end <= own.end);
         if covers && !range.is_empty() {
@@ -112,12 +112,12 @@ mod tests {
 
     #[test]
     fn a_narrowed_claim_keeps_the_write_that_waits_for_its_range_and_takes_no_other() {
-        let mut cover = Cover::new(1, 0..10);
-        assert!(cover.reserve(&(0..4)) && !cover.reserve(&(8..12)));
-        assert!(matches!(cover.next(&(8..12)), Next::Widen(_, 20)));
-        assert_eq!(cover.narrow(), Some(vec![0..4, 8..12]));
-        cover.widened(&(0..20));
-        assert!(!cover.reserve(&(12..13)));
-        assert_eq!(cover.next(&(12..13)), Next::BeginAnew);
+        let mut claimed = ClaimedRanges::new(1, 0..10);
+        assert!(claimed.reserve(&(0..4)) && !claimed.reserve(&(8..12)));
+        assert!(matches!(claimed.next(&(8..12)), Next::Widen(_, 20)));
+        assert_eq!(claimed.narrow(), Some(vec![0..4, 8..12]));
+        claimed.widened(&(0..20));
+        assert!(!claimed.reserve(&(12..13)));
+        assert_eq!(claimed.next(&(12..13)), Next::BeginAnew);
     }
 }
