@@ -181,9 +181,10 @@ impl Sharers {
                 broken.push(format!("{made:?} lacks bytes that a sharer has accepted"));
             }
         }
-        let (ranges, strays) = (self.sum(|c| c.claim_use().ranges), self.sum(|c| c.write_back_use().strays));
+        let (ranges, piggybacked) =
+            (self.sum(|c| c.claim_use().ranges), self.sum(|c| c.write_back_use().piggybacked));
         let is_exact = self.is_exact().await;
-        println!("SHARERS {ranges} ranges, {strays} strays, {lost} losses, exact: {is_exact}");
+        println!("SHARERS {ranges} ranges, {piggybacked} piggybacked, {lost} losses, exact: {is_exact}");
         for (client, ..) in &self.writers {
             client.clone().close().await;
         }

@@ -138,7 +138,7 @@ impl Core {
             }
         }
         if let Some(deadline) = deadline
-            && let Some(reply) = self.delegations.make_stray(session, cred, update, deadline).await?
+            && let Some(reply) = self.delegations.piggyback_create(session, cred, update, deadline).await?
         {
             self.follow_payer(update, &reply);
             return Ok(Some(reply));

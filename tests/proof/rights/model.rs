@@ -216,7 +216,7 @@ impl Ann {
     }
 
     async fn send_batch(&mut self) {
-        let stray = self.dice.random_ratio(1, 5).then(|| self.a_create(FileKind::File));
+        let piggybacked = self.dice.random_ratio(1, 5).then(|| self.a_create(FileKind::File));
         let inodes = [&self.dirs[..], &self.files].concat();
         self.take(inodes.clone()).await;
         self.send(&MetaRequest::Owner(OwnerRequest::Records {
@@ -225,7 +225,7 @@ impl Ann {
             with_cluster: true,
         }))
         .await;
-        if let Some(make) = &stray {
+        if let Some(make) = &piggybacked {
             let steps = vec![Logged::Release(make.parent)];
             self.change(Update::Owner(OwnerUpdate::Batch { grant: self.delegation, block: None, steps }))
                 .await;
@@ -236,7 +236,7 @@ impl Ann {
             block: None,
             steps: self.steps().into_iter().map(step).collect(),
         };
-        let update = match stray {
+        let update = match piggybacked {
             Some(make) => Update::MakeOwned { batch: batch.into(), make, number: 1 },
             None => Update::Owner(batch),
         };

@@ -75,10 +75,10 @@ impl Delegations {
 
     /// True if the inode is delegated, and the log has room for `len` bytes of its contents.
     pub(crate) fn may_pack(&self, connection: &Connection, inode: InodeId, len: usize) -> bool {
-        // The next create would wait for the block of a stray, whereas closes upload side by side.
-        let is_at_home = self
-            .usable()
-            .is_some_and(|delegation| delegation.records.has(inode) && !delegation.strays.contains(&inode));
+        // The next create would wait for the block of a piggybacked file, whereas closes upload side by side.
+        let is_at_home = self.usable().is_some_and(|delegation| {
+            delegation.records.has(inode) && !delegation.piggybacked.contains(&inode)
+        });
         is_at_home && len <= self.state.read().packed_max(connection)
     }
 

@@ -42,10 +42,10 @@ pub(crate) struct Delegation {
     pub(super) is_ending: bool,
     /// Inodes whose release is in the log.
     pub(super) leaving: BTreeSet<InodeId>,
-    /// Open files that were made in directories outside the delegation (`strays`).
-    pub(super) strays: BTreeSet<InodeId>,
+    /// Open files that were made in directories outside the delegation (`piggyback_create`).
+    pub(super) piggybacked: BTreeSet<InodeId>,
     /// When such a file last cost more than an ordinary one.
-    pub(super) stray_wasted: Option<Instant>,
+    pub(super) piggyback_wasted: Option<Instant>,
     /// The directory and the name that changes of this delegation have last given to an inode, for reports.
     pub(super) names: BTreeMap<InodeId, (InodeId, Name)>,
     /// The cluster's time, and the local instant at which it was estimated.
@@ -76,8 +76,8 @@ impl Delegation {
             recalls: 0,
             is_ending: false,
             leaving: BTreeSet::new(),
-            strays: BTreeSet::new(),
-            stray_wasted: None,
+            piggybacked: BTreeSet::new(),
+            piggyback_wasted: None,
             names: BTreeMap::new(),
             clock: start,
             changed: start.0,
@@ -198,8 +198,10 @@ impl Delegation {
 
     /// Notes that a kernel is about to get an answer. Returns how long the kernel may keep it.
     pub(crate) fn show(&self, query: &Query, reply: &QueryReply) -> Duration {
-        // The release of a stray would wait for the kernel, and the next create with it.
-        if !self.strays.is_empty() && reply.attrs().iter().any(|attr| self.strays.contains(&attr.inode)) {
+        // The release of a piggybacked file would wait for the kernel, and the next create with it.
+        if !self.piggybacked.is_empty()
+            && reply.attrs().iter().any(|attr| self.piggybacked.contains(&attr.inode))
+        {
             return Duration::ZERO;
         }
         let now = runtime::now();
@@ -225,8 +227,8 @@ impl Delegation {
             let at = self.shown.get_mut().remove(&inode).into_iter().fold(runtime::now(), Instant::max);
             log.push(Entry { at, ..Logged::Release(inode).into() });
         }
-        if self.strays.remove(&inode) {
-            self.stray_wasted = Some(runtime::now());
+        if self.piggybacked.remove(&inode) {
+            self.piggyback_wasted = Some(runtime::now());
         }
     }
 

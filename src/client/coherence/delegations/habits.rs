@@ -58,7 +58,8 @@ pub(super) struct Habits {
     logged: BTreeMap<InodeId, (u32, Instant)>,
     /// When an inode was given up, and for how long.
     avoided: BTreeMap<InodeId, (Instant, Duration)>,
-    /// For directories with strays: the last known version, and the count of own changes at that time.
+    /// For directories with piggybacked files: the last known version, and the count of own changes at that
+    /// time.
     versions: BTreeMap<InodeId, (Version, u32)>,
     /// When this client last noticed that others change a directory between its own creates.
     shared: BTreeMap<InodeId, Instant>,

@@ -38,7 +38,8 @@ const PACKED_LEN_MAX: usize = 16 << 20;
 /// `Ok(None)`: no file was made, and the caller sends the create by itself.
 pub(super) type Outcome = Result<Option<UpdateReply>, ClientError>;
 
-/// A create that waits in the log (`strays`). If it is dropped without an answer, it has not been sent.
+/// A create that waits in the log (`piggyback_create`). If it is dropped without an answer, it has not been
+/// sent.
 #[derive(Debug)]
 pub(super) struct Create {
     pub(super) cred: Cred,

@@ -10,8 +10,8 @@
 //! while the session is certainly alive. The client removes an inode from its delegated records before it
 //! logs the release of that inode. The log outlives its session. (Decision 0031.)
 //!
-//! Reading order: `packs`, `log`, `delegation`, `habits`, `lost_log`, this file, `calls`, `strays`, `sender`,
-//! `resend`.
+//! Reading order: `packs`, `log`, `delegation`, `habits`, `lost_log`, this file, `calls`, `piggyback_create`,
+//! `sender`, `resend`.
 
 mod calls;
 mod delegation;
@@ -19,9 +19,9 @@ mod habits;
 mod log;
 mod lost_log;
 mod packs;
+mod piggyback_create;
 pub(crate) mod resend;
 pub(crate) mod sender;
-mod strays;
 pub(crate) mod unstored;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -54,7 +54,7 @@ pub struct WriteBackUse {
     /// Changes that were done without asking.
     pub changes: u64,
     /// Creates in directories without a holder that shared their command with a batch.
-    pub strays: u64,
+    pub piggybacked: u64,
     /// Batches that the cluster has committed.
     pub batches: u64,
     /// Inodes that the cluster has recalled.
@@ -241,7 +241,7 @@ impl Delegations {
             return state.lost_number < Some(number);
         };
         let is_new = delegation.records.has(recalled.inode);
-        if is_new && !delegation.strays.contains(&recalled.inode) {
+        if is_new && !delegation.piggybacked.contains(&recalled.inode) {
             delegation.recalls += u32::from(!state.habits.recalled(recalled.inode, runtime::now()));
             self.trail.disturbed(recalled.inode, runtime::now());
         } else if !state.habits.has_given_up(recalled.inode, runtime::now()) {
@@ -270,8 +270,8 @@ impl Delegations {
             };
             for claim in Vec::from_iter(claims.extract_if(.., is_delegated)) {
                 log.push(Logged::EndClaim(claim.inode, claim.number).into());
-                // Other clients use the directory of a stray, so they may soon need the file.
-                if delegation.strays.remove(&claim.inode) {
+                // Other clients use the directory of a piggybacked file, so they may soon need the file.
+                if delegation.piggybacked.remove(&claim.inode) {
                     delegation.release(claim.inode, log);
                 }
             }

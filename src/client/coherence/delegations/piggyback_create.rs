@@ -1,7 +1,7 @@
 //! Creates files in a directory that this client cannot take, with one command for each file.
 //!
 //! Such a create must wait for the cluster, and for all earlier steps of the log. So it travels with these
-//! steps. The new file joins the delegation as a *stray*, and its bytes travel with the next create.
+//! steps. The new file joins the delegation as *piggybacked*, and its bytes travel with the next create.
 //! Holds: a create has a place in the log like a step, so no later change overtakes it. (Decision 0057.)
 //! Not here: sending (`sender`).
 
@@ -19,12 +19,13 @@ use crate::namespace;
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, Cred, FileKind, Level, Logged, Update, UpdateReply};
 
-/// If a stray has cost a command instead of saving one, creates are sent by themselves for this long.
+/// If a piggybacked file has cost a command instead of saving one, creates are sent by themselves for this
+/// long.
 const PAUSE: Duration = Duration::from_millis(500);
 
 impl Delegations {
     /// Does an update that could not be logged, if it is one of many creates in its directory.
-    pub(crate) async fn make_stray(
+    pub(crate) async fn piggyback_create(
         &self,
         session: &Session,
         cred: &Cred,
@@ -68,9 +69,9 @@ impl State {
         let Some(delegation) = delegation else { return };
         // The log sends one create at a time. Several callers are faster side by side.
         if self.log.entries().any(|entry| entry.create.is_some()) {
-            delegation.stray_wasted = Some(runtime::now());
+            delegation.piggyback_wasted = Some(runtime::now());
         }
-        if delegation.stray_wasted.is_none_or(|at| at.elapsed() >= PAUSE)
+        if delegation.piggyback_wasted.is_none_or(|at| at.elapsed() >= PAUSE)
             && !delegation.records.has(create.make.parent)
             && namespace::level(&delegation.records).is_ok_and(|(level, _)| level >= Level::SHARING)
         {
@@ -95,9 +96,9 @@ impl State {
         {
             delegation.records.learn_made(attr.inode, record);
             delegation.names.insert(attr.inode, (create.make.parent, create.make.name.clone()));
-            delegation.strays.insert(attr.inode);
+            delegation.piggybacked.insert(attr.inode);
             delegation.busy = runtime::now();
-            self.counts.strays += 1;
+            self.counts.piggybacked += 1;
         }
         create.answer(Ok(Some(UpdateReply::Made { attr, created: true })));
     }
