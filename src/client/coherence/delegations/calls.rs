@@ -22,7 +22,7 @@ impl State {
     /// bytes must fit into a block. They must also fit into a request, because they travel inside the batch
     /// if no block can be stored. A file that the link would need long for is stored within its close.
     fn packed_max(&self, connection: &Connection) -> usize {
-        let may_pack = self.log.has_room_to_pack() && self.habits.may_pack(runtime::now());
+        let may_pack = self.log.has_room_to_pack() && self.heuristics.may_pack(runtime::now());
         let carried = connection.uplink.allowance(runtime::now()) / Uplink::COPIES;
         if may_pack { BATCH_LEN_MAX.min(connection.map().layout.block_len as usize).min(carried) } else { 0 }
     }
@@ -34,7 +34,7 @@ impl State {
     fn may_have(&self, inode: InodeId) -> bool {
         let is_leaving =
             self.delegation.as_ref().is_some_and(|delegation| delegation.leaving.contains(&inode));
-        self.holds(inode) || (!is_leaving && self.habits.may_take(inode, runtime::now()))
+        self.holds(inode) || (!is_leaving && self.heuristics.may_take(inode, runtime::now()))
     }
 }
 
@@ -64,7 +64,7 @@ impl Delegations {
         state.counts.changes += u64::from(result.is_ok());
         if let Some(entry) = state.log.newest().filter(|_| result.is_ok()) {
             let changed = || entry.basis.versions().map(|(inode, _)| inode);
-            changed().for_each(|inode| state.habits.logged(inode, entry.at));
+            changed().for_each(|inode| state.heuristics.logged(inode, entry.at));
             self.trail.used(changed(), entry.at);
         }
         if is_first || state.log.fills_batch() {
@@ -93,7 +93,7 @@ impl Delegations {
             && attr.kind == FileKind::Dir
             && self.is_on()
         {
-            self.state.write().habits.made(attr.inode, runtime::now());
+            self.state.write().heuristics.made(attr.inode, runtime::now());
         }
     }
 
@@ -102,7 +102,7 @@ impl Delegations {
     pub(crate) fn weigh(&self, grown: Option<InodeId>, inodes: &[InodeId]) -> Option<bool> {
         let (state, now) = (&mut *self.state.write(), runtime::now());
         let is_busy = grown.is_some_and(|inode| {
-            state.habits.changes(inode, now) || state.holds(inode) || self.trail.pays(now)
+            state.heuristics.changes(inode, now) || state.holds(inode) || self.trail.pays(now)
         });
         inodes.iter().all(|inode| state.may_have(*inode)).then_some(is_busy)
     }
@@ -110,14 +110,14 @@ impl Delegations {
     /// True if the inode is not delegated, and was not given up lately.
     pub(crate) fn is_untried(&self, inode: InodeId) -> bool {
         let state = self.state.read();
-        !state.holds(inode) && !state.habits.has_given_up(inode, runtime::now())
+        !state.holds(inode) && !state.heuristics.has_given_up(inode, runtime::now())
     }
 
     /// Counts a change of an inode in `dir`. True if taking the entries of `dir` ahead would have helped.
     pub(crate) fn misses(&self, dir: InodeId, inode: InodeId) -> bool {
         let is_untried = self.is_untried(inode);
         let mut state = self.state.write();
-        is_untried && state.may_have(dir) && state.habits.misses_first(inode, runtime::now())
+        is_untried && state.may_have(dir) && state.heuristics.misses_first(inode, runtime::now())
     }
 
     /// Those of `inodes` and `neighbours` that one request should take. `None` if one of `inodes` must be

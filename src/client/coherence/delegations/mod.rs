@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   update ──> all of it delegated? ── yes ──> runs on the delegated records ──> log ──> batches (`sender`)
-//!                    └── no ──> take the missing inodes, if that seems to pay (`habits`); or else
+//!                    └── no ──> take the missing inodes, if that seems to pay (`heuristics`); or else
 //!                               release the delegated ones, wait for the log, and send the update as usual
 //! ```
 //!
@@ -10,12 +10,12 @@
 //! while the session is certainly alive. The client removes an inode from its delegated records before it
 //! logs the release of that inode. The log outlives its session. (Decision 0031.)
 //!
-//! Reading order: `packs`, `log`, `delegation`, `habits`, `lost_log`, this file, `calls`, `piggyback_create`,
-//! `sender`, `resend`.
+//! Reading order: `packs`, `log`, `delegation`, `heuristics`, `lost_log`, this file, `calls`,
+//! `piggyback_create`, `sender`, `resend`.
 
 mod calls;
 mod delegation;
-mod habits;
+mod heuristics;
 mod log;
 mod lost_log;
 mod packs;
@@ -31,7 +31,7 @@ use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 use tokio::sync::{Notify, oneshot};
 
 use self::delegation::Delegation;
-use self::habits::Habits;
+use self::heuristics::Heuristics;
 use self::log::Log;
 use self::lost_log::Losses;
 pub use self::lost_log::SyncMark;
@@ -94,7 +94,7 @@ struct State {
     resends: u64,
     /// Calls that wait for the log do not time out before this. See [`Delegations::prolong`].
     patient_until: Option<runtime::Instant>,
-    habits: Habits,
+    heuristics: Heuristics,
     losses: Losses,
     /// The inodes that waiting calls have asked the sender task to take. A call wakes up when the
     /// `oneshot::Sender` of its entry is dropped.
@@ -105,7 +105,7 @@ struct State {
 impl State {
     /// Gives an inode up, and does not take it again for a while.
     fn release(&mut self, inode: InodeId) {
-        self.habits.avoid(inode, runtime::now());
+        self.heuristics.avoid(inode, runtime::now());
         if let Some(delegation) = &mut self.delegation {
             delegation.release(inode, &mut self.log);
         }
@@ -115,7 +115,7 @@ impl State {
     fn release_for(&mut self, update: &Update) {
         let Some(delegation) = &mut self.delegation else { return };
         for inode in BTreeSet::from_iter(delegation.records.needed_by(update)) {
-            self.habits.gave_up(inode, runtime::now());
+            self.heuristics.gave_up(inode, runtime::now());
             delegation.release(inode, &mut self.log);
         }
     }
@@ -242,17 +242,17 @@ impl Delegations {
         };
         let is_new = delegation.records.has(recalled.inode);
         if is_new && !delegation.piggybacked.contains(&recalled.inode) {
-            delegation.recalls += u32::from(!state.habits.recalled(recalled.inode, runtime::now()));
+            delegation.recalls += u32::from(!state.heuristics.recalled(recalled.inode, runtime::now()));
             self.trail.disturbed(recalled.inode, runtime::now());
-        } else if !state.habits.has_given_up(recalled.inode, runtime::now()) {
-            state.habits.avoid(recalled.inode, runtime::now());
+        } else if !state.heuristics.has_given_up(recalled.inode, runtime::now()) {
+            state.heuristics.avoid(recalled.inode, runtime::now());
         }
         state.counts.recalled += u64::from(is_new);
         // The recalled id may be one that the delegation has reserved for a future inode. The only way to
         // release such an id is to end the whole delegation.
         let is_whole = recalled.inode == Claim::ALL_INODES || delegation.records.reserves(recalled.inode);
         if is_whole || delegation.recalls >= RECALLS_MAX {
-            state.habits.pause(runtime::now());
+            state.heuristics.pause(runtime::now());
             delegation.end(&mut state.log);
         }
         delegation.release(recalled.inode, &mut state.log);

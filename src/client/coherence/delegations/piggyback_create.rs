@@ -36,7 +36,7 @@ impl Delegations {
         // The leader would refuse the whole batch for too many groups.
         let fits =
             make.kind == FileKind::File && make.content.is_empty() && cred.groups.len() <= Cred::GROUPS_MAX;
-        if !fits || !self.state.read().habits.is_busy(make.parent, began) {
+        if !fits || !self.state.read().heuristics.is_busy(make.parent, began) {
             return Ok(None);
         }
         let lacks_delegation = self.state.read().delegation.is_none();
@@ -87,7 +87,7 @@ impl State {
         let UpdateReply::MadeOwned { attr, record, dir_version } = reply else {
             return create.answer(Ok(None));
         };
-        self.habits.saw_version(create.make.parent, dir_version, runtime::now());
+        self.heuristics.saw_version(create.make.parent, dir_version, runtime::now());
         // A recall of the file may have overtaken the reply.
         if let Some(delegation) = self
             .delegation

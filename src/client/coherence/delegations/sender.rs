@@ -192,7 +192,7 @@ impl Sender {
             match (&entry.step, &mut state.delegation) {
                 (Logged::Release(inode), Some(delegation)) => {
                     delegation.leaving.remove(inode);
-                    state.habits.released(*inode, runtime::now());
+                    state.heuristics.released(*inode, runtime::now());
                 }
                 (Logged::Change { .. }, Some(delegation)) => delegation.busy = runtime::now(),
                 (Logged::End, delegation) => *delegation = None,
@@ -243,7 +243,7 @@ impl Sender {
         if packed.is_empty() {
             return (entries, None);
         }
-        if self.delegations.state.read().habits.may_pack(runtime::now()) {
+        if self.delegations.state.read().heuristics.may_pack(runtime::now()) {
             let bytes =
                 Bytes::from(self.with_delegation(|delegation| delegation.packs.bytes(&packed)).concat());
             let deadline = runtime::now() + UPLOAD_PATIENCE;
@@ -259,7 +259,7 @@ impl Sender {
                 Err(_) if session.is_gone() => {}
                 Err(error) => {
                     logs::warn!(%error, "cannot store closed files in a block: their bytes go to the metadata servers");
-                    self.delegations.state.write().habits.stop_packing(runtime::now());
+                    self.delegations.state.write().heuristics.stop_packing(runtime::now());
                 }
             }
         }
@@ -334,17 +334,17 @@ impl Sender {
         if let Err(error) = self.take(inodes).await {
             logs::debug!(%error, "cannot take inodes: changes are sent one by one");
             let mut state = self.delegations.state.write();
-            state.habits.pause(runtime::now());
+            state.heuristics.pause(runtime::now());
             state.end();
         }
     }
 
     /// Begins a delegation if there is none. True if the delegation needs ids for new inodes.
     fn begin_delegation(&self, session: Arc<Session>) -> bool {
-        let State { delegation, last_number, habits, .. } = &mut *self.delegations.state.write();
+        let State { delegation, last_number, heuristics, .. } = &mut *self.delegations.state.write();
         let delegation = delegation.get_or_insert_with(|| {
             if placement::choose(&self.connection.map(), ROOM_MIN, 0, &[]).is_none() {
-                habits.stop_packing(runtime::now());
+                heuristics.stop_packing(runtime::now());
             }
             let first = if self.connection.tokens.is_confined() { OwnerUpdate::CHECKED_MIN } else { 1 };
             *last_number = first.max(*last_number + 1);

@@ -61,7 +61,7 @@ impl Resender<'_> {
                 Err(error) => {
                     logs::warn!(%error, "cannot store closed files in blocks: their bytes go to the metadata servers");
                     contents.is_inline = true;
-                    self.delegations.state.write().habits.stop_packing(runtime::now());
+                    self.delegations.state.write().heuristics.stop_packing(runtime::now());
                     break;
                 }
             }

@@ -120,7 +120,7 @@ impl<'c> Resender<'c> {
         state.end();
         state.resends += 1;
         // An upload that failed during the outage says nothing about the data servers.
-        state.habits.resume_packing();
+        state.heuristics.resume_packing();
         let first = state.log.position();
         let changes =
             (first..).zip(state.log.entries()).filter_map(|(at, entry)| Change::of(at, entry).transpose());

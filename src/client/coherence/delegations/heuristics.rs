@@ -19,7 +19,7 @@ const CHANGES_MIN: u32 = 3;
 /// Two changes count as "in a row" if the second follows the first within this time.
 const GAP_MAX: Duration = Duration::from_secs(1);
 /// Holding an inode was worth a recall if the client has logged this many changes of it, over this time.
-const PAID: (u32, Duration) = (8, Duration::from_millis(100));
+const WORTH_RECALL: (u32, Duration) = (8, Duration::from_millis(100));
 /// After such a recall, the client leaves the inode to others for this long: enough for one look.
 const AVOIDED_MIN: Duration = Duration::from_millis(25);
 /// After any other recall, it waits twice as long as the last time, or at first this long. So if several
@@ -33,16 +33,16 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// If the client fails to store a shared block, it stops packing files for this long. Meanwhile each file is
 /// stored by itself, so the `close` of that file can report a failure.
 const UNPACKED: Duration = Duration::from_secs(30);
-/// Maximum number of inodes in each table of `Habits`.
+/// Maximum number of inodes in each table of `Heuristics`.
 const INODES_MAX: usize = 16_384;
 
 #[derive(Clone, Copy, Debug, Default)]
-struct Row {
+struct Streak {
     count: u32,
     last: Option<Instant>,
 }
 
-impl Row {
+impl Streak {
     fn add(&mut self, count: u32, now: Instant) -> u32 {
         let before = if self.last.is_some_and(|last| now < last + GAP_MAX) { self.count } else { 0 };
         *self = Self { count: before.saturating_add(count), last: Some(now) };
@@ -51,9 +51,9 @@ impl Row {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Habits {
-    changes: BTreeMap<InodeId, Row>,
-    misses: BTreeMap<InodeId, Row>,
+pub(super) struct Heuristics {
+    changes: BTreeMap<InodeId, Streak>,
+    misses: BTreeMap<InodeId, Streak>,
     /// For delegated inodes: the number of logged changes, and the time of the first.
     logged: BTreeMap<InodeId, (u32, Instant)>,
     /// When an inode was given up, and for how long.
@@ -75,26 +75,26 @@ fn slot<T>(table: &mut BTreeMap<InodeId, T>, inode: InodeId) -> Entry<'_, InodeI
     table.entry(inode)
 }
 
-impl Habits {
-    fn row(&mut self, inode: InodeId) -> &mut Row {
+impl Heuristics {
+    fn streak(&mut self, inode: InodeId) -> &mut Streak {
         slot(&mut self.changes, inode).or_default()
     }
 
     /// Counts a change of an inode. True if the inode is changed again and again.
     pub(super) fn changes(&mut self, inode: InodeId, now: Instant) -> bool {
-        self.row(inode).add(1, now) > CHANGES_MIN
+        self.streak(inode).add(1, now) > CHANGES_MIN
     }
 
     /// True if the inode is changed again and again, and the client may have a delegation.
     pub(super) fn is_busy(&self, inode: InodeId, now: Instant) -> bool {
-        self.changes.get(&inode).is_some_and(|row| row.count > CHANGES_MIN)
+        self.changes.get(&inode).is_some_and(|streak| streak.count > CHANGES_MIN)
             && self.paused_until.is_none_or(|until| until <= now)
     }
 
     /// Notes the version of a directory after a create. While others change it too, a take would only be
     /// recalled.
     pub(super) fn saw_version(&mut self, dir: InodeId, version: Version, now: Instant) {
-        let new = (version, self.row(dir).count);
+        let new = (version, self.streak(dir).count);
         let (before, count) = std::mem::replace(slot(&mut self.versions, dir).or_insert(new), new);
         if new.1.wrapping_sub(count) == 1 && version.0.saturating_sub(before.0) > 1 {
             *slot(&mut self.shared, dir).or_insert(now) = now;
@@ -103,7 +103,7 @@ impl Habits {
 
     /// Notes a new directory, so that the client takes the directory at the first change in it.
     pub(super) fn made(&mut self, dir: InodeId, now: Instant) {
-        self.row(dir).add(CHANGES_MIN, now);
+        self.streak(dir).add(CHANGES_MIN, now);
     }
 
     /// Counts a change of an inode that is not delegated. True for the first in a row.
@@ -119,14 +119,16 @@ impl Habits {
 
     /// Notes that another client needs a delegated inode. True if holding it was worth the recall.
     pub(super) fn recalled(&mut self, inode: InodeId, now: Instant) -> bool {
-        let has_paid =
-            self.logged.get(&inode).is_some_and(|(count, since)| *count >= PAID.0 && now >= *since + PAID.1);
+        let was_worth = self
+            .logged
+            .get(&inode)
+            .is_some_and(|(count, since)| *count >= WORTH_RECALL.0 && now >= *since + WORTH_RECALL.1);
         let longer = self
             .avoided
             .get(&inode)
             .map_or(AVOIDED_FIRST, |(_, span)| Backoff::new(AVOIDED_MIN, AVOIDED).after(*span));
-        self.avoid_for(inode, now, if has_paid { AVOIDED_MIN } else { longer });
-        has_paid
+        self.avoid_for(inode, now, if was_worth { AVOIDED_MIN } else { longer });
+        was_worth
     }
 
     /// Notes that a release is durable. Only now does the time of the other clients begin.
@@ -166,7 +168,7 @@ impl Habits {
     }
 
     pub(super) fn may_take(&self, inode: InodeId, now: Instant) -> bool {
-        let shared_until = self.shared.get(&inode).map(|at| *at + PAID.1);
+        let shared_until = self.shared.get(&inode).map(|at| *at + WORTH_RECALL.1);
         let until = self.paused_until.max(self.avoided_until(inode)).max(shared_until);
         inode != ROOT_INODE && until.is_none_or(|until| until <= now)
     }
@@ -190,23 +192,23 @@ mod tests {
 
     #[test]
     fn a_look_costs_a_moment_and_a_rival_gets_more_and_more_time() {
-        let (mut habits, inode, start) = (Habits::default(), InodeId(7), crate::runtime::now());
-        (0..PAID.0).for_each(|_| habits.logged(inode, start));
-        let now = start + PAID.1;
-        assert!(habits.recalled(inode, now) && habits.may_take(inode, now + AVOIDED_MIN));
-        assert!((0..9).all(|_| !habits.recalled(inode, now)));
-        assert_eq!(habits.avoided_until(inode), Some(now + AVOIDED));
+        let (mut heuristics, inode, start) = (Heuristics::default(), InodeId(7), crate::runtime::now());
+        (0..WORTH_RECALL.0).for_each(|_| heuristics.logged(inode, start));
+        let now = start + WORTH_RECALL.1;
+        assert!(heuristics.recalled(inode, now) && heuristics.may_take(inode, now + AVOIDED_MIN));
+        assert!((0..9).all(|_| !heuristics.recalled(inode, now)));
+        assert_eq!(heuristics.avoided_until(inode), Some(now + AVOIDED));
     }
 
     #[test]
     fn an_inode_is_taken_again_unless_own_updates_need_it_twice_in_a_row() {
-        let (mut habits, inode, now) = (Habits::default(), InodeId(7), crate::runtime::now());
-        habits.gave_up(inode, now);
-        assert!(habits.may_take(inode, now));
+        let (mut heuristics, inode, now) = (Heuristics::default(), InodeId(7), crate::runtime::now());
+        heuristics.gave_up(inode, now);
+        assert!(heuristics.may_take(inode, now));
         let later = now + GAP_MAX;
-        habits.gave_up(inode, later);
-        assert!(habits.may_take(inode, later));
-        habits.gave_up(inode, later);
-        assert!(!habits.may_take(inode, later + GAP_MAX) && habits.may_take(inode, later + AVOIDED));
+        heuristics.gave_up(inode, later);
+        assert!(heuristics.may_take(inode, later));
+        heuristics.gave_up(inode, later);
+        assert!(!heuristics.may_take(inode, later + GAP_MAX) && heuristics.may_take(inode, later + AVOIDED));
     }
 }
