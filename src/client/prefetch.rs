@@ -1,12 +1,12 @@
 //! Follows programs through directories, and decides how far the client works ahead of them.
 //!
-//! A client has three trails: for names, for small contents, and for the inodes that it takes. A *miss* is a
-//! call that has to wait for the cluster. After a few misses in a row, each miss also fetches the next
+//! A client has three prefetchers: for names, for small contents, and for the inodes that it takes. A *miss*
+//! is a call that has to wait for the cluster. After a few misses in a row, each miss also fetches the next
 //! entries of its directory, and in a walk those of the next directories. Fetching costs credit, which
 //! misses and the use of fetched entries earn. So the effort for wrong guesses is bounded by the real work.
 //!
 //! Holds: only speed depends on this file. Methods take `now`. (Decision 0046.)
-//! Not here: requests (`core/ahead`).
+//! Not here: requests (`core/prefetch`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -79,7 +79,7 @@ impl Window {
 pub(crate) type Page = (InodeId, Cookie, u32);
 
 #[derive(Debug, Default)]
-pub(crate) struct Trail {
+pub(crate) struct Prefetcher {
     run: Mutex<Run>,
     /// Held while a window is fetched.
     pub(crate) turn: tokio::sync::Mutex<()>,
@@ -145,7 +145,7 @@ impl Run {
     }
 }
 
-impl Trail {
+impl Prefetcher {
     /// Counts a miss. `None`: it should fetch nothing more.
     pub(crate) fn miss(&self, Miss { mut path, listed_count, size }: Miss, now: Instant) -> Option<Window> {
         let (mut run, dir) = (self.run.lock(), *path.first()?);
@@ -263,7 +263,7 @@ impl Trail {
         run.use_count > run.miss_count && run.last.is_some_and(|last| now < last + GAP_MAX)
     }
 
-    /// Notes that another client needs an inode. If the inode was fetched in vain, the trail pauses.
+    /// Notes that another client needs an inode. If the inode was fetched in vain, the prefetcher pauses.
     pub(crate) fn disturbed(&self, inode: InodeId, now: Instant) {
         let mut run = self.run.lock();
         if run.unused.contains_key(&inode) {
@@ -276,14 +276,20 @@ impl Trail {
 mod tests {
     use super::*;
 
-    fn miss(trail: &Trail, path: &[u64], listed_count: usize, size: u64, now: Instant) -> Option<Window> {
-        trail.miss(Miss { path: path.iter().copied().map(InodeId).collect(), listed_count, size }, now)
+    fn miss(
+        prefetcher: &Prefetcher,
+        path: &[u64],
+        listed_count: usize,
+        size: u64,
+        now: Instant,
+    ) -> Option<Window> {
+        prefetcher.miss(Miss { path: path.iter().copied().map(InodeId).collect(), listed_count, size }, now)
     }
 
     #[test]
     fn a_thousand_files_of_a_million_pay_for_themselves_alone() {
-        let (trail, now) = (Trail::default(), crate::runtime::now());
-        assert!((0..1000).all(|_| miss(&trail, &[2], 0, 1_000_000, now).is_none()));
+        let (prefetcher, now) = (Prefetcher::default(), crate::runtime::now());
+        assert!((0..1000).all(|_| miss(&prefetcher, &[2], 0, 1_000_000, now).is_none()));
     }
 
     #[test]
@@ -291,19 +297,19 @@ mod tests {
         for (size, walked) in
             [(SMALL_DIR_MAX, Some(vec![InodeId(13), InodeId(3)])), (SMALL_DIR_MAX + 1, None)]
         {
-            let (trail, now) = (Trail::default(), crate::runtime::now());
-            assert!((10..13).all(|dir| miss(&trail, &[dir, 3, 2], 0, size, now).is_none()));
-            assert_eq!(miss(&trail, &[13, 3, 2], 0, size, now).map(|window| window.walked), walked);
+            let (prefetcher, now) = (Prefetcher::default(), crate::runtime::now());
+            assert!((10..13).all(|dir| miss(&prefetcher, &[dir, 3, 2], 0, size, now).is_none()));
+            assert_eq!(miss(&prefetcher, &[13, 3, 2], 0, size, now).map(|window| window.walked), walked);
         }
     }
 
     #[test]
     fn wrong_guesses_are_bounded() {
-        let (trail, now, mut spent) = (Trail::default(), crate::runtime::now(), 0);
+        let (prefetcher, now, mut spent) = (Prefetcher::default(), crate::runtime::now(), 0);
         for _ in 0..16_000 {
-            if let Some(mut window) = miss(&trail, &[2], 1, 1_000_000, now) {
+            if let Some(mut window) = miss(&prefetcher, &[2], 1, 1_000_000, now) {
                 let cost = window.left;
-                trail.spend(&mut window, None, cost.unsigned_abs());
+                prefetcher.spend(&mut window, None, cost.unsigned_abs());
                 spent += cost;
             }
         }
@@ -312,13 +318,15 @@ mod tests {
 
     #[test]
     fn a_walk_stays_in_its_tree_and_pauses_for_other_clients() {
-        let (trail, now) = (Trail::default(), crate::runtime::now());
-        assert!((0..9).filter_map(|_| miss(&trail, &[4, 3, 2], 3, 9, now)).all(|window| !window.is_walk()));
-        let mut window = miss(&trail, &[5, 3, 2], 3, 9, now).unwrap();
+        let (prefetcher, now) = (Prefetcher::default(), crate::runtime::now());
+        assert!(
+            (0..9).filter_map(|_| miss(&prefetcher, &[4, 3, 2], 3, 9, now)).all(|window| !window.is_walk())
+        );
+        let mut window = miss(&prefetcher, &[5, 3, 2], 3, 9, now).unwrap();
         assert_eq!(window.walked, [InodeId(5), InodeId(3)]);
-        trail.spend(&mut window, Some(InodeId(7)), 1);
-        trail.disturbed(InodeId(7), now);
-        assert!((0..9).all(|_| miss(&trail, &[5], 1, 9, now + GAP_MAX).is_none()));
-        assert!((0..9).any(|_| miss(&trail, &[5], 1, 9, now + PAUSE).is_some()));
+        prefetcher.spend(&mut window, Some(InodeId(7)), 1);
+        prefetcher.disturbed(InodeId(7), now);
+        assert!((0..9).all(|_| miss(&prefetcher, &[5], 1, 9, now + GAP_MAX).is_none()));
+        assert!((0..9).any(|_| miss(&prefetcher, &[5], 1, 9, now + PAUSE).is_some()));
     }
 }

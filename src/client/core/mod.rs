@@ -6,8 +6,8 @@
 //! allocate and copy their large futures.
 //! Not here: what the calls mean (`names`, `file`).
 
-mod ahead;
 pub(super) mod losses;
+mod prefetch;
 mod queries;
 pub(super) mod quotas;
 pub(super) mod recalls;
@@ -36,7 +36,7 @@ use crate::types::{InodeId, Policy};
 
 /// The parts that all clones of a client share. Each uses only parts that come after it.
 pub(super) struct Core {
-    pub(super) ahead: ahead::Ahead,
+    pub(super) prefetchers: prefetch::Prefetchers,
     pub(super) lost_writes: Mutex<losses::LostWrites>,
     pub(super) reservations: Reservations,
     pub(super) delegations: Arc<Delegations>,
@@ -59,7 +59,7 @@ impl Core {
         let records = Arc::<KeptRecords>::default();
         let connection = Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone()]));
         Self {
-            ahead: ahead::Ahead::default(),
+            prefetchers: prefetch::Prefetchers::default(),
             lost_writes: Mutex::default(),
             reservations: Reservations::default(),
             delegations: Arc::default(),

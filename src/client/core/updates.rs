@@ -188,7 +188,7 @@ impl Core {
         let counts = update.can_be_logged() && (appends || !matches!(update, Update::Publish(_)));
         let first = *inodes.first().filter(|_| counts)?;
         let is_busy = self.delegations.weigh((appends || !names.is_empty()).then_some(first), &inodes)?;
-        let neighbours = self.take_ahead(update).await;
+        let neighbours = self.prefetch_delegations(update).await;
         if !is_busy && neighbours.is_empty() {
             return None;
         }

@@ -80,7 +80,7 @@ impl Reader {
         let _reading = self.ahead.begin();
         let is_first = self.found.lock().is_none();
         if is_first && self.file.core().begins_to_read(self.file.inode()) {
-            Box::pin(self.file.core().read_ahead(self.file.inode())).await;
+            Box::pin(self.file.core().prefetch_contents(self.file.inode())).await;
         }
         let mut rounds = 0;
         let (own_end, layers, size, published) = loop {

@@ -492,14 +492,14 @@ impl Client {
         let query = Query::Steps { start: parent, names: vec![name] };
         let mut shown = self.core.show_from_here(&self.cred, &query);
         if shown.is_none() {
-            Box::pin(self.core.look_up_ahead(parent, &query)).await;
+            Box::pin(self.core.prefetch_for_lookup(parent, &query)).await;
             shown = self.core.show_by_records(&self.cred, &query).await;
         }
         let Some((reply, ttl)) = shown else {
             return Ok((Box::pin(self.stat_or_peek(&query)).await?, Duration::ZERO));
         };
         let attr = one(reply?)?;
-        self.core.ahead.names.used([attr.inode], crate::runtime::now());
+        self.core.prefetchers.names.used([attr.inode], crate::runtime::now());
         Ok((attr, ttl))
     }
 
@@ -540,12 +540,12 @@ impl Client {
         limit: u32,
     ) -> Result<(Vec<Listed>, bool), ClientError> {
         let query = Query::List { inode, after, limit };
-        Box::pin(self.core.list_ahead(inode, after)).await;
+        Box::pin(self.core.prefetch_for_listing(inode, after)).await;
         let asked = self.core.query_past_delegations(&self.cred, &query, None, true, self.core.deadline());
         match Box::pin(asked).await?.result? {
             QueryReply::Listed { entries, end } => {
                 let inodes = entries.iter().map(|entry| entry.seen.attr.inode);
-                self.core.ahead.names.used(inodes, crate::runtime::now());
+                self.core.prefetchers.names.used(inodes, crate::runtime::now());
                 Ok((entries, end))
             }
             other => Err(unexpected(&other)),

@@ -39,7 +39,7 @@ impl Client {
     pub fn has_lease(&self, inode: Option<InodeId>) -> bool {
         let records = &self.core.records;
         records.are_leased_for(Duration::ZERO)
-            && inode.is_none_or(|inode| records.glance(|part| part.placed(None, inode).is_some()))
+            && inode.is_none_or(|inode| records.read_unleased(|part| part.placed(None, inode).is_some()))
     }
 
     /// A page of a directory, like [`Client::readdir_page`], with a [`Seen`] for each entry, and a flag that

@@ -65,7 +65,7 @@ impl Delegations {
         if let Some(entry) = state.log.newest().filter(|_| result.is_ok()) {
             let changed = || entry.basis.versions().map(|(inode, _)| inode);
             changed().for_each(|inode| state.heuristics.logged(inode, entry.at));
-            self.trail.used(changed(), entry.at);
+            self.prefetcher.used(changed(), entry.at);
         }
         if is_first || state.log.fills_batch() {
             self.work.notify_one();
@@ -102,7 +102,7 @@ impl Delegations {
     pub(crate) fn weigh(&self, grown: Option<InodeId>, inodes: &[InodeId]) -> Option<bool> {
         let (state, now) = (&mut *self.state.write(), runtime::now());
         let is_busy = grown.is_some_and(|inode| {
-            state.heuristics.changes(inode, now) || state.holds(inode) || self.trail.pays(now)
+            state.heuristics.changes(inode, now) || state.holds(inode) || self.prefetcher.pays(now)
         });
         inodes.iter().all(|inode| state.may_have(*inode)).then_some(is_busy)
     }

@@ -4,7 +4,7 @@
 //! Taking an inode has a cost: one command in the raft log, and one request for the inode's records.
 //! Holds: only speed depends on this file, not correctness. The caller passes the current time to the methods
 //! as `now`.
-//! Not here: the inodes that are taken ahead of a program (`trail`).
+//! Not here: the inodes that are taken ahead of a program (`crate::prefetch`).
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

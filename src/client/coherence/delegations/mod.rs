@@ -36,7 +36,7 @@ use self::log::Log;
 use self::lost_log::Losses;
 pub use self::lost_log::SyncMark;
 pub use self::unstored::Unstored;
-use crate::prefetch::Trail;
+use crate::prefetch::Prefetcher;
 use crate::runtime;
 use crate::types::{Claim, InodeId, Logged, Update};
 
@@ -74,7 +74,7 @@ pub(crate) struct Delegations {
     is_on: AtomicBool,
     state: RwLock<State>,
     /// Decides which inodes are taken ahead.
-    pub(crate) trail: Trail,
+    pub(crate) prefetcher: Prefetcher,
     /// Wakes the sender.
     work: Notify,
     /// Notified when steps have left the log.
@@ -243,7 +243,7 @@ impl Delegations {
         let is_new = delegation.records.has(recalled.inode);
         if is_new && !delegation.piggybacked.contains(&recalled.inode) {
             delegation.recalls += u32::from(!state.heuristics.recalled(recalled.inode, runtime::now()));
-            self.trail.disturbed(recalled.inode, runtime::now());
+            self.prefetcher.disturbed(recalled.inode, runtime::now());
         } else if !state.heuristics.has_given_up(recalled.inode, runtime::now()) {
             state.heuristics.avoid(recalled.inode, runtime::now());
         }

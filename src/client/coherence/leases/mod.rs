@@ -13,10 +13,10 @@
 //! not cached.
 //! Not here: the leader's side, which decides how long a lease lasts (`meta::recalls`). (Decision 0026.)
 
-mod ahead;
 mod ask;
 pub(crate) mod kernel;
 mod own_updates;
+mod prefetch;
 pub(crate) mod shown;
 
 use std::collections::{HashMap, VecDeque};

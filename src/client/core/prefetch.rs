@@ -1,5 +1,5 @@
 //! Works ahead of programs: fetches the names and small contents of the next entries, and finds the next
-//! inodes to take. `trail` decides when, and how far.
+//! inodes to take. `crate::prefetch` decides when, and how far.
 //!
 //! Holds: nothing here recalls a claim or a delegation, or fails a call. Each call still gets its answer from
 //! `queries`, so a wrong guess costs only time. (Decision 0046.)
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::prefetch::{INODES_MAX, Miss, Page, Trail, Window};
+use super::super::prefetch::{INODES_MAX, Miss, Page, Prefetcher, Window};
 use super::Core;
 use crate::namespace::Touched;
 use crate::runtime::{self, Instant};
@@ -36,25 +36,25 @@ const LISTED: Duration = Duration::from_secs(30);
 const FAILED_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
-pub(crate) struct Ahead {
-    pub(crate) names: Trail,
-    contents: Trail,
+pub(crate) struct Prefetchers {
+    pub(crate) names: Prefetcher,
+    contents: Prefetcher,
     listed: Mutex<BTreeMap<InodeId, Instant>>,
     failed: Mutex<Option<Instant>>,
 }
 
 impl Core {
     /// Call this before a `lookup` in `dir` goes to the cluster.
-    pub(crate) async fn look_up_ahead(&self, dir: InodeId, lookup: &Query) {
+    pub(crate) async fn prefetch_for_lookup(&self, dir: InodeId, lookup: &Query) {
         if self.guess(lookup).is_none() {
-            self.names_ahead(dir).await;
+            self.prefetch_names(dir).await;
         }
     }
 
     /// Call this before a program gets a page of a directory.
-    pub(crate) async fn list_ahead(&self, dir: InodeId, after: Cookie) {
+    pub(crate) async fn prefetch_for_listing(&self, dir: InodeId, after: Cookie) {
         {
-            let mut listed = self.ahead.listed.lock();
+            let mut listed = self.prefetchers.listed.lock();
             if listed.len() >= INODES_MAX {
                 listed.clear();
             }
@@ -63,48 +63,48 @@ impl Core {
         // The pages of a large directory fill their requests anyway.
         let is_small = self.placed(dir).is_some_and(|(attr, _)| attr.size < Query::AHEAD_MAX.into());
         if is_small && !self.has_page((dir, after, 1)) {
-            self.names_ahead(dir).await;
+            self.prefetch_names(dir).await;
         }
     }
 
-    async fn names_ahead(&self, dir: InodeId) {
-        let trail = &self.ahead.names;
-        if let Some(window) = self.miss(trail, self.path_of(dir))
-            && let Ok(_turn) = trail.turn.try_lock()
+    async fn prefetch_names(&self, dir: InodeId) {
+        let prefetcher = &self.prefetchers.names;
+        if let Some(window) = self.miss(prefetcher, self.path_of(dir))
+            && let Ok(_turn) = prefetcher.turn.try_lock()
         {
-            self.explore(trail, window, |_, is_new| is_new.then_some(1)).await;
+            self.explore(prefetcher, window, |_, is_new| is_new.then_some(1)).await;
         }
     }
 
-    /// Call this before the first read of an open file. True if it should call [`Core::read_ahead`].
+    /// Call this before the first read of an open file. True if it should call [`Core::prefetch_contents`].
     pub(crate) fn begins_to_read(&self, inode: InodeId) -> bool {
         let is_miss = self.transfers.sectors.capacity() > 0
             && self.placed(inode).is_some_and(|(attr, _)| self.lacks_contents(&attr));
         // Contents that the cache has dropped before their use were fetched in vain.
         if !is_miss {
-            self.ahead.contents.used([inode], runtime::now());
+            self.prefetchers.contents.used([inode], runtime::now());
         }
         is_miss
     }
 
     /// Fetches the contents of a small file together with those of the next ones.
-    pub(crate) async fn read_ahead(&self, inode: InodeId) {
-        let trail = &self.ahead.contents;
+    pub(crate) async fn prefetch_contents(&self, inode: InodeId) {
+        let prefetcher = &self.prefetchers.contents;
         let Some((_, Some(dir))) = self.placed(inode) else { return };
-        let Some(window) = self.miss(trail, self.path_of(dir)) else { return };
-        let Ok(_turn) = trail.turn.try_lock() else { return };
+        let Some(window) = self.miss(prefetcher, self.path_of(dir)) else { return };
+        let Ok(_turn) = prefetcher.turn.try_lock() else { return };
         let unit = (self.transfers.sectors.capacity() / 4096).clamp(1, BYTES_PER_CREDIT);
         let cost = |attr: &Attr, _| {
             (attr.inode != inode && self.lacks_contents(attr)).then_some(1 + attr.size / unit)
         };
-        let mut all = self.explore(trail, window, cost).await;
+        let mut all = self.explore(prefetcher, window, cost).await;
         if all.is_empty() {
             return;
         }
         all.insert(0, inode);
         let files = Vec::from_iter(all.iter().copied().filter(|file| self.uncached(*file).is_none()));
         if !files.is_empty() {
-            self.fetch_ahead(Vec::new(), files).await;
+            self.prefetch_records(Vec::new(), files).await;
         }
         let parts = all.into_iter().filter_map(|file| self.uncached(file)).flatten().collect();
         self.transfers.fetch_together(parts).await;
@@ -132,15 +132,15 @@ impl Core {
     }
 
     /// The inodes that a program will probably change after an update that could not be logged.
-    pub(super) async fn take_ahead(&self, update: &Update) -> Vec<InodeId> {
-        let trail = &self.delegations.trail;
+    pub(super) async fn prefetch_delegations(&self, update: &Update) -> Vec<InodeId> {
+        let prefetcher = &self.delegations.prefetcher;
         let Some((dir, is_dir)) = self.missed_by(update) else { return Vec::new() };
         // All clients pass through the entries of the root.
         let mut path = self.path_of(dir);
         path.retain(|above| *above != ROOT_INODE);
-        let Some(window) = self.miss(trail, path) else { return Vec::new() };
-        let _turn = trail.turn.lock().await;
-        let with_dirs = trail.includes_dirs(&window, is_dir);
+        let Some(window) = self.miss(prefetcher, path) else { return Vec::new() };
+        let _turn = prefetcher.turn.lock().await;
+        let with_dirs = prefetcher.includes_dirs(&window, is_dir);
         let cost = |attr: &Attr, _| {
             let is_dir = attr.kind == FileKind::Dir;
             let record_count = if is_dir { attr.size } else { attr.used >> 20 };
@@ -148,7 +148,7 @@ impl Core {
             (is_wanted && self.delegations.is_untried(attr.inode))
                 .then_some(1 + record_count / RECORDS_PER_CREDIT)
         };
-        self.explore(trail, window, cost).await
+        self.explore(prefetcher, window, cost).await
     }
 
     /// If an update changes an existing inode for the first time: the directory of that inode, and whether
@@ -170,27 +170,27 @@ impl Core {
         })
     }
 
-    fn miss(&self, trail: &Trail, path: Vec<InodeId>) -> Option<Window> {
+    fn miss(&self, prefetcher: &Prefetcher, path: Vec<InodeId>) -> Option<Window> {
         let (size, now) = (self.placed(*path.first()?)?.0.size, runtime::now());
-        let mut listed = self.ahead.listed.lock();
+        let mut listed = self.prefetchers.listed.lock();
         let renew = |dir| listed.get_mut(dir).filter(|at| now < **at + LISTED).map(|at| *at = now);
         let listed_count = path.iter().map_while(renew).count();
-        trail.miss(Miss { path, listed_count, size }, now)
+        prefetcher.miss(Miss { path, listed_count, size }, now)
     }
 
     /// Goes through the next entries until the window is spent, and returns those that have a cost. `cost`
     /// also learns whether the entry's page was just fetched.
     async fn explore(
         &self,
-        trail: &Trail,
+        prefetcher: &Prefetcher,
         mut window: Window,
         cost: impl Fn(&Attr, bool) -> Option<u64>,
     ) -> Vec<InodeId> {
         let mut wanted = Vec::new();
         for _ in 0..ROUNDS_MAX {
-            let pages = trail.pages(&mut window, runtime::now());
+            let pages = prefetcher.pages(&mut window, runtime::now());
             let new = Vec::from_iter(pages.iter().copied().filter(|page| !self.has_page(*page)));
-            if pages.is_empty() || !(new.is_empty() || self.fetch_ahead(new.clone(), Vec::new()).await) {
+            if pages.is_empty() || !(new.is_empty() || self.prefetch_records(new.clone(), Vec::new()).await) {
                 break;
             }
             let mut coming = Vec::new();
@@ -198,7 +198,7 @@ impl Core {
                 let names = self.guess(&Query::ReadDir { inode: dir, after, limit, with_attrs: false });
                 let Some(Ok(QueryReply::Page { entries, mut end })) = names else {
                     // Another client is changing the directory.
-                    trail.spend(&mut window, None, limit.into());
+                    prefetcher.spend(&mut window, None, limit.into());
                     continue;
                 };
                 let (is_new, mut skipped) = (new.contains(&page), 0);
@@ -211,7 +211,7 @@ impl Core {
                     let attr = self.placed(entry.inode).map(|(attr, _)| attr);
                     match attr.as_ref().and_then(|attr| cost(attr, is_new)) {
                         Some(cost) => {
-                            trail.spend(&mut window, Some(entry.inode), cost);
+                            prefetcher.spend(&mut window, Some(entry.inode), cost);
                             wanted.push(entry.inode);
                         }
                         None => skipped += u64::from(is_new),
@@ -220,24 +220,24 @@ impl Core {
                         attr.filter(|attr| attr.kind == FileKind::Dir).map(|dir| (dir.inode, dir.size)),
                     );
                 }
-                trail.spend(&mut window, None, skipped / RECORDS_PER_CREDIT);
-                trail.passed(dir, (!end).then_some(after), runtime::now());
+                prefetcher.spend(&mut window, None, skipped / RECORDS_PER_CREDIT);
+                prefetcher.passed(dir, (!end).then_some(after), runtime::now());
                 coming.extend(self.placed(dir).filter(|_| !end).map(|(attr, _)| (dir, attr.size)));
             }
-            trail.expect(&window, coming);
+            prefetcher.expect(&window, coming);
         }
         wanted
     }
 
     /// True if the records have arrived.
-    async fn fetch_ahead(&self, pages: Vec<Page>, files: Vec<InodeId>) -> bool {
-        if self.ahead.failed.lock().is_some_and(|at| at.elapsed() < FAILED_PAUSE) {
+    async fn prefetch_records(&self, pages: Vec<Page>, files: Vec<InodeId>) -> bool {
+        if self.prefetchers.failed.lock().is_some_and(|at| at.elapsed() < FAILED_PAUSE) {
             return false;
         }
-        self.records.fetch_ahead(&self.connection, Query::Ahead { pages, files }).await.unwrap_or_else(
+        self.records.prefetch_records(&self.connection, Query::Ahead { pages, files }).await.unwrap_or_else(
             |error| {
                 logs::debug!(%error, "cannot fetch records ahead");
-                *self.ahead.failed.lock() = Some(runtime::now());
+                *self.prefetchers.failed.lock() = Some(runtime::now());
                 false
             },
         )
@@ -251,14 +251,15 @@ impl Core {
     fn guess(&self, query: &Query) -> Option<FsResult<QueryReply>> {
         let delegation = self.delegations.usable();
         let delegated = delegation.as_ref().map(|delegation| &delegation.records);
-        Some(self.records.glance(|part| part.answer_with(delegated, &Cred::root(), query)).ok()?.0)
+        Some(self.records.read_unleased(|part| part.answer_with(delegated, &Cred::root(), query)).ok()?.0)
     }
 
     /// A guess at the attributes and the directory of an inode.
     fn placed(&self, inode: InodeId) -> Option<(Attr, Option<InodeId>)> {
         let delegation = self.delegations.usable();
-        self.records
-            .glance(|part| part.placed(delegation.as_ref().map(|delegation| &delegation.records), inode))
+        self.records.read_unleased(|part| {
+            part.placed(delegation.as_ref().map(|delegation| &delegation.records), inode)
+        })
     }
 
     fn path_of(&self, dir: InodeId) -> Vec<InodeId> {

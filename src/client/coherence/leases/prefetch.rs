@@ -18,12 +18,16 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 impl KeptRecords {
     /// Reads the records, which may be outdated.
-    pub(crate) fn glance<R>(&self, read: impl FnOnce(&Partial) -> R) -> R {
+    pub(crate) fn read_unleased<R>(&self, read: impl FnOnce(&Partial) -> R) -> R {
         read(&self.state.read().part)
     }
 
     /// Fetches and keeps the records of a [`Query::Ahead`]. False if the client asks for no records now.
-    pub(crate) async fn fetch_ahead(&self, connection: &Connection, query: Query) -> Result<bool, RpcError> {
+    pub(crate) async fn prefetch_records(
+        &self,
+        connection: &Connection,
+        query: Query,
+    ) -> Result<bool, RpcError> {
         let asked = self.state.read().asked();
         if self.state.read().pause.is_some_and(|until| asked.at < until) {
             return Ok(false);
