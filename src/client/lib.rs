@@ -74,7 +74,7 @@ pub use self::coherence::leases::RecordUse;
 #[doc(hidden)]
 pub use self::coherence::leases::kernel::Kernel;
 #[doc(hidden)]
-pub use self::coherence::leases::shown::SLACK;
+pub use self::coherence::leases::kernel_ttl::SLACK;
 pub use self::error::ClientError;
 pub use self::file::by_inode::{Held, Opened, SeekFor};
 pub use self::file::cursor::FileCursor;
@@ -321,7 +321,7 @@ impl Client {
         self.core.records.attach_kernel(kernel);
     }
 
-    /// True if, for the next `span`, no other client changes a shown inode without a recall.
+    /// True if, for the next `span`, no other client changes an inode in the kernel without a recall.
     #[doc(hidden)]
     #[must_use]
     pub fn is_protected(&self, inode: InodeId, span: Duration) -> bool {

@@ -37,7 +37,7 @@ async fn chmod(client: &Client, inode: InodeId, mode: u32) {
 }
 
 async fn find(client: &Client, dir: InodeId, name: Name) -> Attr {
-    client.shown_child_at(dir, name).await.unwrap().0
+    client.child_with_ttl(dir, name).await.unwrap().0
 }
 
 pub async fn fill(maker: &Client, parent: InodeId, text: &str, count: u32) -> InodeId {

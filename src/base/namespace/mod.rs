@@ -77,7 +77,7 @@ pub use ops::claim::{claim_on, claims_in};
 pub use ops::claim::{claims_behind, claims_in_the_way};
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
 pub use partial::{
-    Footprint, Keeps, Lacking, Partial, lacks_inode, leave_out_delegated, leave_out_groups, subjects,
+    Cacheable, Footprint, Lacking, Partial, lacks_inode, leave_out_delegated, leave_out_groups, subjects,
 };
 pub use policies::policy_of;
 pub use query::query;

@@ -85,7 +85,7 @@ impl Partial {
     pub fn for_one_answer(records: Records, other: &Self) -> Self {
         let groups = other.cluster.iter().map(|(key, value)| (key.clone(), value.clone()));
         let mut part = Self { cluster: groups.collect(), keeps_missing: true, ..Self::default() };
-        part.learn(records, LogIndex(0), |_| Keeps::All);
+        part.learn(records, LogIndex(0), |_| Cacheable::All);
         part
     }
 
@@ -193,30 +193,33 @@ impl Partial {
     }
 
     /// Adds `records`, which were read at the log index `as_of`. A record is skipped if a newer copy of it is
-    /// here already. `keeps` says how much may be kept for each inode.
-    pub fn learn(&mut self, records: Records, as_of: LogIndex, keeps: impl Fn(InodeId) -> Keeps) {
+    /// here already. `cacheable` says how much may be kept for each inode.
+    pub fn learn(&mut self, records: Records, as_of: LogIndex, cacheable: impl Fn(InodeId) -> Cacheable) {
         for (key, value) in records.single {
             let Some(inode) = subject(&key) else {
                 self.cluster.insert(Key::from(&key[..]), value);
                 continue;
             };
-            let keeps = keeps(inode);
+            let cacheable = cacheable(inode);
             if key[0] == keys::INODE && value.is_none() && !self.keeps_missing {
                 self.forget(inode);
                 continue;
             }
-            if keeps == Keeps::All && key[0] == keys::INODE && value.as_deref().is_some_and(has_no_names) {
+            if cacheable == Cacheable::All
+                && key[0] == keys::INODE
+                && value.as_deref().is_some_and(has_no_names)
+            {
                 let names = keys::dentries(inode);
                 let range = RecordRange { from: names.from.into(), to: names.to.into(), records: Vec::new() };
                 self.put_range(inode, range, as_of);
             }
-            if keeps != Keeps::Nothing {
+            if cacheable != Cacheable::Nothing {
                 self.put(Key::from(&key[..]), value, as_of);
             }
         }
         for range in records.ranges {
             match subject(&range.from) {
-                Some(inode) if keeps(inode) == Keeps::All => self.put_range(inode, range, as_of),
+                Some(inode) if cacheable(inode) == Cacheable::All => self.put_range(inode, range, as_of),
                 _ => {}
             }
         }
@@ -339,7 +342,7 @@ fn has_no_names(record: &[u8]) -> bool {
 
 /// How much of the records of an inode may be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keeps {
+pub enum Cacheable {
     /// No record.
     Nothing,
     /// Single records, but no ranges.
@@ -549,7 +552,7 @@ mod tests {
                             let records = read(&bench, &cred, &question);
                             let once = Partial::for_one_answer(records.clone(), &part);
                             assert_eq!(once.answer(&cred, &question).unwrap().0, expected, "seed {seed}");
-                            part.learn(records, LogIndex(at), |_| Keeps::All);
+                            part.learn(records, LogIndex(at), |_| Cacheable::All);
                             asked += 1;
                         }
                     }
@@ -565,7 +568,7 @@ mod tests {
                 if is_own && is_done {
                     for (start, name) in touched.names {
                         let then = read(&bench, &Cred::root(), &Query::Here { start, names: vec![name] });
-                        part.learn(then, LogIndex(at), |_| Keeps::All);
+                        part.learn(then, LogIndex(at), |_| Cacheable::All);
                     }
                 }
             }
@@ -582,8 +585,8 @@ mod tests {
         bench.write(file, 0, b"some");
         let new = read(&bench, &Cred::root(), &question);
         let mut part = Partial::default();
-        part.learn(new, LogIndex(2), |_| Keeps::Single);
-        part.learn(old, LogIndex(1), |_| Keeps::Single);
+        part.learn(new, LogIndex(2), |_| Cacheable::Single);
+        part.learn(old, LogIndex(1), |_| Cacheable::Single);
         assert_eq!(part.answer(&Cred::root(), &question).unwrap().0, bench.ask(&question));
         let len = part.len();
         part.forget(file);

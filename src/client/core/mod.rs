@@ -23,7 +23,7 @@ use super::blocks::transfers::Transfers;
 use super::coherence::claims::Claims;
 use super::coherence::delegations::Delegations;
 use super::coherence::delegations::sender::Sender;
-use super::coherence::leases::KeptRecords;
+use super::coherence::leases::RecordCache;
 use super::coherence::updates::Updates;
 use super::coherence::updates::ticket::Ticket;
 use super::connection::Connection;
@@ -42,7 +42,7 @@ pub(super) struct Core {
     pub(super) delegations: Arc<Delegations>,
     pub(super) claims: Arc<Claims>,
     pub(super) updates: Arc<Updates>,
-    pub(super) records: Arc<KeptRecords>,
+    pub(super) records: Arc<RecordCache>,
     pub(super) transfers: Arc<Transfers>,
     pub(super) connection: Arc<Connection>,
 }
@@ -56,7 +56,7 @@ impl Core {
     ) -> Self {
         let (key, tokens) = (servers.key.clone(), servers.tokens.clone());
         let data = Arc::new(DataServers::new(options.label.clone(), key, tokens, Handle::current()));
-        let records = Arc::<KeptRecords>::default();
+        let records = Arc::<RecordCache>::default();
         let connection = Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone()]));
         Self {
             prefetchers: prefetch::Prefetchers::default(),

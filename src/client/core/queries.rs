@@ -178,7 +178,7 @@ impl Core {
     }
 
     /// Like [`Core::answer_by_records`]. Also returns how long a kernel may keep the answer.
-    pub(crate) async fn show_by_records(
+    pub(crate) async fn answer_kernel_by_records(
         &self,
         cred: &Cred,
         query: &Query,
@@ -196,8 +196,8 @@ impl Core {
         }
     }
 
-    /// Like [`Core::show_by_records`], but asks no server.
-    pub(crate) fn show_from_here(
+    /// Like [`Core::answer_kernel_by_records`], but asks no server.
+    pub(crate) fn answer_kernel_locally(
         &self,
         cred: &Cred,
         query: &Query,
@@ -209,30 +209,30 @@ impl Core {
     }
 
     /// An answer from memory counts only with its tokens. Otherwise a server must answer, and sends them.
-    fn answer_here(&self, cred: &Cred, query: &Query, shows: bool) -> Local {
-        match self.answer_from_memory(cred, query, shows) {
+    fn answer_here(&self, cred: &Cred, query: &Query, for_kernel: bool) -> Local {
+        match self.answer_from_memory(cred, query, for_kernel) {
             Local::Answer(Ok(reply), _) if !self.connection.tokens.back(&reply) => Local::Other,
             local => local,
         }
     }
 
     /// Answers from delegated records, from leased ones, or from both.
-    fn answer_from_memory(&self, cred: &Cred, query: &Query, shows: bool) -> Local {
+    fn answer_from_memory(&self, cred: &Cred, query: &Query, for_kernel: bool) -> Local {
         let Some(delegation) = self.delegations.usable() else {
             return if self.delegations.is_adrift() {
                 Local::Other
             } else {
-                self.records.answer(None, cred, query, shows)
+                self.records.answer(None, cred, query, for_kernel)
             };
         };
         let local = match delegation.answer(cred, query) {
-            Some(Ok(reply)) if shows => Local::Answer(Ok(reply), Duration::MAX),
+            Some(Ok(reply)) if for_kernel => Local::Answer(Ok(reply), Duration::MAX),
             Some(answer) => Local::Answer(answer, Duration::ZERO),
-            None => self.records.answer(Some(&delegation.records), cred, query, shows),
+            None => self.records.answer(Some(&delegation.records), cred, query, for_kernel),
         };
         match local {
             Local::Answer(Ok(reply), ttl) if !ttl.is_zero() => {
-                let ttl = ttl.min(delegation.show(query, &reply));
+                let ttl = ttl.min(delegation.note_answer(query, &reply));
                 Local::Answer(Ok(reply), ttl)
             }
             other => other,

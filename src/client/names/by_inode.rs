@@ -488,12 +488,12 @@ impl Client {
     /// # Errors
     /// Those of [`Client::lookup`].
     #[doc(hidden)]
-    pub async fn shown_child_at(&self, parent: InodeId, name: Name) -> Result<(Attr, Duration), ClientError> {
+    pub async fn child_with_ttl(&self, parent: InodeId, name: Name) -> Result<(Attr, Duration), ClientError> {
         let query = Query::Steps { start: parent, names: vec![name] };
-        let mut shown = self.core.show_from_here(&self.cred, &query);
+        let mut shown = self.core.answer_kernel_locally(&self.cred, &query);
         if shown.is_none() {
             Box::pin(self.core.prefetch_for_lookup(parent, &query)).await;
-            shown = self.core.show_by_records(&self.cred, &query).await;
+            shown = self.core.answer_kernel_by_records(&self.cred, &query).await;
         }
         let Some((reply, ttl)) = shown else {
             return Ok((Box::pin(self.stat_or_peek(&query)).await?, Duration::ZERO));
@@ -508,25 +508,25 @@ impl Client {
     /// # Errors
     /// Those of [`Client::getattr`].
     #[doc(hidden)]
-    pub async fn shown_at(&self, inode: InodeId) -> Result<(Attr, Duration), ClientError> {
-        match self.core.show_by_records(&self.cred, &here(inode)).await {
+    pub async fn attr_with_ttl(&self, inode: InodeId) -> Result<(Attr, Duration), ClientError> {
+        match self.core.answer_kernel_by_records(&self.cred, &here(inode)).await {
             Some((reply, ttl)) => Ok((one(reply?)?, ttl)),
             // Use `GetAttr`, because older servers do not know `Query::Here`.
             None => Ok((Box::pin(self.stat_or_peek(&Query::GetAttr { inode })).await?, Duration::ZERO)),
         }
     }
 
-    /// As [`Client::shown_child_at`], from cached records only. `None` if the cluster would have to be asked.
+    /// As [`Client::child_with_ttl`], from cached records only. `None` if the cluster would have to be asked.
     #[doc(hidden)]
     #[must_use]
-    pub fn shown_child_from_here(&self, parent: InodeId, name: &Name) -> Option<(Attr, Duration)> {
+    pub fn cached_child_with_ttl(&self, parent: InodeId, name: &Name) -> Option<(Attr, Duration)> {
         let query = Query::Steps { start: parent, names: vec![name.clone()] };
-        let (reply, ttl) = self.core.show_from_here(&self.cred, &query)?;
+        let (reply, ttl) = self.core.answer_kernel_locally(&self.cred, &query)?;
         Some((one(reply.ok()?).ok()?, ttl))
     }
 
     /// Returns a page of a directory, and a flag that is true for the last page. Afterwards
-    /// [`Client::shown_child_from_here`] has the attributes of most entries. If another client holds the
+    /// [`Client::cached_child_with_ttl`] has the attributes of most entries. If another client holds the
     /// directory, the call recalls the directory. The call does not recall the inodes of the entries. So
     /// their attributes may lack unpublished writes, and changes that holders have not sent yet.
     ///
@@ -555,8 +555,8 @@ impl Client {
     /// True if a kernel may still cache attributes of this inode from an earlier answer.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_shown(&self, inode: InodeId) -> bool {
-        self.core.records.is_shown(inode) || self.core.delegations.is_shown(inode)
+    pub fn is_in_kernel(&self, inode: InodeId) -> bool {
+        self.core.records.is_in_kernel(inode) || self.core.delegations.is_in_kernel(inode)
     }
 
     pub(super) async fn walk_query(&self, start: InodeId, names: Vec<Name>) -> Result<Walked, ClientError> {

@@ -83,7 +83,7 @@ impl MountFs {
             // Includes this mount's unpublished writes.
             return Ok(self.attr_answer(&file.attr_or_peek().await.map_err(|e| errno(&e))?));
         }
-        let (attr, ttl) = self.shared.client.shown_at(inode).await.map_err(|e| errno(&e))?;
+        let (attr, ttl) = self.shared.client.attr_with_ttl(inode).await.map_err(|e| errno(&e))?;
         // A program may have opened the file meanwhile, so `ttl_of` checks again whether the file is open.
         Ok(Answer::Attr { ttl: self.ttl_of(&attr, ttl), attr: self.attr_out(&attr) })
     }

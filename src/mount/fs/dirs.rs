@@ -285,7 +285,7 @@ impl MountFs {
         // Leave the attributes out if other clients are changing them, or if the file is open on this mount,
         // where writes change them. The kernel then asks for the attributes later.
         let is_told = page.is_plus() && self.shared.inodes.get(line.inode).is_none();
-        let told = || self.shared.client.shown_child_from_here(dir, &line.name);
+        let told = || self.shared.client.cached_child_with_ttl(dir, &line.name);
         // The name may lead to another inode by now.
         let told =
             is_told.then(told).flatten().filter(|(attr, ttl)| !ttl.is_zero() && attr.inode == line.inode);

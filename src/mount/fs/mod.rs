@@ -354,7 +354,7 @@ impl MountFs {
         let Shared { attr_requests, client, kernel, notifier, .. } = &*self.shared;
         for dir in dirs {
             // In this order: a request leaves `attr_requests` only after `kernel` has noted its answer.
-            if (attr_requests.has_any() && client.is_shown(self.inode(dir))) || kernel.is_untaken(dir) {
+            if (attr_requests.has_any() && client.is_in_kernel(self.inode(dir))) || kernel.is_untaken(dir) {
                 notifier.barrier(dir);
             }
         }

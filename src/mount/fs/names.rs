@@ -42,7 +42,7 @@ impl MountFs {
             b".." if parent == self.shared.options.root => self.shared.client.getattr(parent).await,
             b".." => self.client().parent_of(parent).await.map(|found| found.attr),
             _ => {
-                let found = self.client().shown_child_at(parent, name(&of)?).await;
+                let found = self.client().child_with_ttl(parent, name(&of)?).await;
                 let (attr, ttl) = found.map_err(|e| errno(&e))?;
                 return Ok(Answer::Entry(self.cached_entry(&self.with_own_writes(attr).await?, ttl)));
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::leases::shown::{Calm, SLACK};
+use super::super::leases::kernel_ttl::{AdaptiveTtl, SLACK};
 use super::log::{BATCH_LEN_MAX, Entry, Log};
 use super::packs::{Packs, inline_len};
 use crate::connection::metadata::session::Session;
@@ -55,8 +55,8 @@ pub(crate) struct Delegation {
     /// When a change was last made or stored, or records have arrived. To wait for a slow link is not idle.
     pub(super) busy: Instant,
     /// For each inode: until when a kernel may cache an answer about it.
-    shown: Mutex<BTreeMap<InodeId, Instant>>,
-    calm: Mutex<Calm>,
+    in_kernel: Mutex<BTreeMap<InodeId, Instant>>,
+    adaptive: Mutex<AdaptiveTtl>,
 }
 
 fn later(time: Timestamp, since: Instant) -> Timestamp {
@@ -82,8 +82,8 @@ impl Delegation {
             clock: start,
             changed: start.0,
             busy: start.1,
-            shown: Mutex::default(),
-            calm: Mutex::default(),
+            in_kernel: Mutex::default(),
+            adaptive: Mutex::default(),
         }
     }
 
@@ -161,7 +161,7 @@ impl Delegation {
             Ok(UpdateReply::Made { attr, created: true }) => basis.expected.made = Some(attr.inode),
             Ok(UpdateReply::Attr(attr)) => basis.ctime = attr.ctime,
             Ok(UpdateReply::Removed(Some(attr))) if attr.nlink == 0 => {
-                self.shown.get_mut().remove(&attr.inode);
+                self.in_kernel.get_mut().remove(&attr.inode);
                 self.names.remove(&attr.inode);
             }
             Ok(_) => {}
@@ -176,7 +176,7 @@ impl Delegation {
             _ => {}
         }
         (self.changed, self.busy) = (at, runtime::now());
-        self.calm.get_mut().changed();
+        self.adaptive.get_mut().changed();
         let step = Logged::Change { at, cred: cred.clone(), update: encoded.into() };
         let packed = first_packed..self.packs.count();
         let contents = self.packs.bytes(&Vec::from_iter(packed.clone()));
@@ -197,7 +197,7 @@ impl Delegation {
     }
 
     /// Notes that a kernel is about to get an answer. Returns how long the kernel may keep it.
-    pub(crate) fn show(&self, query: &Query, reply: &QueryReply) -> Duration {
+    pub(crate) fn note_answer(&self, query: &Query, reply: &QueryReply) -> Duration {
         // The release of a piggybacked file would wait for the kernel, and the next create with it.
         if !self.piggybacked.is_empty()
             && reply.attrs().iter().any(|attr| self.piggybacked.contains(&attr.inode))
@@ -205,26 +205,26 @@ impl Delegation {
             return Duration::ZERO;
         }
         let now = runtime::now();
-        let ttl = self.session.surely_lives_until().and_then(|valid| self.calm.lock().ttl(valid, now));
+        let ttl = self.session.surely_lives_until().and_then(|valid| self.adaptive.lock().ttl(valid, now));
         let Some(ttl) = ttl else { return Duration::ZERO };
-        let (until, mut shown) = (now + ttl + SLACK, self.shown.lock());
+        let (until, mut in_kernel) = (now + ttl + SLACK, self.in_kernel.lock());
         let inodes = reply.attrs().into_iter().map(|attr| attr.inode).chain(query.subject());
         for inode in inodes.filter(|inode| self.records.has(*inode)) {
             // Never shorten the noted time: an earlier answer may have had a longer time to live.
-            shown.entry(inode).and_modify(|earlier| *earlier = until.max(*earlier)).or_insert(until);
+            in_kernel.entry(inode).and_modify(|earlier| *earlier = until.max(*earlier)).or_insert(until);
         }
         ttl
     }
 
-    pub(super) fn is_shown(&self, inode: InodeId) -> bool {
-        self.shown.lock().get(&inode).is_some_and(|until| runtime::now() < *until)
+    pub(super) fn is_in_kernel(&self, inode: InodeId) -> bool {
+        self.in_kernel.lock().get(&inode).is_some_and(|until| runtime::now() < *until)
     }
 
     pub(super) fn release(&mut self, inode: InodeId, log: &mut Log) {
         if !self.is_ending && self.leaving.insert(inode) {
             self.records.release(inode);
-            self.calm.get_mut().recalled(runtime::now());
-            let at = self.shown.get_mut().remove(&inode).into_iter().fold(runtime::now(), Instant::max);
+            self.adaptive.get_mut().recalled(runtime::now());
+            let at = self.in_kernel.get_mut().remove(&inode).into_iter().fold(runtime::now(), Instant::max);
             log.push(Entry { at, ..Logged::Release(inode).into() });
         }
         if self.piggybacked.remove(&inode) {
@@ -235,7 +235,7 @@ impl Delegation {
     pub(super) fn end(&mut self, log: &mut Log) {
         if !std::mem::replace(&mut self.is_ending, true) {
             self.records = DelegatedRecords::new(self.session.id(), self.number);
-            let at = self.shown.get_mut().values().copied().fold(runtime::now(), Instant::max);
+            let at = self.in_kernel.get_mut().values().copied().fold(runtime::now(), Instant::max);
             log.push(Entry { at, ..Logged::End.into() });
             log.hurry();
         }

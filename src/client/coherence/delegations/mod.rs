@@ -226,9 +226,9 @@ impl Delegations {
     }
 
     /// True if a kernel may be keeping attributes of a delegated inode.
-    pub(crate) fn is_shown(&self, inode: InodeId) -> bool {
+    pub(crate) fn is_in_kernel(&self, inode: InodeId) -> bool {
         self.is_on()
-            && self.state.read().delegation.as_ref().is_some_and(|delegation| delegation.is_shown(inode))
+            && self.state.read().delegation.as_ref().is_some_and(|delegation| delegation.is_in_kernel(inode))
     }
 
     /// Carries out a recall. Returns false if the recall is for a delegation that this client may have lost.

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::super::claims::Claims;
-use super::super::leases::KeptRecords;
-use super::super::leases::shown::KEPT_MAX;
+use super::super::leases::RecordCache;
+use super::super::leases::kernel_ttl::CACHED_MAX;
 use super::delegation::Delegation;
 use super::log::{Create, Entry, GATHER};
 use super::packs::{Packs, UPLOAD_PATIENCE};
@@ -52,7 +52,7 @@ pub(crate) struct Sender {
     pub(crate) delegations: Arc<Delegations>,
     pub(crate) claims: Arc<Claims>,
     pub(crate) updates: Arc<Updates>,
-    pub(crate) records: Arc<KeptRecords>,
+    pub(crate) records: Arc<RecordCache>,
     pub(crate) transfers: Arc<Transfers>,
     pub(crate) connection: Arc<Connection>,
 }
@@ -425,7 +425,7 @@ pub(crate) async fn give_back(delegations: &Delegations, updates: &Updates, reca
     // This client has lost the delegation, but the cluster still counts the delegation as valid. That happens
     // when the cluster refuses a batch without ending the delegation. The kernel may still cache answers from
     // that delegation, so wait for them to expire before ending the delegation.
-    runtime::sleep(KEPT_MAX).await;
+    runtime::sleep(CACHED_MAX).await;
     let end = OwnerUpdate::Batch { grant: number, block: None, steps: vec![Logged::Abandon] };
     if let Some(session) =
         updates.connection.live_session().filter(|session| session.id() == recalled.session)

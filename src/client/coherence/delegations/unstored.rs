@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::super::leases::KeptRecords;
+use super::super::leases::RecordCache;
 use super::Delegations;
 use crate::types::{InodeId, ROOT_INODE};
 
@@ -30,7 +30,7 @@ pub(crate) fn path_from(top: InodeId, below: &str) -> String {
 
 impl Delegations {
     /// See [`Client::unstored_paths`](crate::Client::unstored_paths).
-    pub(crate) fn unstored_paths(&self, records: &KeptRecords, max: usize) -> Vec<String> {
+    pub(crate) fn unstored_paths(&self, records: &RecordCache, max: usize) -> Vec<String> {
         let cached = records.names();
         let state = self.state.read();
         let Some(delegation) = &state.delegation else { return Vec::new() };

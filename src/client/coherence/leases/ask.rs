@@ -14,7 +14,7 @@ use crate::types::{Cred, Epoch, Query, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, RecordsReply, RecordsRequest, Terms, kind};
 
-use super::{Asked, KeptRecords};
+use super::{Asked, RecordCache};
 use crate::connection::Connection;
 
 /// Longest wait for records, besides the lag of the link: the leader only has to read them from memory. After
@@ -46,8 +46,8 @@ impl Asked {
     }
 }
 
-impl KeptRecords {
-    /// Asks a server for the records that answer `query`. Pass them to [`KeptRecords::take`].
+impl RecordCache {
+    /// Asks a server for the records that answer `query`. Pass them to [`RecordCache::take`].
     pub(crate) async fn fetch(
         &self,
         connection: &Connection,
@@ -84,7 +84,7 @@ impl KeptRecords {
 }
 
 /// Carries out recalls, and extends the leases for as long as the cached records are in use.
-pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<KeptRecords>, stop: StopSignal) {
+pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>, stop: StopSignal) {
     let mut used = 0;
     loop {
         let Some((asked, wait)) = records.leased() else {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::runtime;
 use crate::types::{InodeId, Logged, Name, OwnerUpdate, Update};
 
-use super::{KeptRecords, State};
+use super::{RecordCache, State};
 
 /// A kernel that keeps names and inodes. The client may hold locks during a call, so no method may wait or
 /// call the client.
@@ -33,7 +33,7 @@ pub trait Kernel: Debug + Send + Sync {
     }
 }
 
-impl KeptRecords {
+impl RecordCache {
     pub(crate) fn attach_kernel(&self, kernel: Arc<dyn Kernel>) {
         self.state.write().kernel = Some(kernel);
     }

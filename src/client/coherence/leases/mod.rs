@@ -15,9 +15,9 @@
 
 mod ask;
 pub(crate) mod kernel;
+pub(crate) mod kernel_ttl;
 mod own_updates;
 mod prefetch;
-pub(crate) mod shown;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use crate::namespace::{self, DelegatedRecords, Keeps, Lacking, Partial};
+use crate::namespace::{self, Cacheable, DelegatedRecords, Lacking, Partial};
 use crate::runtime::{self, Instant};
 use crate::types::{
     Claim, ClusterMap, Cred, Epoch, FsResult, InodeId, Level, Query, QueryReply, SessionId, Update,
@@ -35,8 +35,8 @@ use crate::types::{
 use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateRequest};
 
 pub(crate) use self::ask::watch;
+use self::kernel_ttl::KernelAnswers;
 use self::own_updates::{OwnUpdates, Touching};
-use self::shown::Shown;
 use crate::connection::Observer;
 use crate::connection::metadata::sources::Sources;
 
@@ -56,7 +56,7 @@ const DRIFT: u32 = 64;
 
 /// The cached records, and the updates and recalls in flight that concern them.
 #[derive(Debug)]
-pub(crate) struct KeptRecords {
+pub(crate) struct RecordCache {
     state: RwLock<State>,
     pub(crate) sources: Sources,
     /// Notified when records are used: [`watch`] then prolongs their leases.
@@ -96,7 +96,7 @@ struct State {
     /// See [`REMOVED_MAX`].
     removed: usize,
     /// The answers that kernels may still cache.
-    shown: Mutex<Shown>,
+    in_kernel: Mutex<KernelAnswers>,
     /// Recalls that the client cannot confirm yet, because a kernel may still cache their records. Each entry
     /// is the number of the recall, and the moment at which that cached copy has expired.
     late: VecDeque<(u64, Instant)>,
@@ -200,14 +200,14 @@ impl State {
                 // A directory has left the bounds of the key, with all that is below it.
                 self.forget_all();
                 self.holder.told = recall.number;
-                self.late.push_back((recall.number, now + shown::KEPT_MAX));
+                self.late.push_back((recall.number, now + kernel_ttl::CACHED_MAX));
             }
             if recall.number > self.holder.told {
                 self.give_up(Some(recall.inode));
                 self.part.forget(recall.inode);
                 self.note(recall.inode, false);
                 self.holder.told = recall.number;
-                let over = self.shown.get_mut().recall(recall.inode, now);
+                let over = self.in_kernel.get_mut().recall(recall.inode, now);
                 self.late.extend(over.map(|over| (recall.number, over)));
                 self.recalled += 1;
             }
@@ -220,18 +220,18 @@ impl State {
     }
 
     /// For each inode in a reply: which of its records may be cached.
-    fn keeps(&self, asked: &Asked, brought: &RecordsReply) -> HashMap<InodeId, Keeps> {
+    fn cacheable(&self, asked: &Asked, brought: &RecordsReply) -> HashMap<InodeId, Cacheable> {
         let since = |changes: &HashMap<InodeId, u64>, inode: &InodeId| {
             changes.get(inode).is_some_and(|at| *at > asked.clock)
         };
         let of = |inode: &InodeId| {
             let is_changed = asked.clock < self.all_changed || since(&self.changed, inode);
             if is_changed || self.own.touch(*inode) || brought.refused.contains(inode) {
-                Keeps::Nothing
+                Cacheable::Nothing
             } else if since(&self.renamed, inode) || self.own.touch_names(*inode) {
-                Keeps::Single
+                Cacheable::Single
             } else {
-                Keeps::All
+                Cacheable::All
             }
         };
         namespace::subjects(&brought.records).map(|inode| (inode, of(&inode))).collect()
@@ -244,17 +244,17 @@ impl State {
         }
     }
 
-    fn learn(&mut self, brought: RecordsReply, keeps: &HashMap<InodeId, Keeps>) {
+    fn learn(&mut self, brought: RecordsReply, cacheable: &HashMap<InodeId, Cacheable>) {
         self.follow_map(brought.epoch);
-        let keeps = |inode| keeps.get(&inode).copied().unwrap_or(Keeps::Nothing);
-        self.part.learn(brought.records, brought.as_of, keeps);
+        let cacheable = |inode| cacheable.get(&inode).copied().unwrap_or(Cacheable::Nothing);
+        self.part.learn(brought.records, brought.as_of, cacheable);
         if self.part.len() > LEN_MAX || self.removed > REMOVED_MAX {
             self.begin();
         }
     }
 }
 
-impl Default for KeptRecords {
+impl Default for RecordCache {
     fn default() -> Self {
         let mut state = State::default();
         state.begin();
@@ -268,15 +268,15 @@ impl Default for KeptRecords {
     }
 }
 
-impl KeptRecords {
-    /// Answers a query from the cached records, if possible. `shows` is true if the answer is for a kernel,
-    /// which may cache it for a moment.
+impl RecordCache {
+    /// Answers a query from the cached records, if possible. `for_kernel` is true if the answer is for a
+    /// kernel, which may cache it for a moment.
     pub(crate) fn answer(
         &self,
         delegated: Option<&DelegatedRecords>,
         cred: &Cred,
         query: &Query,
-        shows: bool,
+        for_kernel: bool,
     ) -> Local {
         if !is_about_records(query) {
             return Local::Other;
@@ -297,7 +297,9 @@ impl KeptRecords {
                     let now = runtime::now();
                     if let Some(until) = state.until.filter(|until| now < *until) {
                         let ttl = match &reply {
-                            Ok(reply) if shows => state.shown.lock().show(query, reply, until, now),
+                            Ok(reply) if for_kernel => {
+                                state.in_kernel.lock().note_answer(query, reply, until, now)
+                            }
                             _ => Duration::ZERO,
                         };
                         drop(state);
@@ -317,7 +319,8 @@ impl KeptRecords {
         Local::Ask(asked)
     }
 
-    /// Answers the query from the records in a reply, and caches those records that `State::keeps` allows.
+    /// Answers the query from the records in a reply, and caches those records that `State::cacheable`
+    /// allows.
     pub(crate) fn take(
         &self,
         delegated: Option<&DelegatedRecords>,
@@ -331,8 +334,8 @@ impl KeptRecords {
         // they must not be cached.
         let alone = Partial::for_one_answer(brought.records.clone(), &state.part);
         if state.take_terms(asked, &brought.terms) {
-            let keeps = state.keeps(asked, &brought);
-            state.learn(brought, &keeps);
+            let cacheable = state.cacheable(asked, &brought);
+            state.learn(brought, &cacheable);
         }
         let session = state.session;
         state.lacks_groups = false;
@@ -377,7 +380,7 @@ impl KeptRecords {
         state.own.begin(&touching);
         let asked = state.asked();
         drop(state);
-        Some(Updating { kept: self.clone(), asked, touching, is_over: false })
+        Some(Updating { cache: self.clone(), asked, touching, is_over: false })
     }
 
     /// Returns what a watch request needs: this client's current state, and how long the request may wait at
@@ -395,8 +398,8 @@ impl KeptRecords {
     }
 
     /// True if a kernel may be keeping attributes of an inode.
-    pub(crate) fn is_shown(&self, inode: InodeId) -> bool {
-        self.state.read().shown.lock().is_kept(inode, runtime::now())
+    pub(crate) fn is_in_kernel(&self, inode: InodeId) -> bool {
+        self.state.read().in_kernel.lock().is_cached(inode, runtime::now())
     }
 
     /// Applies the leader's reply to a watch request.
@@ -428,7 +431,7 @@ impl KeptRecords {
     }
 }
 
-impl Observer for KeptRecords {
+impl Observer for RecordCache {
     /// Forgets the cached records about groups if they come from an older map. A group may have been split
     /// since then.
     fn follow_map(&self, map: &ClusterMap) {
@@ -443,7 +446,7 @@ impl Observer for KeptRecords {
 /// An update of this client that is in flight.
 #[derive(Debug)]
 pub(crate) struct Updating {
-    kept: Arc<KeptRecords>,
+    cache: Arc<RecordCache>,
     asked: Asked,
     touching: Touching,
     is_over: bool,
@@ -459,7 +462,7 @@ impl Updating {
     /// Notes that the cluster refused the update: nothing has changed.
     pub(crate) fn refused(mut self) {
         self.is_over = true;
-        self.kept.state.write().own.end(&self.touching);
+        self.cache.state.write().own.end(&self.touching);
     }
 
     /// Notes that the update took effect. `brought` has the new records from its reply.
@@ -469,22 +472,24 @@ impl Updating {
 
     fn end(&mut self, brought: Option<RecordsReply>) {
         self.is_over = true;
-        let mut state = self.kept.state.write();
+        let mut state = self.cache.state.write();
         state.own.end(&self.touching);
         // First decide which of the new records may be cached. The order matters: the code below notes this
         // update as a change, and after that none of its records would be accepted for the cache.
-        let keeps = brought.filter(|brought| state.take_terms(&self.asked, &brought.terms)).map(|brought| {
-            let keeps = state.keeps(&self.asked, &brought);
-            (brought, keeps)
-        });
+        let cacheable =
+            brought.filter(|brought| state.take_terms(&self.asked, &brought.terms)).map(|brought| {
+                let cacheable = state.cacheable(&self.asked, &brought);
+                (brought, cacheable)
+            });
         let forget = if self.touching.only_attrs { Partial::forget_attrs } else { Partial::forget_but_names };
         for inode in &self.touching.inodes {
             forget(&mut state.part, *inode);
             state.note(*inode, false);
         }
         for (dir, _) in &self.touching.slots {
-            let is_brought =
-                keeps.as_ref().is_some_and(|(_, keeps)| keeps.get(dir).is_some_and(|k| *k != Keeps::Nothing));
+            let is_brought = cacheable
+                .as_ref()
+                .is_some_and(|(_, cacheable)| cacheable.get(dir).is_some_and(|k| *k != Cacheable::Nothing));
             if !is_brought {
                 state.part.forget(*dir);
             }
@@ -493,10 +498,10 @@ impl Updating {
         if !self.touching.slots.is_empty() {
             state.removed += self.touching.inodes.len();
         }
-        if let Some((brought, keeps)) = keeps {
-            state.learn(brought, &keeps);
+        if let Some((brought, cacheable)) = cacheable {
+            state.learn(brought, &cacheable);
             // The reply may have renewed leases that had ended. Wake `watch`, so that it keeps them alive.
-            self.kept.wanted.notify_one();
+            self.cache.wanted.notify_one();
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::KeptRecords;
+use super::RecordCache;
 use crate::connection::Connection;
 use crate::namespace::Partial;
 use crate::types::{Cred, Query, codec};
@@ -16,7 +16,7 @@ use crate::wire::message::{MetaReply, MetaRequest, RecordsRequest};
 /// Longest wait for records that no call needs yet.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-impl KeptRecords {
+impl RecordCache {
     /// Reads the records, which may be outdated.
     pub(crate) fn read_unleased<R>(&self, read: impl FnOnce(&Partial) -> R) -> R {
         read(&self.state.read().part)
@@ -40,8 +40,8 @@ impl KeptRecords {
         connection.saw_epoch(brought.epoch);
         let mut state = self.state.write();
         if state.take_terms(&asked, &brought.terms) {
-            let keeps = state.keeps(&asked, &brought);
-            state.learn(brought, &keeps);
+            let cacheable = state.cacheable(&asked, &brought);
+            state.learn(brought, &cacheable);
         }
         self.wanted.notify_one();
         Ok(true)

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 use self::ticket::Ticket;
-use crate::coherence::leases::KeptRecords;
+use crate::coherence::leases::RecordCache;
 use crate::connection::metadata::retry::{AttemptLimit, Watch};
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off, unexpected};
@@ -33,7 +33,7 @@ const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
 /// The way of a client's updates to the cluster.
 pub(crate) struct Updates {
     pub(crate) connection: Arc<Connection>,
-    pub(crate) records: Arc<KeptRecords>,
+    pub(crate) records: Arc<RecordCache>,
     /// Takes the tickets of dropped calls to the settling worker.
     pub(crate) settle: mpsc::UnboundedSender<Ticket>,
 }

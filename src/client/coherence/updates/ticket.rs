@@ -18,7 +18,7 @@ use crate::types::{
 use crate::wire::Applied;
 use crate::wire::message::{MetaRequest, RecordsReply, UpdateRequest};
 
-use crate::coherence::leases::{KeptRecords, Updating};
+use crate::coherence::leases::{RecordCache, Updating};
 use crate::connection::metadata::retry::Watch;
 use crate::connection::metadata::session::Session;
 
@@ -140,7 +140,7 @@ impl Ticket {
 
     /// Call this before the update is sent. Until the update ends, the cache `records` answers no query about
     /// the records that the update touches.
-    pub(crate) fn begin_updating(&mut self, records: &Arc<KeptRecords>) {
+    pub(crate) fn begin_updating(&mut self, records: &Arc<RecordCache>) {
         if let Some(MetaRequest::Update(request)) = &self.request {
             self.updating = records.updating(&request.update);
         }

@@ -192,7 +192,7 @@ impl MountFs {
         if dummies::is_dummy(*dir) {
             return Ok(None);
         }
-        let found = Box::pin(self.client().shown_child_at(self.inode(*dir), super::super::name(name)?)).await;
+        let found = Box::pin(self.client().child_with_ttl(self.inode(*dir), super::super::name(name)?)).await;
         match found.map_err(|e| errno(&e)) {
             Ok((attr, _)) => {
                 Ok(Some((self.number(attr.inode), attr.kind == FileKind::File && attr.nlink > 1)))

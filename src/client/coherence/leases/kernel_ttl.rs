@@ -9,7 +9,7 @@
 //! recalled inode. Otherwise, when two clients take turns changing the directory, every update would wait
 //! until the answers in the other client's kernel have expired.
 //!
-//! A client that only reads, and gets no recalls, gives the kernel a longer time to live ([`Calm`]).
+//! A client that only reads, and gets no recalls, gives the kernel a longer time to live ([`AdaptiveTtl`]).
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -27,35 +27,35 @@ const TTL_MAX: Duration = Duration::from_millis(100);
 #[doc(hidden)]
 pub const SLACK: Duration = Duration::from_millis(15);
 /// The longest time for which a kernel may really keep an answer.
-pub(crate) const KEPT_MAX: Duration = TTL_MAX.saturating_add(SLACK);
+pub(crate) const CACHED_MAX: Duration = TTL_MAX.saturating_add(SLACK);
 /// After this many answers in a row, the time to live rises from [`TTL_MIN`] to [`TTL_MAX`]. A recall, or a
 /// change that this client makes as a holder, restarts the count.
-const CALM_AFTER: u32 = 256;
+const RAISE_AFTER: u32 = 256;
 /// After other clients have changed a directory, the kernel must not cache names or attributes from it for
 /// this long.
 const QUIET: Duration = Duration::from_secs(5);
-/// Maximum number of inodes that [`Shown`] remembers. Beyond that, the kernel must not cache new answers
-/// until some earlier answers have expired.
+/// Maximum number of inodes that [`KernelAnswers`] remembers. Beyond that, the kernel must not cache new
+/// answers until some earlier answers have expired.
 const INODES_MAX: usize = 1 << 16;
 
 /// Chooses the time to live of answers. With a long time, the kernel seldom has to ask the mount. But a
 /// recall has to wait until that time is over. So after a recall, all answers get [`TTL_MIN`] until the time
 /// [`QUIET`] has passed.
 #[derive(Debug, Default)]
-pub(crate) struct Calm {
+pub(crate) struct AdaptiveTtl {
     /// Answers since the last call of `changed` or `recalled`.
     answer_count: u32,
     recalled: Option<Instant>,
 }
 
-impl Calm {
+impl AdaptiveTtl {
     /// Counts an answer, and returns its time to live; `None` if a kernel must not keep the answer. `valid`
     /// is the moment until which the answer stays true if no recall comes.
     pub(crate) fn ttl(&mut self, valid: Instant, now: Instant) -> Option<Duration> {
         self.answer_count = self.answer_count.saturating_add(1);
-        let is_calm = self.answer_count > CALM_AFTER && self.recalled.is_none_or(|at| now >= at + QUIET);
+        let is_raised = self.answer_count > RAISE_AFTER && self.recalled.is_none_or(|at| now >= at + QUIET);
         let left = valid.saturating_duration_since(now).saturating_sub(SLACK);
-        (left >= TTL_MIN).then(|| if is_calm { left.min(TTL_MAX) } else { TTL_MIN })
+        (left >= TTL_MIN).then(|| if is_raised { left.min(TTL_MAX) } else { TTL_MIN })
     }
 
     /// Notes that this client has made a change as a holder. Answers then get [`TTL_MIN`] again. The reason:
@@ -73,20 +73,20 @@ impl Calm {
 
 /// The answers that a kernel may still have in its cache.
 #[derive(Debug, Default)]
-pub(super) struct Shown {
+pub(super) struct KernelAnswers {
     /// For each inode: until when a kernel may cache an answer about it, and the directory in which the inode
     /// was shown.
     until: HashMap<InodeId, (Instant, InodeId)>,
     /// Inodes that were recalled lately, and their directories. The kernel may cache answers about them again
     /// only from the given moment on.
     quiet: HashMap<InodeId, Instant>,
-    calm: Calm,
+    adaptive: AdaptiveTtl,
 }
 
-impl Shown {
+impl KernelAnswers {
     /// Notes that a kernel is about to get an answer whose lease ends at `leased`. Returns how long the
     /// kernel may keep the answer; zero: not at all.
-    pub(super) fn show(
+    pub(super) fn note_answer(
         &mut self,
         query: &Query,
         reply: &QueryReply,
@@ -94,7 +94,7 @@ impl Shown {
         now: Instant,
     ) -> Duration {
         let Some(dir) = query.subject() else { return Duration::ZERO };
-        let Some(ttl) = self.calm.ttl(leased, now) else { return Duration::ZERO };
+        let Some(ttl) = self.adaptive.ttl(leased, now) else { return Duration::ZERO };
         let is_quiet = |inode| self.quiet.get(&inode).is_some_and(|until| *until > now);
         let attrs = reply.attrs();
         if is_quiet(dir) || attrs.iter().any(|attr| is_quiet(attr.inode)) {
@@ -109,21 +109,21 @@ impl Shown {
         let until = now + ttl + SLACK;
         for inode in attrs.iter().map(|attr| attr.inode).chain([dir]) {
             // Never shorten `until`: an earlier answer may have had a longer time to live.
-            let shown = self.until.entry(inode).or_insert((until, dir));
-            *shown = (until.max(shown.0), dir);
+            let in_kernel = self.until.entry(inode).or_insert((until, dir));
+            *in_kernel = (until.max(in_kernel.0), dir);
         }
         ttl
     }
 
     /// True if a kernel may still cache an answer about an inode.
-    pub(super) fn is_kept(&self, inode: InodeId, now: Instant) -> bool {
+    pub(super) fn is_cached(&self, inode: InodeId, now: Instant) -> bool {
         self.until.get(&inode).is_some_and(|(until, _)| *until > now)
     }
 
     /// Notes that the records of an inode were recalled. If a kernel may still cache answers about the inode,
     /// returns the moment at which they expire.
     pub(super) fn recall(&mut self, inode: InodeId, now: Instant) -> Option<Instant> {
-        self.calm.recalled(now);
+        self.adaptive.recalled(now);
         if self.quiet.len() >= INODES_MAX {
             self.quiet.retain(|_, until| *until > now);
         }
@@ -164,51 +164,58 @@ mod tests {
 
     #[test]
     fn a_recall_waits_for_the_kernel_once_and_later_answers_in_the_directory_get_no_ttl() {
-        let (mut shown, now) = (Shown::default(), crate::runtime::now());
+        let (mut in_kernel, now) = (KernelAnswers::default(), crate::runtime::now());
         let lookup = Query::Lookup { parent: InodeId(1), name: crate::types::Name::new("a").unwrap() };
         let leased = now + Duration::from_millis(300);
-        let show = |shown: &mut Shown, inode, now| shown.show(&lookup, &found(inode), leased, now);
-        assert_eq!(show(&mut shown, 7, now), TTL_MIN);
-        assert!(shown.is_kept(InodeId(7), now) && shown.is_kept(InodeId(1), now));
-        assert_eq!(shown.recall(InodeId(7), now), Some(now + KEPT));
-        assert_eq!(shown.recall(InodeId(7), now), None);
-        assert_eq!(show(&mut shown, 8, now), Duration::ZERO, "others change files in this directory");
-        assert_eq!(shown.recall(InodeId(8), now), None);
-        assert_eq!(shown.recall(InodeId(1), now + KEPT), None, "the kernel keeps it no more");
+        let note_answer = |in_kernel: &mut KernelAnswers, inode, now| {
+            in_kernel.note_answer(&lookup, &found(inode), leased, now)
+        };
+        assert_eq!(note_answer(&mut in_kernel, 7, now), TTL_MIN);
+        assert!(in_kernel.is_cached(InodeId(7), now) && in_kernel.is_cached(InodeId(1), now));
+        assert_eq!(in_kernel.recall(InodeId(7), now), Some(now + KEPT));
+        assert_eq!(in_kernel.recall(InodeId(7), now), None);
+        assert_eq!(
+            note_answer(&mut in_kernel, 8, now),
+            Duration::ZERO,
+            "others change files in this directory"
+        );
+        assert_eq!(in_kernel.recall(InodeId(8), now), None);
+        assert_eq!(in_kernel.recall(InodeId(1), now + KEPT), None, "the kernel keeps it no more");
     }
 
     #[test]
     fn nothing_is_shown_for_longer_than_the_lease() {
-        let (mut shown, now) = (Shown::default(), crate::runtime::now());
+        let (mut in_kernel, now) = (KernelAnswers::default(), crate::runtime::now());
         let query = Query::GetAttr { inode: InodeId(7) };
-        assert_eq!(shown.show(&query, &found(7), now + TTL_MIN, now), Duration::ZERO);
-        assert_eq!(shown.show(&query, &found(7), now + KEPT, now), TTL_MIN);
+        assert_eq!(in_kernel.note_answer(&query, &found(7), now + TTL_MIN, now), Duration::ZERO);
+        assert_eq!(in_kernel.note_answer(&query, &found(7), now + KEPT, now), TTL_MIN);
     }
 
     #[test]
     fn a_steady_reader_gets_a_long_time_to_live_but_not_soon_after_a_recall() {
-        let (mut calm, now) = (Calm::default(), crate::runtime::now());
-        let steady = |calm: &mut Calm, now| {
-            assert!((0..CALM_AFTER).all(|_| calm.ttl(now + QUIET, now) == Some(TTL_MIN)));
-            calm.ttl(now + QUIET, now)
+        let (mut adaptive, now) = (AdaptiveTtl::default(), crate::runtime::now());
+        let steady = |adaptive: &mut AdaptiveTtl, now| {
+            assert!((0..RAISE_AFTER).all(|_| adaptive.ttl(now + QUIET, now) == Some(TTL_MIN)));
+            adaptive.ttl(now + QUIET, now)
         };
-        assert_eq!(steady(&mut calm, now), Some(TTL_MAX));
-        assert_eq!(calm.ttl(now + TTL_MAX, now), TTL_MAX.checked_sub(SLACK), "it ends with the lease");
-        calm.changed();
-        assert_eq!(steady(&mut calm, now), Some(TTL_MAX));
-        calm.recalled(now);
-        assert_eq!(steady(&mut calm, now + QUIET / 2), Some(TTL_MIN));
-        assert_eq!(calm.ttl(now + 2 * QUIET, now + QUIET), Some(TTL_MAX));
+        assert_eq!(steady(&mut adaptive, now), Some(TTL_MAX));
+        assert_eq!(adaptive.ttl(now + TTL_MAX, now), TTL_MAX.checked_sub(SLACK), "it ends with the lease");
+        adaptive.changed();
+        assert_eq!(steady(&mut adaptive, now), Some(TTL_MAX));
+        adaptive.recalled(now);
+        assert_eq!(steady(&mut adaptive, now + QUIET / 2), Some(TTL_MIN));
+        assert_eq!(adaptive.ttl(now + 2 * QUIET, now + QUIET), Some(TTL_MAX));
     }
 
     #[test]
     fn a_recall_waits_for_the_longest_ttl_even_if_a_later_answer_had_a_short_one() {
-        let (mut shown, now) = (Shown::default(), crate::runtime::now());
+        let (mut in_kernel, now) = (KernelAnswers::default(), crate::runtime::now());
         let query = Query::GetAttr { inode: InodeId(7) };
-        let show = |shown: &mut Shown| shown.show(&query, &found(7), now + QUIET, now);
-        assert_eq!((0..=CALM_AFTER).map(|_| show(&mut shown)).max(), Some(TTL_MAX));
-        assert_eq!(shown.recall(InodeId(8), now), None);
-        assert_eq!(show(&mut shown), TTL_MIN);
-        assert_eq!(shown.recall(InodeId(7), now), Some(now + KEPT_MAX));
+        let note_answer =
+            |in_kernel: &mut KernelAnswers| in_kernel.note_answer(&query, &found(7), now + QUIET, now);
+        assert_eq!((0..=RAISE_AFTER).map(|_| note_answer(&mut in_kernel)).max(), Some(TTL_MAX));
+        assert_eq!(in_kernel.recall(InodeId(8), now), None);
+        assert_eq!(note_answer(&mut in_kernel), TTL_MIN);
+        assert_eq!(in_kernel.recall(InodeId(7), now), Some(now + CACHED_MAX));
     }
 }
