@@ -22,7 +22,7 @@ use super::blocks::abandoned;
 use super::calls::rights;
 use super::coherence::delegations::sender;
 use super::coherence::leases;
-use super::coherence::updates::ticket::Ticket;
+use super::coherence::updates::pending::PendingUpdate;
 use super::connection::Connection;
 use super::connection::metadata::session::Session;
 use super::core::{Core, recalls};
@@ -46,7 +46,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const CLOSES_PAUSE: Duration = Duration::from_millis(20);
 
 /// Starts the workers.
-pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<Ticket>) {
+pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<PendingUpdate>) {
     let (connection, tasks) = (&core.connection, &core.connection.tasks);
     tasks.spawn("client-keep-alive", keep_alive(core.clone(), tasks.stopping()));
     if connection.tokens.is_confined() {
@@ -100,10 +100,10 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         }
     }
     if let Some(session) = core.connection.live_session() {
-        let mut ticket =
-            Ticket::take(&session, &Cred::root(), Update::CloseSession, &core.updates.settle).await;
+        let mut pending =
+            PendingUpdate::take(&session, &Cred::root(), Update::CloseSession, &core.updates.settle).await;
         let deadline = runtime::now() + CLOSE_TIMEOUT;
-        if let Err(error) = core.updates.run(&mut ticket, deadline).await {
+        if let Err(error) = core.updates.run(&mut pending, deadline).await {
             logs::debug!(session = session.id().0, %error, "cannot close the session: it will expire");
         }
         // Give the session up even if the cluster did not answer. The client then makes no attempt to settle
@@ -193,23 +193,23 @@ async fn follow_map(connection: Arc<Connection>, stop: StopSignal) {
 
 /// Settles calls that were dropped while their outcome was unknown. For each call, sends a request under the
 /// call's request id until a server answers. That request is usually not the original update, but an update
-/// that changes nothing (see `ticket`).
-async fn settle(core: Arc<Core>, mut dropped: mpsc::UnboundedReceiver<Ticket>, stop: StopSignal) {
+/// that changes nothing (see `pending`).
+async fn settle(core: Arc<Core>, mut dropped: mpsc::UnboundedReceiver<PendingUpdate>, stop: StopSignal) {
     let mut running = FuturesUnordered::new();
     loop {
         tokio::select! {
             // At the stop signal, the keep-alive worker closes the session. That ends all unsettled updates,
             // so this worker can drop them.
             () = stop.stopped() => return,
-            Some(ticket) = dropped.recv() => running.push(settle_one(&core, ticket)),
+            Some(pending) = dropped.recv() => running.push(settle_one(&core, pending)),
             Some(()) = running.next() => {}
         }
     }
 }
 
-async fn settle_one(core: &Core, mut ticket: Ticket) {
-    while !ticket.session().is_gone() {
-        match core.updates.run(&mut ticket, core.deadline()).await {
+async fn settle_one(core: &Core, mut pending: PendingUpdate) {
+    while !pending.session().is_gone() {
+        match core.updates.run(&mut pending, core.deadline()).await {
             Err(super::ClientError::Rpc { last, .. }) => {
                 logs::debug!(error = %last, "a dropped call is not settled yet");
                 runtime::sleep(RETRY_PAUSE).await;
@@ -218,7 +218,7 @@ async fn settle_one(core: &Core, mut ticket: Ticket) {
             _ => break,
         }
     }
-    ticket.answered();
+    pending.answered();
 }
 
 /// Tells the cluster which watched files this client has closed. Nothing is lost at the stop signal: the end

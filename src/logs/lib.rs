@@ -14,7 +14,6 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::calls", "pohmelfs::client"),
     ("pohmelfs_client::coherence::delegations", "pohmelfs::client::owner"),
     ("pohmelfs_client::coherence::leases", "pohmelfs::client::records"),
-    ("pohmelfs_client::coherence::updates::ticket", "pohmelfs::client::ticket"),
     ("pohmelfs_client::coherence", "pohmelfs::client"),
     ("pohmelfs_client::connection::metadata", "pohmelfs::client::metadata"),
     ("pohmelfs_client::connection::tokens", "pohmelfs::client::tokens"),

@@ -25,7 +25,7 @@ use super::coherence::delegations::Delegations;
 use super::coherence::delegations::sender::Sender;
 use super::coherence::leases::RecordCache;
 use super::coherence::updates::Updates;
-use super::coherence::updates::ticket::Ticket;
+use super::coherence::updates::pending::PendingUpdate;
 use super::connection::Connection;
 use super::connection::metadata::servers::MetaServers;
 use super::error::ClientError;
@@ -52,7 +52,7 @@ impl Core {
     pub(super) fn new(
         servers: MetaServers,
         options: ClientOptions,
-        settle: mpsc::UnboundedSender<Ticket>,
+        settle: mpsc::UnboundedSender<PendingUpdate>,
     ) -> Self {
         let (key, tokens) = (servers.key.clone(), servers.tokens.clone());
         let data = Arc::new(DataServers::new(options.label.clone(), key, tokens, Handle::current()));

@@ -5,14 +5,14 @@
 //! no query meanwhile.
 //! Not here: updates that enter the holder's log (`core/updates`).
 
-pub(crate) mod ticket;
+pub(crate) mod pending;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use self::ticket::Ticket;
+use self::pending::PendingUpdate;
 use crate::coherence::leases::RecordCache;
 use crate::connection::metadata::retry::{AttemptLimit, Watch};
 use crate::connection::metadata::session::Session;
@@ -34,8 +34,8 @@ const UNSETTLED_PAUSE: Duration = Duration::from_millis(500);
 pub(crate) struct Updates {
     pub(crate) connection: Arc<Connection>,
     pub(crate) records: Arc<RecordCache>,
-    /// Takes the tickets of dropped calls to the settling worker.
-    pub(crate) settle: mpsc::UnboundedSender<Ticket>,
+    /// Takes the pending updates of dropped calls to the settling worker.
+    pub(crate) settle: mpsc::UnboundedSender<PendingUpdate>,
 }
 
 impl Updates {
@@ -51,15 +51,16 @@ impl Updates {
         deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
         let began = runtime::now();
-        let taken = runtime::timeout_at(deadline, Ticket::take(session, cred, update, &self.settle)).await;
-        let Ok(mut ticket) = taken else {
+        let taken =
+            runtime::timeout_at(deadline, PendingUpdate::take(session, cred, update, &self.settle)).await;
+        let Ok(mut pending) = taken else {
             // The update got no request id in time, because earlier updates of the session still wait for
             // their answers.
             let last = Box::new(RpcError::NoLeader);
             return Err(ClientError::Rpc { last, attempts: 0, after: began.elapsed(), applied: Applied::No });
         };
-        ticket.begin_updating(&self.records);
-        self.run(&mut ticket, deadline).await
+        pending.begin_updating(&self.records);
+        self.run(&mut pending, deadline).await
     }
 
     /// As [`Updates::send`], without a deadline: returns only with an answer, or when the session is gone.
@@ -70,13 +71,13 @@ impl Updates {
         update: Update,
     ) -> Result<UpdateReply, ClientError> {
         session.require_live()?;
-        let mut ticket = Ticket::take(session, cred, update, &self.settle).await;
-        ticket.begin_updating(&self.records);
+        let mut pending = PendingUpdate::take(session, cred, update, &self.settle).await;
+        pending.begin_updating(&self.records);
         loop {
-            match self.run(&mut ticket, self.connection.deadline()).await {
+            match self.run(&mut pending, self.connection.deadline()).await {
                 // An attempt of this round or an earlier one may have taken effect.
                 Err(ClientError::Rpc { applied, last, .. })
-                    if Applied::Maybe == applied || ticket.applied() == Applied::Maybe =>
+                    if Applied::Maybe == applied || pending.applied() == Applied::Maybe =>
                 {
                     if session.is_gone() {
                         let applied = Applied::Maybe;
@@ -90,19 +91,19 @@ impl Updates {
         }
     }
 
-    /// Sends the request of a ticket until it is answered.
+    /// Sends the request of a pending update until it is answered.
     ///
     /// # Errors
     /// As [`Updates::send`].
     pub(crate) async fn run(
         &self,
-        ticket: &mut Ticket,
+        pending: &mut PendingUpdate,
         deadline: Instant,
     ) -> Result<UpdateReply, ClientError> {
         let began = runtime::now();
         loop {
-            let reply = self.connection.exchange(deadline, AttemptLimit::Short, ticket).await;
-            if reply.as_ref().is_err_and(|e| e.is_denial()) && ticket.is_refused_in_doubt(FsError::Denied) {
+            let reply = self.connection.exchange(deadline, AttemptLimit::Short, pending).await;
+            if reply.as_ref().is_err_and(|e| e.is_denial()) && pending.is_refused_in_doubt(FsError::Denied) {
                 continue;
             }
             let (result, epoch, then) = match reply? {
@@ -115,33 +116,33 @@ impl Updates {
                 Err(FsError::TooManyInFlight) => {
                     // The cluster does not store this refusal as the reply for the request id. So the update
                     // can be sent again under the same id, and may then succeed.
-                    ticket.not_applied();
+                    pending.not_applied();
                     if runtime::now() + NO_ROOM_PAUSE >= deadline {
                         let reason = FsError::TooManyInFlight.to_string();
-                        return Err(put_off(reason, began, ticket.applied()));
+                        return Err(put_off(reason, began, pending.applied()));
                     }
                     // Do not resend a claim under this request id; the caller asks again with a new id. A
                     // claim may be deferred for a long time. An id that stayed unanswered for so long would
                     // hold up the session's later updates.
-                    if ticket.is_claim() {
+                    if pending.is_claim() {
                         return Err(FsError::TooManyInFlight.into());
                     }
                     runtime::sleep(NO_ROOM_PAUSE).await;
                 }
                 Err(FsError::SessionExpired) => {
-                    ticket.answered();
-                    ticket.session().set_gone();
-                    let (session, applied) = (ticket.session().id(), ticket.applied());
+                    pending.answered();
+                    pending.session().set_gone();
+                    let (session, applied) = (pending.session().id(), pending.applied());
                     return Err(ClientError::SessionExpired { session, applied });
                 }
-                Err(FsError::NoSpace) if ticket.is_refused_in_doubt(FsError::NoSpace) => {}
+                Err(FsError::NoSpace) if pending.is_refused_in_doubt(FsError::NoSpace) => {}
                 result => {
-                    ticket.answered();
+                    pending.answered();
                     let is_refused = matches!(result, Ok(UpdateReply::RoomIsLent));
                     let refusal = Err(FsError::Quota);
-                    ticket.learn(if is_refused { &refusal } else { &result }, then);
+                    pending.learn(if is_refused { &refusal } else { &result }, then);
                     self.connection.saw_epoch(epoch);
-                    let Some(result) = ticket.meaning(result) else {
+                    let Some(result) = pending.meaning(result) else {
                         return Err(ClientError::GivenUp { after: began.elapsed() });
                     };
                     return Ok(result?);

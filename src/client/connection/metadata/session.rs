@@ -1,7 +1,7 @@
 //! A client's registered life with the cluster: request ids, block ids, handles, and requests without an
 //! answer.
 //!
-//! `updates` sends every update through a `Ticket`, which takes its request id here.
+//! `updates` sends every update through a `PendingUpdate`, which takes its request id here.
 //! Holds: `lowest_unanswered` is exact. A request counts as unanswered until the client has its answer, or
 //! knows that the request had no effect. If a call is dropped while its outcome is unknown, its request stays
 //! unanswered until the settling worker (in `workers`) has an answer for the request id. Otherwise the
@@ -452,7 +452,7 @@ impl Drop for Making {
 mod tests {
     use super::super::retry::Watch;
     use super::*;
-    use crate::coherence::updates::ticket::Ticket;
+    use crate::coherence::updates::pending::PendingUpdate;
     use crate::types::{Cred, SetAttr, SetAttrs, Update};
     use std::future::Future;
     use std::pin::pin;
@@ -466,9 +466,12 @@ mod tests {
         }
     }
 
-    fn ticket(session: &Arc<Session>, settle: &mpsc::UnboundedSender<Ticket>) -> Option<Ticket> {
+    fn pending(
+        session: &Arc<Session>,
+        settle: &mpsc::UnboundedSender<PendingUpdate>,
+    ) -> Option<PendingUpdate> {
         let update = SetAttrs { inode: InodeId(3), set: SetAttr::default(), by_handle: false };
-        poll_once(Ticket::take(session, &Cred::root(), Update::SetAttrs(update), settle))
+        poll_once(PendingUpdate::take(session, &Cred::root(), Update::SetAttrs(update), settle))
     }
 
     fn lowest(session: &Session) -> u64 {
@@ -479,10 +482,10 @@ mod tests {
     fn the_lowest_unanswered_id_is_exact_whatever_the_order_of_answers() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
         let (settle, _kept) = mpsc::unbounded_channel();
-        let mut tickets: Vec<_> = (0..4).map(|_| ticket(&session, &settle).unwrap()).collect();
-        assert_eq!(tickets.iter().map(|t| t.id.0).collect::<Vec<_>>(), [1, 2, 3, 4]);
+        let mut pending_updates: Vec<_> = (0..4).map(|_| pending(&session, &settle).unwrap()).collect();
+        assert_eq!(pending_updates.iter().map(|t| t.id.0).collect::<Vec<_>>(), [1, 2, 3, 4]);
         for (position, expected) in [(2, 1), (0, 2), (0, 4), (0, 5)] {
-            let mut done = tickets.remove(position);
+            let mut done = pending_updates.remove(position);
             done.sending();
             done.answered();
             drop(done);
@@ -496,8 +499,8 @@ mod tests {
     fn a_dropped_call_counts_as_unanswered_until_it_is_settled() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
         let (settle, mut settling) = mpsc::unbounded_channel();
-        let mut dropped = ticket(&session, &settle).unwrap();
-        let mut refused = ticket(&session, &settle).unwrap();
+        let mut dropped = pending(&session, &settle).unwrap();
+        let mut refused = pending(&session, &settle).unwrap();
         dropped.sending();
         drop(dropped);
         refused.sending();
@@ -518,40 +521,41 @@ mod tests {
     fn no_update_begins_before_a_given_up_one_is_settled() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
         let (settle, mut settling) = mpsc::unbounded_channel();
-        let mut given_up = ticket(&session, &settle).unwrap();
+        let mut given_up = pending(&session, &settle).unwrap();
         given_up.sending();
         drop(given_up);
-        assert!(ticket(&session, &settle).is_none());
+        assert!(pending(&session, &settle).is_none());
         assert!(
-            poll_once(Ticket::take(&session, &Cred::root(), Update::CloseSession, &settle)).is_some(),
+            poll_once(PendingUpdate::take(&session, &Cred::root(), Update::CloseSession, &settle)).is_some(),
             "the end of the session ends all updates"
         );
-        // Imitate a settling worker that takes the ticket but is dropped before the answer comes. The ticket
-        // returns to the queue.
+        // Imitate a settling worker that takes the pending update but is dropped before the answer comes. The
+        // pending update returns to the queue.
         drop(settling.try_recv().unwrap());
-        assert!(ticket(&session, &settle).is_none());
+        assert!(pending(&session, &settle).is_none());
         let mut settled = settling.try_recv().unwrap();
         settled.answered();
         drop(settled);
-        assert!(ticket(&session, &settle).is_some());
+        assert!(pending(&session, &settle).is_some());
     }
 
     #[test]
     fn requests_in_flight_and_the_window_are_bounded_and_slots_are_reused() {
         let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
         let (settle, _kept) = mpsc::unbounded_channel();
-        let mut tickets: Vec<_> = (0..IN_FLIGHT_MAX).map(|_| ticket(&session, &settle).unwrap()).collect();
-        assert!(ticket(&session, &settle).is_none());
-        let first = tickets.remove(0);
-        tickets.clear();
+        let mut pending_updates: Vec<_> =
+            (0..IN_FLIGHT_MAX).map(|_| pending(&session, &settle).unwrap()).collect();
+        assert!(pending(&session, &settle).is_none());
+        let first = pending_updates.remove(0);
+        pending_updates.clear();
         let mut count = 0;
-        while let Some(mut next) = ticket(&session, &settle) {
+        while let Some(mut next) = pending(&session, &settle) {
             next.answered();
             count += 1;
         }
         assert_eq!(count, WINDOW_MAX - IN_FLIGHT_MAX as u64);
         drop(first);
-        assert!(ticket(&session, &settle).is_some());
+        assert!(pending(&session, &settle).is_some());
     }
 
     #[test]

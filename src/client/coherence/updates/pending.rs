@@ -1,6 +1,6 @@
 //! Updates on their way. Each has a request id, and every id gets an answer, however the call ends.
 //!
-//! `updates` sends every update through a [`Ticket`].
+//! `updates` sends every update through a [`PendingUpdate`].
 //! Holds: if a call is dropped while its outcome is unknown, its update is *given up*. The request id then
 //! counts as unanswered until the settling worker (in `workers`) has an answer for that id. To get the
 //! answer, the worker sends an update that changes nothing, under the same id. The worker does not resend the
@@ -49,7 +49,7 @@ fn instead_of(given_up: Update) -> Update {
 
 /// An update with its request id. The id gets an answer, however the call ends.
 #[derive(Debug)]
-pub(crate) struct Ticket {
+pub(crate) struct PendingUpdate {
     session: Arc<Session>,
     request: Option<MetaRequest>,
     pub(crate) id: RequestId,
@@ -58,22 +58,22 @@ pub(crate) struct Ticket {
     in_doubt: bool,
     /// The caller has left: only the settling worker and later updates wait for the answer.
     given_up: bool,
-    /// The error with which a server refused the update. Set only after [`Ticket::is_refused_in_doubt`] has
-    /// replaced the refused update by one that changes nothing.
+    /// The error with which a server refused the update. Set only after
+    /// [`PendingUpdate::is_refused_in_doubt`] has replaced the refused update by one that changes nothing.
     refusal: Option<FsError>,
     /// True if the caller's update sets attributes of the root. The replacement from `instead_of` does that
     /// too, so a reply does not show which of the two updates was applied.
     sets_root: bool,
     /// Marks the cached records that the update touches, while the update is in flight.
     updating: Option<Updating>,
-    settle: mpsc::UnboundedSender<Ticket>,
+    settle: mpsc::UnboundedSender<PendingUpdate>,
 }
 
-impl Ticket {
+impl PendingUpdate {
     /// Takes the next request id of `session` for `update`. Waits while too many updates are in flight, and
-    /// until all given-up updates are settled. A ticket dropped with an unknown outcome goes to the channel
-    /// `settle`. That channel has no bound of its own, but a session has at most
-    /// [`IN_FLIGHT_MAX`](crate::connection::metadata::session::IN_FLIGHT_MAX) tickets.
+    /// until all given-up updates are settled. A pending update dropped with an unknown outcome goes to the
+    /// channel `settle`. That channel has no bound of its own, but a session has at most
+    /// [`IN_FLIGHT_MAX`](crate::connection::metadata::session::IN_FLIGHT_MAX) pending updates.
     pub(crate) async fn take(
         session: &Arc<Session>,
         cred: &Cred,
@@ -107,9 +107,9 @@ impl Ticket {
 
     /// Call this when a server refuses the update for lack of space or rights. That server has not written
     /// the update to the log, but an earlier attempt may be there. If so, this method replaces the update by
-    /// one that changes nothing, keeps the request id, and returns true. The caller sends the ticket again,
-    /// and [`Ticket::meaning`] tells from the answer which of the two updates the cluster applied. Returns
-    /// false if no earlier attempt can be in the log, or if the update was already replaced.
+    /// one that changes nothing, keeps the request id, and returns true. The caller sends the pending update
+    /// again, and [`PendingUpdate::meaning`] tells from the answer which of the two updates the cluster
+    /// applied. Returns false if no earlier attempt can be in the log, or if the update was already replaced.
     pub(crate) fn is_refused_in_doubt(&mut self, why: FsError) -> bool {
         match &mut self.request {
             Some(MetaRequest::Update(request)) if self.in_doubt && self.refusal.is_none() => {
@@ -126,11 +126,11 @@ impl Ticket {
     /// answer does not tell whether the update took effect.
     pub(crate) fn meaning(&self, result: UpdateResult) -> Option<UpdateResult> {
         match (result, self.refusal) {
-            // A server refused the original update, so the ticket sent an empty change of the root instead
-            // (`instead_of`). The reply has the root's attributes. So the cluster applied the replacement,
-            // and the original has not taken effect. But if the original also sets attributes of the root,
-            // the outcome stays unknown: the reply may belong to an earlier attempt of the original, which
-            // reached the log before the refusal.
+            // A server refused the original update, so the pending update sent an empty change of the root
+            // instead (`instead_of`). The reply has the root's attributes. So the cluster applied the
+            // replacement, and the original has not taken effect. But if the original also sets attributes of
+            // the root, the outcome stays unknown: the reply may belong to an earlier attempt of the
+            // original, which reached the log before the refusal.
             (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => {
                 (!self.sets_root).then_some(Err(why))
             }
@@ -179,7 +179,7 @@ impl Ticket {
     }
 }
 
-impl Watch for Ticket {
+impl Watch for PendingUpdate {
     fn encode(&self) -> Result<Vec<u8>, codec::CodecError> {
         match (&self.request, &self.updating) {
             (Some(MetaRequest::Update(request)), Some(updating))
@@ -188,7 +188,8 @@ impl Watch for Ticket {
                 codec::encode(&MetaRequest::Change(updating.request(request.clone())))
             }
             (Some(request), _) => codec::encode(request),
-            // This never happens: only `drop` sets `request` to `None`, and a dropped ticket is not sent.
+            // This never happens: only `drop` sets `request` to `None`, and a dropped pending update is not
+            // sent.
             (None, _) => Ok(Vec::new()),
         }
     }
@@ -203,15 +204,16 @@ impl Watch for Ticket {
     }
 
     fn not_applied(&mut self) {
-        // If an earlier attempt may have taken effect, the outcome stays unknown. The ticket must check this
-        // itself: an update may need several exchanges, and each exchange knows only its own attempts.
+        // If an earlier attempt may have taken effect, the outcome stays unknown. The pending update must
+        // check this itself: an update may need several exchanges, and each exchange knows only its own
+        // attempts.
         if !self.in_doubt {
             self.outcome = Outcome::None;
         }
     }
 }
 
-impl Drop for Ticket {
+impl Drop for PendingUpdate {
     fn drop(&mut self) {
         if let Some(MetaRequest::Update(request)) = self.request.take()
             && self.outcome == Outcome::Unknown
@@ -236,7 +238,7 @@ impl Drop for Ticket {
             match self.settle.send(again) {
                 Ok(()) => return,
                 // The settling worker has ended, and the session with it, so nobody will resend the update.
-                // Mark the ticket as answered, so that its own drop does not queue it again.
+                // Mark the pending update as answered, so that its own drop does not queue it again.
                 Err(mut unsent) => {
                     unsent.0.outcome = Outcome::Answered;
                     return;
