@@ -18,6 +18,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::connection::metadata", "pohmelfs::client::metadata"),
     ("pohmelfs_client::connection::tokens", "pohmelfs::client::tokens"),
     ("pohmelfs_client::core::prefetch", "pohmelfs::client::core::ahead"),
+    ("pohmelfs_client::file::memory_limit", "pohmelfs::client::file::kept"),
     ("pohmelfs_client::file::range_claims", "pohmelfs::client::file::sharing"),
     ("pohmelfs_data::health_checks", "pohmelfs::data::troubles"),
     ("pohmelfs_data::history_check", "pohmelfs::data::history"),

@@ -100,11 +100,14 @@ impl Core {
     ) -> Boxed<'a, Result<Answer, ClientError>> {
         Box::pin(async move {
             loop {
-                let (resends, mut adrift) = self.delegations.adrift();
+                let (resends, mut unprotected) = self.delegations.unprotected_inodes();
                 let answer = self.query_past_others(cred, query, since.take(), only_names, deadline).await?;
-                let (resends_now, adrift_now) = self.delegations.adrift();
-                adrift.extend(adrift_now);
-                if query.subject().is_some() && !adrift.is_empty() && rests_on(query, &answer, &adrift) {
+                let (resends_now, unprotected_now) = self.delegations.unprotected_inodes();
+                unprotected.extend(unprotected_now);
+                if query.subject().is_some()
+                    && !unprotected.is_empty()
+                    && rests_on(query, &answer, &unprotected)
+                {
                     self.delegations.flush_log(Some(deadline)).await?;
                 } else if resends == resends_now {
                     return Ok(answer);
@@ -219,7 +222,7 @@ impl Core {
     /// Answers from delegated records, from leased ones, or from both.
     fn answer_from_memory(&self, cred: &Cred, query: &Query, for_kernel: bool) -> Local {
         let Some(delegation) = self.delegations.usable() else {
-            return if self.delegations.is_adrift() {
+            return if self.delegations.is_unprotected() {
                 Local::Other
             } else {
                 self.records.answer(None, cred, query, for_kernel)
@@ -251,7 +254,7 @@ impl Core {
                 self.delegations.release(std::iter::once(*inode));
             }
             let brought = self.records.fetch(&self.connection, &asked, cred, query).await?;
-            if self.delegations.is_adrift() {
+            if self.delegations.is_unprotected() {
                 return None;
             }
             let delegation = self.delegations.usable();

@@ -176,7 +176,7 @@ impl Core {
     /// the cluster did not answer in time.
     async fn take_for(&self, update: &Update) -> bool {
         let Some(inodes) = self.worth_taking(update).await else { return false };
-        let taken = self.delegations.wish(inodes);
+        let taken = self.delegations.request_take(inodes);
         runtime::timeout_at(self.deadline(), taken).await.is_ok()
     }
 

@@ -12,9 +12,9 @@
 //! of the writes, and none takes effect twice.
 //! Not here: writes that other clients see before a flush (`claimed`, `claimed_ranges`, `range_claims`).
 //!
-//! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `kept`,
+//! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `memory_limit`,
 //! `next_session`, `changes`;
-//! `by_inode` (open files by inode), `runs`, `read_ahead`, `reader`;
+//! `by_inode` (open files by inode), `sequential_runs`, `read_ahead`, `reader`;
 //! `contents`, `replace`, `put`, `get` (whole files).
 
 mod append;
@@ -30,9 +30,8 @@ pub(super) mod cursor;
 mod discard_blocks;
 pub(super) mod extents;
 mod get;
-mod kept;
-mod logged;
 pub(super) mod lost_writes;
+mod memory_limit;
 mod next_session;
 pub(super) mod objects;
 pub(super) mod overlay;
@@ -44,11 +43,12 @@ mod range_claims;
 pub(super) mod read_ahead;
 pub(super) mod reader;
 pub(super) mod replace;
-mod runs;
-mod stamp;
+mod sequential_runs;
+mod set_mtime;
 pub(super) mod truncate_in_steps;
 mod unknown_outcome;
 mod unpublished;
+mod write_back;
 mod write_buffer;
 mod writing;
 

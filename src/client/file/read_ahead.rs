@@ -2,7 +2,7 @@
 //!
 //! Holds: all readers together stay within the read-ahead budget. What is fetched never decides what a read
 //! returns: each read makes its own plan, and finds the fetches by their blocks.
-//! Not here: how far to read ahead (`runs`).
+//! Not here: how far to read ahead (`sequential_runs`).
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -21,7 +21,7 @@ use super::super::blocks::data_servers::Urgency;
 use super::super::blocks::sector_cache::Keep;
 use super::super::core::Core;
 use super::extents::{Piece, PlanPage};
-use super::runs::{Bounds, Runs, Wish};
+use super::sequential_runs::{Bounds, Request, Runs};
 use crate::runtime::{self, Instant};
 use crate::types::{BLOCK_LEN_MAX, PAGE_LEN};
 
@@ -91,13 +91,13 @@ impl ReadAhead {
     ) -> T {
         // The wanted bytes are requested before those ahead, and found before the run lets go of them.
         let at_once = (&mut reading).now_or_never();
-        let wish = self.note(core, range.start..range.end.min(size), size, at_once.is_none());
-        let ahead = OptionFuture::from(wish.map(|wish| {
+        let request = self.note(core, range.start..range.end.min(size), size, at_once.is_none());
+        let ahead = OptionFuture::from(request.map(|request| {
             Box::pin(async move {
-                let further = if wish.is_in_blocks { BLOCK_LEN_MAX.into() } else { 0 };
+                let further = if request.is_in_blocks { BLOCK_LEN_MAX.into() } else { 0 };
                 // If an error lasts, the read of that range reports it.
-                if let Ok(page) = plan(wish.range.start..size.min(wish.range.end + further)).await {
-                    self.fetch(core, &wish, page);
+                if let Ok(page) = plan(request.range.start..size.min(request.range.end + further)).await {
+                    self.fetch(core, &request, page);
                 }
             })
         }));
@@ -108,7 +108,7 @@ impl ReadAhead {
     }
 
     /// Notes a read. Returns what to fetch ahead, if the budget has room.
-    fn note(&self, core: &Core, read: Range<u64>, size: u64, waits: bool) -> Option<Wish> {
+    fn note(&self, core: &Core, read: Range<u64>, size: u64, waits: bool) -> Option<Request> {
         if read.is_empty() || read == (0..size) {
             return None;
         }
@@ -118,20 +118,20 @@ impl ReadAhead {
             budget: block_len.max(core.connection.options.read_ahead_max as u64),
             sharers: &core.transfers.sharers,
         };
-        let wish = self.progress.lock().runs.note(read, size, waits, &bounds)?;
-        budget::try_take(&core.transfers.ahead, (wish.range.end - wish.range.start).try_into().ok()?)
-            .map(|_| wish)
+        let request = self.progress.lock().runs.note(read, size, waits, &bounds)?;
+        budget::try_take(&core.transfers.ahead, (request.range.end - request.range.start).try_into().ok()?)
+            .map(|_| request)
     }
 
-    /// Starts the fetches for `wish`.
-    fn fetch(&self, core: &Core, wish: &Wish, page: PlanPage) {
-        let Range { start, end } = wish.range;
+    /// Starts the fetches for `request`.
+    fn fetch(&self, core: &Core, request: &Request, page: PlanPage) {
+        let Range { start, end } = request.range;
         let range = start..end_of_blocks(&page.pieces, end).min(page.next.unwrap_or(u64::MAX));
         let pieces = page.pieces.into_iter().filter_map(|piece| piece.within(&range));
         let (parts, pieces): (Vec<_>, Vec<_>) =
             pieces.filter_map(|piece| Some((piece.part()?, piece))).unzip();
 
-        let is_scan = pieces.first().is_some_and(|piece| piece.offset - wish.began >= SCAN_AFTER);
+        let is_scan = pieces.first().is_some_and(|piece| piece.offset - request.began >= SCAN_AFTER);
         let keep = if is_scan && self.keep == Keep::Always { Keep::IfRepeated } else { self.keep };
         let manner = Manner { unit: PAGE_LEN, keep, urgency: Urgency::Ahead };
         let turn_count = || core.transfers.depth_max().clamp(REQUESTS_AHEAD, Semaphore::MAX_PERMITS);
@@ -140,7 +140,7 @@ impl ReadAhead {
         let planned = pieces.get(fetches.len()).map_or(range.end, |left_out| left_out.offset);
         let held =
             pieces.iter().zip(fetches).flat_map(|(piece, all)| all.into_iter().map(|f| (piece.end(), f)));
-        self.progress.lock().runs.hold(wish, planned, held.collect());
+        self.progress.lock().runs.hold(request, planned, held.collect());
     }
 }
 

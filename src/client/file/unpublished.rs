@@ -55,7 +55,7 @@ pub(super) struct Outstanding {
 
 /// What tells whether the contents of a file have changed. The version also grows with its names and rights.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Seen {
+pub(super) struct ContentStamp {
     pub(super) size: u64,
     pub(super) mtime: Timestamp,
     pub(super) at: Instant,
@@ -79,7 +79,7 @@ pub(crate) struct State {
     /// The version of the file on which the unpublished writes build.
     pub(super) version: Option<Version>,
     /// The contents at that version.
-    pub(super) seen: Option<Seen>,
+    pub(super) seen: Option<ContentStamp>,
     /// The cluster has answered that the file no longer exists.
     pub(super) is_freed: bool,
     /// The claim on the file. While there is one, other clients make this client publish before they use the
@@ -104,7 +104,7 @@ impl State {
     /// Notes the attributes on which the unpublished writes and later ones build.
     pub(super) fn builds_on(&mut self, attr: &Attr) {
         self.version = Some(attr.version);
-        self.seen = Some(Seen { size: attr.size, mtime: attr.mtime, at: runtime::now() });
+        self.seen = Some(ContentStamp { size: attr.size, mtime: attr.mtime, at: runtime::now() });
     }
 
     /// True if the file has a claim whose session is not known to be gone.

@@ -22,7 +22,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard, oneshot};
 
-use super::overdue::Overdue;
+use super::overdue_recalls::OverdueRecalls;
 use crate::namespace::{self, Op};
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
@@ -61,7 +61,7 @@ pub(crate) struct Claims {
     starved: Mutex<BTreeMap<InodeId, Instant>>,
     /// The questions to writers that readers wait for.
     peeks: Mutex<BTreeMap<Claim, oneshot::Sender<Option<Written>>>>,
-    overdue: Mutex<Overdue>,
+    overdue: Mutex<OverdueRecalls>,
 }
 
 /// Removes claims from `wanted` when their request no longer waits.

@@ -7,5 +7,5 @@
 pub(crate) mod claims;
 pub(crate) mod delegations;
 pub(crate) mod leases;
-mod overdue;
+mod overdue_recalls;
 pub(crate) mod tenants;

@@ -138,12 +138,12 @@ impl Delegations {
     }
 
     /// Asks the sender task to take `inodes`. The channel closes when the task has tried.
-    pub(crate) fn wish(&self, inodes: Vec<InodeId>) -> oneshot::Receiver<()> {
+    pub(crate) fn request_take(&self, inodes: Vec<InodeId>) -> oneshot::Receiver<()> {
         let (waker, taken) = oneshot::channel();
         {
-            let wishes = &mut self.state.write().wishes;
-            wishes.retain(|(_, waker)| !waker.is_closed());
-            wishes.push_back((inodes, waker));
+            let take_requests = &mut self.state.write().take_requests;
+            take_requests.retain(|(_, waker)| !waker.is_closed());
+            take_requests.push_back((inodes, waker));
         }
         self.work.notify_one();
         taken

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::super::leases::kernel_ttl::{AdaptiveTtl, SLACK};
 use super::log::{BATCH_LEN_MAX, Entry, Log};
-use super::packs::{Packs, inline_len};
+use super::packed_files::{PackedFiles, inline_len};
 use crate::connection::metadata::session::Session;
 use crate::namespace::DelegatedRecords;
 use crate::runtime::{self, Instant};
@@ -32,7 +32,7 @@ pub(crate) struct Delegation {
     pub(crate) records: DelegatedRecords,
     pub(super) session: Arc<Session>,
     pub(super) number: u64,
-    pub(super) packs: Packs,
+    pub(super) packed_files: PackedFiles,
     /// The delegation keeps records that describe the groups of data servers. This is the epoch of the
     /// cluster map from which they come; `None` until they have arrived.
     pub(super) epoch: Option<Epoch>,
@@ -70,7 +70,7 @@ impl Delegation {
             records: DelegatedRecords::new(session.id(), number),
             session,
             number,
-            packs: Packs::default(),
+            packed_files: PackedFiles::default(),
             epoch: None,
             id_count: 0,
             recalls: 0,
@@ -100,7 +100,7 @@ impl Delegation {
     /// `epoch`.
     pub(super) fn should_end(&self, epoch: Epoch) -> bool {
         self.busy.elapsed() > IDLE_MAX
-            || self.records.memory() + self.packs.memory() > MEMORY_MAX
+            || self.records.memory() + self.packed_files.memory() > MEMORY_MAX
             || self.epoch.is_some_and(|own| own < epoch)
     }
 
@@ -123,7 +123,7 @@ impl Delegation {
         packed_max: usize,
         log: &mut Log,
     ) -> Option<UpdateResult> {
-        let first = self.packs.count();
+        let first = self.packed_files.count();
         let Update::Publish(publish) = update else { return self.run(cred, update, (first, 0), log) };
         // A publish that refers to a block is not logged. The log outlives its session, but an unpublished
         // block does not.
@@ -134,10 +134,10 @@ impl Delegation {
             len if len > packed_max => None,
             len => {
                 let mut publish = publish.clone();
-                self.packs.add(&mut publish.extents);
+                self.packed_files.add(&mut publish.extents);
                 let result = self.run(cred, &Update::Publish(publish), (first, len), log);
                 if !matches!(result, Some(Ok(_))) {
-                    self.packs.truncate(first);
+                    self.packed_files.truncate(first);
                 }
                 result
             }
@@ -178,8 +178,8 @@ impl Delegation {
         (self.changed, self.busy) = (at, runtime::now());
         self.adaptive.get_mut().changed();
         let step = Logged::Change { at, cred: cred.clone(), update: encoded.into() };
-        let packed = first_packed..self.packs.count();
-        let contents = self.packs.bytes(&Vec::from_iter(packed.clone()));
+        let packed = first_packed..self.packed_files.count();
+        let contents = self.packed_files.bytes(&Vec::from_iter(packed.clone()));
         log.push(Entry { basis, packed, packed_len, contents, ..step.into() });
         Some(result)
     }
@@ -190,7 +190,7 @@ impl Delegation {
         if let (Ok(QueryReply::Extents { extents, .. }), Query::Extents { offset, len, .. }) =
             (&mut answer, query)
         {
-            self.packs.resolve(extents);
+            self.packed_files.resolve(extents);
             extents.retain(|extent| extent.end() > *offset && extent.offset < offset.saturating_add(*len));
         }
         Some(answer)
@@ -246,7 +246,7 @@ impl Delegation {
 mod tests {
     use bytes::Bytes;
 
-    use super::super::packs::put_back;
+    use super::super::packed_files::put_back;
     use super::*;
     use crate::testing::Fake;
     use crate::types::{BlockId, BlockRef, Checksum, GroupId, OwnerUpdate, Publish};
@@ -279,7 +279,7 @@ mod tests {
 
         let bytes = ExtentSource::Inline(Bytes::from(vec![7; 9000]));
         delegation.change(&root, &publish(bytes.clone()), 9000, &mut log).unwrap().unwrap();
-        delegation.packs.stored(&[0], block(GroupId(1)));
+        delegation.packed_files.stored(&[0], block(GroupId(1)));
         let entry = log.entries().next().unwrap();
         let Logged::Change { update, .. } = &entry.step else { panic!("{entry:?}") };
         let Ok(Update::Publish(mut logged)) = codec::decode(update) else { panic!("{entry:?}") };

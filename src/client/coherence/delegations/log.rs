@@ -29,9 +29,9 @@ pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
 /// Further changes wait while the log has more bytes than this. Servers can commit this many bytes in much
 /// less than a second.
 const LEN_MAX: usize = 8 * BATCH_LEN_MAX;
-/// Maximum number of bytes by which an extent grows when its stand-in (a placeholder for a block, see
-/// `packs.rs`) is replaced by the stored block.
-const STAND_IN_GROWTH: usize = 32;
+/// Maximum number of bytes by which an extent grows when its placeholder
+/// (`packed_files`) is replaced by the stored block.
+const PLACEHOLDER_GROWTH: usize = 32;
 /// If the log holds more bytes of file contents than this, each further file uploads its own block.
 const PACKED_LEN_MAX: usize = 16 << 20;
 
@@ -68,11 +68,11 @@ pub(super) struct Entry {
     pub(super) create: Option<Arc<Create>>,
     /// Empty unless the step is a change.
     pub(super) basis: Basis,
-    /// The indexes in `Packs` of the stand-ins (placeholders for a block) that the step publishes.
-    /// `packed_len` is the number of file bytes that these stand-ins represent.
+    /// The indexes in `PackedFiles` of the placeholders that the step publishes.
+    /// `packed_len` is the number of file bytes that these placeholders represent.
     pub(super) packed: Range<usize>,
     pub(super) packed_len: usize,
-    /// The bytes of each stand-in. They outlast the upload, because an unpublished block ends with its
+    /// The bytes of each placeholder. They outlast the upload, because an unpublished block ends with its
     /// session.
     pub(super) contents: Vec<Bytes>,
     /// When the step was done; the step is not sent before this moment. For a release, the moment may be in
@@ -81,10 +81,10 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Maximum number of bytes that the step takes in a batch. This includes the growth when its stand-ins
-    /// (placeholders for a block, see `packs.rs`) are replaced by the stored block.
+    /// Maximum number of bytes that the step takes in a batch. This includes the growth when its placeholders
+    /// (`packed_files`) are replaced by the stored block.
     fn weight(&self) -> usize {
-        self.step.weight() + self.packed.len() * STAND_IN_GROWTH
+        self.step.weight() + self.packed.len() * PLACEHOLDER_GROWTH
     }
 }
 

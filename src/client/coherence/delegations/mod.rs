@@ -10,7 +10,7 @@
 //! while the session is certainly alive. The client removes an inode from its delegated records before it
 //! logs the release of that inode. The log outlives its session. (Decision 0031.)
 //!
-//! Reading order: `packs`, `log`, `delegation`, `heuristics`, `lost_log`, this file, `calls`,
+//! Reading order: `packed_files`, `log`, `delegation`, `heuristics`, `lost_log`, this file, `calls`,
 //! `piggyback_create`, `sender`, `resend`.
 
 mod calls;
@@ -18,7 +18,7 @@ mod delegation;
 mod heuristics;
 mod log;
 mod lost_log;
-mod packs;
+mod packed_files;
 mod piggyback_create;
 pub(crate) mod resend;
 pub(crate) mod sender;
@@ -98,7 +98,7 @@ struct State {
     losses: Losses,
     /// The inodes that waiting calls have asked the sender task to take. A call wakes up when the
     /// `oneshot::Sender` of its entry is dropped.
-    wishes: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
+    take_requests: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
     counts: WriteBackUse,
 }
 
@@ -142,7 +142,7 @@ impl State {
 
     /// True if the log has steps that the delegation may no longer protect. The cluster then answers queries
     /// as if these steps did not exist.
-    fn is_adrift(&self) -> bool {
+    fn is_unprotected(&self) -> bool {
         let may_have_ended =
             |delegation: &Delegation| delegation.session.is_gone() || !delegation.session.surely_lives();
         !self.log.is_empty() && self.delegation.as_ref().is_some_and(may_have_ended)
@@ -168,7 +168,7 @@ impl Delegations {
     pub(crate) fn last_ended_delegation(&self) -> Option<u64> {
         let state = self.state.read();
         let holds = state.delegation.as_ref().is_some_and(|delegation| delegation.records.inode_count() > 0);
-        (!holds && state.log.is_empty() && state.wishes.is_empty()).then_some(state.last_number)
+        (!holds && state.log.is_empty() && state.take_requests.is_empty()).then_some(state.last_number)
     }
 
     /// Skips the numbers that another client has used in the same session. Its delegations count as lost, so
@@ -187,15 +187,15 @@ impl Delegations {
         self.is_on() && !self.has_incomplete()
     }
 
-    /// See [`State::is_adrift`].
-    pub(crate) fn is_adrift(&self) -> bool {
-        self.is_on() && self.state.read().is_adrift()
+    /// See [`State::is_unprotected`].
+    pub(crate) fn is_unprotected(&self) -> bool {
+        self.is_on() && self.state.read().is_unprotected()
     }
 
-    /// The number of resends so far, and the inodes of the log if it is adrift.
-    pub(crate) fn adrift(&self) -> (u64, BTreeSet<InodeId>) {
+    /// The number of resends so far, and the inodes of the log if it is unprotected.
+    pub(crate) fn unprotected_inodes(&self) -> (u64, BTreeSet<InodeId>) {
         let state = self.state.read();
-        (state.resends, if state.is_adrift() { state.log.inodes() } else { BTreeSet::new() })
+        (state.resends, if state.is_unprotected() { state.log.inodes() } else { BTreeSet::new() })
     }
 
     /// The delegation, if its records are certain to be current. The records do not change while the guard

@@ -40,7 +40,7 @@ impl Delegations {
             return Ok(None);
         }
         let lacks_delegation = self.state.read().delegation.is_none();
-        if lacks_delegation && runtime::timeout_at(deadline, self.wish(Vec::new())).await.is_err() {
+        if lacks_delegation && runtime::timeout_at(deadline, self.request_take(Vec::new())).await.is_err() {
             return Ok(None);
         }
         let (caller, outcome) = oneshot::channel();

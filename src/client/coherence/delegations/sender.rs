@@ -15,7 +15,7 @@ use super::super::leases::RecordCache;
 use super::super::leases::kernel_ttl::CACHED_MAX;
 use super::delegation::Delegation;
 use super::log::{Create, Entry, GATHER};
-use super::packs::{Packs, UPLOAD_PATIENCE};
+use super::packed_files::{PackedFiles, UPLOAD_PATIENCE};
 use super::resend::resend_log;
 use super::{Delegations, State};
 use crate::ClientError;
@@ -65,7 +65,7 @@ pub(crate) async fn serve(sender: Sender, stop: StopSignal) {
             sender.next_work().await;
             let sending = async {
                 sender.send_due_batch().await;
-                sender.take_wished().await;
+                sender.take_requested().await;
             };
             // The watch never ends, and loses nothing when it is dropped.
             tokio::select! {
@@ -95,7 +95,7 @@ impl Sender {
                 }) {
                     state.end();
                 }
-                if !state.wishes.is_empty() || state.log.due().is_some_and(|due| due <= now) {
+                if !state.take_requests.is_empty() || state.log.due().is_some_and(|due| due <= now) {
                     return;
                 }
                 state.delegation.as_ref().map(|_| state.log.due().unwrap_or(now + GATHER))
@@ -162,7 +162,7 @@ impl Sender {
             self.with_delegation(|delegation| (delegation.session.clone(), delegation.number));
         let (entries, block) = self.store_contents(&session).await;
         let steps: Result<Vec<Logged>, _> = self.with_delegation(|delegation| {
-            entries.iter().map(|entry| resolved(entry, &delegation.packs)).collect()
+            entries.iter().map(|entry| resolved(entry, &delegation.packed_files)).collect()
         });
         let steps = steps.map_err(|e| ClientError::Protocol(e.to_string()))?;
         if let Some(at) = entries.iter().map(|entry| entry.at).max().filter(|at| *at > runtime::now()) {
@@ -244,15 +244,16 @@ impl Sender {
             return (entries, None);
         }
         if self.delegations.state.read().heuristics.may_pack(runtime::now()) {
-            let bytes =
-                Bytes::from(self.with_delegation(|delegation| delegation.packs.bytes(&packed)).concat());
+            let bytes = Bytes::from(
+                self.with_delegation(|delegation| delegation.packed_files.bytes(&packed)).concat(),
+            );
             let deadline = runtime::now() + UPLOAD_PATIENCE;
             match self.transfers.upload(session, bytes.clone(), &BlockIds::default(), deadline).await {
                 Ok(block) => {
                     // Cache the block, because programs often read the small files that they have just
                     // written.
                     self.transfers.sectors.put_block(&block, &bytes);
-                    self.with_delegation(|delegation| delegation.packs.stored(&packed, block));
+                    self.with_delegation(|delegation| delegation.packed_files.stored(&packed, block));
                     return (entries, Some(block));
                 }
                 // The session is gone, so sending the batch will fail, and `resend` takes over.
@@ -310,15 +311,15 @@ impl Sender {
 
     /// Takes the inodes that waiting calls have asked for. Serves as many of these calls as fit into one
     /// update.
-    async fn take_wished(&self) {
+    async fn take_requested(&self) {
         let (mut inodes, mut waiting) = (Vec::new(), Vec::new());
         let must_send = {
             let state = &mut *self.delegations.state.write();
             while state
-                .wishes
+                .take_requests
                 .front()
                 .is_some_and(|(more, _)| inodes.len() + more.len() <= OwnerUpdate::TAKE_MAX)
-                && let Some((more, waker)) = state.wishes.pop_front()
+                && let Some((more, waker)) = state.take_requests.pop_front()
             {
                 inodes.extend(more);
                 waiting.push(waker);
@@ -435,15 +436,15 @@ pub(crate) async fn give_back(delegations: &Delegations, updates: &Updates, reca
     }
 }
 
-/// Returns a step in the form in which it is sent. Its stand-ins (placeholders for a block, see `packs.rs`)
+/// Returns a step in the form in which it is sent. Its placeholders (`packed_files`)
 /// are replaced by stored blocks or inline bytes.
-fn resolved(entry: &Entry, packs: &Packs) -> Result<Logged, codec::CodecError> {
+fn resolved(entry: &Entry, packed_files: &PackedFiles) -> Result<Logged, codec::CodecError> {
     let mut step = entry.step.clone();
     if let Logged::Change { update, .. } = &mut step
         && !entry.packed.is_empty()
         && let Update::Publish(mut publish) = codec::decode(update)?
     {
-        packs.resolve(&mut publish.extents);
+        packed_files.resolve(&mut publish.extents);
         *update = codec::encode(&Update::Publish(publish))?.into();
     }
     Ok(step)
@@ -456,27 +457,28 @@ mod tests {
     use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
     use crate::wire::message::META_REQUEST_LEN_MAX;
 
-    /// An extent grows when its stand-in (see `packs.rs`) is replaced by the stored block. The batch must
-    /// still fit into a request after that. Otherwise the whole log would be lost.
+    /// An extent grows when its placeholder (see `packed_files.rs`) is replaced by the stored block. The
+    /// batch must still fit into a request after that. Otherwise the whole log would be lost.
     #[test]
     fn a_batch_of_scattered_writes_fits_into_a_request() {
-        let (mut log, mut packs) = (Log::default(), Packs::default());
+        let (mut log, mut packed_files) = (Log::default(), PackedFiles::default());
         for inode in (2..100).map(InodeId) {
             let source = ExtentSource::Inline(Bytes::from_static(b"eight by"));
             let mut extents: Vec<_> =
                 (0..999).map(|n| Extent { offset: n * 16, len: 8, source: source.clone() }).collect();
-            let first = packs.count();
-            packs.add(&mut extents);
+            let first = packed_files.count();
+            packed_files.add(&mut extents);
             let publish = Publish { inode, extents, grow_to: None, append: false, mtime: None };
             let update = codec::encode(&Update::Publish(publish)).unwrap().into();
             let step = Logged::Change { at: Timestamp(0), cred: Cred::root(), update };
-            log.push(Entry { packed: first..packs.count(), packed_len: 999 * 8, ..step.into() });
+            log.push(Entry { packed: first..packed_files.count(), packed_len: 999 * 8, ..step.into() });
         }
         let entries = log.batch(Some(4 << 20), usize::MAX);
         let packed: Vec<usize> = entries.iter().flat_map(|entry| entry.packed.clone()).collect();
         let id = BlockId { session: SessionId(70_000), index: 70_000 };
-        packs.stored(&packed, BlockRef { id, group: GroupId(1), len: 4 << 20, checksum: Checksum(u32::MAX) });
-        let len: usize = entries.iter().map(|entry| resolved(entry, &packs).unwrap().weight()).sum();
+        packed_files
+            .stored(&packed, BlockRef { id, group: GroupId(1), len: 4 << 20, checksum: Checksum(u32::MAX) });
+        let len: usize = entries.iter().map(|entry| resolved(entry, &packed_files).unwrap().weight()).sum();
         assert!(len < META_REQUEST_LEN_MAX as usize, "{len} bytes");
     }
 }

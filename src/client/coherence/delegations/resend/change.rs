@@ -1,9 +1,9 @@
-//! A change that is to be sent again, and the detours that earlier conflicts force on it.
+//! A change that is to be sent again, and the redirects that earlier conflicts force on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::log::Entry;
-use super::super::packs;
+use super::super::packed_files;
 use crate::namespace::Basis;
 use crate::types::{
     Cred, Expected, Extent, InodeId, Logged, MakeNode, Name, Timestamp, Update, Version, codec,
@@ -28,7 +28,7 @@ pub(super) struct Change {
     /// True if the inode that the change makes may have existed already, until another client removed it.
     pub(super) is_doubtful: bool,
     /// How many other places were tried for the change.
-    pub(super) detours: u8,
+    pub(super) redirects: u8,
 }
 
 impl Change {
@@ -44,7 +44,7 @@ impl Change {
             Update::Rename(_) if targets.first() == targets.last() => return Ok(None),
             empty @ Update::SetAttrs(_) if empty.subject().is_none() => return Ok(None),
             Update::Publish(mut publish) => {
-                packs::put_back(&mut publish.extents, &entry.contents);
+                packed_files::put_back(&mut publish.extents, &entry.contents);
                 Update::Publish(publish)
             }
             other => other,
@@ -57,7 +57,7 @@ impl Change {
             basis: entry.basis.clone(),
             is_packed: !entry.contents.is_empty(),
             is_doubtful: false,
-            detours: 0,
+            redirects: 0,
         }))
     }
 
@@ -68,7 +68,7 @@ impl Change {
 
 /// How the cluster differs from what the log says. All keys are ids and names of the log.
 #[derive(Debug, Default)]
-pub(super) struct Detours {
+pub(super) struct Redirects {
     /// New inodes that could not keep their ids.
     pub(super) ids: BTreeMap<InodeId, InodeId>,
     /// Names that were taken, and the names that stand for them.
@@ -80,7 +80,7 @@ pub(super) struct Detours {
     pub(super) spoiled: BTreeSet<InodeId>,
 }
 
-impl Detours {
+impl Redirects {
     pub(super) fn id(&self, inode: InodeId) -> InodeId {
         self.ids.get(&inode).copied().unwrap_or(inode)
     }

@@ -27,7 +27,7 @@ impl Resender<'_> {
     /// Gives the first change another place for the next round, or takes it out of the log.
     pub(super) async fn resolve_conflict(&mut self) -> Result<(), ClientError> {
         let change = &self.changes[0];
-        let (update, expected) = self.detours.lead(change);
+        let (update, expected) = self.redirects.lead(change);
         let places = Touched::by(&update).names;
         let is_source_gone = match &update {
             Update::Unlink(_) | Update::UnlinkBy(..) | Update::Rename(_) => {
@@ -49,7 +49,7 @@ impl Resender<'_> {
         };
         let logged = Touched::by(&change.update).names.pop();
         let place = match &logged {
-            Some((dir, name)) => (self.detours.id(*dir), name.clone()),
+            Some((dir, name)) => (self.redirects.id(*dir), name.clone()),
             None => self.place_of_subject().await?,
         };
         let path = self.path(&place).await?;
@@ -59,7 +59,7 @@ impl Resender<'_> {
             "the saved file has only the bytes that were not stored yet, and zeros before and between them: \
              do not put it in the place of the other"
         };
-        if can_be_saved && let Some(other) = self.detour(&place, logged).await? {
+        if can_be_saved && let Some(other) = self.redirect(&place, logged).await? {
             self.report(place.0);
             logs::error!(
                 path,
@@ -87,11 +87,11 @@ impl Resender<'_> {
     /// of them may be the original of the lost file.
     fn spare_old_files(&mut self) {
         let inodes = self.changes.iter().flat_map(|change| change.basis.inodes());
-        self.detours.spoiled.extend(inodes.filter(|inode| !self.made.contains(inode)));
+        self.redirects.spoiled.extend(inodes.filter(|inode| !self.made.contains(inode)));
     }
 
     fn leave_out(&mut self) {
-        self.detours.spoiled.extend(self.changes[0].basis.inodes());
+        self.redirects.spoiled.extend(self.changes[0].basis.inodes());
         self.finish(1);
     }
 
@@ -99,7 +99,7 @@ impl Resender<'_> {
     fn report(&self, dir: InodeId) {
         let (state, basis) = (&mut *self.delegations.state.write(), &self.changes[0].basis);
         state.counts.lost += 1;
-        let id = |inode| self.detours.id(inode);
+        let id = |inode| self.redirects.id(inode);
         state
             .losses
             .add(basis.inodes().map(id).chain([dir]), basis.expected.subject.map(|(inode, _)| id(inode)));
@@ -107,10 +107,14 @@ impl Resender<'_> {
 
     /// Leads the first change to a name beside `place`, or else in `/lost+found`, and returns that path.
     /// `logged` is the name that the change gives; a change without one writes, and gets a new file.
-    async fn detour(&mut self, place: &Place, logged: Option<Place>) -> Result<Option<String>, ClientError> {
+    async fn redirect(
+        &mut self,
+        place: &Place,
+        logged: Option<Place>,
+    ) -> Result<Option<String>, ClientError> {
         loop {
             let change = &self.changes[0];
-            let dir = match change.detours {
+            let dir = match change.redirects {
                 0 => self.attr(Query::GetAttr { inode: place.0 }).await?.filter(|dir| dir.nlink > 0),
                 1 => self.lost_and_found(&change.cred).await?,
                 _ => return Ok(None),
@@ -124,20 +128,20 @@ impl Resender<'_> {
                 // No kernel has checked that the writer may create files here, so the cluster must.
                 let writer = Cred { groups: Vec::new(), ..change.cred.clone() };
                 if let Some(logged) = &logged {
-                    self.detours.places.insert(logged.clone(), other);
+                    self.redirects.places.insert(logged.clone(), other);
                     let replaced = change.basis.expected.targets.last().copied().flatten();
-                    self.detours.spoiled.extend(replaced.map(|(inode, _)| inode));
+                    self.redirects.spoiled.extend(replaced.map(|(inode, _)| inode));
                     found = Some(path);
                 } else if let Some(file) = change.update.subject()
                     && let Some(copy) = self.make_copy(&writer, other).await?
                 {
-                    self.detours.copies.insert(file, copy.inode);
-                    self.detours.spoiled.insert(file);
+                    self.redirects.copies.insert(file, copy.inode);
+                    self.redirects.spoiled.insert(file);
                     found = Some(path);
                 }
             }
             let change = &mut self.changes[0];
-            (change.detours, change.is_doubtful) = (change.detours + 1, false);
+            (change.redirects, change.is_doubtful) = (change.redirects + 1, false);
             if found.is_some() {
                 return Ok(found);
             }
@@ -173,7 +177,7 @@ impl Resender<'_> {
     /// A full quota at the first place leads on to `/lost+found`. There the change waits for room.
     async fn make_copy(&self, writer: &Cred, place: Place) -> Result<Option<Attr>, ClientError> {
         match self.make(writer, place, FileKind::File, 0o600).await {
-            Err(ClientError::Fs(FsError::Quota)) if self.changes[0].detours == 0 => Ok(None),
+            Err(ClientError::Fs(FsError::Quota)) if self.changes[0].redirects == 0 => Ok(None),
             other => other,
         }
     }
@@ -198,7 +202,7 @@ impl Resender<'_> {
         let change = &self.changes[0];
         let inode = change.update.subject().expect("a change without a name has a subject");
         if let Some((dir, name)) = self.names.get(&inode) {
-            return Ok((self.detours.id(*dir), name.clone()));
+            return Ok((self.redirects.id(*dir), name.clone()));
         }
         let name = self.name_in(change.basis.home, inode).await?;
         Ok((change.basis.home, name.map_or_else(|| Name::new(format!("inode-{inode}")), Ok)?))

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, stream};
 
-use super::super::packs::{Packs, UPLOAD_PATIENCE};
+use super::super::packed_files::{PackedFiles, UPLOAD_PATIENCE};
 use super::Resender;
 use super::change::Change;
 use crate::ClientError;
@@ -35,10 +35,10 @@ impl Contents {
         if let Some(extents) = self.packed.get(&change.position) {
             return extents.clone();
         }
-        let (mut extents, mut packs) = (change.extents().to_vec(), Packs::default());
+        let (mut extents, mut packed_files) = (change.extents().to_vec(), PackedFiles::default());
         // This cuts long inline extents to the length that the namespace accepts.
-        packs.add(&mut extents);
-        packs.resolve(&mut extents);
+        packed_files.add(&mut extents);
+        packed_files.resolve(&mut extents);
         extents
     }
 }
@@ -77,12 +77,16 @@ async fn pack(
     position: u64,
     mut extents: Vec<Extent>,
 ) -> Result<(u64, Vec<Extent>), ClientError> {
-    let (mut packs, ids) = (Packs::default(), BlockIds::default());
-    packs.add(&mut extents);
-    let all = Vec::from_iter(0..packs.count());
-    let upload =
-        transfers.upload(session, packs.bytes(&all).concat().into(), &ids, runtime::now() + UPLOAD_PATIENCE);
-    packs.stored(&all, Box::pin(upload).await?);
-    packs.resolve(&mut extents);
+    let (mut packed_files, ids) = (PackedFiles::default(), BlockIds::default());
+    packed_files.add(&mut extents);
+    let all = Vec::from_iter(0..packed_files.count());
+    let upload = transfers.upload(
+        session,
+        packed_files.bytes(&all).concat().into(),
+        &ids,
+        runtime::now() + UPLOAD_PATIENCE,
+    );
+    packed_files.stored(&all, Box::pin(upload).await?);
+    packed_files.resolve(&mut extents);
     Ok((position, extents))
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! which changes have arrived? ──> store their contents anew ──> send ──> all done? ── no ──> find another
-//!          (`doubt`)                    (`contents`)              ^                     place (`conflicts`)
+//!     (`unknown_outcome`)               (`contents`)              ^                     place (`conflicts`)
 //!                                                                 └────────────────────────────┘
 //! ```
 //!
@@ -12,13 +12,13 @@
 mod change;
 pub(crate) mod conflicts;
 mod contents;
-mod doubt;
+mod unknown_outcome;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::change::{Change, Detours, Place};
+use self::change::{Change, Place, Redirects};
 use self::contents::Contents;
 use super::super::claims::delegation_recalls::DelegationRecalls;
 use super::super::claims::exchange;
@@ -43,7 +43,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The first `count` changes were on their way when a session ended.
 #[derive(Clone, Copy)]
-struct Doubt {
+struct InDoubt {
     count: usize,
     /// True if all of them have taken effect or none, as in a batch.
     is_whole: bool,
@@ -62,11 +62,11 @@ struct Resender<'c> {
     /// The inodes that the log makes.
     made: BTreeSet<InodeId>,
     names: BTreeMap<InodeId, Place>,
-    doubt: Option<Doubt>,
+    in_doubt: Option<InDoubt>,
     /// True if the cluster has kept the delegation. Otherwise the changes are sent as ordinary updates.
     is_kept: bool,
     contents: Contents,
-    detours: Detours,
+    redirects: Redirects,
 }
 
 /// True if the error ends when the servers are back or have room.
@@ -136,10 +136,10 @@ impl<'c> Resender<'c> {
             made: changes.iter().filter_map(|change| change.basis.expected.made).collect(),
             changes,
             names: delegation.names.clone(),
-            doubt: Some(Doubt { count, is_whole: true }),
+            in_doubt: Some(InDoubt { count, is_whole: true }),
             is_kept: true,
             contents: Contents::default(),
-            detours: Detours::default(),
+            redirects: Redirects::default(),
         }))
     }
 
@@ -149,8 +149,8 @@ impl<'c> Resender<'c> {
             self.session = self.connection.session(self.connection.deadline()).await?;
             self.contents = Contents::default();
         }
-        if let Some(doubt) = self.doubt {
-            return self.settle(doubt).await;
+        if let Some(in_doubt) = self.in_doubt {
+            return self.settle(in_doubt).await;
         }
         self.store_contents().await?;
         let (mut next, mut len) = (Vec::new(), 0);
@@ -169,7 +169,7 @@ impl<'c> Resender<'c> {
             Some(_) => self.send(next).await.map(|answer| answer.map(|(done, _)| done)),
         };
         if matches!(sent, Err(ClientError::SessionExpired { applied: Applied::Maybe, .. })) {
-            self.doubt = Some(Doubt { count, is_whole: false });
+            self.in_doubt = Some(InDoubt { count, is_whole: false });
         }
         let Some(done) = sent? else { return Ok(()) };
         self.finish(done.min(count));
@@ -183,7 +183,7 @@ impl<'c> Resender<'c> {
         if change.is_doubtful {
             return Ok(None);
         }
-        let (mut update, expected) = self.detours.lead(change);
+        let (mut update, expected) = self.redirects.lead(change);
         if let Update::Publish(publish) = &mut update {
             publish.extents = self.contents.extents(change);
         }
@@ -217,7 +217,7 @@ impl<'c> Resender<'c> {
         }
         let reply = self.update(&resent.cred, update).await?;
         if let (Some(UpdateReply::Made { attr, .. }), Some(logged)) = (&reply, resent.expected.made) {
-            self.detours.ids.insert(logged, attr.inode);
+            self.redirects.ids.insert(logged, attr.inode);
         }
         Ok(reply.is_some())
     }
@@ -276,7 +276,7 @@ impl<'c> Resender<'c> {
         }
     }
 
-    /// No cache is used while the log is adrift, and the new session holds nothing yet.
+    /// No cache is used while the log is unprotected, and the new session holds nothing yet.
     async fn ask_past_delegations(&self, query: &Query, deadline: Instant) -> Result<Answer, ClientError> {
         let mut recalls = DelegationRecalls::new(self.connection, query, false);
         loop {

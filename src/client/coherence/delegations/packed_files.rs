@@ -1,8 +1,8 @@
 //! Contents of small files that wait to be stored in a shared block.
 //!
-//! The block does not exist yet when a file is closed. So the holder's extent names a *stand-in*, a
-//! placeholder for that block. The block id of a stand-in has the session id 0, which no real session has.
-//! Holds: no stand-in leaves this client or reaches a reader.
+//! The block does not exist yet when a file is closed. So the holder's extent names a *placeholder* for
+//! that block. The block id of a placeholder has the session id 0, which no real session has.
+//! Holds: no placeholder leaves this client or reaches a reader.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use crate::types::{
     BlockId, BlockRef, Checksum, Extent, ExtentSource, GroupId, INLINE_LEN_MAX, Publish, SessionId,
 };
 
-const STAND_IN: SessionId = SessionId(0);
+const PLACEHOLDER: SessionId = SessionId(0);
 /// Longest wait for data servers to store the block of a batch. It is short because other clients may be
 /// waiting for the batch.
 pub(super) const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
 
-/// For each stand-in (placeholder for a block): where its bytes are, in memory or in a stored block. The
-/// field `index` in a stand-in's block id is its position in this list.
+/// For each placeholder: where its bytes are, in memory or in a stored block. The
+/// field `index` in a placeholder's block id is its position in this list.
 #[derive(Debug, Default)]
-pub(super) struct Packs(Vec<ExtentSource>);
+pub(super) struct PackedFiles(Vec<ExtentSource>);
 
 /// The number of inline bytes in a publish.
 pub(super) fn inline_len(publish: &Publish) -> usize {
@@ -29,18 +29,18 @@ pub(super) fn inline_len(publish: &Publish) -> usize {
     publish.extents.iter().map(len).sum()
 }
 
-/// Undoes [`Packs::add`]: `contents` has the bytes of each stand-in in `extents`.
+/// Undoes [`PackedFiles::add`]: `contents` has the bytes of each placeholder in `extents`.
 pub(super) fn put_back(extents: &mut [Extent], contents: &[Bytes]) {
-    let stand_ins = extents.iter_mut().filter(
-        |extent| matches!(extent.source, ExtentSource::Block { block, .. } if block.id.session == STAND_IN),
+    let placeholders = extents.iter_mut().filter(
+        |extent| matches!(extent.source, ExtentSource::Block { block, .. } if block.id.session == PLACEHOLDER),
     );
-    for (extent, bytes) in stand_ins.zip(contents) {
+    for (extent, bytes) in placeholders.zip(contents) {
         extent.source = ExtentSource::Inline(bytes.clone());
     }
 }
 
-impl Packs {
-    /// The number of stand-ins (placeholders for a block) that were made so far.
+impl PackedFiles {
+    /// The number of placeholders that were made so far.
     pub(super) const fn count(&self) -> usize {
         self.0.len()
     }
@@ -49,12 +49,12 @@ impl Packs {
         size_of_val(self.0.as_slice())
     }
 
-    /// Moves the inline bytes of `extents` into `self`. Each such extent then names a stand-in: a placeholder
+    /// Moves the inline bytes of `extents` into `self`. Each such extent then names a placeholder
     /// for the block that will hold the bytes.
     pub(super) fn add(&mut self, extents: &mut [Extent]) {
         for extent in extents {
             let ExtentSource::Inline(bytes) = &extent.source else { continue };
-            let id = BlockId { session: STAND_IN, index: self.0.len() as u64 };
+            let id = BlockId { session: PLACEHOLDER, index: self.0.len() as u64 };
             let len = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
             let block = BlockRef { id, group: GroupId(0), len, checksum: Checksum(0) };
             self.0
@@ -62,13 +62,13 @@ impl Packs {
         }
     }
 
-    /// Forgets all stand-ins except the first `count`.
+    /// Forgets all placeholders except the first `count`.
     pub(super) fn truncate(&mut self, count: usize) {
         self.0.truncate(count);
     }
 
-    /// The bytes of the stand-ins with these indexes. Skips stand-ins whose bytes are already in a stored
-    /// block.
+    /// The bytes of the placeholders with these indexes. Skips placeholders whose bytes are already in a
+    /// stored block.
     pub(super) fn bytes(&self, indexes: &[usize]) -> Vec<Bytes> {
         let bytes = |index: &usize| match &self.0[*index] {
             ExtentSource::Inline(bytes) => Some(bytes.clone()),
@@ -77,7 +77,7 @@ impl Packs {
         indexes.iter().filter_map(bytes).collect()
     }
 
-    /// Notes that `block` holds the bytes of these stand-ins, one after the other.
+    /// Notes that `block` holds the bytes of these placeholders, one after the other.
     pub(super) fn stored(&mut self, indexes: &[usize], block: BlockRef) {
         let mut block_offset = 0;
         for index in indexes {
@@ -88,13 +88,13 @@ impl Packs {
         }
     }
 
-    /// Replaces each stand-in in `extents` by the stored block that holds its bytes. If the bytes are still
-    /// in memory, puts them inline instead.
+    /// Replaces each placeholder in `extents` by the stored block that holds its bytes. If the bytes are
+    /// still in memory, puts them inline instead.
     pub(super) fn resolve(&self, extents: &mut Vec<Extent>) {
         let index = |number: u64| usize::try_from(number).expect("counts what is in memory");
         for extent in std::mem::take(extents) {
             let (source, skip) = match extent.source {
-                ExtentSource::Block { block, block_offset } if block.id.session == STAND_IN => {
+                ExtentSource::Block { block, block_offset } if block.id.session == PLACEHOLDER => {
                     (&self.0[index(block.id.index)], block_offset)
                 }
                 _ => {
@@ -117,7 +117,7 @@ impl Packs {
                     let source = ExtentSource::Block { block: *block, block_offset: block_offset + skip };
                     extents.push(Extent { source, ..extent });
                 }
-                ExtentSource::Zero => unreachable!("only bytes get a stand-in"),
+                ExtentSource::Zero => unreachable!("only bytes get a placeholder"),
             }
         }
     }

@@ -48,7 +48,7 @@ pub(super) struct Bounds<'a> {
 
 /// A range to fetch ahead.
 #[derive(Debug)]
-pub(super) struct Wish {
+pub(super) struct Request {
     run: u64,
     pub(super) range: Range<u64>,
     /// True if the window is so long that it should end with a block.
@@ -95,7 +95,7 @@ impl Runs {
         size: u64,
         waits: bool,
         bounds: &Bounds<'_>,
-    ) -> Option<Wish> {
+    ) -> Option<Request> {
         let (len, before) = (read.end - read.start, self.consumed);
         self.consumed += len;
         while self.runs.back().is_some_and(|run| before - run.used_at > PATIENCE.end) {
@@ -103,12 +103,12 @@ impl Runs {
         }
         let found = self.runs.iter().position(|run| run.expects(&read));
         let found = found.or_else(|| self.runs.iter().position(|run| run.may_skip_to(read.start)));
-        let (run, wish) = if let Some(mut run) = found.and_then(|at| self.runs.remove(at)) {
+        let (run, request) = if let Some(mut run) = found.and_then(|at| self.runs.remove(at)) {
             self.patience = self.patience.max(2 * (before - run.used_at));
             run.advance(&read);
             self.join_early_reads(&mut run);
-            let wish = run.wish(size, waits, bounds);
-            (run, wish)
+            let request = run.request(size, waits, bounds);
+            (run, request)
         } else if !waits && len <= RECORD_MAX && read.start > 0 {
             // A cached record begins no run, so a warm database has few to search.
             return None;
@@ -122,7 +122,7 @@ impl Runs {
         let patience = self.patience.clamp(PATIENCE.start, PATIENCE.end);
         self.runs.iter_mut().filter(|run| before - run.used_at > patience).for_each(Run::rest);
         self.runs.push_front(Run { used_at: self.consumed, ..run });
-        wish
+        request
     }
 
     /// Lets `run` take over the short runs that it has reached: their reads have overtaken its own.
@@ -137,9 +137,9 @@ impl Runs {
         }
     }
 
-    /// Keeps the `fetches` that fulfil `wish` up to the offset `planned`.
-    pub(super) fn hold(&mut self, wish: &Wish, planned: u64, fetches: Vec<(u64, Arc<Fetch>)>) {
-        if let Some(run) = self.runs.iter_mut().find(|run| run.id == wish.run && run.planned < planned) {
+    /// Keeps the `fetches` that fulfil `request` up to the offset `planned`.
+    pub(super) fn hold(&mut self, request: &Request, planned: u64, fetches: Vec<(u64, Arc<Fetch>)>) {
+        if let Some(run) = self.runs.iter_mut().find(|run| run.id == request.run && run.planned < planned) {
             run.planned = planned;
             run.held.extend(fetches);
         }
@@ -190,7 +190,7 @@ impl Run {
         }
     }
 
-    fn wish(&mut self, size: u64, waits: bool, bounds: &Bounds<'_>) -> Option<Wish> {
+    fn request(&mut self, size: u64, waits: bool, bounds: &Bounds<'_>) -> Option<Request> {
         // Old merits must not pay for endless skips.
         if !self.gaps.is_empty() {
             self.credit = self.credit.min(bounds.window_max.min(bounds.budget) + DISORDER);
@@ -214,7 +214,7 @@ impl Run {
         }
         // Ask for a good part of the window at once, however short the reads are.
         let to = (self.next + window).max(from + (window / 2).min(BLOCK)).next_multiple_of(SECTOR);
-        Some(Wish {
+        Some(Request {
             run: self.id,
             range: from..to.min(size),
             is_in_blocks: window >= BLOCK,
@@ -239,8 +239,8 @@ mod tests {
         let (mut runs, sharers) = (Runs::default(), Arc::default());
         let bounds = Bounds { window_max: 128 * MIB, budget: 64 * MIB, sharers: &sharers };
         for at in offsets {
-            if let Some(wish) = runs.note(at * MIB..(at + 1) * MIB, 1 << 40, waits, &bounds) {
-                runs.hold(&wish, wish.range.end, Vec::new());
+            if let Some(request) = runs.note(at * MIB..(at + 1) * MIB, 1 << 40, waits, &bounds) {
+                runs.hold(&request, request.range.end, Vec::new());
             }
         }
         let ahead = runs.runs.iter().filter(|run| run.planned > run.next);

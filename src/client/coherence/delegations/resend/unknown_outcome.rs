@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::change::Change;
-use super::{Doubt, Resender};
+use super::{InDoubt, Resender};
 use crate::ClientError;
 use crate::types::{Attr, InodeId, Query};
 
@@ -36,7 +36,7 @@ fn has_arrived(
 
 impl Resender<'_> {
     /// Takes the changes that have arrived out of the log.
-    pub(super) async fn settle(&mut self, Doubt { count, is_whole }: Doubt) -> Result<(), ClientError> {
+    pub(super) async fn settle(&mut self, InDoubt { count, is_whole }: InDoubt) -> Result<(), ClientError> {
         let mut now: BTreeMap<_, _> = self
             .changes
             .range(..count)
@@ -44,7 +44,7 @@ impl Resender<'_> {
             .map(|id| (id, None))
             .collect();
         for (inode, attr) in &mut now {
-            *attr = self.attr(Query::GetAttr { inode: self.detours.id(*inode) }).await?;
+            *attr = self.attr(Query::GetAttr { inode: self.redirects.id(*inode) }).await?;
         }
         let unused = if self.is_kept { self.send(Vec::new()).await?.map(|(_, unused)| unused) } else { None };
         let signs: Vec<_> =
@@ -58,7 +58,7 @@ impl Resender<'_> {
             change.is_doubtful = change.basis.expected.made.is_some() && is_in_old_dir;
         }
         self.finish(arrived);
-        self.doubt = None;
+        self.in_doubt = None;
         Ok(())
     }
 }

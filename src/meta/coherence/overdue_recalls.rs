@@ -18,9 +18,9 @@ const KEPT_FOR: Duration = Duration::from_secs(660);
 
 /// When each wait began, and when it was last seen.
 #[derive(Default)]
-pub(super) struct Overdue(BTreeMap<Claim, (Instant, Instant)>);
+pub(super) struct OverdueRecalls(BTreeMap<Claim, (Instant, Instant)>);
 
-impl Overdue {
+impl OverdueRecalls {
     /// Notes that of the claims `wanted`, those in `standing` are left.
     pub(super) fn note(&mut self, wanted: &[Claim], standing: &[Claim], now: Instant) {
         self.0.retain(|_, (began, seen)| {
