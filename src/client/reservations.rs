@@ -1,6 +1,6 @@
 //! The room in quotas that this client has reserved, so that its calls may return before they are sent.
 //!
-//! Whoever spends from a [`Reservation`] keeps the reservation until the change is in the cluster or in the
+//! Whoever charges a change to a [`Reservation`] keeps it until the change is in the cluster or in the
 //! holder's log. The reservation is released after its last user has dropped it.
 //! Holds: in a cluster without quotas, a change costs one atomic read here. (Decision 0049.)
 //! Not here: the requests (`core/quotas`).
@@ -231,8 +231,7 @@ impl Reservations {
         }
     }
 
-    /// A reservation to ask for in place of the payer's last one. It is released even if the answer never
-    /// arrives.
+    /// A reservation to ask for in place of the payer's last one. It is released even without an answer.
     pub(super) fn begin(&self, payer: Payer, session: SessionId) -> Arc<Reservation> {
         let mut state = self.state.lock();
         state.balances.remove(&payer);

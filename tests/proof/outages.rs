@@ -16,7 +16,7 @@ static LARGE: [u8; 600_000] = [8; 600_000];
 struct Scene {
     holder: Client,
     other: Client,
-    /// The directory `/d`. The holder holds it, and its durable files `a`, `b`, `c` and `e`.
+    /// The directory `/d`. The holder has it and its durable files `a`, `b`, `c` and `e`.
     dir: InodeId,
     cluster: Cluster,
     of_holder: Runtime,

@@ -1,5 +1,5 @@
-//! The records of the inodes that a client holds. The client runs updates and queries on them as a server
-//! would.
+//! The records of the inodes that are delegated to a client. The client runs updates and queries on them as a
+//! server would.
 //!
 //! Holds: an update that succeeds here has the same result when its batch is applied, because it has read
 //! only records that nobody else changes. An update or query that needs any other record gives no result
@@ -209,8 +209,7 @@ impl DelegatedRecords {
         let mut needed = delegations::needed_by(update);
         needed.names.retain(|(parent, _)| self.has(*parent));
         needed.targets = !needed.names.is_empty();
-        // Only names in delegated directories are left. All their records are here, so the lookup cannot
-        // fail.
+        // Only names in delegated directories are left. Their records are here, so the lookup cannot fail.
         let targets = needed.find_targets(self).unwrap_or_default();
         needed.inodes.into_iter().chain(targets).filter(|inode| self.has(*inode)).collect()
     }

@@ -1,8 +1,8 @@
 //! Finds the delegations that a query or an update conflicts with.
 //!
 //! An inode's record holds the session and the number of a delegation. The inode counts as delegated while
-//! the session's current delegation has that number, so one write ends a delegation for all its inodes. A
-//! missing inode is delegated if a delegation has reserved its id: the holder may have made it already.
+//! the session's current delegation has that number, so one write ends it for all its inodes. A missing inode
+//! is delegated if a delegation has reserved its id: the holder may have made it already.
 //! Not here: changes of delegations (`ops/delegation`).
 
 use std::cell::RefCell;
@@ -17,8 +17,7 @@ use super::store::view::scan;
 use super::{Touched, View, ViewError};
 use crate::types::{Claim, Description, InodeId, OwnerUpdate, Payload, SessionId, Update};
 
-/// The delegation that covers an inode. It is returned as a `Claim`, because a delegation is recalled like a
-/// claim.
+/// The delegation that covers an inode, as a `Claim`, because it is recalled like one.
 ///
 /// # Errors
 /// When the view cannot be read.

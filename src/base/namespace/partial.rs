@@ -7,7 +7,7 @@
 //!
 //! Holds: an answer is computed from known records only. A record that is not here is unknown, unless its
 //! absence has been recorded.
-//! Not here: for how long a record stays true (`client::records`).
+//! Not here: for how long a record stays true (`client/coherence/leases`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -97,7 +97,7 @@ impl Partial {
         self.answer_with(None, cred, query)
     }
 
-    /// Like [`Partial::answer`], but also uses the records that the client holds.
+    /// Like [`Partial::answer`], but also uses the records of delegated inodes.
     ///
     /// # Errors
     /// As [`Partial::answer`].

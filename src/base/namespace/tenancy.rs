@@ -2,10 +2,8 @@
 //! directory, but not to users, so it may read every record there (decision 0060).
 //!
 //! `meta/rights/guard` narrows a tenant's requests before they run, and the records in their answers.
-//! Holds: only inodes that the key may use enter its delegation; no step names a directory that has moved
-//! out.
-//! Not here: which inodes a key may use (`confinement`); that a batch keeps to its delegation and to the
-//! quotas (`ops/delegation`).
+//! Holds: only inodes that the key may use enter its delegation; no step names a moved-out directory.
+//! Not here: which inodes a key may use (`confinement`); what a batch may change (`ops/delegation`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -26,6 +26,7 @@ impl Claim {
     pub const BATCH_MAX: usize = 4096;
     /// A delegation is recalled like a claim on one of its inodes. This bit is set in `number` for a
     /// delegation, and clear for a claim.
+    #[doc(alias = "DELEGATION")]
     pub const GRANT: u64 = 1 << 63;
     /// The inode id that stands for all inodes of a delegation in a recall.
     pub const ALL_INODES: InodeId = InodeId(0);
@@ -36,12 +37,14 @@ impl Claim {
 
     /// The claim that represents a session's delegation on one inode.
     #[must_use]
+    #[doc(alias = "of_delegation")]
     pub const fn of_grant(session: SessionId, number: u64, inode: InodeId) -> Self {
         Self { session, number: number | Self::GRANT, inode }
     }
 
     /// True if this `Claim` stands for a delegation (see [`Claim::GRANT`]), and not for a claim on a file.
     #[must_use]
+    #[doc(alias = "is_delegation")]
     pub const fn is_grant(&self) -> bool {
         self.number & Self::GRANT != 0
     }

@@ -1,4 +1,4 @@
-//! A delegation: one session holds some inodes, changes them without asking, and sends its log in batches.
+//! A delegation: one session changes some inodes without asking, and sends its log in batches.
 //!
 //! A session has at most one delegation at a time. Before another client reads or changes a delegated inode,
 //! the holder must release the inode (decision 0031).
@@ -12,6 +12,7 @@ use super::{BlockRef, Cred, FsError, InodeId, Timestamp};
 
 /// An update of a holder. `grant` is the client's number for its delegation. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias = "DelegationUpdate")]
 pub enum OwnerUpdate {
     /// Begin the delegation if it is new, and add inodes to it. Inodes that cannot be delegated are left out.
     Take {
@@ -40,8 +41,7 @@ impl OwnerUpdate {
     /// Maximum number of steps in a batch: a server applies them within some milliseconds.
     pub const STEPS_MAX: usize = 2048;
     /// From format level 5 on, a delegation with this number or a higher one is *checked*: the cluster
-    /// believes neither that its steps fit into the quotas, nor their times. A tenant gets no other
-    /// delegations.
+    /// believes neither that its steps fit into the quotas, nor their times. A tenant gets no others.
     #[doc(hidden)]
     pub const CHECKED_MIN: u64 = 1 << 31;
 
@@ -127,6 +127,7 @@ impl Logged {
 
 /// Answer to an [`OwnerUpdate`]. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias = "DelegationOutcome")]
 pub enum OwnerOutcome {
     /// The whole update took effect.
     Done {

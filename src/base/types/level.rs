@@ -38,6 +38,7 @@ impl Level {
     /// From this level on, the cluster revokes keys and signs tokens.
     pub const RIGHTS: Self = Self(3);
     /// From this level on, a session may own inodes, and one update may remove many names.
+    #[doc(alias = "DELEGATIONS")]
     pub const OWNERS: Self = Self(3);
     /// From this level on, the cluster trusts a client whose kernel has checked the rights of a caller. Also
     /// from this level on, a rename may leave a whiteout.

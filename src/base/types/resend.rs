@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Attr, Cred, FileKind, InodeId, SessionId, Timestamp, Version};
 
-/// Changes of a delegation that has ended with its session. They run in order, up to the first one that
-/// conflicts.
+/// Changes of a delegation that has ended with its session. They run in order, up to the first conflict.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resend {

@@ -6,6 +6,7 @@ use crate::types::{Claim, Epoch, FsResult, InodeId, LogIndex, QueryReply, Record
 
 /// A question to the leader, which may be repeated. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias = "DelegationRequest")]
 pub enum OwnerRequest {
     /// Do mounts write back unless their options say otherwise?
     WritesBack,
@@ -20,15 +21,15 @@ pub enum OwnerRequest {
     },
 }
 
-/// An answer about holders. New variants go to the end.
+/// An answer about delegations. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(alias = "DelegationReply")]
 pub enum OwnerReply {
     /// To `WritesBack`.
     WritesBack(bool),
     /// To `Records`, with the epoch of the cluster map.
     Records(Records, Epoch),
-    /// To a query, in place of `Answered`, if the query has read delegated inodes and the caller supports
-    /// delegations.
+    /// To a query, in place of `Answered`, if it has read delegated inodes and the caller can recall them.
     Met {
         /// The answer. It lacks the changes that the holders have not written back.
         result: FsResult<QueryReply>,

@@ -116,8 +116,7 @@ impl Core {
         })
     }
 
-    /// Like [`Core::query_past_delegations`], but the answer may lack the steps of this client's ended
-    /// session.
+    /// Like [`Core::query_past_delegations`], but the answer may lack the steps of an ended session.
     async fn query_past_others(
         &self,
         cred: &Cred,

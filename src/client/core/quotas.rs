@@ -208,8 +208,7 @@ impl Core {
         Ok(())
     }
 
-    /// Sends an update, and repeats it while it needs room that is reserved. Without a deadline, it is sent
-    /// until it has an answer.
+    /// Repeats an update while it needs reserved room. Without a deadline, it is sent until it has an answer.
     pub(super) async fn send_within_quotas(
         &self,
         session: &Arc<Session>,

@@ -1,6 +1,6 @@
 //! The worker that gives back this client's claims and delegated inodes. The leader recalls both in one way.
 //!
-//! Not here: recalls of leased records (`records/ask`).
+//! Not here: recalls of leased records (`coherence/leases/ask`).
 
 use std::collections::BTreeSet;
 use std::pin::pin;

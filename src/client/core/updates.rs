@@ -1,5 +1,4 @@
-//! Does updates: in the holder's log if this client holds their inodes or takes them, otherwise in the
-//! cluster.
+//! Does updates: in the holder's log if their inodes are or become delegated, otherwise in the cluster.
 //!
 //! Holds: an update that bypasses the log is sent only after all earlier steps of the log are durable.
 

@@ -622,7 +622,7 @@ impl File {
             // The deadline has passed. This update is not a publish of pending writes, but for example an
             // append or a truncate. The caller gets an error, so the update must not take effect after later
             // updates. Cancelling the task drops the `PendingUpdate` of the update, and the session settles
-            // that pending update before it sends the next update.
+            // it before it sends the next update.
             None => match outstanding.task.cancel().await {
                 None => {
                     state.outstanding = None;

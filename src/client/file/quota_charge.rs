@@ -34,8 +34,7 @@ impl File {
         self.writable(state).await.map(|()| true)
     }
 
-    /// True if the holder's log has a reservation for `len` bytes. After an error they are sent as usual, and
-    /// that request reports it.
+    /// True if a reservation covers `len` logged bytes. After an error, the usual request reports it.
     pub(super) async fn has_reservation(&self, len: usize) -> bool {
         let (core, charge) = (self.core(), Charge::Write(self.inode(), len as u64));
         core.has_no_quotas() || matches!(core.charge(&self.session(), charge, false).await, Ok(Ok(_)))

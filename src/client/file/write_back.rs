@@ -1,4 +1,4 @@
-//! Updates of a file that this client holds: they enter the holder's log, and wait for no server.
+//! Updates of a delegated file: they enter the holder's log, and wait for no server.
 //!
 //! Holds: if the log does not take an update at once, the file is unchanged, and the caller sends the update
 //! as usual. Not here: the log (`delegations`).

@@ -44,8 +44,7 @@ pub(crate) struct Settings {
     pub(crate) wait_max: Duration,
 }
 
-/// Answers the requests of holders, and finds the delegations that are in the way of updates by other
-/// clients.
+/// Answers the requests of holders, and finds the delegations in the way of other clients' updates.
 pub(crate) struct Delegations {
     settings: Settings,
     reader: Arc<StateReader>,

@@ -6,8 +6,7 @@
 //! ```
 //!
 //! The table is in memory, and a new leader learns it from the next requests. Until then, each move recalls
-//! the checked delegations of unknown sessions. The bound itself does not rest on any of this
-//! (`rights/guard`).
+//! the checked delegations of unknown sessions. The bound rests on none of this (`rights/guard`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

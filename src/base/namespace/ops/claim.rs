@@ -2,7 +2,7 @@
 //!
 //! Holds: a byte has at most one claim; a claim changes no attribute. A claim stays in the record after its
 //! session has ended: the leader ends such a claim when another session needs the file.
-//! Not here: claims on ranges (`range_claim`); asking a client to end its claim (`meta::claims`).
+//! Not here: claims on ranges (`range_claim`); recalling a claim (`meta/coherence/claims`).
 
 use super::super::command::Caller;
 use super::super::store::keys;

@@ -2,7 +2,7 @@
 //!
 //! Holds: an inode is covered by at most one delegation, and the root and orphans by none. A batch changes
 //! only inodes of its delegation. No other update changes them, not even an update from the holder.
-//! Not here: asking a holder to release an inode (`meta::claims`). (Decision 0031.)
+//! Not here: asking a holder to release an inode (`meta/coherence/claims`). (Decision 0031.)
 
 use super::super::command::Caller;
 use super::super::routes::Routes;
@@ -15,8 +15,7 @@ use crate::types::{
     OwnerUpdate, ROOT_INODE, SessionId, Update, UpdateReply, codec,
 };
 
-/// A directory with more names than this is not taken into a delegation, because the holder has to fetch all
-/// names.
+/// A directory with more names than this is not delegated, because the holder has to fetch all names.
 const NAMES_MAX: u64 = 32_768;
 
 /// Carries out an ordinary update.
@@ -26,8 +25,7 @@ pub(crate) type Run = fn(&mut Txn<'_>, &Caller<'_>, &Update) -> Step<UpdateReply
 enum Sequel {
     GoesOn,
     Ends,
-    /// A quota has refused the step with this index. The delegation stays, so that the rest can be sent
-    /// again.
+    /// A quota has refused the step with this index. The delegation stays, for the rest to be resent.
     LacksRoom(u16),
 }
 

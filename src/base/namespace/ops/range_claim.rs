@@ -156,8 +156,7 @@ pub(super) fn end(txn: &mut Txn<'_>, id: InodeId, claim: (SessionId, u64)) -> Re
     })
 }
 
-/// Call this after each update that has succeeded. Forgets the lapsed range claims whose bytes it may have
-/// changed.
+/// Call this after each successful update. Forgets the lapsed range claims that it may have overwritten.
 pub(crate) fn forget_overwritten(txn: &mut Txn<'_>, update: &Update) -> Result<(), ViewError> {
     let writes = update.writes() && !matches!(update, Update::Claim { .. } | Update::ClaimRanges(..));
     let is_overwritten = |held: &StoredRangeClaim| held.has_lapsed && concerns(update, held);

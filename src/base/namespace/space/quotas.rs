@@ -26,8 +26,7 @@ const RESERVATION_MAX: Amount = Amount { bytes: 256 << 20, inodes: 16_384 };
 const RESERVATION_MIN: Amount = Amount { bytes: 256 << 10, inodes: 8 };
 /// Maximum number of quotas behind one reservation, which must fit into a record.
 const ACCOUNTS_MAX: usize = 256;
-/// For how long an update that waits for reserved room stops new reservations. Its client asks again much
-/// sooner.
+/// For how long an update that waits for reserved room stops new reservations. Its client retries sooner.
 const WANTED_MS: u64 = 1_000;
 /// The size of an overdraft: some seconds of the fastest writer. Its bounds keep a client with a bound key
 /// from calling all its bytes accepted.
@@ -84,8 +83,7 @@ fn is_beyond(limit: Limit, total: Sums, growth: Sums, reserved: Amount) -> bool 
         || (growth.inodes() > 0 && is_over(limit.inodes, total.inodes(), reserved.inodes))
 }
 
-/// True if a step of a checked delegation fits. Only its holder gets reserved room, and overdrafts pay for
-/// the rest.
+/// True if a step of a checked delegation fits. Reserved room is for its holder; overdrafts take the rest.
 pub(super) fn admit_step(
     records: &Overlay<'_>,
     moves: &Moves,
@@ -187,8 +185,7 @@ fn reservations(view: &dyn View, session: SessionId) -> Result<Vec<(Vec<u8>, Res
     records::page(view, &key(RESERVATION, session.0), None, usize::MAX)
 }
 
-/// Fails with [`FsError::Quota`] if the room is too small for a reservation. `None` if nothing limits the
-/// payer.
+/// Fails with [`FsError::Quota`] if there is too little room. `None` if nothing limits the payer.
 pub(super) fn reserve(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,

@@ -212,7 +212,7 @@ pub(in crate::namespace) struct Inode {
     /// For a file: the claims on ranges, the oldest first. Beside `claim`, all of them have lapsed.
     pub(in crate::namespace) range_claims: Vec<StoredRangeClaim>,
     /// The delegation that took this inode: the holder's session and the delegation's number. If that
-    /// delegation has ended, the inode is no longer delegated, even if this field is still set.
+    /// delegation has ended, the field is void.
     pub(in crate::namespace) delegation: Option<(SessionId, u64)>,
 }
 
@@ -283,12 +283,10 @@ impl Record for StoredInodeDelegated {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::namespace) struct StoredRangeClaim {
     pub(in crate::namespace) claim: (SessionId, u64),
-    /// Higher than that of all older range claims of the file. A joint claim has the highest rank as its
-    /// number.
+    /// Higher than that of all older range claims of the file. The highest is a joint claim's number.
     pub(in crate::namespace) rank: u64,
     pub(in crate::namespace) ranges: Vec<std::ops::Range<u64>>,
-    /// True if the session has ended. The range claim then only proves that nobody has changed its ranges
-    /// since.
+    /// True if the session has ended. The range claim then only proves that its ranges are unchanged.
     pub(in crate::namespace) has_lapsed: bool,
 }
 

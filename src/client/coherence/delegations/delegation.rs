@@ -20,8 +20,7 @@ use crate::types::{
     QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
 };
 
-/// A delegation ends after this time without a change, so that no other client has to wait if an idle mount
-/// dies.
+/// A delegation ends after this time without a change, so that nobody has to wait if an idle mount dies.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 /// A delegation ends when its records take more bytes than this. Inodes that are still in use are then taken
 /// again.
@@ -96,7 +95,7 @@ impl Delegation {
         claim == Claim::of_grant(self.session.id(), self.number, claim.inode)
     }
 
-    /// True if the delegation is idle or too large, or if its records belong to a cluster map older than
+    /// True if the delegation is idle or too large, or if its records are of a cluster map older than
     /// `epoch`.
     pub(super) fn should_end(&self, epoch: Epoch) -> bool {
         self.busy.elapsed() > IDLE_MAX

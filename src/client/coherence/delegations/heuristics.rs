@@ -58,8 +58,7 @@ pub(super) struct Heuristics {
     logged: BTreeMap<InodeId, (u32, Instant)>,
     /// When an inode was given up, and for how long.
     avoided: BTreeMap<InodeId, (Instant, Duration)>,
-    /// For directories with piggybacked files: the last known version, and the count of own changes at that
-    /// time.
+    /// For directories with piggyback creates: the last known version, and the count of own changes then.
     versions: BTreeMap<InodeId, (Version, u32)>,
     /// When this client last noticed that others change a directory between its own creates.
     shared: BTreeMap<InodeId, Instant>,

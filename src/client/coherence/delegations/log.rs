@@ -29,8 +29,7 @@ pub(super) const BATCH_LEN_MAX: usize = 512 << 10;
 /// Further changes wait while the log has more bytes than this. Servers can commit this many bytes in much
 /// less than a second.
 const LEN_MAX: usize = 8 * BATCH_LEN_MAX;
-/// Maximum number of bytes by which an extent grows when its placeholder
-/// (`packed_files`) is replaced by the stored block.
+/// Maximum growth of an extent in bytes when the stored block replaces its placeholder (`packed_files`).
 const PLACEHOLDER_GROWTH: usize = 32;
 /// If the log holds more bytes of file contents than this, each further file uploads its own block.
 const PACKED_LEN_MAX: usize = 16 << 20;
@@ -38,8 +37,7 @@ const PACKED_LEN_MAX: usize = 16 << 20;
 /// `Ok(None)`: no file was made, and the caller sends the create by itself.
 pub(super) type Outcome = Result<Option<UpdateReply>, ClientError>;
 
-/// A create that waits in the log (`piggyback_create`). If it is dropped without an answer, it has not been
-/// sent.
+/// A create that waits in the log (`piggyback_create`). If it is dropped unanswered, it was not sent.
 #[derive(Debug)]
 pub(super) struct Create {
     pub(super) cred: Cred,
@@ -68,8 +66,7 @@ pub(super) struct Entry {
     pub(super) create: Option<Arc<Create>>,
     /// Empty unless the step is a change.
     pub(super) basis: Basis,
-    /// The indexes in `PackedFiles` of the placeholders that the step publishes.
-    /// `packed_len` is the number of file bytes that these placeholders represent.
+    /// The indexes in `PackedFiles` of the placeholders that the step publishes, and their file bytes.
     pub(super) packed: Range<usize>,
     pub(super) packed_len: usize,
     /// The bytes of each placeholder. They outlast the upload, because an unpublished block ends with its
@@ -81,8 +78,7 @@ pub(super) struct Entry {
 }
 
 impl Entry {
-    /// Maximum number of bytes that the step takes in a batch. This includes the growth when its placeholders
-    /// (`packed_files`) are replaced by the stored block.
+    /// Maximum number of bytes that the step takes in a batch, once its placeholders are replaced.
     fn weight(&self) -> usize {
         self.step.weight() + self.packed.len() * PLACEHOLDER_GROWTH
     }

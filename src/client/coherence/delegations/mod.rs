@@ -1,7 +1,7 @@
-//! The write-back mode: this client holds inodes, changes them without asking, and sends its log later.
+//! The write-back mode: this client changes delegated inodes without asking, and sends its log later.
 //!
 //! ```text
-//!   update ──> all of it delegated? ── yes ──> runs on the delegated records ──> log ──> batches (`sender`)
+//!   update ──> all delegated? ── yes ──> runs on the delegated records ──> log ──> batches (`sender`)
 //!                    └── no ──> take the missing inodes, if that seems to pay (`heuristics`); or else
 //!                               release the delegated ones, wait for the log, and send the update as usual
 //! ```
@@ -41,7 +41,7 @@ use crate::runtime;
 use crate::types::{Claim, InodeId, Logged, Update};
 
 /// After this many recalls the whole delegation ends, because another client is probably walking through all
-/// inodes of the delegation. Recalls of inodes that were worth holding do not count.
+/// its inodes. Recalls of inodes that were worth holding do not count.
 const RECALLS_MAX: u32 = 16;
 
 /// Statistics of a client's write-back mode.
@@ -49,11 +49,11 @@ const RECALLS_MAX: u32 = 16;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WriteBackUse {
-    /// Inodes that the client holds now.
+    /// Inodes that are delegated to the client now.
     pub delegated: u64,
     /// Changes that were done without asking.
     pub changes: u64,
-    /// Creates in directories without a holder that shared their command with a batch.
+    /// Creates in undelegated directories that shared their command with a batch.
     pub piggybacked: u64,
     /// Batches that the cluster has committed.
     pub batches: u64,
@@ -163,8 +163,7 @@ impl Delegations {
         self.is_on.store(is_on, Ordering::Relaxed);
     }
 
-    /// The number of the latest delegation. `None` while the client holds inodes, asks for some, or has a
-    /// log.
+    /// The number of the latest delegation. `None` while the client has or wants inodes, or has a log.
     pub(crate) fn last_ended_delegation(&self) -> Option<u64> {
         let state = self.state.read();
         let holds = state.delegation.as_ref().is_some_and(|delegation| delegation.records.inode_count() > 0);
@@ -198,8 +197,7 @@ impl Delegations {
         (state.resends, if state.is_unprotected() { state.log.inodes() } else { BTreeSet::new() })
     }
 
-    /// The delegation, if its records are certain to be current. The records do not change while the guard
-    /// exists.
+    /// The delegation, if its records are certain to be current. They do not change while the guard exists.
     pub(crate) fn usable(&self) -> Option<MappedRwLockReadGuard<'_, Delegation>> {
         let state = self.is_on().then(|| self.state.read())?;
         RwLockReadGuard::try_map(state, |state| {
@@ -218,7 +216,7 @@ impl Delegations {
         self.usable().map_or(inode, |delegation| delegation.records.policy_source(inode))
     }
 
-    /// Releases each of `inodes` that this client holds.
+    /// Releases those of `inodes` that are delegated.
     pub(crate) fn release(&self, inodes: impl Iterator<Item = InodeId>) {
         for inode in inodes.filter(|inode| self.has(*inode)) {
             self.state.write().release(inode);

@@ -17,8 +17,7 @@ const PLACEHOLDER: SessionId = SessionId(0);
 /// waiting for the batch.
 pub(super) const UPLOAD_PATIENCE: Duration = Duration::from_secs(5);
 
-/// For each placeholder: where its bytes are, in memory or in a stored block. The
-/// field `index` in a placeholder's block id is its position in this list.
+/// Where the bytes of each placeholder are, in memory or in a stored block, by the `index` of its block id.
 #[derive(Debug, Default)]
 pub(super) struct PackedFiles(Vec<ExtentSource>);
 
@@ -49,8 +48,7 @@ impl PackedFiles {
         size_of_val(self.0.as_slice())
     }
 
-    /// Moves the inline bytes of `extents` into `self`. Each such extent then names a placeholder
-    /// for the block that will hold the bytes.
+    /// Moves the inline bytes of `extents` into `self`, and leaves placeholders.
     pub(super) fn add(&mut self, extents: &mut [Extent]) {
         for extent in extents {
             let ExtentSource::Inline(bytes) = &extent.source else { continue };
@@ -67,8 +65,7 @@ impl PackedFiles {
         self.0.truncate(count);
     }
 
-    /// The bytes of the placeholders with these indexes. Skips placeholders whose bytes are already in a
-    /// stored block.
+    /// The bytes of the placeholders with these indexes. Skips those that are already in a stored block.
     pub(super) fn bytes(&self, indexes: &[usize]) -> Vec<Bytes> {
         let bytes = |index: &usize| match &self.0[*index] {
             ExtentSource::Inline(bytes) => Some(bytes.clone()),

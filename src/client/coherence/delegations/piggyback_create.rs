@@ -19,8 +19,7 @@ use crate::namespace;
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, Cred, FileKind, Level, Logged, Update, UpdateReply};
 
-/// If a piggybacked file has cost a command instead of saving one, creates are sent by themselves for this
-/// long.
+/// If a piggybacked file has cost a command instead of saving one, creates go alone for this long.
 const PAUSE: Duration = Duration::from_millis(500);
 
 impl Delegations {

@@ -2,7 +2,7 @@
 //!
 //! Holds: the task repeats a batch until the cluster answers or the session is gone, even if no call waits
 //! for the batch. The block with the file contents of a batch is durable before the batch is sent. Only this
-//! task begins delegations, drops delegations, and removes steps from the log.
+//! task begins and drops delegations, and removes steps from the log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,10 +34,8 @@ use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::owners::{OwnerReply, OwnerRequest};
 use crate::{namespace, placement};
 
-/// A delegation first reserves this many ids for new inodes. Each later reservation is four times the
-/// previous one, up to `ID_COUNT_MAX`. The first reservation is small, because reserved ids that a delegation
-/// does not use may be lost. So large reservations would make inode ids grow fast, and 32-bit programs need
-/// small ids.
+/// A delegation first reserves this many ids for new inodes, and then four times as many each time, up to
+/// `ID_COUNT_MAX`. It begins small, because unused ids may be lost, and 32-bit programs need small ids.
 const ID_COUNT_MIN: u16 = 64;
 const ID_COUNT_MAX: u16 = 4096;
 /// File contents are packed only if some group has this many free bytes, which is more than the log can hold.
@@ -265,8 +263,7 @@ impl Sender {
             }
         }
         let mut state = self.delegations.state.write();
-        // No block was stored, so the delegation would have to keep these file contents in memory. End the
-        // delegation to free them.
+        // No block was stored, so end the delegation, which would keep these file contents in memory.
         state.end();
         (state.log.batch(None, allowance), None)
     }
@@ -423,9 +420,8 @@ pub(crate) async fn give_back(delegations: &Delegations, updates: &Updates, reca
     if delegations.recall(recalled, number) {
         return;
     }
-    // This client has lost the delegation, but the cluster still counts the delegation as valid. That happens
-    // when the cluster refuses a batch without ending the delegation. The kernel may still cache answers from
-    // that delegation, so wait for them to expire before ending the delegation.
+    // The cluster has refused a batch without ending the delegation, so only this client has lost it. The
+    // kernel may still cache answers from that delegation, so wait for them to expire before ending it.
     runtime::sleep(CACHED_MAX).await;
     let end = OwnerUpdate::Batch { grant: number, block: None, steps: vec![Logged::Abandon] };
     if let Some(session) =
@@ -436,8 +432,7 @@ pub(crate) async fn give_back(delegations: &Delegations, updates: &Updates, reca
     }
 }
 
-/// Returns a step in the form in which it is sent. Its placeholders (`packed_files`)
-/// are replaced by stored blocks or inline bytes.
+/// Returns a step as it is sent: with stored blocks or inline bytes in place of its placeholders.
 fn resolved(entry: &Entry, packed_files: &PackedFiles) -> Result<Logged, codec::CodecError> {
     let mut step = entry.step.clone();
     if let Logged::Change { update, .. } = &mut step
@@ -457,8 +452,8 @@ mod tests {
     use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
     use crate::wire::message::META_REQUEST_LEN_MAX;
 
-    /// An extent grows when its placeholder (see `packed_files.rs`) is replaced by the stored block. The
-    /// batch must still fit into a request after that. Otherwise the whole log would be lost.
+    /// An extent grows when its placeholder is replaced by the stored block. The batch must still fit into a
+    /// request after that. Otherwise the whole log would be lost.
     #[test]
     fn a_batch_of_scattered_writes_fits_into_a_request() {
         let (mut log, mut packed_files) = (Log::default(), PackedFiles::default());

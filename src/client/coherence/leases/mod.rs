@@ -11,7 +11,8 @@
 //! time before it sends the request, and subtracts the possible clock drift. While a request is in flight,
 //! the leader may recall a record, or this client may change it. The copy of that record in the reply is then
 //! not cached.
-//! Not here: the leader's side, which decides how long a lease lasts (`meta::recalls`). (Decision 0026.)
+//! Not here: the leader's side, which decides how long a lease lasts (`meta/coherence/leases`). (Decision
+//! 0026.)
 
 mod ask;
 pub(crate) mod kernel;
@@ -319,8 +320,7 @@ impl RecordCache {
         Local::Ask(asked)
     }
 
-    /// Answers the query from the records in a reply, and caches those records that `State::cacheable`
-    /// allows.
+    /// Answers the query from the records in a reply, and caches those that `State::cacheable` allows.
     pub(crate) fn take(
         &self,
         delegated: Option<&DelegatedRecords>,
@@ -348,7 +348,7 @@ impl RecordCache {
         answer.ok().map(|(reply, _)| reply).filter(|reply| !alone.meets_claim(delegated, reply, session))
     }
 
-    /// Drops the cached records of inodes that this client now holds. No recall reports the changes of a
+    /// Drops the cached records of inodes that are now delegated. No recall reports the changes of a
     /// delegated inode, so these records would become stale.
     pub(crate) fn forget(&self, inodes: &[InodeId]) {
         let mut state = self.state.write();

@@ -71,7 +71,7 @@ pub(crate) struct PendingUpdate {
 
 impl PendingUpdate {
     /// Takes the next request id of `session` for `update`. Waits while too many updates are in flight, and
-    /// until all given-up updates are settled. A pending update dropped with an unknown outcome goes to the
+    /// until all given-up updates are settled. One that is dropped with an unknown outcome goes to the
     /// channel `settle`. That channel has no bound of its own, but a session has at most
     /// [`IN_FLIGHT_MAX`](crate::connection::metadata::session::IN_FLIGHT_MAX) pending updates.
     pub(crate) async fn take(
@@ -107,9 +107,9 @@ impl PendingUpdate {
 
     /// Call this when a server refuses the update for lack of space or rights. That server has not written
     /// the update to the log, but an earlier attempt may be there. If so, this method replaces the update by
-    /// one that changes nothing, keeps the request id, and returns true. The caller sends the pending update
-    /// again, and [`PendingUpdate::meaning`] tells from the answer which of the two updates the cluster
-    /// applied. Returns false if no earlier attempt can be in the log, or if the update was already replaced.
+    /// one that changes nothing, keeps the request id, and returns true. The caller sends it again, and
+    /// [`PendingUpdate::meaning`] tells from the answer which of the two updates the cluster applied. Returns
+    /// false if no earlier attempt can be in the log, or if the update was already replaced.
     pub(crate) fn is_refused_in_doubt(&mut self, why: FsError) -> bool {
         match &mut self.request {
             Some(MetaRequest::Update(request)) if self.in_doubt && self.refusal.is_none() => {
@@ -126,11 +126,11 @@ impl PendingUpdate {
     /// answer does not tell whether the update took effect.
     pub(crate) fn meaning(&self, result: UpdateResult) -> Option<UpdateResult> {
         match (result, self.refusal) {
-            // A server refused the original update, so the pending update sent an empty change of the root
-            // instead (`instead_of`). The reply has the root's attributes. So the cluster applied the
-            // replacement, and the original has not taken effect. But if the original also sets attributes of
-            // the root, the outcome stays unknown: the reply may belong to an earlier attempt of the
-            // original, which reached the log before the refusal.
+            // A server refused the original update, so an empty change of the root was sent instead
+            // (`instead_of`). The reply has the root's attributes. So the cluster applied the replacement,
+            // and the original has not taken effect. But if the original also sets attributes of the root,
+            // the outcome stays unknown: the reply may belong to an earlier attempt of the original, which
+            // reached the log before the refusal.
             (Ok(UpdateReply::Attr(attr)), Some(why)) if attr.inode == ROOT_INODE => {
                 (!self.sets_root).then_some(Err(why))
             }
@@ -188,8 +188,7 @@ impl Watch for PendingUpdate {
                 codec::encode(&MetaRequest::Change(updating.request(request.clone())))
             }
             (Some(request), _) => codec::encode(request),
-            // This never happens: only `drop` sets `request` to `None`, and a dropped pending update is not
-            // sent.
+            // This never happens: only `drop` sets `request` to `None`.
             (None, _) => Ok(Vec::new()),
         }
     }
@@ -204,9 +203,8 @@ impl Watch for PendingUpdate {
     }
 
     fn not_applied(&mut self) {
-        // If an earlier attempt may have taken effect, the outcome stays unknown. The pending update must
-        // check this itself: an update may need several exchanges, and each exchange knows only its own
-        // attempts.
+        // If an earlier attempt may have taken effect, the outcome stays unknown. Only `self` can tell: an
+        // update may need several exchanges, and each exchange knows only its own attempts.
         if !self.in_doubt {
             self.outcome = Outcome::None;
         }

@@ -1,5 +1,4 @@
-//! The subleases that a follower has in one lease epoch, and the leases that it has given on them (decision
-//! 0043).
+//! A follower's subleases in one lease epoch, and the leases that it has given on them (decision 0043).
 //!
 //! Holds: a lease is noted only under a sublease, and leaves the table only with that sublease.
 //! Not here: messages, and reading the state (`sublessee`).

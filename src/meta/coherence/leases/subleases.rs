@@ -1,8 +1,7 @@
 //! Which inodes the leader has subleased to which followers (decision 0043).
 //!
-//! Holds: all sublessees of a range have the same inodes of it. A sublease stays here until its sublessee has
-//! returned it, or its lease epoch has ended. Not here: messages and waiting (`collector`); methods take
-//! `now`.
+//! Holds: all sublessees of a range have the same inodes of it. A sublease stays here until it is returned,
+//! or its lease epoch ends. Not here: messages and waiting (`collector`); methods take `now`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,8 +19,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 const AGE_MAX: Duration = Duration::from_secs(30);
 /// Maximum number of old subleases that are collected at a time: 128 messages for each follower.
 const OLD_MAX: usize = 8192;
-/// A follower that has not returned a sublease gets none for this long, because each such failure delays
-/// updates.
+/// A follower that has not returned a sublease gets none for this long, because each failure delays updates.
 const BARRED_FOR: Duration = Duration::from_secs(10);
 
 /// The ranges to collect from each sublessee.
@@ -31,8 +29,7 @@ pub(super) type Due = BTreeMap<Sublessee, Vec<Range>>;
 struct Sublease {
     sublessees: Vec<Sublessee>,
     inodes: Mask,
-    /// Inodes whose updates have collected this range. They are likely to change again, and are not
-    /// subleased.
+    /// Inodes whose updates have collected this range. They may change again, and are not subleased.
     changed: Mask,
     /// True once the sublessees are asked to return the range.
     is_due: bool,

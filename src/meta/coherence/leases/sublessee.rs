@@ -2,8 +2,7 @@
 //!
 //! Holds: if the client's leases held when it asked, the answer is as exact as one of the leader. In any
 //! doubt the follower declines. It prolongs no lease and recalls none.
-//! Not here: which records answer a question (the caller reads them), the table of subleases
-//! (`follower_table`).
+//! Not here: which records answer a question (the caller reads them), the subleases (`follower_table`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

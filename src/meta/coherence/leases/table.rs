@@ -1,6 +1,6 @@
 //! Which client relies on the records of which inode, and which updates are about to change them.
 //!
-//! `recalls` talks to clients and waits for them; this file keeps the tables. All leases of a client end at
+//! `Recalls` talks to clients and waits for them; this file keeps the tables. All leases of a client end at
 //! the same time. Each recall stays in a queue until the client confirms it.
 //!
 //! Holds: no client gets a lease on an inode while an update of another client touches the inode; an update
