@@ -31,6 +31,7 @@ struct Term {
     lag: Duration,
     /// Until then, this node sends nothing as the leader.
     resigned_until: Option<Instant>,
+    is_over: bool,
 }
 
 impl Beats {
@@ -43,7 +44,7 @@ impl Beats {
         let mut term = self.term.lock();
         let resigned_until = term.filter(|term| term.number == number).and_then(|term| term.resigned_until);
         let lag = lag.min(self.election_max * 2);
-        *term = Some(Term { number, acknowledged: runtime::now(), lag, resigned_until });
+        *term = Some(Term { number, acknowledged: runtime::now(), lag, resigned_until, is_over: false });
     }
 
     fn of(&self, number: u64) -> Option<Term> {
@@ -70,9 +71,18 @@ impl Beats {
         }
     }
 
+    /// This node no longer leads. openraft lets the requests of the term finish, and repeated heartbeats
+    /// would keep a follower from voting.
+    pub(super) fn step_down(&self, number: u64) {
+        if let Some(term) = self.term.lock().as_mut().filter(|term| term.number == number) {
+            term.is_over = true;
+        }
+    }
+
     /// True while the leader of this term may send neither heartbeats nor entries.
     pub(super) fn has_resigned(&self, number: u64) -> bool {
-        self.of(number).and_then(|term| term.resigned_until).is_some_and(|until| runtime::now() < until)
+        let is_silent = |term: Term| term.resigned_until.is_some_and(|until| runtime::now() < until);
+        self.of(number).is_some_and(|term| term.is_over || is_silent(term))
     }
 }
 
@@ -96,5 +106,7 @@ mod tests {
         assert!(beats.has_resigned(3) && !beats.has_resigned(4));
         runtime::sleep(Duration::from_secs(1)).await;
         assert!(!beats.has_resigned(3));
+        beats.step_down(3);
+        assert!(beats.has_resigned(3) && !beats.has_resigned(4));
     }
 }

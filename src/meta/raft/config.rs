@@ -123,14 +123,12 @@ impl RaftConfig {
             // Allow a follower's log to get shorter: a wiped server comes back with an empty log under the
             // same id (`join`).
             allow_log_reversion: Some(true),
-            // A leader sends entries to its followers while it is still writing them itself. So two followers
-            // may commit an entry that this node had not written when it was killed. If this node resumed
-            // leading in the same term, it would give that index to another command under the same log id,
-            // and the two could not be told apart. In a new term the log ids differ.
+            // A restarted leader would campaign at once, and its followers would elect it although the leases
+            // that it gave before still last (`quiet`).
             enable_leader_restore: Some(false),
             // The pauses before openraft tries an unreachable peer again. The first pause is about the time
             // it takes to connect to a server that has just come back.
-            backoff: "20ms 40ms ...1s".into(),
+            backoff: Some("20ms 40ms ...1s".into()),
             ..openraft::Config::default()
         }
         .validate()

@@ -1,5 +1,5 @@
 //! The runtime for openraft's tasks: tokio with the random numbers of `runtime`, so that a simulation
-//! decides the election timeouts, and with more patience for the answers of peers.
+//! decides the election timeouts.
 
 use std::future::Future;
 use std::time::Duration;
@@ -9,14 +9,7 @@ use openraft::{AsyncRuntime, OptionalSend};
 
 use crate::runtime::{Dice, rng};
 
-/// openraft's timeouts last this much longer than it asks for.
-///
-/// openraft gives a heartbeat only one interval to be answered, and a vote only the shortest election
-/// timeout, and has no setting for that. A distant voter, or one with a slow disk, would never count.
-/// Elections and leases do not use `timeout`, and `network` gives the requests deadlines of their own.
-const PATIENCE: Duration = Duration::from_secs(10);
-
-/// tokio, except for random numbers and timeouts.
+/// tokio, except for random numbers.
 #[derive(Debug)]
 pub(super) struct Executor(TokioRuntime);
 
@@ -54,7 +47,7 @@ impl AsyncRuntime for Executor {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration.saturating_add(PATIENCE), future)
+        TokioRuntime::timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -3,16 +3,13 @@
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, SnapshotResponse, TransferLeaderRequest, VoteResponse};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::messages::{
-    Compared, History, Probed, SnapshotBegin, SnapshotEnd, SnapshotPart, SnapshotTurn, pack, pack_append,
-    unpack, unpack_append,
+    Appended, Candidacy, Compared, History, Probed, SnapshotBegin, SnapshotEnd, SnapshotPart, SnapshotTurn,
+    pack, pack_append, unpack, unpack_append,
 };
 use super::types::{Commands, LogId, RaftEntryOf, TypeConfig, Vote, read_position};
 use crate::Position;
@@ -38,8 +35,8 @@ pub fn message(input: &[u8]) {
         let heard = unpack_append(&meta, &payload).expect("what was encoded can be decoded");
         assert_eq!(format!("{heard:?}"), text);
     }
-    again::<AppendEntriesResponse<TypeConfig>>(meta);
-    again::<VoteRequest<TypeConfig>>(meta);
+    again::<Appended>(meta);
+    again::<Candidacy>(meta);
     again::<VoteResponse<TypeConfig>>(meta);
     again::<TransferLeaderRequest<TypeConfig>>(meta);
     again::<SnapshotResponse<TypeConfig>>(meta);
@@ -65,7 +62,7 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
         vote: Vote::new_committed(3, 1),
         prev_log_id: Some(id(6)),
         entries: vec![
-            entry(7, EntryPayload::Normal(Commands(Bytes::from_static(b"seven")))),
+            entry(7, EntryPayload::Normal(Commands::Loaded(Bytes::from_static(b"seven")))),
             entry(8, EntryPayload::Blank),
         ],
         leader_commit: Some(id(5)),
@@ -74,7 +71,7 @@ pub fn message_seeds() -> Vec<Vec<u8>> {
         let len = u16::try_from(meta.len()).unwrap_or(u16::MAX);
         [&len.to_le_bytes()[..], &meta, &payload].concat()
     };
-    let vote = VoteRequest::<TypeConfig>::new(Vote::new(4, 2), Some(id(9)));
+    let vote = Candidacy { vote: Vote::new(4, 2), last: Some(id(9)), is_transfer: false };
     let probed = Probed { node: 1, term: 2, has_seen_leader: true, leads: false, last: Some(id(3)) };
     let begin = SnapshotBegin { vote: Vote::new_committed(3, 1), id: "2-6".into(), len: 1 << 20 };
     let part = SnapshotPart { id: "2-6".into(), offset: 5, crc: 7 };

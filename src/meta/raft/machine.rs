@@ -10,18 +10,19 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use tokio::sync::watch;
 
 use super::super::{Entry, Machine, Room, SnapshotFile, StoreError};
+use super::log::Log;
 use super::store::entry_id;
 use super::trail::{STEP, Trail};
 use super::transfers::Transfers;
 use super::types::{
-    LogId, MembersCell, PositionWriter, Replies, SnapshotMeta, StoredMembership, TypeConfig, log_index_of,
-    read_position,
+    Commands, LogId, MembersCell, PositionWriter, Replies, SnapshotMeta, StoredMembership, TypeConfig,
+    log_index_of, read_position,
 };
 use crate::runtime;
 use crate::types::LogIndex;
@@ -45,6 +46,7 @@ pub(super) struct SnapshotFileRef {
 /// Implements openraft's trait for state machines on top of [`Machine`].
 pub(super) struct StateMachine {
     machine: Arc<dyn Machine>,
+    log: Log,
     writer: PositionWriter,
     applied: watch::Sender<LogIndex>,
     members: MembersCell,
@@ -63,6 +65,7 @@ impl StateMachine {
     /// enough space.
     pub(super) fn new(
         machine: Arc<dyn Machine>,
+        log: Log,
         applied: watch::Sender<LogIndex>,
         members: MembersCell,
         transfers: Transfers,
@@ -71,7 +74,7 @@ impl StateMachine {
     ) -> Result<Self, StoreError> {
         let position = machine.position();
         let writer = PositionWriter::new(&position, members.clone())?;
-        let this = Self { machine, writer, applied, members, transfers, room, trail };
+        let this = Self { machine, log, writer, applied, members, transfers, room, trail };
         this.announce(position.index);
         Ok(this)
     }
@@ -136,21 +139,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut batch = Batch::default();
-        loop {
-            // Collect the entries that are ready. If the next one must first be read from the log, apply the
-            // collected ones meanwhile.
-            let next = match entries.next().now_or_never() {
-                Some(next) => next,
-                None => {
-                    self.apply_batch(&mut batch).map_err(stop)?;
-                    entries.next().await
-                }
-            };
-            let Some(item) = next else { break };
+        while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let position = self.writer.step(&entry).map_err(stop)?;
             let commands = match entry.payload {
-                EntryPayload::Normal(commands) => Some(commands.0),
+                EntryPayload::Normal(Commands::Loaded(commands)) => Some(commands),
+                EntryPayload::Normal(Commands::InLog) => {
+                    let stored = self.log.read(entry.log_id.index, entry.log_id.index + 1, 0).await?.pop();
+                    Some(stored.ok_or_else(|| io::Error::other("a committed entry has left the log"))?.data)
+                }
                 EntryPayload::Blank | EntryPayload::Membership(_) => None,
             };
             batch.len += commands.as_ref().map_or(0, bytes::Bytes::len);

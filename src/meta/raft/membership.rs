@@ -17,12 +17,13 @@ use futures::future::join_all;
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{BasicNode, ChangeMembers, ServerState};
+use openraft::membership::{RaftMembership as _, RaftMembershipEdit as _};
+use openraft::{BasicNode, ChangeMembers, Precondition, ServerState};
 use tokio::sync::watch;
 
 use super::messages::{Roster, kind, pack, unpack};
 use super::network::Lane;
-use super::types::Members;
+use super::types::{Members, Payload};
 use super::{Consensus, ConsensusError, leader_of, stopped};
 use crate::runtime::{self, Instant};
 use crate::types::{LogIndex, NodeAddress, NodeId};
@@ -185,13 +186,25 @@ impl Consensus {
         let members = self.members();
         let (change, keep) = in_words(change, |node| members.voters.contains(&node));
         let raft = self.raft()?;
-        // openraft lets a leader go on leading for 150 ms after its own removal. A change of the members in
-        // that time breaks an assertion of openraft, so leave the change to the next leader.
-        let newest = raft.metrics().borrow_watched().membership_config.clone();
-        if newest.membership().get_node(&self.shared.config.node.0).is_none() {
+        let newest = raft.with_raft_state(|state| state.membership_state.effective().clone()).await;
+        let newest = newest.map_err(|e| stopped(&e, Applied::No))?;
+        // A leader goes on for a moment after its own removal, but leaves changes to the next one.
+        if newest.get_node(&self.shared.config.node.0).is_none() {
             return Err(ConsensusError::NotLeader { leader: None });
         }
-        match raft.change_membership(change, keep).await {
+        let goal = change.clone().apply(newest.membership(), keep).map_err(|e| stopped(&e, Applied::No))?;
+        let changed = async {
+            // openraft would add or remove one voter in a single step. But `join` relies on a majority of the
+            // previous voters knowing of every change.
+            if !goal.voter_ids().eq(newest.voter_ids()) && newest.get_joint_config().len() == 1 {
+                let unchanged =
+                    Precondition::LastMembershipLogId { last_membership_log_id: *newest.log_id() };
+                raft.append_membership(newest.membership().joint_with(&goal), Payload::Blank, [unchanged])
+                    .await?;
+            }
+            raft.change_membership(change, keep).await
+        };
+        match changed.await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(forward))) => {
                 Err(ConsensusError::LeaderLost { leader: self.forward(&forward) })
@@ -199,17 +212,18 @@ impl Consensus {
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) => {
                 Err(self.not_leader(&forward))
             }
-            Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                ChangeMembershipError::InProgress(_),
-            ))) => Err(ConsensusError::Changing),
+            Err(RaftError::APIError(
+                ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_))
+                | ClientWriteError::PreconditionFailed(_),
+            )) => Err(ConsensusError::Changing),
             Err(RaftError::APIError(e)) => Err(stopped(&e, Applied::No)),
             Err(RaftError::Fatal(e)) => Err(stopped(&e, Applied::Maybe)),
         }
     }
 
     /// On the leader: hands leadership over to `to`, a voter that answers. Returns true when another node
-    /// leads; false if none took over in time. In both cases this node takes no more proposals until the next
-    /// election.
+    /// leads; false if none took over in time. This node takes no more proposals in its term; if `to` has not
+    /// taken over within an election timeout, it campaigns again.
     ///
     /// # Errors
     /// Consensus has not started or has stopped.

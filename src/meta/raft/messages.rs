@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use openraft::raft::AppendEntriesRequest;
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
 
 use super::log::{EntryId, EntryKind, INDEX_MAX, Outline, StoredEntry};
 use super::store;
@@ -70,6 +70,65 @@ struct EntryHead {
     term: u64,
     kind: u8,
     len: u32,
+}
+
+/// Answer to an append or a heartbeat.
+#[derive(Serialize, Deserialize)]
+pub(super) enum Appended {
+    All,
+    UpTo(Option<LogId>),
+    /// The log of the receiver lacks the previous entry.
+    Conflict,
+    Outvoted(Vote),
+}
+
+impl Appended {
+    pub(super) fn of(result: AppendResult<TypeConfig>) -> Self {
+        match result {
+            Ok(_) => Self::All,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::Outvoted(vote),
+        }
+    }
+
+    /// What this answer means for an append of the entries after `prev`, up to `last`.
+    pub(super) fn result(
+        self,
+        prev: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        match (self, prev) {
+            (Self::All, _) => Ok(Ok(last)),
+            (Self::UpTo(stored), _) if (prev..=last).contains(&stored) => Ok(Ok(stored)),
+            (Self::Conflict, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (Self::Outvoted(vote), _) => Ok(Err(AppendError::HigherVote(vote))),
+            _ => Err(refused("the answer of the peer does not fit the entries that were sent")),
+        }
+    }
+}
+
+/// Asks for a vote or a pre-vote.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Candidacy {
+    pub(super) vote: Vote,
+    pub(super) last: Option<LogId>,
+    /// True if the leader of the previous term has handed over to this candidate.
+    pub(super) is_transfer: bool,
+}
+
+impl Candidacy {
+    pub(super) fn of(request: VoteRequest<TypeConfig>) -> Self {
+        let is_transfer = request.leadership_transfer_from.is_some();
+        Self { vote: request.vote, last: request.last_log_id, is_transfer }
+    }
+
+    /// The request for a node whose own vote is `own`. A transfer ends the lease of the leader that began it,
+    /// and of no other. A term has one leader, so the term tells whether this node follows that one.
+    pub(super) fn request(self, own: Vote) -> VoteRequest<TypeConfig> {
+        let is_next = own.leader_id.term.checked_add(1) == Some(self.vote.leader_id.term);
+        let leadership_transfer_from = (self.is_transfer && is_next).then_some(own);
+        VoteRequest { vote: self.vote, last_log_id: self.last, leadership_transfer_from }
+    }
 }
 
 /// Answer to a probe: what this node knows of a cluster.
@@ -251,7 +310,7 @@ mod tests {
 
     fn request() -> AppendEntriesRequest<TypeConfig> {
         let normal = |index, data: &'static [u8]| {
-            let payload = EntryPayload::Normal(Commands(Bytes::from_static(data)));
+            let payload = EntryPayload::Normal(Commands::Loaded(Bytes::from_static(data)));
             RaftEntryOf::new(LogId::new_term_index(3, index), payload)
         };
         AppendEntriesRequest {
@@ -270,6 +329,29 @@ mod tests {
     fn an_append_travels_unchanged() {
         let (meta, payload) = pack_append(request()).unwrap();
         assert_eq!(format!("{:?}", unpack_append(&meta, &payload).unwrap()), format!("{:?}", request()));
+    }
+
+    /// Every release reads the last byte of a request for a vote as "this is a transfer".
+    #[test]
+    fn a_transfer_travels_as_one_byte_and_ends_only_the_lease_of_the_previous_term() {
+        let (old, plain) = (Vote::new_committed(3, 1), VoteRequest::new(Vote::new(4, 2), None));
+        let transfer = VoteRequest { leadership_transfer_from: Some(old), ..plain.clone() };
+        let mut bytes = pack(&Candidacy::of(plain.clone())).unwrap();
+        assert_eq!(unpack::<Candidacy>(&bytes).unwrap().request(old), plain);
+        *bytes.last_mut().unwrap() = 1;
+        assert_eq!(pack(&Candidacy::of(transfer.clone())).unwrap(), bytes);
+        let heard_by = |own| unpack::<Candidacy>(&bytes).unwrap().request(own);
+        assert_eq!(heard_by(old), transfer);
+        assert_eq!(heard_by(Vote::new_committed(2, 3)), plain);
+        assert_eq!(heard_by(Vote::new_committed(4, 3)), plain);
+    }
+
+    #[test]
+    fn an_answer_that_claims_more_than_was_sent_is_refused() {
+        let id = |index| Some(LogId::new_term_index(3, index));
+        assert_eq!(Appended::UpTo(id(8)).result(id(7), id(9)).unwrap(), Ok(id(8)));
+        assert!(Appended::UpTo(id(10)).result(id(7), id(9)).is_err());
+        assert!(Appended::Conflict.result(None, id(9)).is_err(), "nothing precedes the first entry");
     }
 
     /// A broken or hostile peer can neither stop the server nor bring nonsense into the log.
@@ -295,9 +377,7 @@ mod tests {
     #[test]
     fn golden_consensus() {
         use crate::golden::{Sample, check};
-        use openraft::raft::{
-            AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-        };
+        use openraft::raft::{SnapshotResponse, TransferLeaderRequest, VoteResponse};
 
         let id = |term, index| LogId::new_term_index(term, index);
         let (vote, prev) = (Vote::new_committed(3, 1), Some(id(2, 6)));
@@ -328,12 +408,11 @@ mod tests {
             all.push((name.to_owned(), bytes));
         }
         let all_ref = &mut all;
-        type Append = AppendEntriesResponse<TypeConfig>;
-        frozen(all_ref, "APPEND, done", &Append::Success);
-        frozen(all_ref, "APPEND, done in part", &Append::PartialSuccess(prev));
-        frozen(all_ref, "APPEND, conflict", &Append::Conflict);
-        frozen(all_ref, "APPEND, outvoted", &Append::HigherVote(vote));
-        let ask = VoteRequest::<TypeConfig>::new(Vote::new(4, 2), prev);
+        frozen(all_ref, "APPEND, done", &Appended::All);
+        frozen(all_ref, "APPEND, done in part", &Appended::UpTo(prev));
+        frozen(all_ref, "APPEND, conflict", &Appended::Conflict);
+        frozen(all_ref, "APPEND, outvoted", &Appended::Outvoted(vote));
+        let ask = Candidacy::of(VoteRequest::new(Vote::new(4, 2), prev));
         frozen(all_ref, "VOTE and PRE_VOTE", &ask);
         frozen(all_ref, "VOTE, answer", &VoteResponse::<TypeConfig>::new(Vote::new(4, 2), prev, true));
         frozen(all_ref, "TRANSFER", &TransferLeaderRequest::<TypeConfig>::new(vote, 2, prev));

@@ -224,6 +224,8 @@ impl Consensus {
                         let lag = latest.1.filter(|_| !is_alone()).map_or(Duration::ZERO, |at| at.elapsed());
                         self.shared.network.beats.note(now.current_term, lag);
                     }
+                } else if let Some((term, _)) = acknowledged.take() {
+                    self.shared.network.beats.step_down(term);
                 }
                 (leader_of(&now), failure_of(&now), now.running_state.is_ok())
             };
@@ -265,7 +267,7 @@ impl Consensus {
         if commands.len() > ENTRY_LEN_MAX {
             return Err(ConsensusError::TooLong { len: commands.len() });
         }
-        match self.raft()?.client_write(Commands(commands)).await {
+        match self.raft()?.client_write(Commands::Loaded(commands)).await {
             Ok(written) => Ok(written.data.0),
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(forward))) => {
                 Err(ConsensusError::LeaderLost { leader: self.forward(&forward) })

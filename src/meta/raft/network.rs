@@ -2,8 +2,7 @@
 //! neither entries nor a snapshot delay a heartbeat.
 //!
 //! Holds: appends are pipelined, and are sent and answered in order; entries may take as long as their bytes
-//! move; a stream of
-//! appends ends if the entries that it must send next are purged from the log.
+//! move; every request has a deadline here, because openraft waits for its end.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -18,8 +17,7 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use openraft::{BasicNode, OptionalSend};
 use parking_lot::Mutex;
@@ -28,12 +26,10 @@ use super::super::Machine;
 use super::beats::Beats;
 use super::config::{Peers, Timers};
 use super::links::Links;
-use super::log::{Log, ReadError};
 use super::machine::{Snapshot, SnapshotFileRef};
-use super::messages::{kind, pack, pack_append, unpack};
+use super::messages::{Appended, Candidacy, kind, pack, pack_append, unpack};
 use super::notices::with_next_entries;
 use super::snapshot;
-use super::store::entry_id;
 use super::syncs::Syncs;
 use super::transfers::Transfers;
 use super::types::{TypeConfig, Vote};
@@ -59,7 +55,7 @@ const BEAT_MAX: Duration = Duration::from_secs(2);
 const TRANSFER_LOOK: Duration = Duration::from_secs(60);
 
 type Append = AppendEntriesRequest<TypeConfig>;
-type Answer = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,8 +76,6 @@ type ElectionTimes = Arc<Mutex<BTreeMap<u64, Duration>>>;
 pub(super) struct Network {
     peers: Arc<Peers>,
     timers: Timers,
-    /// The log whose entries are sent.
-    log: Log,
     /// The disk with the snapshots. `machine` says whether a snapshot is whole.
     disk: Arc<dyn Disk>,
     machine: Arc<dyn Machine>,
@@ -100,13 +94,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) fn new(
-        peers: Peers,
-        timers: Timers,
-        log: Log,
-        machine: Arc<dyn Machine>,
-        disk: Arc<dyn Disk>,
-    ) -> Self {
+    pub(super) fn new(peers: Peers, timers: Timers, machine: Arc<dyn Machine>, disk: Arc<dyn Disk>) -> Self {
         let cluster = Arc::new(Mutex::new(peers.hello.cluster));
         let (transfers, announced, channels) = (Transfers::default(), Arc::default(), Arc::default());
         Self {
@@ -115,7 +103,6 @@ impl Network {
             links: Links::default(),
             syncs: Syncs::default(),
             timers,
-            log,
             disk,
             machine,
             transfers,
@@ -201,7 +188,6 @@ impl Network {
             bulk: self.channel(target, &address, Lane::Bulk),
             kind: if lane == Lane::Beat { kind::HEARTBEAT } else { kind::APPEND },
             timers: self.timers.clone(),
-            log: self.log.clone(),
             disk: self.disk.clone(),
             machine: self.machine.clone(),
             transfers: self.transfers.clone(),
@@ -243,7 +229,6 @@ pub(super) struct Client {
     /// The kind of frame for appends: `HEARTBEAT` if this `Client` sends only heartbeats, else `APPEND`.
     kind: u16,
     timers: Timers,
-    log: Log,
     disk: Arc<dyn Disk>,
     machine: Arc<dyn Machine>,
     transfers: Transfers,
@@ -291,10 +276,9 @@ impl Follower {
 
     async fn append(&self, kind: u16, request: Append) -> Answer {
         if self.beats.has_resigned(request.vote.leader_id.term) {
-            return Err(silent("this leader cannot commit"));
+            return Err(silent("this leader has resigned"));
         }
-        let prev = request.prev_log_id;
-        let last = request.entries.last().map_or(prev, |entry| Some(entry.log_id));
+        let (prev, last) = (request.prev_log_id, request.last_log_id());
         let (meta, payload) = pack_append(request).map_err(failed)?;
         let reply = if kind == kind::HEARTBEAT {
             let deadline = BEAT_MAX.max(self.timers.election_max);
@@ -316,34 +300,7 @@ impl Follower {
         let named =
             millis.map_or(Timers::default().election_max, |millis| Duration::from_millis(millis.into()));
         self.election_times.lock().insert(self.node, named);
-        let response: AppendEntriesResponse<TypeConfig> = unpack(&reply.meta).map_err(failed)?;
-        if prev.is_none() && response.is_conflict() {
-            return Err(failed(RpcError::Refused {
-                reason: "the peer reports a conflict before the first entry, where none is possible".into(),
-            }));
-        }
-        Ok(response.into_stream_result(prev, last))
-    }
-}
-
-/// Ends a stream of appends with an error if its next entries are purged from the leader's log. Such a stream
-/// finds nothing to read and would send requests without entries for ever. The error makes the leader check
-/// again what the peer has, and send a snapshot.
-struct StuckStream {
-    log: Log,
-    said_nothing: bool,
-}
-
-impl StuckStream {
-    /// Looks for a stuck request: the request is empty, and the entry that would come next is purged. The
-    /// second stuck request of a stream fails. The first must pass, for two reasons: a peer that is receiving
-    /// a snapshot learns the commit index from it, and a heartbeat is a stream of just one empty request.
-    fn check(&mut self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ReadError> {
-        if !request.entries.is_empty() {
-            return Ok(());
-        }
-        let follows = self.log.check_follows(request.prev_log_id.map(entry_id));
-        if follows.is_err() && !std::mem::replace(&mut self.said_nothing, true) { Ok(()) } else { follows }
+        unpack::<Appended>(&reply.meta).and_then(|answer| answer.result(prev, last)).map_err(failed)
     }
 }
 
@@ -368,13 +325,9 @@ fn announce(announced: &AtomicU64, request: &AppendEntriesRequest<TypeConfig>) {
 impl RaftNetworkV2<TypeConfig> for Client {
     type SnapshotData = SnapshotFileRef;
 
-    async fn append_entries(
-        &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
-        _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    async fn append_entries(&mut self, request: Append, _option: RPCOption) -> Answer {
         announce(&self.announced, &request);
-        Ok(self.append.clone().send(self.kind, request).await?.into())
+        self.append.clone().send(self.kind, request).await
     }
 
     /// Sends a stream of appends. Ignores the timeout in `_option`: it is one heartbeat interval, far too
@@ -383,28 +336,15 @@ impl RaftNetworkV2<TypeConfig> for Client {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Answer>, RPCError<TypeConfig>>>
     where
-        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+        S: Stream<Item = Append> + OptionalSend + Unpin + 'static,
     {
-        let (follower, kind) = (self.append.clone(), self.kind);
-        let mut stuck = StuckStream { log: self.log.clone(), said_nothing: false };
-        let announced = self.announced.clone();
+        let (follower, kind, announced) = (self.append.clone(), self.kind, self.announced.clone());
         let answers = with_next_entries(input)
             .map(move |request| {
                 announce(&announced, &request);
-                let goes_on = stuck.check(&request);
-                let follower = follower.clone();
-                async move {
-                    goes_on.map_err(|e| RPCError::Network(NetworkError::from_string(e)))?;
-                    follower.send(kind, request).await
-                }
+                follower.clone().send(kind, request)
             })
             .buffered(PIPELINE_MAX)
             // The answers after a failure are useless: openraft begins a new stream.
@@ -423,7 +363,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         // The peer syncs its vote before it answers. This wait delays no later election.
-        self.ask(kind::VOTE, &request, self.timers.append).await
+        self.ask(kind::VOTE, &Candidacy::of(request), self.timers.append).await
     }
 
     async fn pre_vote(
@@ -436,7 +376,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         }
         // An old grant could depose a leader that was elected meanwhile.
         let deadline = self.timers.election_max + self.ask.round_trip();
-        self.ask(kind::PRE_VOTE, &request, deadline).await
+        self.ask(kind::PRE_VOTE, &Candidacy::of(request), deadline).await
     }
 
     async fn full_snapshot(
@@ -472,51 +412,5 @@ impl RaftNetworkV2<TypeConfig> for Client {
         option: RPCOption,
     ) -> Result<openraft::raft::TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
         self.ask(kind::TRANSFER, &request, option.soft_ttl() + self.ask.round_trip()).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::super::log::{EntryId, EntryKind, LogOptions, StoredEntry};
-    use super::super::store::log_id;
-    use super::*;
-    use crate::runtime::disk::MemoryDisk;
-
-    /// A request without entries, as a stream makes it when its next entries are purged from the log.
-    fn empty(prev: Option<u64>) -> AppendEntriesRequest<TypeConfig> {
-        AppendEntriesRequest {
-            vote: Vote::new_committed(1, 1),
-            prev_log_id: prev.map(|index| log_id(EntryId { term: 1, index })),
-            entries: Vec::new(),
-            leader_commit: None,
-        }
-    }
-
-    #[tokio::test]
-    async fn a_stream_that_continues_where_the_log_is_purged_ends() {
-        let options = LogOptions { cache_len: 1 << 20, segment_len: 1 << 20 };
-        let disk = MemoryDisk::new();
-        disk.set_threads(false);
-        let log = Log::open(Arc::new(disk), Path::new("/log"), options).unwrap();
-        let entries = (0..20).map(|index| {
-            let id = EntryId { term: 1, index };
-            StoredEntry { id, kind: EntryKind::Blank, data: Bytes::new() }
-        });
-        log.append(entries.collect(), Box::new(|_| ())).unwrap();
-        log.purge(EntryId { term: 1, index: 9 }).unwrap();
-
-        let stream = || StuckStream { log: log.clone(), said_nothing: false };
-        for prev in [None, Some(0), Some(8)] {
-            let mut stuck = stream();
-            assert!(stuck.check(&empty(prev)).is_ok(), "the peer learns what is committed");
-            let error = stuck.check(&empty(prev)).unwrap_err().to_string();
-            assert!(error.contains("is purged"), "{error}");
-        }
-        let mut idle = stream();
-        for _ in 0..10 {
-            assert!(idle.check(&empty(Some(9))).is_ok() && idle.check(&empty(Some(19))).is_ok());
-        }
     }
 }

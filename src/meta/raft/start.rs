@@ -105,13 +105,7 @@ impl Consensus {
             prepared.state_is_complete && members.nodes().map(|(id, _)| *id).eq([prepared.config.node.0]);
         let (config, log, quiet) = runtime::blocking("open raft log", move || prepared.open()).await?;
         let shared = Shared {
-            network: Network::new(
-                peers,
-                config.timers.clone(),
-                log.clone(),
-                machine.clone(),
-                config.disk.clone(),
-            ),
+            network: Network::new(peers, config.timers.clone(), machine.clone(), config.disk.clone()),
             receiver: Receiver::new(machine.clone(), config.disk.clone()),
             tasks: tasks.clone(),
             standing: Mutex::default(),
@@ -260,6 +254,7 @@ impl Consensus {
             LogStore(shared.log.clone(), shared.network.syncs.clone()),
             StateMachine::new(
                 shared.machine.clone(),
+                shared.log.clone(),
                 shared.applied.clone(),
                 shared.members.clone(),
                 shared.network.transfers.clone(),

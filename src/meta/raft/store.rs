@@ -19,6 +19,10 @@ use super::types::{Commands, LogId, Membership, Payload, RaftEntryOf, TypeConfig
 use crate::runtime;
 use crate::types::codec;
 
+/// openraft loads up to 2,048 entries before it applies them. Longer commands than this stay in the log
+/// meanwhile, or a server that catches up would need gigabytes of memory.
+const PREFETCH_LEN_MAX: usize = 16 << 10;
+
 /// Wraps [`Log`] to implement openraft's log traits.
 #[derive(Clone)]
 pub(super) struct LogStore(pub(super) Log, pub(super) Syncs);
@@ -48,7 +52,8 @@ pub(super) fn stored_entry(entry: RaftEntryOf) -> io::Result<StoredEntry> {
     let id = entry_id(entry.log_id());
     Ok(match entry.payload {
         EntryPayload::Blank => StoredEntry { id, kind: EntryKind::Blank, data: bytes::Bytes::new() },
-        EntryPayload::Normal(commands) => StoredEntry { id, kind: EntryKind::Normal, data: commands.0 },
+        EntryPayload::Normal(Commands::Loaded(data)) => StoredEntry { id, kind: EntryKind::Normal, data },
+        EntryPayload::Normal(Commands::InLog) => return Err(io::Error::other("the entry is not loaded")),
         EntryPayload::Membership(membership) => {
             let data = codec::encode(&membership).map_err(io::Error::other)?.into();
             StoredEntry { id, kind: EntryKind::Membership, data }
@@ -60,7 +65,7 @@ pub(super) fn stored_entry(entry: RaftEntryOf) -> io::Result<StoredEntry> {
 pub(super) fn raft_entry(stored: StoredEntry) -> io::Result<RaftEntryOf> {
     let payload: Payload = match stored.kind {
         EntryKind::Blank => EntryPayload::Blank,
-        EntryKind::Normal => EntryPayload::Normal(Commands(stored.data)),
+        EntryKind::Normal => EntryPayload::Normal(Commands::Loaded(stored.data)),
         EntryKind::Membership => {
             let membership: Membership = codec::decode(&stored.data)
                 .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?;
@@ -103,17 +108,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
         }
     }
 
-    /// Reads entries for a peer. Returns no entries if the first one was purged meanwhile: openraft then
-    /// makes requests without entries, and `network` ends their stream.
+    /// Reads entries for a peer. openraft purges none that it may still send.
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<RaftEntryOf>, io::Error> {
-        match self.0.read(start, end, READ_LEN_MAX).await {
-            Ok(entries) => entries.into_iter().map(raft_entry).collect(),
-            Err(ReadError::Purged { .. }) => Ok(Vec::new()),
-            Err(ReadError::Io(error)) => Err(error),
-        }
+        self.read(start, end, READ_LEN_MAX).await
     }
 
-    /// Reads the range in steps, because after a restart the range can be the whole log.
+    /// Reads entries that are to be applied. Reads in steps, because the range can be the whole log.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -129,7 +129,14 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 if from >= to {
                     return Ok(None);
                 }
-                let entries = store.read(from, to, READ_LEN_MAX).await?;
+                let mut entries = store.read(from, to, READ_LEN_MAX).await?;
+                for entry in &mut entries {
+                    if let EntryPayload::Normal(Commands::Loaded(bytes)) = &entry.payload
+                        && bytes.len() > PREFETCH_LEN_MAX
+                    {
+                        entry.payload = EntryPayload::Normal(Commands::InLog);
+                    }
+                }
                 let Some(last) = entries.last() else { return Ok(None) };
                 let next = last.log_id.index + 1;
                 Ok::<_, io::Error>(Some((futures::stream::iter(entries.into_iter().map(Ok)), next)))
@@ -207,6 +214,28 @@ mod tests {
     use super::super::log::LogOptions;
     use super::*;
     use crate::runtime::disk::{CrashKeeps, MemoryDisk};
+
+    #[tokio::test]
+    async fn long_commands_stay_in_the_log_until_they_are_applied() {
+        let disk = MemoryDisk::new();
+        disk.set_threads(false);
+        let options = LogOptions { cache_len: 1 << 20, segment_len: 1 << 20 };
+        let log = Log::open(Arc::new(disk), Path::new("/log"), options).unwrap();
+        let data = |len| bytes::Bytes::from(vec![7; len]);
+        let entries = (0..).zip([PREFETCH_LEN_MAX, PREFETCH_LEN_MAX + 1]).map(|(index, len)| StoredEntry {
+            id: EntryId { term: 1, index },
+            kind: EntryKind::Normal,
+            data: data(len),
+        });
+        log.append(entries.collect(), Box::new(|_| ())).unwrap();
+        let mut store = LogStore(log, Syncs::default());
+        let read = store.entries_stream(0..2).await.map_ok(|entry| entry.payload);
+        let read: Vec<_> = read.try_collect().await.unwrap();
+        assert_eq!(
+            read,
+            [Commands::Loaded(data(PREFETCH_LEN_MAX)), Commands::InLog].map(EntryPayload::Normal)
+        );
+    }
 
     /// A vote survives a crash, so that no term has two leaders. The later record that says "the candidate
     /// has won" is synced only together with the first entry of the term, because a sync of its own would

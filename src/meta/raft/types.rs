@@ -32,19 +32,25 @@ openraft::declare_raft_types!(
 pub(super) type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub(super) type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub(super) type RaftEntryOf = openraft::alias::EntryOf<TypeConfig>;
-pub(super) type Payload = openraft::EntryPayload<Commands, u64, openraft::BasicNode>;
+pub(super) type Payload = openraft::EntryPayload<Commands, Membership>;
 pub(super) type Membership = openraft::Membership<u64, openraft::BasicNode>;
 pub(super) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(super) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
 /// Encoded commands: the payload of an entry, which consensus does not look into.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub(super) struct Commands(pub(super) Bytes);
+pub(super) enum Commands {
+    Loaded(Bytes),
+    /// The entry waits to be applied, and its bytes are read from the log then.
+    InLog,
+}
 
 impl fmt::Debug for Commands {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
+        match self {
+            Self::Loaded(bytes) => write!(f, "{} bytes", bytes.len()),
+            Self::InLog => f.write_str("bytes in the log"),
+        }
     }
 }
 

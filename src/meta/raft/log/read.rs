@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::super::types::WAY_OUT;
 use super::record::{self, EntryId, Record, StoredEntry};
-use super::scan::{Segment, Slot, next};
+use super::scan::{Segment, Slot};
 use super::{Log, READ_LEN_MAX, State};
 use crate::runtime;
 
@@ -65,12 +65,6 @@ impl Log {
         let mut read = runtime::blocking("raft log read", move || read_runs(&plan)).await?;
         read.append(&mut entries);
         Ok(read)
-    }
-
-    /// Checks that the entry after `prev` is not purged. That entry need not exist yet.
-    pub(in super::super) fn check_follows(&self, prev: Option<EntryId>) -> Result<(), ReadError> {
-        let (from, first) = (next(prev), self.shared().state.lock().first);
-        if from < first { Err(ReadError::Purged { from, first }) } else { Ok(()) }
     }
 }
 

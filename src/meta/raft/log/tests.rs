@@ -177,10 +177,6 @@ async fn a_read_of_purged_entries_fails() {
     assert_eq!(log.read(50, 60, usize::MAX).await.unwrap(), entries(50..60));
     assert_eq!(log.read(7, 7, usize::MAX).await.unwrap(), [], "nothing was asked for");
     assert_eq!(log.read(60, 70, usize::MAX).await.unwrap(), [], "the log ends before");
-
-    let before = |index| Some(EntryId { term: 1, index });
-    assert!(log.check_follows(before(49)).is_ok() && log.check_follows(before(59)).is_ok());
-    assert!(log.check_follows(before(48)).is_err() && log.check_follows(None).is_err());
 }
 
 #[tokio::test]

@@ -42,6 +42,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
         let machine = Arc::new(MemMachine::new(&dir.path().join("state")));
         let machine = StateMachine::new(
             machine,
+            log.clone(),
             watch::Sender::new(LogIndex(0)),
             MembersCell::default(),
             Transfers::default(),

@@ -126,10 +126,9 @@ async fn two_of_three_do_not_make_a_cluster() {
 async fn asks_for_vote(cluster: &Cluster, id: u64) -> Result<(), RpcError> {
     let hello = Hello::new(Role::Meta, "test");
     let channel = Channel::new(cluster.address(id), hello, Class::Consensus, ChannelOptions::default());
-    let request = openraft::raft::VoteRequest::<crate::raft::types::TypeConfig>::new(
-        Vote::new(1_000_000, 3),
-        Some(openraft::LogId::new_term_index(900_000, 900_000)),
-    );
+    let last = Some(openraft::LogId::new_term_index(900_000, 900_000));
+    let request =
+        crate::raft::messages::Candidacy { vote: Vote::new(1_000_000, 3), last, is_transfer: false };
     channel.call(kind::PRE_VOTE, pack(&request)?, Bytes::new(), Duration::from_secs(5)).await.map(drop)
 }
 
@@ -385,6 +384,29 @@ async fn a_leader_whose_disk_hangs_hands_over() {
         runtime::sleep(Duration::from_millis(50)).await;
     }
     while !cluster.propose("after").await {}
+}
+
+/// A wiped server learns of every change of the voters from the previous voters (`join`), so they must all
+/// have had a say in it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_voter_leaves_by_a_joint_configuration_too() {
+    let cluster = Cluster::running(unhurried).await;
+    while !cluster.propose("before").await {}
+    let leader = cluster.leader().await;
+    let (consensus, follower) = (cluster.consensus(leader), NodeId(leader % 3 + 1));
+    let before = consensus.applied();
+    consensus.change_members(Change::Remove(follower)).await.unwrap();
+    assert_eq!(consensus.applied().0, before.0 + 2);
+    let members = consensus.members();
+    assert!(!members.is_changing && members.voters.len() == 2 && members.removed == [follower].into());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_commands_are_applied_whole_also_from_the_disk() {
+    let cluster = Cluster::running(|config| config.cache_len = 2048).await;
+    let long = "long ".repeat(10_000);
+    while !cluster.propose(&long).await {}
+    assert!(set(&cluster.agreed().await).contains(&long));
 }
 
 /// A leader that has removed itself leads for a moment longer, but leaves further changes to its successor.
