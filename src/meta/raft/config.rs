@@ -38,7 +38,8 @@ pub struct Timers {
 impl Default for Timers {
     /// A follower first waits for the leader's lease to end (`election_max`), and then for its election
     /// timeout. So a leader is replaced when a majority has not heard from it for at least 600 ms, or twelve
-    /// heartbeats; sooner if its process is gone (`vacancy`). `docs/results.md` has the measured pause.
+    /// heartbeats; sooner if its process is gone (`early_campaign`). `docs/results.md` has the measured
+    /// pause.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
@@ -117,14 +118,14 @@ impl RaftConfig {
             // This limits only the number of entries in one append. `log::READ_LEN_MAX` limits their bytes.
             max_payload_entries: 4096,
             replication_lag_threshold: self.snapshot_every + self.log_keep,
-            // `beats` silences a leader that has lost its majority.
+            // `check_quorum` silences a leader that has lost its majority.
             quorum_loss_probe_interval: None,
             enable_pre_vote: Some(true),
             // Allow a follower's log to get shorter: a wiped server comes back with an empty log under the
             // same id (`join`).
             allow_log_reversion: Some(true),
             // A restarted leader would campaign at once, and its followers would elect it although the leases
-            // that it gave before still last (`quiet`).
+            // that it gave before still last (`restart_delay`).
             enable_leader_restore: Some(false),
             // The pauses before openraft tries an unreachable peer again. The first pause is about the time
             // it takes to connect to a server that has just come back.

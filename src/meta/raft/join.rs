@@ -224,7 +224,7 @@ impl Consensus {
     async fn found_again(&self, voters: &BTreeMap<NodeId, NodeAddress>) -> Result<(), StoreError> {
         let members = EntryPayload::Membership(Membership::from(nodes_of(voters)));
         let first = RaftEntryOf::new(log_id(EntryId { term: 0, index: 0 }), members);
-        let stored = LogStore(self.shared.log.clone(), self.shared.network.syncs.clone())
+        let stored = LogStore(self.shared.log.clone(), self.shared.network.vote_sync.clone())
             .blocking_append([first])
             .await;
         stored.map_err(|e| StoreError::new("making the cluster", e.to_string()))

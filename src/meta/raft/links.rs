@@ -1,7 +1,7 @@
 //! What a leader has seen of its links to the followers, so that the status can name a bad one.
 //!
-//! `network` notes how appends and heartbeats end, and `stall` looks at the backlogs. Holds: a follower that
-//! does not answer heartbeats is no trouble of its link; the status reports it as silent.
+//! `network` notes how appends and heartbeats end, and `commit_stall` looks at the backlogs. Holds: a
+//! follower that does not answer heartbeats is no trouble of its link; the status reports it as silent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -17,9 +17,9 @@ use tokio::sync::watch;
 
 use super::super::{Entry, Machine, Room, SnapshotFile, StoreError};
 use super::log::Log;
+use super::snapshot_sends::SnapshotSends;
+use super::state_hashes::{STEP, StateHashes};
 use super::store::entry_id;
-use super::trail::{STEP, Trail};
-use super::transfers::Transfers;
 use super::types::{
     Commands, LogId, MembersCell, PositionWriter, Replies, SnapshotMeta, StoredMembership, TypeConfig,
     log_index_of, read_position,
@@ -50,9 +50,9 @@ pub(super) struct StateMachine {
     writer: PositionWriter,
     applied: watch::Sender<LogIndex>,
     members: MembersCell,
-    transfers: Transfers,
+    snapshot_sends: SnapshotSends,
     room: watch::Receiver<Option<Room>>,
-    trail: Trail,
+    state_hashes: StateHashes,
 }
 
 fn stop(error: StoreError) -> io::Error {
@@ -61,20 +61,20 @@ fn stop(error: StoreError) -> io::Error {
 
 impl StateMachine {
     /// Whenever the state reaches a new index, the members as of that index go to `members`, and then the
-    /// index goes to `applied`. A new snapshot is built only when `transfers` have ended and `room` shows
-    /// enough space.
+    /// index goes to `applied`. A new snapshot is built only when `snapshot_sends` have ended and `room`
+    /// shows enough space.
     pub(super) fn new(
         machine: Arc<dyn Machine>,
         log: Log,
         applied: watch::Sender<LogIndex>,
         members: MembersCell,
-        transfers: Transfers,
+        snapshot_sends: SnapshotSends,
         room: watch::Receiver<Option<Room>>,
-        trail: Trail,
+        state_hashes: StateHashes,
     ) -> Result<Self, StoreError> {
         let position = machine.position();
         let writer = PositionWriter::new(&position, members.clone())?;
-        let this = Self { machine, log, writer, applied, members, transfers, room, trail };
+        let this = Self { machine, log, writer, applied, members, snapshot_sends, room, state_hashes };
         this.announce(position.index);
         Ok(this)
     }
@@ -82,7 +82,7 @@ impl StateMachine {
     /// Announces that the state has reached `index`, the last entry that `writer` has seen.
     fn announce(&self, index: LogIndex) {
         if let Some(last) = self.writer.last() {
-            self.trail.note(entry_id(last), self.machine.state_hash());
+            self.state_hashes.note(entry_id(last), self.machine.state_hash());
         }
         self.applied.send_replace(index);
     }
@@ -161,8 +161,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
-        let (machine, transfers, room) = (self.machine.clone(), self.transfers.clone(), self.room.clone());
-        Builder { machine, transfers, room }
+        let (machine, snapshot_sends, room) =
+            (self.machine.clone(), self.snapshot_sends.clone(), self.room.clone());
+        Builder { machine, snapshot_sends, room }
     }
 
     async fn install_snapshot(
@@ -209,7 +210,7 @@ fn snapshot(file: SnapshotFile) -> Result<Snapshot, StoreError> {
 /// Builds one snapshot while entries are applied.
 pub(super) struct Builder {
     machine: Arc<dyn Machine>,
-    transfers: Transfers,
+    snapshot_sends: SnapshotSends,
     room: watch::Receiver<Option<Room>>,
 }
 
@@ -217,7 +218,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     type SnapshotData = SnapshotFileRef;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
-        self.transfers.over().await;
+        self.snapshot_sends.over().await;
         let mut began;
         let file = loop {
             // A snapshot that does not fit would fill the disk and fail, so it waits until there is room.

@@ -18,7 +18,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::membership::{RaftMembership as _, RaftMembershipEdit as _};
-use openraft::{BasicNode, ChangeMembers, Precondition, ServerState};
+use openraft::{BasicNode, ChangeMembers, Precondition};
 use tokio::sync::watch;
 
 use super::messages::{Roster, kind, pack, unpack};
@@ -218,63 +218,6 @@ impl Consensus {
             )) => Err(ConsensusError::Changing),
             Err(RaftError::APIError(e)) => Err(stopped(&e, Applied::No)),
             Err(RaftError::Fatal(e)) => Err(stopped(&e, Applied::Maybe)),
-        }
-    }
-
-    /// On the leader: hands leadership over to `to`, a voter that answers. Returns true when another node
-    /// leads; false if none took over in time. This node takes no more proposals in its term; if `to` has not
-    /// taken over within an election timeout, it campaigns again.
-    ///
-    /// # Errors
-    /// Consensus has not started or has stopped.
-    pub async fn transfer_leader_to(&self, to: NodeId) -> Result<bool, ConsensusError> {
-        let me = self.shared.config.node;
-        let raft = self.raft()?;
-        let _hand_over = self.shared.promises.over().await;
-        let term = raft.metrics().borrow_watched().current_term;
-        self.shared.promises.give_up(term);
-        let mut leader = self.watch_leader();
-        // Allow time for an immediate election, which takes a few fsyncs, and for another one after the
-        // election timeout, in case `to` has just died. The other disks are probably as slow as this one.
-        let timers = &self.shared.config.timers;
-        let syncs = (self.shared.network.syncs.latest() * 4).min(timers.append);
-        let until = runtime::now() + timers.election_max * 3 + syncs;
-        loop {
-            // Repeat the request: `to` refuses while its disk lags behind, and openraft asks only once. A
-            // repeated request causes no second campaign.
-            raft.trigger().transfer_leader(to.0).await.map_err(|e| stopped(&e, Applied::No))?;
-            // If `to` has died, this node may be elected again, in a higher term. That also ends the wait,
-            // and this node goes on leading.
-            let over = leader.wait_for(|l| l.is_some_and(|l| l.node != me || l.term > term));
-            if let Ok(over) = runtime::timeout(self.shared.config.timers.election_min / 4, over).await {
-                return Ok(over.is_ok_and(|leader| leader.is_some_and(|l| l.node != me)));
-            }
-            if runtime::now() >= until {
-                return Ok(false);
-            }
-        }
-    }
-
-    /// If this node leads, hands over to the voter with the longest log, and waits a
-    /// moment for that voter to lead.
-    pub async fn transfer_leader(&self) {
-        let Ok(raft) = self.raft() else { return };
-        let me = self.shared.config.node;
-        let target = {
-            let metrics = raft.metrics();
-            let metrics = metrics.borrow_watched();
-            let voters: BTreeSet<u64> = metrics.membership_config.voter_ids().collect();
-            let matched = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader);
-            matched.and_then(|matched| {
-                let others = matched.iter().filter(|(node, _)| **node != me.0 && voters.contains(*node));
-                others.max_by_key(|(_, matched)| **matched).map(|(node, _)| NodeId(*node))
-            })
-        };
-        let Some(target) = target else { return };
-        match self.transfer_leader_to(target).await {
-            Ok(true) => {}
-            Ok(false) => logs::warn!(to = %target, "no other server took over leadership in time"),
-            Err(e) => logs::warn!(error = %e, to = %target, "cannot hand over leadership"),
         }
     }
 

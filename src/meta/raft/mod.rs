@@ -5,10 +5,11 @@
 //! state through [`super::Machine`]. Holds: what was acknowledged is in the fsynced log of a majority; a log
 //! index counts from 1. Not here: what a command means, who may ask, when the process gives up.
 
-mod beats;
-mod compare;
+mod commit_notices;
 mod config;
-mod distance;
+mod disk_space;
+mod divergence;
+mod election;
 mod executor;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
@@ -20,27 +21,20 @@ mod machine;
 mod membership;
 mod messages;
 mod network;
-mod notices;
 mod peer;
-mod promises;
-mod quiet;
-mod read;
-mod relief;
-mod renewal;
+mod read_index;
 mod replay;
-mod room;
+mod round_trips;
 mod snapshot;
-mod stall;
+mod snapshot_repair;
+mod snapshot_sends;
 mod start;
+mod state_hashes;
 mod status;
 mod store;
-mod syncs;
 #[cfg(test)]
 mod tests;
-mod trail;
-mod transfers;
 mod types;
-mod vacancy;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
@@ -64,17 +58,17 @@ use crate::wire::Applied;
 use crate::wire::message::Trouble;
 
 use super::{Machine, Room, StoreError};
-use compare::Comparisons;
-use distance::Distances;
+use divergence::Comparisons;
+use election::leader_lease::LeaderLease;
+use election::restart_delay::RestartDelay;
 use log::{Log, Standing};
 use machine::StateMachine;
 use membership::{Heard, OwnMembership};
 use network::Network;
-use promises::Promises;
-use quiet::Quiet;
-use read::ReadIndexes;
+use read_index::ReadIndexes;
+use round_trips::RoundTrips;
 use snapshot::Receiver;
-use trail::Trail;
+use state_hashes::StateHashes;
 use types::{Commands, MembersCell, TypeConfig, log_index, log_index_of};
 
 pub use config::{Peers, RaftConfig, Timers};
@@ -193,11 +187,11 @@ struct Shared {
     /// What this node has learnt about its own membership, in addition to what its log says.
     place: watch::Sender<OwnMembership>,
     heard: Heard,
-    promises: Promises,
-    quiet: Quiet,
-    trail: Trail,
+    leader_lease: LeaderLease,
+    restart_delay: RestartDelay,
+    state_hashes: StateHashes,
     comparisons: Comparisons,
-    distances: Distances,
+    round_trips: RoundTrips,
     /// Set while a lost snapshot cannot be replaced.
     snapshot_trouble: Mutex<Option<Trouble>>,
     leader: watch::Sender<Option<Leader>>,
@@ -222,10 +216,10 @@ impl Consensus {
                     let is_alone = || now.membership_config.voter_ids().eq([now.id]);
                     if acknowledged.replace(latest) != Some(latest) || is_alone() {
                         let lag = latest.1.filter(|_| !is_alone()).map_or(Duration::ZERO, |at| at.elapsed());
-                        self.shared.network.beats.note(now.current_term, lag);
+                        self.shared.network.check_quorum.note(now.current_term, lag);
                     }
                 } else if let Some((term, _)) = acknowledged.take() {
-                    self.shared.network.beats.step_down(term);
+                    self.shared.network.check_quorum.step_down(term);
                 }
                 (leader_of(&now), failure_of(&now), now.running_state.is_ok())
             };
@@ -390,7 +384,7 @@ impl Consensus {
             let metrics = metrics.borrow_watched();
             let leader = leader_of(&metrics)?;
             let patience = self.shared.config.timers.election_max * LEASES_UNHEARD;
-            let since_elected = || self.shared.network.beats.unheard(leader.term);
+            let since_elected = || self.shared.network.check_quorum.unheard(leader.term);
             let unheard =
                 || metrics.last_quorum_acked.map_or_else(since_elected, |at| at.elapsed()) > patience;
             if leader.node == self.shared.config.node
@@ -455,10 +449,10 @@ impl Consensus {
         let shared = &self.shared;
         let distance = self
             .voters()
-            .and_then(|voters| shared.distances.trouble(self.node(), &voters, &shared.config.timers));
+            .and_then(|voters| shared.round_trips.trouble(self.node(), &voters, &shared.config.timers));
         let snapshot = shared.snapshot_trouble.lock().clone();
         let (disk, links) =
-            (shared.network.syncs.trouble(self.node()), shared.network.links.troubles(self.node()));
+            (shared.network.vote_sync.trouble(self.node()), shared.network.links.troubles(self.node()));
         let histories = shared.comparisons.troubles(self.node()).into_iter();
         histories.chain(distance).chain(snapshot).chain(disk).chain(links).collect()
     }

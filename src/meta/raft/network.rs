@@ -23,15 +23,15 @@ use openraft::{BasicNode, OptionalSend};
 use parking_lot::Mutex;
 
 use super::super::Machine;
-use super::beats::Beats;
+use super::commit_notices::with_next_entries;
 use super::config::{Peers, Timers};
+use super::election::check_quorum::CheckQuorum;
+use super::election::vote_sync::VoteSync;
 use super::links::Links;
 use super::machine::{Snapshot, SnapshotFileRef};
 use super::messages::{Appended, Candidacy, kind, pack, pack_append, unpack};
-use super::notices::with_next_entries;
 use super::snapshot;
-use super::syncs::Syncs;
-use super::transfers::Transfers;
+use super::snapshot_sends::SnapshotSends;
 use super::types::{TypeConfig, Vote};
 use crate::net::{Channel, ChannelOptions};
 use crate::runtime;
@@ -80,10 +80,10 @@ pub(super) struct Network {
     disk: Arc<dyn Disk>,
     machine: Arc<dyn Machine>,
     /// Snapshots on their way to peers.
-    pub(super) transfers: Transfers,
-    pub(super) beats: Beats,
+    pub(super) snapshot_sends: SnapshotSends,
+    pub(super) check_quorum: CheckQuorum,
     pub(super) links: Links,
-    pub(super) syncs: Syncs,
+    pub(super) vote_sync: VoteSync,
     /// The highest commit index that this node has announced to a peer.
     pub(super) announced: Arc<AtomicU64>,
     /// The cluster whose peers this node connects to. Until `set_cluster` is called, it is the cluster named
@@ -96,16 +96,17 @@ pub(super) struct Network {
 impl Network {
     pub(super) fn new(peers: Peers, timers: Timers, machine: Arc<dyn Machine>, disk: Arc<dyn Disk>) -> Self {
         let cluster = Arc::new(Mutex::new(peers.hello.cluster));
-        let (transfers, announced, channels) = (Transfers::default(), Arc::default(), Arc::default());
+        let (snapshot_sends, announced, channels) =
+            (SnapshotSends::default(), Arc::default(), Arc::default());
         Self {
             peers: Arc::new(peers),
-            beats: Beats::new(timers.election_max),
+            check_quorum: CheckQuorum::new(timers.election_max),
             links: Links::default(),
-            syncs: Syncs::default(),
+            vote_sync: VoteSync::default(),
             timers,
             disk,
             machine,
-            transfers,
+            snapshot_sends,
             announced,
             cluster,
             channels,
@@ -179,7 +180,7 @@ impl Network {
                 node: target,
                 channel: self.channel(target, &address, lane),
                 election_times: self.election_times.clone(),
-                beats: self.beats.clone(),
+                check_quorum: self.check_quorum.clone(),
                 links: self.links.clone(),
                 timers: self.timers.clone(),
             },
@@ -190,8 +191,8 @@ impl Network {
             timers: self.timers.clone(),
             disk: self.disk.clone(),
             machine: self.machine.clone(),
-            transfers: self.transfers.clone(),
-            syncs: self.syncs.clone(),
+            snapshot_sends: self.snapshot_sends.clone(),
+            vote_sync: self.vote_sync.clone(),
         }
     }
 }
@@ -214,7 +215,7 @@ struct Follower {
     node: u64,
     channel: Channel,
     election_times: ElectionTimes,
-    beats: Beats,
+    check_quorum: CheckQuorum,
     links: Links,
     timers: Timers,
 }
@@ -231,8 +232,8 @@ pub(super) struct Client {
     timers: Timers,
     disk: Arc<dyn Disk>,
     machine: Arc<dyn Machine>,
-    transfers: Transfers,
-    syncs: Syncs,
+    snapshot_sends: SnapshotSends,
+    vote_sync: VoteSync,
 }
 
 /// Tells openraft what to do after a failed exchange: try again at once, or after a pause.
@@ -263,7 +264,7 @@ impl Follower {
         let Append { vote, prev_log_id, leader_commit, .. } = request;
         let mut copies = FuturesUnordered::new();
         loop {
-            if self.beats.may_beat(vote.leader_id.term) {
+            if self.check_quorum.may_send_heartbeat(vote.leader_id.term) {
                 let copy = Append { vote, prev_log_id, leader_commit, entries: Vec::new() };
                 copies.push(self.append(kind::HEARTBEAT, copy));
             }
@@ -275,7 +276,7 @@ impl Follower {
     }
 
     async fn append(&self, kind: u16, request: Append) -> Answer {
-        if self.beats.has_resigned(request.vote.leader_id.term) {
+        if self.check_quorum.has_resigned(request.vote.leader_id.term) {
             return Err(silent("this leader has resigned"));
         }
         let (prev, last) = (request.prev_log_id, request.last_log_id());
@@ -371,7 +372,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         request: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        if !self.syncs.may_campaign(&self.timers) {
+        if !self.vote_sync.may_campaign(&self.timers) {
             return Err(silent("this server has just voted"));
         }
         // An old grant could depose a leader that was elected meanwhile.
@@ -386,7 +387,7 @@ impl RaftNetworkV2<TypeConfig> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let transfer = self.transfers.begin();
+        let transfer = self.snapshot_sends.begin();
         let watching = async {
             loop {
                 let before = self.bulk.delivered_len();

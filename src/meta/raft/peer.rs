@@ -66,14 +66,14 @@ impl Consensus {
                 not_ready("it came with an empty disk and does not vote before it has caught up")
             }
             kind::VOTE => {
-                let _ballot = self.shared.network.syncs.ballot();
+                let _ballot = self.shared.network.vote_sync.ballot();
                 let _vote = self.may_vote().await;
                 reply(&api(raft.vote(self.candidacy(raft, &meta).await?).await)?)
             }
-            kind::PRE_VOTE if runtime::now() < self.shared.quiet.until() => {
+            kind::PRE_VOTE if runtime::now() < self.shared.restart_delay.until() => {
                 not_ready("it has just started, and does not vote yet")
             }
-            kind::PRE_VOTE if self.shared.network.syncs.is_voting(&self.shared.config.timers) => {
+            kind::PRE_VOTE if self.shared.network.vote_sync.is_voting(&self.shared.config.timers) => {
                 not_ready("it has just voted, and that election may still succeed")
             }
             kind::PRE_VOTE => reply(&api(raft.pre_vote(self.candidacy(raft, &meta).await?).await)?),

@@ -10,20 +10,20 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::super::{Machine, StoreError};
-use super::compare::{self, Comparisons};
-use super::distance::Distances;
+use super::divergence::{self, Comparisons};
+use super::election::leader_lease::LeaderLease;
+use super::election::restart_delay::RestartDelay;
 use super::log::{self, Log, Standing, StoredVote, Verified};
 use super::machine::StateMachine;
 use super::membership::{Heard, OwnMembership};
 use super::network::Network;
-use super::promises::Promises;
-use super::quiet::Quiet;
-use super::read::ReadIndexes;
+use super::read_index::ReadIndexes;
+use super::round_trips::RoundTrips;
 use super::snapshot::Receiver;
+use super::state_hashes::StateHashes;
 use super::store::{self, LogStore};
-use super::trail::Trail;
 use super::types::{MembersCell, log_index, read_position};
-use super::{Consensus, Peers, RaftConfig, RaftOf, Shared, room};
+use super::{Consensus, Peers, RaftConfig, RaftOf, Shared, disk_space};
 use crate::runtime::{self, Tasks};
 use crate::types::LogIndex;
 
@@ -41,7 +41,7 @@ impl Prepared {
     pub(crate) async fn read(config: RaftConfig) -> Result<Self, StoreError> {
         config.openraft()?;
         let read = move || {
-            compare::refuse_if_diverged(&config)?;
+            divergence::refuse_if_diverged(&config)?;
             let log = Verified::read(config.disk.clone(), &config.dir)?;
             Ok(Self { config, log, state_is_complete: false })
         };
@@ -64,15 +64,15 @@ impl Prepared {
     }
 
     /// Opens the log for writing. Does blocking I/O.
-    fn open(self) -> Result<(RaftConfig, Log, Quiet), StoreError> {
+    fn open(self) -> Result<(RaftConfig, Log, RestartDelay), StoreError> {
         let Self { mut config, log, .. } = self;
         // The log is removed by whole segments, so a segment must be small compared with the disk.
         if let Ok(space) = config.disk.make_dirs(&config.dir).and_then(|()| config.disk.space(&config.dir)) {
-            config.segment_len = room::segment_len(config.segment_len, space.total);
+            config.segment_len = disk_space::segment_len(config.segment_len, space.total);
         }
         let log = Log::resume(log, config.log_options())?;
-        let quiet = Quiet::begin(&config)?;
-        Ok((config, log, quiet))
+        let restart_delay = RestartDelay::begin(&config)?;
+        Ok((config, log, restart_delay))
     }
 }
 
@@ -103,7 +103,8 @@ impl Consensus {
         let members = read_position(&machine.position())?.1;
         let needs_no_log =
             prepared.state_is_complete && members.nodes().map(|(id, _)| *id).eq([prepared.config.node.0]);
-        let (config, log, quiet) = runtime::blocking("open raft log", move || prepared.open()).await?;
+        let (config, log, restart_delay) =
+            runtime::blocking("open raft log", move || prepared.open()).await?;
         let shared = Shared {
             network: Network::new(peers, config.timers.clone(), machine.clone(), config.disk.clone()),
             receiver: Receiver::new(machine.clone(), config.disk.clone()),
@@ -116,11 +117,11 @@ impl Consensus {
             members: MembersCell::default(),
             place: watch::Sender::new(OwnMembership::Unknown),
             heard: Heard::default(),
-            promises: Promises::default(),
-            quiet,
-            trail: Trail::default(),
+            leader_lease: LeaderLease::default(),
+            restart_delay,
+            state_hashes: StateHashes::default(),
             comparisons: Comparisons::default(),
-            distances: Distances::default(),
+            round_trips: RoundTrips::default(),
             snapshot_trouble: Mutex::default(),
             leader: watch::Sender::new(None),
             failure: watch::Sender::new(None),
@@ -243,23 +244,23 @@ impl Consensus {
         let shared = &self.shared;
         self.cover_state().await?;
         let standing = self.forget_log(standing).await?;
-        self.renew_snapshot(false).await;
+        self.repair_snapshot(false).await;
         let mut config = (*shared.config.openraft()?).clone();
-        // `end_quiet` allows elections.
+        // `end_restart_delay` allows elections.
         config.enable_elect = false;
         let raft = RaftOf::new(
             shared.config.node.0,
             Arc::new(config),
             shared.network.clone(),
-            LogStore(shared.log.clone(), shared.network.syncs.clone()),
+            LogStore(shared.log.clone(), shared.network.vote_sync.clone()),
             StateMachine::new(
                 shared.machine.clone(),
                 shared.log.clone(),
                 shared.applied.clone(),
                 shared.members.clone(),
-                shared.network.transfers.clone(),
+                shared.network.snapshot_sends.clone(),
                 shared.room.subscribe(),
-                shared.trail.clone(),
+                shared.state_hashes.clone(),
             )?,
         )
         .await
@@ -271,11 +272,11 @@ impl Consensus {
         *shared.standing.lock() = standing;
         shared.tasks.spawn("raft watch", self.clone().watch(metrics));
         shared.tasks.spawn("raft place", self.clone().watch_place());
-        shared.tasks.spawn("raft disk", self.clone().watch_disk());
-        shared.tasks.spawn("raft commits", self.until_stop(self.clone().watch_commits()));
-        shared.tasks.spawn("raft vacancy", self.until_stop(self.clone().watch_vacancy()));
+        shared.tasks.spawn("raft disk", self.clone().watch_disk_stall());
+        shared.tasks.spawn("raft commits", self.until_stop(self.clone().watch_commit_stall()));
+        shared.tasks.spawn("raft early campaign", self.until_stop(self.clone().campaign_early()));
         shared.tasks.spawn("raft room", self.clone().watch_room());
-        shared.tasks.spawn("raft quiet", self.until_stop(self.clone().end_quiet()));
+        shared.tasks.spawn("raft restart delay", self.until_stop(self.clone().end_restart_delay()));
         shared.tasks.spawn("raft compare", self.until_stop(self.clone().keep_comparing()));
         shared.tasks.spawn("raft snapshot", self.until_stop(self.clone().watch_snapshot()));
         shared.tasks.spawn("raft files", self.until_stop(shared.log.clone().watch()));

@@ -13,8 +13,8 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend};
 
+use super::election::vote_sync::VoteSync;
 use super::log::{EntryId, EntryKind, Log, READ_LEN_MAX, ReadError, StoredEntry, StoredVote};
-use super::syncs::Syncs;
 use super::types::{Commands, LogId, Membership, Payload, RaftEntryOf, TypeConfig, Vote};
 use crate::runtime;
 use crate::types::codec;
@@ -25,7 +25,7 @@ const PREFETCH_LEN_MAX: usize = 16 << 10;
 
 /// Wraps [`Log`] to implement openraft's log traits.
 #[derive(Clone)]
-pub(super) struct LogStore(pub(super) Log, pub(super) Syncs);
+pub(super) struct LogStore(pub(super) Log, pub(super) VoteSync);
 
 pub(super) fn entry_id(id: LogId) -> EntryId {
     EntryId { term: id.leader_id.term, index: id.index }
@@ -189,9 +189,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     {
         let entries = entries.into_iter().map(stored_entry).collect::<io::Result<Vec<_>>>()?;
         self.0.room().await;
-        let (syncs, began) = (self.1.clone(), runtime::now());
+        let (vote_sync, began) = (self.1.clone(), runtime::now());
         let written = move |result| {
-            syncs.written(began);
+            vote_sync.written(began);
             callback.io_completed(result);
         };
         self.0.append(entries, Box::new(written))
@@ -228,7 +228,7 @@ mod tests {
             data: data(len),
         });
         log.append(entries.collect(), Box::new(|_| ())).unwrap();
-        let mut store = LogStore(log, Syncs::default());
+        let mut store = LogStore(log, VoteSync::default());
         let read = store.entries_stream(0..2).await.map_ok(|entry| entry.payload);
         let read: Vec<_> = read.try_collect().await.unwrap();
         assert_eq!(
@@ -247,7 +247,7 @@ mod tests {
         let disk = Arc::new(disk);
         let open = || {
             let options = LogOptions { cache_len: 1 << 20, segment_len: 1 << 20 };
-            LogStore(Log::open(disk.clone(), Path::new("/log"), options).unwrap(), Syncs::default())
+            LogStore(Log::open(disk.clone(), Path::new("/log"), options).unwrap(), VoteSync::default())
         };
         let after_a_crash = async |votes: &[Vote], entry: Option<u64>| {
             let mut store = open();

@@ -75,7 +75,7 @@ impl Service {
         }
         if result.is_ok() {
             // Wait for leases that this server gave before its restart.
-            self.consensus.old_promises_over().await;
+            self.consensus.old_leases_over().await;
         }
         let epoch = self.map()?.epoch;
         Ok((result, epoch))

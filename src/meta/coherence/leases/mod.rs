@@ -13,7 +13,7 @@
 //!
 //! Holds: an update is proposed only when no other client relies on a record that it touches: each such
 //! client has confirmed the recall, or its leases have ended. A lease ends before another server can lead
-//! ([`Consensus::leads_until`]), so a new leader begins without leases; `raft/promises` sets the longest
+//! ([`Consensus::leads_until`]), so a new leader begins without leases; `raft/election` sets the longest
 //! time. A lease is noted before the records are read. All leases are in memory only. (Decision 0026.)
 //! Followers give leases too, on inodes that the leader has subleased to them (`subleases` and `collector`,
 //! `follower_table` and `sublessee`). An update first collects these leases. (Decision 0043.)
@@ -135,10 +135,10 @@ impl Recalls {
         self.consensus.leader().map_or(0, |leader| leader.term)
     }
 
-    /// Prolongs the leases of a client so that they end [`Consensus::promise_max`] from now, if no other
+    /// Prolongs the leases of a client so that they end [`Consensus::lease_max`] from now, if no other
     /// server can lead before that time. Otherwise the end of the leases stays as it is.
     fn terms(&self, client: u64, life: u64, began: Instant) -> Terms {
-        let until = runtime::now() + self.consensus.promise_max();
+        let until = runtime::now() + self.consensus.lease_max();
         let (leads, term) = (self.consensus.leads_until(until), self.term());
         let mut table = self.table.lock();
         let lease_epoch = table.lease_epoch(term, began);
@@ -206,7 +206,7 @@ impl Recalls {
     async fn collect(&self, inodes: &[InodeId]) -> Option<Instant> {
         if !self.table.lock().subleases.sublessees(inodes).is_empty() {
             // Half a lease is more than the longest round trip that the timers allow between voters.
-            let deadline = runtime::now() + self.consensus.promise_max() / 2;
+            let deadline = runtime::now() + self.consensus.lease_max() / 2;
             self.collector.collect(inodes, self.term(), deadline).await;
         }
         self.table.lock().subleases.void_until(inodes).filter(|until| runtime::now() < *until)
@@ -282,7 +282,7 @@ impl Recalls {
         }
         // This server may have given leases before it was restarted. It no longer knows them, so wait until
         // they have ended.
-        self.consensus.old_promises_over().await;
+        self.consensus.old_leases_over().await;
         let mut turn = self.take_turn(&touched, own).await;
         if touched.targets {
             let targets = self.reader.read(|view, _| touched.find_targets(view))?;

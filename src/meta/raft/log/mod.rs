@@ -12,13 +12,13 @@
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
 mod outline;
+mod probe;
 mod read;
 mod record;
-mod remains;
+mod salvage;
 mod scan;
 #[cfg(test)]
 mod tests;
-mod watch;
 mod writer;
 
 use std::collections::VecDeque;
@@ -44,7 +44,7 @@ use writer::{Before, SegmentFolder};
 pub(super) use outline::Outline;
 pub(super) use read::ReadError;
 pub(super) use record::{EntryId, EntryKind, HardState, INDEX_MAX, Standing, StoredEntry, StoredVote};
-pub(super) use remains::Remains;
+pub(super) use salvage::Remains;
 
 /// Maximum number of bytes of entries that one read returns; a longer first entry is returned alone. This
 /// also limits an append message: sending 1 MiB at 1 Gbit/s takes 8 ms, well below a heartbeat interval.
@@ -115,7 +115,7 @@ struct Shared {
     room: Notify,
     /// True while the disk is full and the writer waits for room.
     is_full: AtomicBool,
-    findings: Mutex<watch::Findings>,
+    findings: Mutex<probe::Findings>,
     /// For tests: an extra delay of each sync, in milliseconds.
     #[cfg(test)]
     sync_delay: std::sync::atomic::AtomicU64,

@@ -1,7 +1,7 @@
 //! The outline of a log: a few facts by which another server finds out whether its own log has the same
 //! history.
 //!
-//! `compare` exchanges outlines, and both servers look for a contradiction. Holds: logs that only raft has
+//! `divergence` exchanges outlines, and both servers look for a contradiction. Holds: logs that only raft has
 //! changed never contradict each other, however old the outline is; nothing here reads the disk.
 
 use serde::{Deserialize, Serialize};

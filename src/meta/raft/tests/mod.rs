@@ -4,9 +4,9 @@
 //! Tests wait for conditions, with deadlines that only a bug reaches.
 
 mod cluster;
+mod disk_space;
 mod machine;
 mod receiver;
-mod room;
 mod stories;
 
 use std::sync::Arc;
@@ -19,8 +19,8 @@ use tokio::sync::watch;
 
 use super::log::{EntryId, EntryKind, HardState, Log, LogOptions, StoredEntry};
 use super::machine::StateMachine;
+use super::snapshot_sends::SnapshotSends;
 use super::store::LogStore;
-use super::transfers::Transfers;
 use super::types::{MembersCell, TypeConfig};
 use super::{Consensus, Peers, RaftConfig};
 use crate::Machine;
@@ -45,12 +45,12 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
             log.clone(),
             watch::Sender::new(LogIndex(0)),
             MembersCell::default(),
-            Transfers::default(),
+            SnapshotSends::default(),
             watch::Sender::new(None).subscribe(),
-            super::trail::Trail::default(),
+            super::state_hashes::StateHashes::default(),
         )
         .unwrap();
-        Ok((dir, LogStore(log, super::syncs::Syncs::default()), machine))
+        Ok((dir, LogStore(log, super::election::vote_sync::VoteSync::default()), machine))
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Without a snapshot that reaches the log, the view is the only copy of the state, and a power cut destroys
 //! the view. Holds: a new snapshot is built as soon as the loss is known; while that fails, the status says
-//! so. Not here: the regular snapshots, which openraft and `room` ask for.
+//! so. Not here: the regular snapshots, which openraft and `disk_space` ask for.
 
 use std::time::Duration;
 
@@ -48,7 +48,7 @@ fn renew(machine: &dyn Machine, purged: LogIndex, reads: bool) -> Result<(), Sto
 impl Consensus {
     /// Builds a snapshot if the newest one is lost. With `reads`, verifies that one even if it was good
     /// before.
-    pub(super) async fn renew_snapshot(&self, reads: bool) {
+    pub(super) async fn repair_snapshot(&self, reads: bool) {
         let purged = self.shared.log.hard().purged.map_or(LogIndex(0), |id| log_index(id.index));
         let machine = self.shared.machine.clone();
         let renewed = runtime::blocking("renew snapshot", move || renew(&*machine, purged, reads)).await;
@@ -74,7 +74,7 @@ impl Consensus {
         loop {
             runtime::sleep(LOOK).await;
             let reads = read.elapsed() >= READ_AGAIN;
-            self.renew_snapshot(reads).await;
+            self.repair_snapshot(reads).await;
             if reads && self.shared.snapshot_trouble.lock().is_none() {
                 read = runtime::now();
             }

@@ -9,14 +9,14 @@
 
 use std::time::Duration;
 
-use super::network::Lane;
-use super::{Consensus, Leader};
 use crate::net::Channel;
+use crate::raft::network::Lane;
+use crate::raft::{Consensus, Leader};
 use crate::runtime;
 
 impl Consensus {
     /// Runs as long as this node takes part in consensus.
-    pub(super) async fn watch_vacancy(self) {
+    pub(crate) async fn campaign_early(self) {
         let (Ok(raft), timers) = (self.raft(), self.timers()) else { return };
         // The leader when it last spoke, and the number of the connection to it.
         let mut spoke = None;

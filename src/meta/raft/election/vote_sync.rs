@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::Timers;
+use crate::raft::Timers;
 use crate::runtime::{self, Instant};
 use crate::types::NodeId;
 use crate::wire::message::Trouble;
@@ -24,10 +24,10 @@ const TOLD_FOR: Duration = Duration::from_secs(30);
 
 /// The latest writes of the log. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Syncs(Arc<Mutex<Known>>);
+pub(crate) struct VoteSync(Arc<Mutex<Writes>>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct Writes {
     /// Number of [`Ballot`]s.
     ballots: usize,
     /// When the latest write ended, and how long it took.
@@ -37,7 +37,7 @@ struct Known {
 }
 
 /// A guard: while it exists, this node is deciding on a vote, or storing one.
-pub(super) struct Ballot(Syncs);
+pub(crate) struct Ballot(VoteSync);
 
 impl Drop for Ballot {
     fn drop(&mut self) {
@@ -45,20 +45,20 @@ impl Drop for Ballot {
     }
 }
 
-impl Syncs {
-    pub(super) fn ballot(&self) -> Ballot {
+impl VoteSync {
+    pub(crate) fn ballot(&self) -> Ballot {
         self.0.lock().ballots += 1;
         Ballot(self.clone())
     }
 
     /// A write that was queued at `began` is on the disk.
-    pub(super) fn written(&self, began: Instant) {
+    pub(crate) fn written(&self, began: Instant) {
         let now = runtime::now();
         self.0.lock().write = Some((now, now.saturating_duration_since(began)));
     }
 
     /// Awaits `write`, which stores a vote.
-    pub(super) async fn of_vote<T>(&self, write: impl Future<Output = T>) -> T {
+    pub(crate) async fn of_vote<T>(&self, write: impl Future<Output = T>) -> T {
         let (_ballot, began) = (self.ballot(), runtime::now());
         let outcome = write.await;
         self.written(began);
@@ -68,32 +68,32 @@ impl Syncs {
     }
 
     /// True while an election in which this node has voted may still succeed.
-    pub(super) fn is_voting(&self, timers: &Timers) -> bool {
+    pub(crate) fn is_voting(&self, timers: &Timers) -> bool {
         self.waits(timers, Duration::ZERO)
     }
 
     /// True if this node may ask for pre-votes. After a split vote on slow disks, the timeouts of all
     /// candidates have run out, so a random wait takes their place.
-    pub(super) fn may_campaign(&self, timers: &Timers) -> bool {
+    pub(crate) fn may_campaign(&self, timers: &Timers) -> bool {
         !self.waits(timers, timers.election_max * 2)
     }
 
     fn waits(&self, timers: &Timers, spread_max: Duration) -> bool {
-        let known = self.0.lock();
-        known.ballots > 0
-            || known.vote.is_some_and(|(ended, took, part)| {
+        let writes = self.0.lock();
+        writes.ballots > 0
+            || writes.vote.is_some_and(|(ended, took, part)| {
                 let spread = (took * 2).min(spread_max) * part / 100;
                 ended.elapsed() < timers.election_min / 2 + took.min(timers.election_max) + spread
             })
     }
 
     /// How long the latest write took, unless that was long ago.
-    pub(super) fn latest(&self) -> Duration {
+    pub(crate) fn latest(&self) -> Duration {
         let write = self.0.lock().write;
         write.filter(|(ended, _)| ended.elapsed() < TOLD_FOR).map_or(Duration::ZERO, |(_, took)| took)
     }
 
-    pub(super) fn trouble(&self, own: NodeId) -> Option<Trouble> {
+    pub(crate) fn trouble(&self, own: NodeId) -> Option<Trouble> {
         let took = self.latest();
         (took > SLOW).then(|| Trouble {
             what: format!("the disk of metadata server {own} is slow: a write to its log took {} s", took.as_secs()),
@@ -110,19 +110,19 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_quick_vote_delays_no_election_and_a_slow_one_gets_its_time() {
-        let (syncs, timers) = (Syncs::default(), Timers::default());
-        syncs.of_vote(runtime::sleep(Duration::from_millis(20))).await;
+        let (vote_sync, timers) = (VoteSync::default(), Timers::default());
+        vote_sync.of_vote(runtime::sleep(Duration::from_millis(20))).await;
         runtime::sleep(timers.election_min - Duration::from_millis(20)).await;
-        assert!(!syncs.is_voting(&timers) && syncs.may_campaign(&timers));
+        assert!(!vote_sync.is_voting(&timers) && vote_sync.may_campaign(&timers));
         let slow = async {
             runtime::sleep(SLOW * 2).await;
-            assert!(syncs.is_voting(&timers) && !syncs.may_campaign(&timers));
+            assert!(vote_sync.is_voting(&timers) && !vote_sync.may_campaign(&timers));
         };
-        syncs.of_vote(slow).await;
+        vote_sync.of_vote(slow).await;
         runtime::sleep(timers.election_max).await;
-        assert!(syncs.is_voting(&timers) && syncs.trouble(NodeId(1)).is_some());
+        assert!(vote_sync.is_voting(&timers) && vote_sync.trouble(NodeId(1)).is_some());
         runtime::sleep(timers.election_max * 3).await;
-        syncs.written(runtime::now());
-        assert!(syncs.may_campaign(&timers) && syncs.trouble(NodeId(1)).is_none());
+        vote_sync.written(runtime::now());
+        assert!(vote_sync.may_campaign(&timers) && vote_sync.trouble(NodeId(1)).is_none());
     }
 }

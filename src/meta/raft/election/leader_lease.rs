@@ -1,15 +1,13 @@
-//! How long this node is certain to lead. A lease lets a client rely on a record for a moment. The leader may
-//! give a lease only for a time in which no other node can answer updates. Such a time is a *promise*.
+//! The leader's lease: how long this node is certain to lead. A client may get a lease on a record only for a
+//! time in which no other node can answer updates.
 //!
-//! `meta::recalls` asks for a promise. After a follower has acknowledged its leader, it
-//! votes for no other node for [`super::Timers::election_max`]. So if a majority has just acknowledged this
-//! node, no other node is elected for that long. A promise always ends within that time. Three things could
-//! end the term sooner, so each of them waits:
+//! `coherence/leases` asks. After a follower has acknowledged its leader, it votes for no other node for
+//! [`Timers::election_max`]. So if a majority has just acknowledged this node, no other node is elected for
+//! that long. Three things could end the term sooner, so each of them waits:
 //!
-//! - A hand-over waits until all promises are over. Nothing more is promised in that term.
+//! - A transfer waits until the lease has ended. The lease is not extended in that term any more.
 //! - A vote of this node for another one waits as well.
-//! - A voter that was restarted has forgotten whom it followed, so it neither votes nor campaigns at first
-//!   (`quiet`).
+//! - A restarted voter neither votes nor campaigns at first (`restart_delay`).
 //!
 //! The timers of the nodes may differ. So each acknowledgement names the follower's `election_max`, and the
 //! shortest one counts.
@@ -21,7 +19,7 @@ use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
-use super::{Consensus, Timers, leader_of};
+use crate::raft::{Consensus, Timers, leader_of};
 use crate::runtime::{self, Instant};
 use crate::types::LogIndex;
 
@@ -31,54 +29,52 @@ fn covered(election_max: Duration) -> Duration {
     election_max - election_max / 32
 }
 
-/// See [`Timers::promise_max`].
-fn promise_max(election_max: Duration) -> Duration {
+/// See [`Timers::lease_max`].
+fn lease_max(election_max: Duration) -> Duration {
     election_max * 3 / 4
 }
 
 impl Timers {
-    /// Longest promise, and so the longest lease on a record. A promise must end within `covered()` after the
-    /// last acknowledgement of a majority, and that acknowledgement is already a little old when the promise
-    /// begins.
+    /// The longest lease on a record. It must end within `covered()` after the last acknowledgement of a
+    /// majority, which is already a little old when the lease begins.
     #[must_use]
-    pub fn promise_max(&self) -> Duration {
-        promise_max(self.election_max)
+    pub fn lease_max(&self) -> Duration {
+        lease_max(self.election_max)
     }
 }
 
-/// The promises of this node.
+/// Until when clients may rely on this node being the leader.
 #[derive(Debug, Default)]
-pub(super) struct Promises(Mutex<Promised>);
+pub(crate) struct LeaderLease(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Promised {
+struct State {
     until: Option<Instant>,
-    /// Number of [`Hold`]s. Each means that another node may lead soon, so nothing is promised while one
-    /// exists.
+    /// Number of [`Hold`]s. Each means that another node may lead soon, so the lease is not extended.
     holds: usize,
     /// The last term in which this node began to hand over the lead, even if the hand-over failed.
     given_up: u64,
 }
 
-impl Promises {
-    fn promise(&self, until: Instant, term: u64) -> bool {
-        let mut promised = self.0.lock();
-        if promised.holds > 0 || term <= promised.given_up {
+impl LeaderLease {
+    fn extend(&self, until: Instant, term: u64) -> bool {
+        let mut state = self.0.lock();
+        if state.holds > 0 || term <= state.given_up {
             return false;
         }
-        promised.until = promised.until.max(Some(until));
+        state.until = state.until.max(Some(until));
         true
     }
 
-    /// Waits until all promises are over. Nothing more is promised until the returned [`Hold`] is dropped.
-    pub(super) async fn over(&self) -> Hold<'_> {
+    /// Waits until the lease has ended. It is not extended until the returned [`Hold`] is dropped.
+    pub(crate) async fn over(&self) -> Hold<'_> {
         let until = {
-            let mut promised = self.0.lock();
-            promised.holds += 1;
-            promised.until
+            let mut state = self.0.lock();
+            state.holds += 1;
+            state.until
         };
-        // Make the `Hold` before the wait: if the caller gives up, the `Hold` is dropped, and promises are
-        // allowed again.
+        // Make the `Hold` before the wait: if the caller gives up, the `Hold` is dropped, and the lease can
+        // be extended again.
         let hold = Hold(self);
         if let Some(until) = until {
             runtime::sleep_until(until).await;
@@ -87,16 +83,16 @@ impl Promises {
     }
 
     /// Notes that another node may begin to lead at any time, although this node still leads in `term`.
-    /// Nothing more is promised in that term.
-    pub(super) fn give_up(&self, term: u64) {
-        let mut promised = self.0.lock();
-        promised.given_up = promised.given_up.max(term);
+    /// The lease is not extended in that term.
+    pub(crate) fn give_up(&self, term: u64) {
+        let mut state = self.0.lock();
+        state.given_up = state.given_up.max(term);
     }
 }
 
-/// A guard: while it exists, this node makes no new promise.
+/// A guard: while it exists, the lease is not extended.
 #[derive(Debug)]
-pub(super) struct Hold<'p>(&'p Promises);
+pub(crate) struct Hold<'p>(&'p LeaderLease);
 
 impl Drop for Hold<'_> {
     fn drop(&mut self) {
@@ -107,8 +103,8 @@ impl Drop for Hold<'_> {
 impl Consensus {
     /// Longest time for which [`Consensus::leads_until`] can be true.
     #[must_use]
-    pub fn promise_max(&self) -> Duration {
-        promise_max(self.shared.network.shortest_election_max())
+    pub fn lease_max(&self) -> Duration {
+        lease_max(self.shared.network.shortest_election_max())
     }
 
     /// Facts about consensus on this node that an operator should know.
@@ -135,9 +131,8 @@ impl Consensus {
         let Some(raft) = self.shared.raft.get() else { return false };
         let metrics = raft.metrics();
         let term = metrics.borrow_watched().current_term;
-        // Note the promise before reading the state of raft. Then any hand-over or vote either waits for this
-        // promise, or is seen below.
-        if !self.shared.promises.promise(until, term) {
+        // Extend first: then any transfer or vote either waits for `until`, or is seen below.
+        if !self.shared.leader_lease.extend(until, term) {
             return false;
         }
         let metrics = metrics.borrow_watched();
@@ -159,20 +154,19 @@ impl Consensus {
         LogIndex(self.shared.network.announced.load(Ordering::SeqCst))
     }
 
-    /// Returns once all promises that this node made before its restart are over. The wait is needed because
-    /// a node that is the only voter leads again at once, and must still keep those promises.
-    pub async fn old_promises_over(&self) {
-        let until = self.shared.quiet.began + promise_max(self.shared.quiet.span);
+    /// Returns once the leases that this node gave before its restart have ended. The wait is needed because
+    /// a node that is the only voter leads again at once.
+    pub async fn old_leases_over(&self) {
+        let until = self.shared.restart_delay.began + lease_max(self.shared.restart_delay.span);
         if runtime::now() < until {
             runtime::sleep_until(until).await;
         }
     }
 
-    /// Waits until this node may vote for another node. Nothing is promised until the returned [`Hold`] is
-    /// dropped.
-    pub(super) async fn may_vote(&self) -> Hold<'_> {
-        runtime::sleep_until(self.shared.quiet.until()).await;
-        self.shared.promises.over().await
+    /// Waits until this node may vote for another node. The lease is not extended while the [`Hold`] exists.
+    pub(crate) async fn may_vote(&self) -> Hold<'_> {
+        runtime::sleep_until(self.shared.restart_delay.until()).await;
+        self.shared.leader_lease.over().await
     }
 }
 
@@ -181,18 +175,18 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_leader_hands_over_only_after_its_promises_have_ended() {
-        let (promises, began) = (Promises::default(), runtime::now());
-        drop(promises.over().await);
+    async fn a_leader_hands_over_only_after_its_lease_has_ended() {
+        let (leader_lease, began) = (LeaderLease::default(), runtime::now());
+        drop(leader_lease.over().await);
         assert_eq!(began.elapsed(), Duration::ZERO);
-        assert!(promises.promise(began + Duration::from_millis(100), 3));
-        assert!(promises.promise(began + Duration::from_millis(50), 3));
-        let hand_over = promises.over().await;
+        assert!(leader_lease.extend(began + Duration::from_millis(100), 3));
+        assert!(leader_lease.extend(began + Duration::from_millis(50), 3));
+        let hand_over = leader_lease.over().await;
         assert_eq!(began.elapsed(), Duration::from_millis(100));
-        assert!(!promises.promise(began + Duration::from_secs(1), 3), "it would not be kept");
-        promises.give_up(3);
+        assert!(!leader_lease.extend(began + Duration::from_secs(1), 3), "it would not be kept");
+        leader_lease.give_up(3);
         drop(hand_over);
-        assert!(!promises.promise(began + Duration::from_secs(1), 3), "the other one may still take over");
-        assert!(promises.promise(began + Duration::from_secs(1), 4), "this node was elected anew");
+        assert!(!leader_lease.extend(began + Duration::from_secs(1), 3), "the other one may still take over");
+        assert!(leader_lease.extend(began + Duration::from_secs(1), 4), "this node was elected anew");
     }
 }

@@ -6,15 +6,15 @@
 //! keep committing entries that its own disk does not take.
 //!
 //! Started by `take_part`. Holds: if all disks are slow, or if the others cannot commit without this server,
-//! the leader stays. Not here: which server takes over (`membership`).
+//! the leader stays. Not here: which server takes over (`transfer`).
 
 use std::time::Duration;
 
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::Consensus;
-use super::types::TypeConfig;
+use crate::raft::Consensus;
+use crate::raft::types::TypeConfig;
 use crate::runtime::{self, Instant};
 
 /// Time between two checks.
@@ -66,7 +66,7 @@ fn progress(metrics: &openraft::RaftMetrics<TypeConfig>) -> Option<(Option<u64>,
 impl Consensus {
     /// Hands over the lead whenever this node leads and its disk is late. Runs as long as this node takes
     /// part in consensus.
-    pub(super) async fn watch_disk(self) {
+    pub(crate) async fn watch_disk_stall(self) {
         let stopping = self.shared.tasks.stopping();
         let mut lag = Lag::new(None, None, runtime::now());
         loop {

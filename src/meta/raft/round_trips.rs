@@ -1,7 +1,8 @@
 //! The round trips to the other metadata servers, and whether the timers allow for them.
 //!
-//! `compare` measures them. A voter that is too far away goes unnoticed until a near one dies, so the status
-//! names it beforehand. Holds: a slow answer now and then is no trouble, because the fastest one counts.
+//! `divergence` measures them. A voter that is too far away goes unnoticed until a near one dies, so the
+//! status names it beforehand. Holds: a slow answer now and then is no trouble, because the fastest one
+//! counts.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -19,7 +20,7 @@ const SAMPLES_MAX: usize = 20;
 
 /// The latest round trips to each server that answers.
 #[derive(Default)]
-pub(super) struct Distances(Mutex<BTreeMap<NodeId, VecDeque<Duration>>>);
+pub(super) struct RoundTrips(Mutex<BTreeMap<NodeId, VecDeque<Duration>>>);
 
 /// The longest round trip that `timers` allow for: a little more than 160 ms with the
 /// defaults. One heartbeat is under way at a time, and the leader takes updates only while the last
@@ -28,7 +29,7 @@ fn round_trip_max(timers: &Timers) -> Duration {
     timers.election_max.saturating_sub(timers.heartbeat * 3 / 2) / 2 + Duration::from_millis(5)
 }
 
-impl Distances {
+impl RoundTrips {
     /// Notes how long `node` took to answer; `None` if it did not answer.
     pub(super) fn note(&self, node: NodeId, took: Option<Duration>) {
         let mut all = self.0.lock();

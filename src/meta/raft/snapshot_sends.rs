@@ -6,7 +6,7 @@
 //! purged, and the receiver would need another snapshot. With a large state under full load, that would
 //! repeat for ever. `network` notes what is sent, and `machine` waits before it builds a snapshot.
 //! Holds: a snapshot is delayed by at most [`HELD_MAX`] after a transfer has last moved. The delay ends
-//! earlier if the module `room` finds the log too long.
+//! earlier if the module `disk_space` finds the log too long.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const HELD_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The snapshots on their way. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Transfers(Arc<watch::Sender<Sent>>);
+pub(super) struct SnapshotSends(Arc<watch::Sender<Sent>>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Sent {
@@ -35,11 +35,11 @@ struct Sent {
     moved: Option<Instant>,
 }
 
-impl Transfers {
+impl SnapshotSends {
     /// Notes that a snapshot is being sent, until the returned value is dropped.
     pub(super) fn begin(&self) -> Transfer {
         self.0.send_modify(|sent| sent.count += 1);
-        Transfer { transfers: self.clone(), began: runtime::now() }
+        Transfer { snapshot_sends: self.clone(), began: runtime::now() }
     }
 
     /// Call this with `true` while the log takes so much of the disk that the next snapshot cannot wait.
@@ -97,14 +97,14 @@ impl Transfers {
 /// A snapshot on its way.
 #[derive(Debug)]
 pub(super) struct Transfer {
-    transfers: Transfers,
+    snapshot_sends: SnapshotSends,
     began: Instant,
 }
 
 impl Transfer {
     /// Notes that bytes of the snapshot have arrived.
     pub(super) fn moved(&self) {
-        self.transfers.0.send_modify(|sent| sent.moved = Some(runtime::now()));
+        self.snapshot_sends.0.send_modify(|sent| sent.moved = Some(runtime::now()));
     }
 }
 
@@ -112,7 +112,7 @@ impl Drop for Transfer {
     fn drop(&mut self) {
         let now = runtime::now();
         let until = now + now.saturating_duration_since(self.began);
-        self.transfers.0.send_modify(|sent| {
+        self.snapshot_sends.0.send_modify(|sent| {
             sent.count -= 1;
             sent.until = sent.until.max(Some(until));
         });
@@ -125,14 +125,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_new_snapshot_waits_twice_as_long_as_the_transfers_take() {
-        let transfers = Transfers::default();
+        let snapshot_sends = SnapshotSends::default();
         let began = runtime::now();
-        transfers.over().await;
+        snapshot_sends.over().await;
         assert_eq!(began.elapsed(), Duration::ZERO);
-        let (one, other) = (transfers.begin(), transfers.begin());
+        let (one, other) = (snapshot_sends.begin(), snapshot_sends.begin());
         let waiting = tokio::spawn({
-            let transfers = transfers.clone();
-            async move { transfers.over().await }
+            let snapshot_sends = snapshot_sends.clone();
+            async move { snapshot_sends.over().await }
         });
         runtime::sleep(Duration::from_secs(10)).await;
         drop(one);
@@ -141,11 +141,11 @@ mod tests {
         drop(other);
         waiting.await.unwrap();
         assert_eq!(began.elapsed().as_secs(), 200);
-        let _never = transfers.begin();
-        transfers.over().await;
+        let _never = snapshot_sends.begin();
+        snapshot_sends.over().await;
         assert_eq!(began.elapsed().as_secs(), 200 + HELD_MAX.as_secs());
-        transfers.hurry(true);
-        transfers.over().await;
+        snapshot_sends.hurry(true);
+        snapshot_sends.over().await;
         assert_eq!(began.elapsed().as_secs(), 200 + HELD_MAX.as_secs(), "the log is too long");
     }
 }

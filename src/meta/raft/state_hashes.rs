@@ -1,7 +1,7 @@
 //! The last applied entry, and the state hashes at some recent log indexes.
 //!
-//! `machine` notes them, and `compare` sends them to the other servers. Busy servers are seldom at the same
-//! index, so all of them remember their hashes at the multiples of [`STEP`]. Holds: a reader never waits
+//! `machine` notes them, and `divergence` sends them to the other servers. Busy servers are seldom at the
+//! same index, so all of them remember their hashes at the multiples of [`STEP`]. Holds: a reader never waits
 //! for the state or its disk.
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const KEPT: usize = 8;
 
 /// Clones share the trail.
 #[derive(Clone, Default)]
-pub(super) struct Trail(Arc<Mutex<Passed>>);
+pub(super) struct StateHashes(Arc<Mutex<Passed>>);
 
 #[derive(Default)]
 struct Passed {
@@ -29,7 +29,7 @@ struct Passed {
     hashes: Vec<(LogIndex, StateHash)>,
 }
 
-impl Trail {
+impl StateHashes {
     /// Notes that the state has `hash` after the entry `applied`.
     pub(super) fn note(&self, applied: EntryId, hash: StateHash) {
         let mut passed = self.0.lock();
@@ -63,15 +63,16 @@ mod tests {
 
     #[test]
     fn states_are_compared_although_they_are_at_different_indexes() {
-        let trail = |count: u64, salt: u64| {
-            let trail = Trail::default();
-            (0..count)
-                .for_each(|index| trail.note(EntryId { term: 1, index }, StateHash((index + salt).into())));
-            trail
+        let state_hashes = |count: u64, salt: u64| {
+            let state_hashes = StateHashes::default();
+            (0..count).for_each(|index| {
+                state_hashes.note(EntryId { term: 1, index }, StateHash((index + salt).into()))
+            });
+            state_hashes
         };
-        let own = trail(20 * STEP + 7, 0);
+        let own = state_hashes(20 * STEP + 7, 0);
         assert_eq!(own.hashes().len(), KEPT);
-        assert_eq!(own.contradiction(&trail(18 * STEP + 3, 0).hashes()), None);
-        assert_eq!(own.contradiction(&trail(18 * STEP + 3, 1).hashes()), Some(LogIndex(14 * STEP)));
+        assert_eq!(own.contradiction(&state_hashes(18 * STEP + 3, 0).hashes()), None);
+        assert_eq!(own.contradiction(&state_hashes(18 * STEP + 3, 1).hashes()), Some(LogIndex(14 * STEP)));
     }
 }

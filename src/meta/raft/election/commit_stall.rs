@@ -2,10 +2,10 @@
 //!
 //! Heartbeats are small and have a connection of their own. So a leader keeps its role on a path that drops
 //! large packets, although no entry arrives. It cannot hand over, because no follower has its whole log.
-//! Instead it falls silent (`beats`), and the others elect one of themselves.
+//! Instead it falls silent (`check_quorum`), and the others elect one of themselves.
 //!
 //! Started by `take_part`. Holds: a leader stays while entries move towards its followers, however slowly,
-//! and if the others are no majority without it. Not here: a leader whose own disk hangs (`relief`).
+//! and if the others are no majority without it. Not here: a leader whose own disk hangs (`disk_stall`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, ServerState};
 
-use super::{Consensus, Metrics};
+use crate::raft::{Consensus, Metrics};
 use crate::runtime::{self, AdaptiveTimeout, Instant};
 
 /// Time between two checks.
@@ -53,7 +53,7 @@ fn waits_for_others(metrics: &Metrics, has_bad_link: bool) -> bool {
 impl Consensus {
     /// Resigns whenever this node leads and its log stands still. Runs as long as this node takes part in
     /// consensus.
-    pub(super) async fn watch_commits(self) {
+    pub(crate) async fn watch_commit_stall(self) {
         let (network, patience) = (&self.shared.network, AdaptiveTimeout::new(STALL_MIN, STALL_MAX));
         let mut stall: Option<Stall> = None;
         loop {
@@ -81,7 +81,7 @@ impl Consensus {
                     "the followers answer this leader, but store nothing: it falls silent, so that they elect another"
                 );
                 let timers = &self.shared.config.timers;
-                network.beats.resign(term, timers.append.max(timers.election_max * 6));
+                network.check_quorum.resign(term, timers.append.max(timers.election_max * 6));
                 patience.ran_out();
                 stall = None;
             }

@@ -1,12 +1,12 @@
-//! When a leader sends heartbeats.
+//! CheckQuorum: a leader without a majority stops its heartbeats.
 //!
 //! A leader that has lost its majority, but still reaches some followers, would keep them from electing
 //! another. So it falls silent for the time of an election, tries again for as long, and so on. openraft can
 //! do that itself, but counts from the sending of the last acknowledged heartbeat, so a slow majority would
 //! count as lost. Here the time counts from the last acknowledgement.
 //!
-//! `watch` notes the acknowledgements, `stall` makes a leader resign, and `network` asks. Holds: silence
-//! never breaks a promise, because promises rest on acknowledgements alone (`promises`).
+//! `watch` notes the acknowledgements, `commit_stall` makes a leader resign, and `network` asks. Holds:
+//! silence never endangers a lease, which rests on acknowledgements alone (`leader_lease`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::runtime::{self, Instant};
 
 /// The acknowledgements of this node's latest term as the leader. Clones share them.
 #[derive(Clone, Debug)]
-pub(super) struct Beats {
+pub(crate) struct CheckQuorum {
     election_max: Duration,
     term: Arc<Mutex<Option<Term>>>,
 }
@@ -34,13 +34,13 @@ struct Term {
     is_over: bool,
 }
 
-impl Beats {
-    pub(super) fn new(election_max: Duration) -> Self {
+impl CheckQuorum {
+    pub(crate) fn new(election_max: Duration) -> Self {
         Self { election_max, term: Arc::default() }
     }
 
     /// This node has won the term `number`, or a majority has acknowledged what it sent `lag` ago.
-    pub(super) fn note(&self, number: u64, lag: Duration) {
+    pub(crate) fn note(&self, number: u64, lag: Duration) {
         let mut term = self.term.lock();
         let resigned_until = term.filter(|term| term.number == number).and_then(|term| term.resigned_until);
         let lag = lag.min(self.election_max * 2);
@@ -52,12 +52,12 @@ impl Beats {
     }
 
     /// How long the leader of this term has waited for a majority.
-    pub(super) fn unheard(&self, number: u64) -> Duration {
+    pub(crate) fn unheard(&self, number: u64) -> Duration {
         self.of(number).map_or(Duration::ZERO, |term| term.acknowledged.elapsed())
     }
 
     /// True if the leader of this term may send a heartbeat now.
-    pub(super) fn may_beat(&self, number: u64) -> bool {
+    pub(crate) fn may_send_heartbeat(&self, number: u64) -> bool {
         let overdue = |term: Term| term.acknowledged.elapsed().checked_sub(self.election_max + term.lag);
         // A follower campaigns after the leader's lease and its own timeout, each at most `election_max`.
         let election = (self.election_max * 2).as_nanos().max(1);
@@ -65,7 +65,7 @@ impl Beats {
     }
 
     /// Silences the leader of this term for `span`, so that the others elect another.
-    pub(super) fn resign(&self, number: u64, span: Duration) {
+    pub(crate) fn resign(&self, number: u64, span: Duration) {
         if let Some(term) = self.term.lock().as_mut().filter(|term| term.number == number) {
             term.resigned_until = Some(runtime::now() + span);
         }
@@ -73,14 +73,14 @@ impl Beats {
 
     /// This node no longer leads. openraft lets the requests of the term finish, and repeated heartbeats
     /// would keep a follower from voting.
-    pub(super) fn step_down(&self, number: u64) {
+    pub(crate) fn step_down(&self, number: u64) {
         if let Some(term) = self.term.lock().as_mut().filter(|term| term.number == number) {
             term.is_over = true;
         }
     }
 
     /// True while the leader of this term may send neither heartbeats nor entries.
-    pub(super) fn has_resigned(&self, number: u64) -> bool {
+    pub(crate) fn has_resigned(&self, number: u64) -> bool {
         let is_silent = |term: Term| term.resigned_until.is_some_and(|until| runtime::now() < until);
         self.of(number).is_some_and(|term| term.is_over || is_silent(term))
     }
@@ -92,21 +92,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_without_a_majority_is_silent_by_turns_and_a_slow_majority_gets_more_time() {
-        let beats = Beats::new(Duration::from_millis(400));
+        let check_quorum = CheckQuorum::new(Duration::from_millis(400));
         for (lag, silent_from) in [(0, 400), (300, 700)] {
-            beats.note(3, Duration::from_millis(lag));
+            check_quorum.note(3, Duration::from_millis(lag));
             for (wait, may) in [(silent_from - 10, true), (20, false), (780, false), (20, true), (800, false)]
             {
                 runtime::sleep(Duration::from_millis(wait)).await;
-                assert_eq!((beats.may_beat(3), beats.may_beat(4)), (may, true), "{lag} {wait}");
+                assert_eq!(
+                    (check_quorum.may_send_heartbeat(3), check_quorum.may_send_heartbeat(4)),
+                    (may, true),
+                    "{lag} {wait}"
+                );
             }
         }
-        beats.resign(3, Duration::from_secs(1));
-        beats.note(3, Duration::ZERO);
-        assert!(beats.has_resigned(3) && !beats.has_resigned(4));
+        check_quorum.resign(3, Duration::from_secs(1));
+        check_quorum.note(3, Duration::ZERO);
+        assert!(check_quorum.has_resigned(3) && !check_quorum.has_resigned(4));
         runtime::sleep(Duration::from_secs(1)).await;
-        assert!(!beats.has_resigned(3));
-        beats.step_down(3);
-        assert!(beats.has_resigned(3) && !beats.has_resigned(4));
+        assert!(!check_quorum.has_resigned(3));
+        check_quorum.step_down(3);
+        assert!(check_quorum.has_resigned(3) && !check_quorum.has_resigned(4));
     }
 }

@@ -6,7 +6,7 @@
 //!
 //! Holds: a server gives no vote to a server that it conflicts with, and takes neither entries nor a
 //! snapshot from it. A server that conflicts with a majority stops, and does not start again with that
-//! directory. Not here: what a contradiction is (`log/outline`, `trail`).
+//! directory. Not here: what a contradiction is (`log/outline`, `state_hashes`).
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -204,7 +204,7 @@ impl Consensus {
                 None
             }
         };
-        self.shared.distances.note(node, answer.map(|_| began.elapsed()));
+        self.shared.round_trips.note(node, answer.map(|_| began.elapsed()));
         let mut others = self.shared.comparisons.others.lock();
         let other = others.entry(node).or_default();
         other.answers = answer.is_some();
@@ -230,8 +230,8 @@ impl Consensus {
     }
 
     fn history(&self) -> History {
-        let trail = &self.shared.trail;
-        History { log: self.shared.log.outline(trail.applied()), hashes: trail.hashes() }
+        let state_hashes = &self.shared.state_hashes;
+        History { log: self.shared.log.outline(state_hashes.applied()), hashes: state_hashes.hashes() }
     }
 
     fn contradiction(&self, theirs: &History) -> Option<LogIndex> {
@@ -240,8 +240,8 @@ impl Consensus {
             let now = metrics.borrow_watched();
             (now.state == ServerState::Leader).then_some(now.current_term)
         });
-        let trail = &self.shared.trail;
-        let in_log = self.shared.log.contradiction(&theirs.log, trail.applied(), leads);
-        in_log.map(log_index).or_else(|| trail.contradiction(&theirs.hashes))
+        let state_hashes = &self.shared.state_hashes;
+        let in_log = self.shared.log.contradiction(&theirs.log, state_hashes.applied(), leads);
+        in_log.map(log_index).or_else(|| state_hashes.contradiction(&theirs.hashes))
     }
 }

@@ -165,7 +165,7 @@ impl Consensus {
         let len = shared.log.len();
         let is_low = self.is_low();
         let len_max = len_max(&shared.config, room, is_low);
-        shared.network.transfers.hurry(len / 2 > len_max);
+        shared.network.snapshot_sends.hurry(len / 2 > len_max);
         let pause = Duration::from_secs(room.map_or(0, |room| room.needed / SNAPSHOT_PACE)).min(SNAPSHOT_LOW);
         let is_due = is_low && applied > snapshot && runtime::now().saturating_duration_since(*asked) > pause;
         let done = match cut(len, len_max.min(len_useful(room)), snapshot, purged) {

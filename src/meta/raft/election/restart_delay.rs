@@ -1,17 +1,17 @@
-//! When this node may stand for election, and its quiet time after a start.
+//! When this node may stand for election, and the delay after a start.
 //!
 //! A node that has acknowledged a leader helps to elect no other for `election_max`, and the leader gives
-//! leases on that ground (`promises`). A restart forgets the acknowledgement. Holds: after a start, the node
-//! neither votes nor campaigns for `election_max`, or for the `election_max` of the process before it if
-//! that was longer.
+//! leases on that ground (`leader_lease`). A restart forgets the acknowledgement. openraft waits then too,
+//! but not on the former leader, and only by its new timers. Holds: after a start, the node neither votes nor
+//! campaigns for `election_max`, or for the `election_max` of the process before it if that was longer.
 
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::super::StoreError;
-use super::log::Standing;
-use super::{Consensus, RaftConfig, Timers};
+use crate::StoreError;
+use crate::raft::log::Standing;
+use crate::raft::{Consensus, RaftConfig, Timers};
 use crate::runtime::{self, Instant};
 
 /// The file next to the log with the longest `election_max` that a leader may rely on, in milliseconds.
@@ -20,18 +20,18 @@ const FILE: &str = "election-ms";
 /// No configuration allows a longer `election_max`.
 const STORED_MAX: Duration = Duration::from_secs(120);
 
-/// The quiet time of this process.
-pub(super) struct Quiet {
-    pub(super) began: Instant,
-    pub(super) span: Duration,
+/// The restart delay of this process.
+pub(crate) struct RestartDelay {
+    pub(crate) began: Instant,
+    pub(crate) span: Duration,
     may_campaign: AtomicBool,
     /// See [`Consensus::let_elect`].
     is_barred: AtomicBool,
 }
 
-impl Quiet {
-    /// Begins the quiet time. Does blocking I/O.
-    pub(super) fn begin(config: &RaftConfig) -> Result<Self, StoreError> {
+impl RestartDelay {
+    /// Begins the restart delay. Does blocking I/O.
+    pub(crate) fn begin(config: &RaftConfig) -> Result<Self, StoreError> {
         let (path, own) = (config.dir.join(FILE), config.timers.election_max);
         let stored = match config.disk.read(&path) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).trim().parse().ok().map(Duration::from_millis),
@@ -49,8 +49,8 @@ impl Quiet {
         Ok(Self { began: runtime::now(), span, may_campaign: no(), is_barred: no() })
     }
 
-    /// The end of the quiet time.
-    pub(super) fn until(&self) -> Instant {
+    /// The end of the restart delay.
+    pub(crate) fn until(&self) -> Instant {
         self.began + self.span
     }
 }
@@ -65,12 +65,12 @@ impl Consensus {
     /// Sets whether this node may stand for election. A second process that runs with the id of a member must
     /// not stand.
     pub fn let_elect(&self, may: bool) {
-        self.shared.quiet.is_barred.store(!may, Ordering::SeqCst);
+        self.shared.restart_delay.is_barred.store(!may, Ordering::SeqCst);
         self.update_elect();
     }
 
     /// Tells openraft whether this node may stand for election now.
-    pub(super) fn update_elect(&self) {
+    pub(crate) fn update_elect(&self) {
         // The lock is held to the end, so that an older verdict cannot overwrite a newer one.
         let standing = self.shared.standing.lock();
         if let Some(raft) = self.shared.raft.get() {
@@ -79,34 +79,35 @@ impl Consensus {
     }
 
     /// True if this node may stand for election now.
-    pub(super) fn may_elect(&self) -> bool {
+    pub(crate) fn may_elect(&self) -> bool {
         self.may_elect_as(*self.shared.standing.lock())
     }
 
     fn may_elect_as(&self, standing: Standing) -> bool {
-        let quiet = &self.shared.quiet;
-        let may = quiet.may_campaign.load(Ordering::SeqCst) && !quiet.is_barred.load(Ordering::SeqCst);
+        let restart_delay = &self.shared.restart_delay;
+        let may = restart_delay.may_campaign.load(Ordering::SeqCst)
+            && !restart_delay.is_barred.load(Ordering::SeqCst);
         may && standing == Standing::Member && !self.is_removed()
     }
 
-    /// Waits for the end of the quiet time, and lets this node campaign.
-    pub(super) async fn end_quiet(self) {
-        let (quiet, config) = (&self.shared.quiet, self.shared.config.clone());
+    /// Waits for the end of the restart delay, and lets this node campaign.
+    pub(crate) async fn end_restart_delay(self) {
+        let (restart_delay, config) = (&self.shared.restart_delay, self.shared.config.clone());
         let Ok(raft) = self.raft() else { return };
         let me = config.node.0;
         let alone =
             raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([me]));
-        // The only voter has followed nobody, and `old_promises_over` keeps its own promises.
+        // The only voter has followed nobody, and `old_leases_over` waits for its own leases.
         if !matches!(alone.await, Ok(true)) {
             // The random part keeps servers that start together from campaigning together.
             let part = u32::try_from(runtime::random_below(100)).unwrap_or(0);
             let spread = config.timers.election_max.saturating_sub(config.timers.election_min);
-            runtime::sleep_until(quiet.until() + spread * part / 100).await;
+            runtime::sleep_until(restart_delay.until() + spread * part / 100).await;
         }
-        quiet.may_campaign.store(true, Ordering::SeqCst);
+        restart_delay.may_campaign.store(true, Ordering::SeqCst);
         self.update_elect();
-        if quiet.span > config.timers.election_max {
-            runtime::sleep_until(quiet.until()).await;
+        if restart_delay.span > config.timers.election_max {
+            runtime::sleep_until(restart_delay.until()).await;
             if let Err(error) = runtime::blocking("store timers", move || store(&config)).await {
                 logs::warn!(%error, "the next start waits longer than necessary before it votes");
             }
