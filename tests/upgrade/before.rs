@@ -102,6 +102,53 @@ async fn servers_of_an_earlier_release_are_upgraded_one_by_one() {
     assert_eq!(cluster.check().await, Vec::<String>::new());
 }
 
+/// Server 1 runs one program, and the two others the other one. Without server 2, every vote and every commit
+/// needs both programs.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older program: POHMELFS_BEFORE=PATH"]
+async fn two_releases_elect_each_other_and_install_each_others_snapshots() {
+    let before = PathBuf::from(std::env::var_os("POHMELFS_BEFORE").expect("POHMELFS_BEFORE=PATH"));
+    for is_older in [[true, false, true], [false, true, false]] {
+        let mut cluster = Cluster::prepare(Shape::default().meta_only().with_snapshots(200, 50)).await;
+        for (node, is_older) in cluster.nodes.iter_mut().zip(is_older) {
+            node.program = is_older.then(|| before.clone());
+        }
+        cluster.start_all();
+        cluster.ready().await;
+        let load = Load::creators(&cluster, "/load", 4).await;
+
+        is_led_by(&cluster, 2).await;
+        cluster.nodes[2].kill();
+        load.progress(20).await;
+        for leader in [0, 1, 0] {
+            is_led_by(&cluster, leader).await;
+            load.progress(20).await;
+        }
+        cluster.nodes[2].start();
+        cluster.ready().await;
+
+        for other in [0, 2] {
+            until("the log to be purged", async || {
+                let (_, meta) = cluster.meta_status(other).await?;
+                if meta.purged > 0 { Ok(()) } else { Err(format!("applied {}, purged 0", meta.applied)) }
+            })
+            .await;
+        }
+        let installs = |cluster: &Cluster| cluster.nodes[1].log_text().matches("snapshot installed").count();
+        cluster.nodes[1].kill();
+        cluster.nodes[1].wipe();
+        let installed = installs(&cluster);
+        cluster.nodes[1].start();
+        cluster.ready().await;
+        load.progress(20).await;
+        assert!(installs(&cluster) > installed, "older: {is_older:?}");
+
+        load.finish(&cluster).await.assert_clean("load on two releases");
+        cluster.same_state().await;
+        assert_eq!(cluster.check().await, Vec::<String>::new());
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs an older program: POHMELFS_BEFORE=PATH"]
 async fn a_dump_of_an_earlier_release_is_restored_and_gets_snapshots() {
