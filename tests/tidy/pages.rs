@@ -84,3 +84,35 @@ fn the_tests_of_the_promises_exist() {
     let missing: Vec<&str> = sources_named(&text).filter(|path| !root().join(path).exists()).collect();
     assert!(missing.is_empty(), "docs/promises.md names {missing:?}");
 }
+
+/// The cells of each row below the heads of the tables.
+fn workarounds(text: &str) -> impl Iterator<Item = Vec<&str>> {
+    let rows = text.lines().filter(|line| line.starts_with("| ") && !line.starts_with("| the kernel |"));
+    rows.map(|row| row.trim_matches('|').split('|').map(str::trim).collect())
+}
+
+fn is_complete(row: &[&str]) -> bool {
+    let [_, _, function, versions, file, test] = row else { return false };
+    let [_, name, " in ", tests, _] = Vec::from_iter(test.split('`'))[..] else { return false };
+    let tests = std::fs::read_to_string(root().join(tests));
+    function.starts_with('`')
+        && !versions.is_empty()
+        && root().join(file.trim_matches('`')).is_file()
+        && tests.is_ok_and(|tests| tests.contains(&format!("fn {name}(")))
+}
+
+#[test]
+fn each_kernel_workaround_has_a_row_whose_file_and_test_exist() {
+    let row = |file, test| is_complete(&["", "", "`f`", "all", file, test]);
+    assert!(row("`src/lib.rs`", "`is_complete` in `tests/tidy/pages.rs`"));
+    assert!(!row("`src/none.rs`", "`is_complete` in `tests/tidy/pages.rs`"));
+    assert!(!row("`src/lib.rs`", "`is_compl` in `tests/tidy/pages.rs`"));
+    let text = read(&root().join("docs/kernel-workarounds.md"));
+    let broken = Vec::from_iter(workarounds(&text).filter(|row| !is_complete(row)));
+    assert!(broken.is_empty(), "{broken:#?}");
+    for file in std::fs::read_dir(root().join("src/mount/fs/kernel")).unwrap() {
+        let name = file.unwrap().file_name().into_string().unwrap();
+        let is_listed = text.contains(&format!("| `src/mount/fs/kernel/{name}` |"));
+        assert!(is_listed || ["inode.rs", "tests.rs"].contains(&&*name), "{name} has no row");
+    }
+}

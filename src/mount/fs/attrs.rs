@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::super::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, XattrMode as KernelMode};
 use super::convert::{ACCESS_LIST, DEFAULT_LIST, errno};
-use super::kernel::owner_cache::Owner;
+use super::kernel::Owner;
 use super::{MountFs, TTL, caller};
 use crate::client::{ClientError, File, SHORTEN_MIN};
 use crate::types::{
@@ -63,7 +63,7 @@ impl MountFs {
         handle: Option<u64>,
     ) -> Result<Answer, Errno> {
         if let Some(open) = handle.and_then(|h| self.shared.files.get(h)).filter(|open| open.is_cached) {
-            open.pages.read();
+            open.kernel.page_read();
         }
         self.unmask(inode).await?;
         let answer = self.getattr(inode).await?;
@@ -71,9 +71,7 @@ impl MountFs {
             && attr.kind == FileKind::File
             && self.shared.inodes.written(inode).is_some()
         {
-            let pages = self.shared.inodes.pages(inode);
-            pages.growth.returned(thread);
-            pages.growth.reaches(attr.size).await;
+            self.shared.inodes.kernel(inode).unwrap_or_default().stat_answered(thread, attr.size).await;
         }
         Ok(answer)
     }
@@ -86,24 +84,6 @@ impl MountFs {
         let (attr, ttl) = self.shared.client.attr_with_ttl(inode).await.map_err(|e| errno(&e))?;
         // A program may have opened the file meanwhile, so `ttl_of` checks again whether the file is open.
         Ok(Answer::Attr { ttl: self.ttl_of(&attr, ttl), attr: self.attr_out(&attr) })
-    }
-
-    /// Notes which owner of an inode the mount is about to report to the kernel.
-    pub(super) fn tell_owner(&self, attr: &Attr) {
-        let owner = Owner::of(attr);
-        self.shared.owner_cache.tell(owner);
-        self.shared.inodes.tell_owner(owner);
-    }
-
-    /// The owner and the group of an inode, as the kernel knows them. None if the mount no longer remembers
-    /// them.
-    fn told_owner(&self, inode: InodeId) -> Option<Cred> {
-        self.shared.inodes.owner(inode).or_else(|| self.known_owner(inode)).map(Owner::cred)
-    }
-
-    /// The owner of an inode that is not an open file, as the kernel knows it.
-    pub(super) fn known_owner(&self, inode: InodeId) -> Option<Owner> {
-        self.shared.owner_cache.owner(inode).or_else(|| self.shared.kernel.owner(inode))
     }
 
     /// Credentials for a change that only the owner of `inode` may make. `gid` is the new group, if the
@@ -150,31 +130,23 @@ impl MountFs {
         inode: InodeId,
         set: KernelSet,
     ) -> Result<Answer, Errno> {
-        let (pages, truncates) = (self.shared.inodes.open_pages(inode), set.size.is_some());
+        let (kernel, truncates) = (self.shared.inodes.kernel(inode), set.size.is_some());
         let opener = set.handle.and_then(|handle| self.shared.files.get(handle));
-        let unchanged = match (set.size, opener, &pages) {
-            (Some(size), Some(open), _) => {
-                open.pages.truncate_guard.check(&open.file, &open.pages.sizes, caller.pid, size).await?
+        let unchanged = match &kernel {
+            Some(kernel) => {
+                kernel.setattr_begun(caller.pid, &set, opener.as_ref().map(|open| &open.file)).await?
             }
-            (_, _, Some(pages)) if truncates || set.uid.is_some() || set.gid.is_some() => {
-                pages.truncate_guard.has_acted(caller.pid);
-                None
-            }
-            _ => None,
+            None => None,
         };
+        drop(opener);
         let attr = match unchanged {
             Some(attr) => attr,
             None => self.change_attrs(caller, inode, set).await?,
         };
-        if let Some(pages) = pages {
-            pages.mask();
-            // During a truncate the kernel cannot drop pages, so that is left to the next `stat`. The same
-            // holds if it fails here.
-            if !truncates && let Err(error) = self.unmask(inode).await {
-                logs::debug!(inode = inode.0, %error, "cannot drop the pages of a file");
-            }
-            pages.sizes.set(attr.size);
-            pages.truncate_guard.synced(attr.version);
+        if let Some(kernel) = kernel
+            && let Err(error) = self.setattr_ended(&kernel, &attr, truncates).await
+        {
+            logs::debug!(inode = inode.0, %error, "cannot drop the pages of a file");
         }
         Ok(self.attr_answer(&attr))
     }
@@ -189,8 +161,7 @@ impl MountFs {
             None => self.shared.client.getattr(inode).await,
         };
         let attr = attr.map_err(|e| errno(&e))?;
-        let is_own = self.shared.size_limits.refresh.thread() == Some(caller.pid);
-        if attr.kind == FileKind::Dir || attr.mode & SET_IDS == 0 || is_own {
+        if attr.kind == FileKind::Dir || attr.mode & SET_IDS == 0 || self.is_correcting_size(caller.pid) {
             return Ok(attr);
         }
         let cred = match caller.uid {
@@ -288,9 +259,9 @@ impl MountFs {
 
     pub(super) async fn getxattr(&self, thread: u32, inode: InodeId, name: Bytes) -> Result<Answer, Errno> {
         if name == CAPABILITY
-            && let Some(pages) = self.shared.inodes.open_pages(inode)
+            && let Some(kernel) = self.shared.inodes.kernel(inode)
         {
-            pages.truncate_guard.asks(thread);
+            kernel.capabilities_asked(thread);
         }
         let client = self.client();
         // Publishing writes removes the file's capabilities. So if the file has capabilities and unpublished

@@ -65,7 +65,7 @@ impl OpenFile {
 }
 
 impl MountFs {
-    fn file(&self, handle: u64) -> Result<Arc<OpenFile>, Errno> {
+    pub(super) fn file(&self, handle: u64) -> Result<Arc<OpenFile>, Errno> {
         self.shared.files.get(handle).ok_or(Errno::BADF)
     }
 
@@ -76,38 +76,6 @@ impl MountFs {
             self.note_read(&attr);
         }
         Ok(Answer::Data(bytes))
-    }
-
-    /// Answers the request with the number `unique`, which comes from write(2).
-    pub(super) async fn write_call(
-        &self,
-        unique: u64,
-        caller: Caller,
-        handle: u64,
-        offset: u64,
-        data: Bytes,
-        flags: u32,
-    ) -> Result<Answer, Errno> {
-        let open = self.file(handle)?;
-        let (pages, end) = (&open.pages, offset.saturating_add(data.len() as u64));
-        pages.truncate_guard.changes(caller.pid);
-        let piece = if flags & flag::APPEND == 0 { None } else { Some(pages.sizes.turn(offset..end).await?) };
-        let _growing = pages.growth.begin(unique, caller.pid, end);
-        let written = if open.is_cached {
-            // The kernel has put the bytes into its pages, and may keep one of them locked until the answer.
-            pages.read();
-            pages.dropped.filled(offset..end);
-            self.shared.pinned_reads.paged(None, open.file.inode(), pages);
-            self.write(caller, handle, offset, data, flags, false).await
-        } else {
-            self.write_beside_pages(caller, handle, offset, data, flags, false).await
-        };
-        match piece {
-            Some(piece) => piece.end(written.as_ref().err().copied()),
-            None if written.is_ok() => pages.sizes.raise(end),
-            None => {}
-        }
-        written
     }
 
     pub(super) async fn write(
@@ -127,7 +95,7 @@ impl MountFs {
         self.shared.inodes.wrote(open.file.inode());
         if flags & flag::APPEND != 0 && !from_cache {
             if file.append_as(&cred, data).await.map_err(|e| errno(&e))? < offset {
-                Box::pin(self.shared.size_limits.correct(caller.pid, file.inode())).await;
+                Box::pin(self.correct_size(caller.pid, file.inode())).await;
             }
             if flags & (flag::DATA_SYNC | flag::DIRECT) != 0 {
                 open.file.sync().await.map_err(|e| errno(&e))?;
@@ -162,7 +130,7 @@ impl MountFs {
         mode: u32,
     ) -> Result<Answer, Errno> {
         let open = self.file(handle)?;
-        open.pages.truncate_guard.changes(caller.pid);
+        open.kernel.change_begun(caller.pid);
         let file = open.to_change()?;
         let (inode, mode) = (file.inode(), fallocate_mode(mode)?);
         if matches!(mode, FallocateMode::Allocate | FallocateMode::AllocateKeepSize) {
@@ -171,7 +139,7 @@ impl MountFs {
         let change = RangeChange { inode, offset, len, mode };
         file.change_as(&writer(&open, &caller), Update::Range(change)).await.map_err(|e| errno(&e))?;
         if matches!(mode, FallocateMode::Allocate | FallocateMode::Zero) {
-            open.pages.sizes.raise(offset.saturating_add(len));
+            open.kernel.change_ended(offset.saturating_add(len));
         }
         Ok(Answer::Done)
     }
@@ -198,7 +166,7 @@ impl MountFs {
         if !from.readable || !to.writable {
             return Err(Errno::BADF);
         }
-        to.pages.truncate_guard.changes(caller.pid);
+        to.kernel.change_begun(caller.pid);
         let (target, cred) = (to.to_change()?, writer(&to, &caller));
         loop {
             // The attributes include this mount's unpublished writes. That is the right size, because
@@ -213,7 +181,7 @@ impl MountFs {
             let cloned = target.clone_range_as(&cred, to_offset, &from.file, from_offset, part).await;
             match cloned {
                 Ok((_, copied)) => {
-                    to.pages.sizes.raise(to_offset.saturating_add(copied));
+                    to.kernel.change_ended(to_offset.saturating_add(copied));
                     return Ok(Answer::Copied(copied));
                 }
                 Err(e) if e.fs() == Some(FsError::Invalid) => {

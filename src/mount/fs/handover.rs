@@ -121,9 +121,9 @@ impl MountFs {
     fn inherit_file(&self, handed: HandedFile) -> Option<OpenFile> {
         let HandedFile { inode, told, cred, readable, writable, is_cached, lockers, locked } = handed;
         let inodes = &self.shared.inodes;
-        let (file, pages, (owed, endings)) = (inodes.get(inode)?, inodes.pages(inode), inodes.unlocks(inode));
-        self.shared.pinned_reads.paged(None, inode, &pages);
-        pages.growth.opened(readable);
+        let (file, kernel, (owed, endings)) =
+            (inodes.get(inode)?, inodes.kernel(inode)?, inodes.unlocks(inode));
+        self.note_opener(inode, &kernel, readable);
         let (told, reader) = (file.inherit_told(told), Reader::new(file.clone()));
         let (lockers, locked) =
             (Mutex::new(lockers), Mutex::new(locked.map(|lost| (lost, LockRange::WHOLE))));
@@ -139,7 +139,7 @@ impl MountFs {
             locked,
             owed,
             endings,
-            pages,
+            kernel,
         })
     }
 }

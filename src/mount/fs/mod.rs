@@ -44,19 +44,15 @@ use futures::future::BoxFuture;
 
 use crate::client::Client;
 use crate::runtime::{self, Handle, StopSignal};
-use crate::types::{FileKind, InodeId, KeyUsers, Name};
+use crate::types::{InodeId, KeyUsers, Name};
 
-use super::fuse::{Answer, Entry, Errno, Filesystem, Interrupt, LockKind, Negotiated, Notifier, Op, Request};
+use super::fuse::{Answer, Errno, Filesystem, Interrupt, LockKind, Negotiated, Notifier, Op, Request};
 
 use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
 use self::dirs::OpenDir;
 pub(crate) use self::inotify::{Echoes, Feed, OwedEchoes, Paused, Position};
-use self::kernel::attr_requests::AttrRequests;
-use self::kernel::create_race::CreateRaces;
-use self::kernel::owner_cache::OwnerCache;
-use self::kernel::pinned_reads::Piece;
-use self::kernel::{Arrival, KernelCache, by_handle, page_cache, pinned_reads, size_limit};
+use self::kernel::{Arrival, KernelCache, Piece, Workarounds, Write};
 use self::locks::owners::Owners;
 use self::open_files::{Handles, OpenFile, OpenInodes};
 use self::space::LastSpace;
@@ -125,16 +121,10 @@ struct Shared {
     dirs: Handles<OpenDir>,
     notifier: Notifier,
     kernel: Arc<KernelCache>,
+    workarounds: Workarounds,
     /// True if files that programs may map are read and written through the kernel's cache.
     uses_page_cache: AtomicBool,
-    page_cache: page_cache::PageCache,
-    pinned_reads: pinned_reads::PinnedReads,
-    size_limits: size_limit::SizeLimits,
-    file_servers: by_handle::FileServers,
-    create_races: CreateRaces,
-    owner_cache: OwnerCache,
     past: snapshots::Past,
-    attr_requests: AttrRequests,
     control: control::ControlRequests,
     accesses: AccessTimes,
     space: LastSpace,
@@ -156,15 +146,9 @@ impl MountFs {
             options,
             notifier,
             kernel,
+            workarounds: Workarounds::default(),
             uses_page_cache: AtomicBool::new(false),
-            page_cache: page_cache::PageCache::default(),
-            pinned_reads: pinned_reads::PinnedReads::default(),
-            size_limits: size_limit::SizeLimits::default(),
-            file_servers: by_handle::FileServers::default(),
-            create_races: CreateRaces::default(),
-            owner_cache: OwnerCache::default(),
             past: snapshots::Past::default(),
-            attr_requests: AttrRequests::default(),
             control: control::ControlRequests::default(),
             accesses: AccessTimes::default(),
             space: LastSpace::default(),
@@ -253,10 +237,7 @@ impl MountFs {
             }
             Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
                 let caller = caller::without_privileges(caller, kill_suid_sgid);
-                if from_cache {
-                    return Box::pin(self.write_beside_pages(caller, handle, offset, data, flags, true));
-                }
-                Box::pin(self.write_call(unique, caller, handle, offset, data, flags))
+                Box::pin(self.write_call(unique, Write { caller, handle, offset, data, flags }, from_cache))
             }
             Op::Statfs if syncfs::is_umount(&caller) => Box::pin(std::future::ready(Err(Errno::NOTSUP))),
             Op::Statfs => Box::pin(self.statfs(inode)),
@@ -346,42 +327,6 @@ impl MountFs {
         }
     }
 
-    /// Called after a request has changed names in `dirs`. Tells the kernel to forget the attributes of these
-    /// directories, if it may have cached them. The kernel also forgets them without being told. But an
-    /// answer with the old attributes may still be in flight to another thread, and only this notification
-    /// keeps the kernel from caching that answer.
-    fn forget_dirs(&self, dirs: Vec<u64>) {
-        let Shared { attr_requests, client, kernel, notifier, .. } = &*self.shared;
-        for dir in dirs {
-            // In this order: a request leaves `attr_requests` only after `kernel` has noted its answer.
-            if (attr_requests.has_any() && client.is_in_kernel(self.inode(dir))) || kernel.is_untaken(dir) {
-                notifier.barrier(dir);
-            }
-        }
-    }
-}
-
-/// The kernel's numbers of the directories in which a request may change names.
-fn changed_dirs(request: &Request) -> Vec<u64> {
-    match &request.op {
-        Op::Symlink { .. }
-        | Op::Mknod { .. }
-        | Op::Mkdir { .. }
-        | Op::Create { .. }
-        | Op::Link { .. }
-        | Op::Unlink { .. }
-        | Op::Rmdir { .. } => vec![request.inode],
-        Op::Rename { new_parent, .. } => vec![request.inode, *new_parent],
-        _ => Vec::new(),
-    }
-}
-
-/// True for a request whose answer may have attributes that the kernel caches.
-const fn may_be_cached(op: &Op) -> bool {
-    matches!(op, Op::Lookup { .. } | Op::Getattr { .. } | Op::Readdir { plus: true, .. })
-}
-
-impl MountFs {
     /// Answers a request before its deadline, or soon after its caller is killed.
     async fn answer(
         &self,
@@ -423,68 +368,6 @@ impl MountFs {
             return Err(Errno::INTR);
         }
         runtime::timeout(UNMOUNT_GRACE, running).await.unwrap_or(Err(Errno::TIMEDOUT))
-    }
-
-    /// Answers a request, and notes what the kernel learns from the answer.
-    async fn serve(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        if by_handle::is_asked(&request)
-            && !Box::pin(self.shared.file_servers.admit(request.caller.pid)).await
-        {
-            return Err(Errno::STALE);
-        }
-        if self.shared.past.concerns(&request)
-            && let Some(answer) = Box::pin(self.answer_from_past(&request, &interrupt)).await
-        {
-            return answer;
-        }
-        let (dirs, thread) = (changed_dirs(&request), request.caller.pid);
-        let _asking = may_be_cached(&request.op).then(|| self.shared.attr_requests.begin(thread));
-        if let Op::Fsync { handle, .. } | Op::Flush { handle, .. } = request.op
-            && let Some(open) = self.shared.files.get(handle)
-        {
-            open.pages.growth.returned(thread);
-            if matches!(request.op, Op::Flush { .. }) && open.locked.lock().is_some() {
-                open.endings.expect();
-            }
-        }
-        let write = match &request.op {
-            Op::Write { handle, data, from_cache, .. } => Some((*handle, data.len(), *from_cache)),
-            _ => None,
-        };
-        let call = self.shared.kernel.begin(&request);
-        call.pass_outdated().await;
-        let (arrival, node) = (call.arrival, request.inode);
-        let mut answer = match call.doom {
-            Some(error) => Err(error),
-            None => self.answer(request, arrival, interrupt).await,
-        };
-        match (&answer, write) {
-            (Err(error), Some(write)) => answer = self.write_failed(thread, write, *error),
-            (
-                Ok(
-                    Answer::Attr { attr, .. }
-                    | Answer::Entry(Entry { attr, .. })
-                    | Answer::Create(Entry { attr, .. }, _),
-                ),
-                _,
-            ) if attr.kind == FileKind::File => {
-                if let Some(pages) = self.shared.inodes.open_pages(self.inode(attr.inode)) {
-                    pages.sizes.tell(attr.size, arrival.at);
-                }
-            }
-            _ => {}
-        }
-        if self.shared.page_cache.is_on()
-            && let Ok(answer) = &mut answer
-        {
-            self.await_long_ttls(node, answer).await;
-        }
-        call.end(&mut answer);
-        if let Ok(Answer::Entry(entry)) = &mut answer {
-            self.prolong(arrival, entry);
-        }
-        self.forget_dirs(dirs);
-        answer
     }
 }
 

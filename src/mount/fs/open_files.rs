@@ -10,8 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::kernel::mapped::{HandedPages, Pages};
-use super::kernel::owner_cache::Owner;
+use super::kernel::{HandedKernelInode, KernelInode, Owner};
 use super::locks::Endings;
 use super::locks::held::around;
 use super::locks::late_unlocks::LateUnlocks;
@@ -121,8 +120,7 @@ pub(super) struct OpenFile {
     pub(super) owed: Arc<LateUnlocks>,
     /// Closes of the file that are giving locks back.
     pub(super) endings: Arc<Endings>,
-    /// The pages of the file that the kernel has.
-    pub(super) pages: Arc<Pages>,
+    pub(super) kernel: Arc<KernelInode>,
 }
 
 impl OpenFile {
@@ -169,7 +167,7 @@ struct Slot {
     owner: Option<Owner>,
     owed: Arc<LateUnlocks>,
     endings: Arc<Endings>,
-    pages: Arc<Pages>,
+    kernel: Arc<KernelInode>,
 }
 
 /// The files of open inodes.
@@ -204,7 +202,7 @@ impl OpenInodes {
             owner: None,
             owed: Arc::default(),
             endings: Arc::default(),
-            pages: Arc::default(),
+            kernel: Arc::default(),
         });
         if slot.opens == 0
             && let Some(untold) = self.untold.lock().remove(&slot.file.inode())
@@ -301,19 +299,14 @@ impl OpenInodes {
         self.slots.lock().get(&inode)?.owner
     }
 
-    /// The pages of an open inode that are in the kernel's cache.
-    pub(super) fn pages(&self, inode: InodeId) -> Arc<Pages> {
-        self.slots.lock().get(&inode).map(|slot| slot.pages.clone()).unwrap_or_default()
-    }
-
-    /// Like [`Self::pages`], but `None` if the inode is not open.
-    pub(super) fn open_pages(&self, inode: InodeId) -> Option<Arc<Pages>> {
-        self.slots.lock().get(&inode).map(|slot| slot.pages.clone())
+    /// What the kernel has of an inode, if that is open.
+    pub(super) fn kernel(&self, inode: InodeId) -> Option<Arc<KernelInode>> {
+        self.slots.lock().get(&inode).map(|slot| slot.kernel.clone())
     }
 
     /// True if the kernel may have bytes that a program wrote to an inode through a mapping.
     pub(super) fn may_be_dirty(&self, inode: InodeId) -> bool {
-        self.slots.lock().get(&inode).is_some_and(|slot| slot.pages.may_be_dirty())
+        self.slots.lock().get(&inode).is_some_and(|slot| slot.kernel.may_be_dirty())
     }
 
     /// Notes a write to an inode.
@@ -361,7 +354,7 @@ struct HandedInode {
     written: bool,
     owner: Option<Owner>,
     losses: Losses,
-    pages: HandedPages,
+    pages: HandedKernelInode,
 }
 
 impl OpenInodes {
@@ -380,7 +373,7 @@ impl OpenInodes {
                 written,
                 owner,
                 losses: slot.file.losses(),
-                pages: slot.pages.handed(),
+                pages: slot.kernel.handed(),
             }
         });
         HandedInodes { open: open.collect(), untold: self.untold.lock().clone() }
@@ -391,7 +384,7 @@ impl OpenInodes {
             self.open(client, inode).await?.inherit_losses(losses);
             if let Some(slot) = self.slots.lock().get_mut(&inode) {
                 (slot.opens, slot.written, slot.owner) = (opens, written, owner);
-                slot.pages.inherit(pages);
+                slot.kernel.inherit(pages);
             }
         }
         *self.untold.lock() = handed.untold;

@@ -65,20 +65,9 @@ impl Opening<'_> {
         self.done = true;
         let file = self.file.clone();
         let shared = &self.fs.shared;
-        // The mount told the kernel the file's owner before this open. Keep that owner with the open file.
-        if let Some(owner) = self.fs.known_owner(file.inode()) {
-            shared.inodes.tell_owner(owner);
-        }
-        let (owed, endings) = self.fs.shared.inodes.unlocks(file.inode());
-        let pages = self.fs.shared.inodes.pages(file.inode());
-        pages.opened(file.version(), is_readable(flags) && is_writable(flags));
-        shared.pinned_reads.paged(None, file.inode(), &pages);
-        pages.growth.opened(is_readable(flags));
-        pages.truncate_guard.opened(file.version());
-        shared.kernel.size(file.inode()).into_iter().for_each(|size| pages.sizes.add(size));
-        // Reads and writes bypass the kernel's cache, because a cached read could stop at an outdated size
-        // (decision 0037). But before Linux 6.6, only cached files can be mapped shared. An append bypasses
-        // the cache even there: the kernel would split it at the end of a page.
+        let (owed, endings) = shared.inodes.unlocks(file.inode());
+        let kernel = self.fs.note_open(&file, is_readable(flags), is_writable(flags));
+        // An append never uses the kernel's cache, which would split it at the end of a page.
         let may_be_mapped = is_readable(flags) && flags & (flag::APPEND | flag::DIRECT) == 0;
         let is_cached = reads_pages || (may_be_mapped && shared.uses_page_cache.load(Ordering::Relaxed));
         let open = OpenFile {
@@ -93,7 +82,7 @@ impl Opening<'_> {
             locked: Mutex::default(),
             owed,
             endings,
-            pages,
+            kernel,
         };
         let flags =
             OpenFlags { direct_io: !is_cached, parallel_direct_writes: !is_cached, ..OpenFlags::default() };
@@ -129,24 +118,20 @@ impl MountFs {
         let attr = self.attr_to_open(inode, flags).await.map_err(|e| errno(&e))?;
         let used = Self::opened(&opening, &attr)?;
         let cred = caller::writer(&caller, attr.mode);
+        let kernel = self.shared.inodes.kernel(inode).unwrap_or_default();
         if flags & flag::TRUNCATE != 0 {
             opening.truncate(&cred, used).await?;
-            self.shared.inodes.pages(inode).sizes.add(0);
+            kernel.emptied();
         }
         // Pages from before the first open have an unknown version. The kernel has dropped them by the time
         // it fills a new one. If the refresh fails, the kernel drops the pages itself.
-        let pages = self.shared.inodes.pages(inode);
-        let is_fresh = pages.any()
+        let is_fresh = kernel.has_pages()
             && flags & flag::TRUNCATE == 0
-            && self.refresh_pages(&opening.file, &pages).await.is_ok();
-        let reads_pages = self.reads_pages(&attr, flags);
-        if self.shared.page_cache.is_on() && !reads_pages {
-            // The attributes may have the long life, and this opener is owed exact ones.
-            self.shared.notifier.barrier(self.number(inode));
-        }
+            && self.refresh_pages(&opening.file, &kernel).await.is_ok();
+        let reads_pages = self.choose_pages(&attr, flags);
         let mut opened = opening.finish(cred, flags, reads_pages);
         opened.flags.keep_cache = (reads_pages && self.keeps_pages(&attr, flags, opened.handle)) || is_fresh;
-        self.shared.create_races.opened(caller.pid);
+        self.end_create_race(caller.pid);
         Ok(Answer::Open(opened))
     }
 
@@ -203,7 +188,7 @@ impl MountFs {
             }
             break (opening, self.with_own_writes(attr).await?, cred);
         };
-        self.shared.create_races.opened(caller.pid);
+        self.end_create_race(caller.pid);
         let opened = opening.finish(cred, flags, false);
         Ok(Answer::Create(self.entry(&attr), opened))
     }
@@ -268,8 +253,8 @@ impl MountFs {
         if open.writable {
             open.file.closed_by_writer();
         }
-        if open.pages.any() {
-            self.shared.page_cache.closed(handle, &open);
+        if open.kernel.has_pages() {
+            self.note_close(handle, &open);
         }
         // Forget the lock owners first, because the kernel may reuse their numbers from now on.
         let numbers = std::mem::take(&mut *open.lockers.lock());
@@ -300,7 +285,7 @@ impl MountFs {
     pub(super) async fn flush(&self, handle: u64, lock_owner: u64) -> Result<Answer, Errno> {
         let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         let inode = open.file.inode();
-        self.shared.page_cache.closed(handle, &open);
+        self.note_close(handle, &open);
         open.lockers.lock().remove(&lock_owner);
         // Register the close before the owner is forgotten. If the cluster grants the owner another lock
         // after that, the lock request then waits for this close.
@@ -375,10 +360,10 @@ impl MountFs {
         open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
         // The answer to the publish saves a query.
         let knows_all = has_written && !open.file.has_other_writers();
-        if knows_all && !open.pages.any() && open.pages.is_current(&open.file, open.file.version()) {
+        if knows_all && !open.kernel.has_pages() && open.kernel.is_current(&open.file, open.file.version()) {
             return Ok(Answer::Done);
         }
-        if let Err(error) = self.refresh(&open).await {
+        if let Err(error) = self.refresh_pages(&open.file, &open.kernel).await {
             // Only log the error: the bytes are stored, so fsync has succeeded.
             logs::warn!(inode = open.file.inode().0, %error, "mappings of a file may show old contents: its pages could not be dropped");
         }

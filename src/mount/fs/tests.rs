@@ -642,7 +642,7 @@ async fn a_lock_whose_request_was_given_up_is_given_back() {
     let fs = MountFs::new(fake.client().await, usual(), notifier.clone());
     let other = fake.client().await;
     let (inode, handle) = create(&fs, "a").await;
-    fs.shared.files.get(handle).unwrap().pages.read();
+    fs.shared.files.get(handle).unwrap().kernel.page_read();
     publish(&other, "text").await;
     let locked = fs.setlk(record(handle, 7, KernelLockKind::Exclusive, (0, 9)));
     assert!(runtime::timeout(Duration::from_millis(200), locked).await.is_err());

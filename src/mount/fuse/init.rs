@@ -25,9 +25,7 @@ use super::options::{Negotiated, Options, Transport};
 /// - `sync(2)` and `syncfs(2)` reach the mount (FUSE 7.47, and only for the root of the machine);
 /// - `.` and `..` can be looked up (for NFS export).
 ///
-/// `ATOMIC_O_TRUNC` is not among them: the kernel checks only after the open whether the caller may truncate
-/// (`handle_truncate`), so a refused call would have emptied the file. `ASYNC_DIO` must be among them:
-/// without it, io_uring repeats a short read at the same offset (decision 0037).
+/// `ATOMIC_O_TRUNC` must not be among them, and `ASYNC_DIO` must (docs/kernel-workarounds.md).
 const WANTED: u64 = cap::POSIX_ACL
     | cap::ASYNC_READ
     | cap::POSIX_LOCKS

@@ -331,7 +331,7 @@ fn agree(device: &Device, options: &Options, rings: bool) -> Result<Negotiated, 
         }
         match init::negotiate(body, options, rings, page_len) {
             Init::Agreed(answer, negotiated) => {
-                let answer = super::request_timeout::lengthen(answer);
+                let answer = super::request_timeout::lengthen(super::request_timeout::SETTINGS, answer);
                 device.answer(header.unique, Ok(Encoded::head(&answer)));
                 return Ok(negotiated);
             }

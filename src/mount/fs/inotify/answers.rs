@@ -119,9 +119,8 @@ impl MountFs {
                 // once more.
                 self.shared.echo_state.withheld.store(number_of(node), SeqCst);
                 let (attr, _) = self.true_attr(node, request, interrupt).await?;
-                if let Some(pages) = self.shared.inodes.open_pages(self.inode(node)) {
-                    pages.mask();
-                    pages.sizes.set(attr.size);
+                if let Some(kernel) = self.shared.inodes.kernel(self.inode(node)) {
+                    kernel.attrs_forced(attr.size);
                 }
                 Ok(Answer::Attr { attr, ttl: TTL })
             }

@@ -1,7 +1,6 @@
 //! Keeps echoes out of the way while the kernel moves a directory that a lookup has found in a new parent.
 //!
-//! The kernel only tries the locks for that (`__d_unalias`). If an echo has one, the lookup is repeated, and
-//! would get a second node: one without the mounts inside the directory, and without its watches.
+//! A repeated lookup would get a second node, without the directory's mounts and watches.
 //! Holds: every wait is bounded, because an echo may itself wait for the lock that a lookup holds.
 
 use std::sync::atomic::Ordering::SeqCst;

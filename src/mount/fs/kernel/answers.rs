@@ -1,9 +1,8 @@
 //! Answers that the kernel may keep for longer than the client expects.
 //!
-//! The time to live of an answer begins when its caller wakes. Most callers soon send their next request,
-//! which proves that they woke in time. The other answers stay here until they have surely expired. If the
-//! client gives up an inode of such an answer, the answer is *outdated*. A path walk needs the attributes of
-//! each directory, so the mount withholds them until the outdated names of the directory have expired.
+//! Most callers soon send their next request, which proves that they woke in time. The other answers stay
+//! here until they have surely expired. If the client gives up an inode of such an answer, the answer is
+//! *outdated*, and the mount withholds the attributes of its directory.
 //!
 //! Holds: each thread has at most one answer that it has not taken, for a bounded time.
 //! Not here: callers in another PID namespace, whose threads all have the number 0.

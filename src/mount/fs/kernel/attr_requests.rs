@@ -1,10 +1,7 @@
 //! Requests for attributes whose answers `kernel` does not follow: they are not finished, or go to a thread
 //! that the mount cannot see.
 //!
-//! The kernel caches an answer only when the asking thread wakes up. If another thread changes a directory
-//! meanwhile, the kernel caches the old attributes of that directory, unless the mount tells it to forget
-//! them. That costs the next call a request, so the mount does it only if an answer may be on its way.
-//!
+//! A barrier after a change of a directory costs the next call a request, so only such an answer causes one.
 //! Holds: in doubt, [`AttrRequests::has_any`] is true.
 
 use std::time::Duration;
@@ -19,7 +16,7 @@ const TAKEN_AFTER: Duration = Duration::from_secs(1);
 const UNKNOWN_THREAD: u32 = 0;
 
 #[derive(Debug, Default)]
-pub(in crate::fs) struct AttrRequests(Mutex<State>);
+pub(super) struct AttrRequests(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -30,19 +27,19 @@ struct State {
 }
 
 /// A guard for a request. The request counts as running until the guard is dropped.
-pub(in crate::fs) struct AttrRequest<'a> {
+pub(super) struct AttrRequest<'a> {
     attr_requests: &'a AttrRequests,
     thread: u32,
 }
 
 impl AttrRequests {
-    pub(in crate::fs) fn begin(&self, thread: u32) -> AttrRequest<'_> {
+    pub(super) fn begin(&self, thread: u32) -> AttrRequest<'_> {
         self.0.lock().running += 1;
         AttrRequest { attr_requests: self, thread }
     }
 
     /// True if such an answer may be on its way.
-    pub(in crate::fs) fn has_any(&self) -> bool {
+    pub(super) fn has_any(&self) -> bool {
         let state = self.0.lock();
         state.running > 0 || state.answered.is_some_and(|at| at.elapsed() < TAKEN_AFTER)
     }

@@ -1,8 +1,5 @@
-//! Which directories have had requests lately.
+//! Which directories have had requests lately. Names are dropped only in quiet ones.
 //!
-//! A notification about a name waits for the lock of its directory, and no signal ends that wait. If the
-//! mount were killed while the holder of the lock waits for an answer, both would hang. So names are dropped
-//! only in quiet directories.
 //! Holds: in doubt, a directory is not quiet.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

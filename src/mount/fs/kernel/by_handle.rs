@@ -1,10 +1,6 @@
 //! Decides who may find an inode by its file handle, if the kernel does not have it.
 //!
-//! Such an inode has no name in the kernel. That is enough for file servers. But an overlay filesystem also
-//! finds the lower file of each copied one in this way (`ovl_check_origin`), and then checks its name at each
-//! path walk. That check fails with ESTALE, from Linux 6.16 on without a request (`fuse_dentry_revalidate`).
-//! An overlay that is told that the handle is stale does without the lower file.
-//!
+//! File servers may. An overlay is told that the handle is stale, and does without the lower file.
 //! Holds: only a caller that is seen to walk a path is refused.
 
 use std::collections::HashMap;
@@ -25,16 +21,16 @@ const MOUNTS: [libc::c_long; 2] = [libc::SYS_mount, libc::SYS_fsconfig];
 
 /// The threads that have lately opened a file by its handle.
 #[derive(Debug, Default)]
-pub(in crate::fs) struct FileServers(Mutex<HashMap<u32, Instant>>);
+pub(super) struct FileServers(Mutex<HashMap<u32, Instant>>);
 
 /// True if the kernel asks for the inode of a file handle.
-pub(in crate::fs) fn is_asked(request: &Request) -> bool {
+pub(super) fn is_asked(request: &Request) -> bool {
     matches!(&request.op, Op::Lookup { name } if name == ".")
 }
 
 impl FileServers {
     /// True if `thread` may find an inode by its handle.
-    pub(in crate::fs) async fn admit(&self, thread: u32) -> bool {
+    pub(super) async fn admit(&self, thread: u32) -> bool {
         let is_known = self.0.lock().get(&thread).is_some_and(|seen| seen.elapsed() < SPARED);
         if is_known {
             return true;

@@ -1,8 +1,7 @@
 //! Decides whether a create may open a file that another machine has made a moment earlier.
 //!
-//! The kernel found no such name, so it has not checked the permissions of that file. The answer ESTALE makes
-//! the kernel look the name up again and check them, but only once in a call. If the same thread loses the
-//! race again, the mount checks, with the rights that it sees in `/proc`.
+//! The first lost race gets ESTALE, so that the kernel checks the file's permissions. If the same thread
+//! loses again, the mount checks, with the rights that it sees in `/proc`.
 
 use std::collections::HashMap;
 
@@ -19,7 +18,7 @@ const STICKY: u32 = 0o1000;
 
 /// The threads whose create was lately answered with ESTALE.
 #[derive(Debug, Default)]
-pub(in crate::fs) struct CreateRaces(Mutex<HashMap<u32, Instant>>);
+pub(super) struct CreateRaces(Mutex<HashMap<u32, Instant>>);
 
 impl CreateRaces {
     /// Notes that `thread` has lost a race. True if the kernel may be repeating its call already.
@@ -28,16 +27,16 @@ impl CreateRaces {
         losers.retain(|_, at| at.elapsed() < STARVED_MAX);
         losers.insert(thread, runtime::now()).is_some()
     }
-
-    /// Notes that `thread` has opened a file. The number 0 stands for many threads, so it stays.
-    pub(in crate::fs) fn opened(&self, thread: u32) {
-        if thread != 0 {
-            self.0.lock().remove(&thread);
-        }
-    }
 }
 
 impl MountFs {
+    /// Notes that `thread` has opened a file. The number 0 stands for many threads, so it stays.
+    pub(in crate::fs) fn end_create_race(&self, thread: u32) {
+        if thread != 0 {
+            self.shared.workarounds.create_races.0.lock().remove(&thread);
+        }
+    }
+
     /// The rights with which `caller` opens the file `made` in `parent`.
     pub(in crate::fs) async fn rights_after_race(
         &self,
@@ -48,7 +47,7 @@ impl MountFs {
         if made.kind == FileKind::File && made.uid == caller.uid {
             return Ok(caller::bare_cred(caller));
         }
-        if !self.shared.create_races.loses_again(caller.pid) {
+        if !self.shared.workarounds.create_races.loses_again(caller.pid) {
             return Err(Errno::STALE);
         }
         // Only the kernel can follow a symlink or open a special file.

@@ -1,9 +1,7 @@
 //! Files whose name and attributes the kernel keeps for longer than a recall waits (`-o pagecache`).
 //!
-//! A path walk needs the attributes of each directory, and those keep their short life. So when the lease on
-//! such a file ends, the mount withholds the attributes of the file's directory until the name has expired.
-//! The other client does not wait.
-//!
+//! When the lease on such a file ends, the mount withholds the attributes of the file's directory until the
+//! name has expired. The other client does not wait.
 //! Holds: the table is bounded, and each wait ends by itself. Methods take `now`. (Decision 0046.)
 //! Not here: which files get a long life (`page_cache`).
 

@@ -9,133 +9,133 @@
 //!
 //! So the mount drops the page again before it answers the write. Until that answer, the mount skips the
 //! range of the write when it stores pages that the kernel writes back.
-//! Before Linux 6.16, a drop does not wait for copies of the page that are on their way to the mount. The
-//! next read of the page does (`fuse_wait_on_page_writeback`), so the range is skipped until then.
-//! Holds: when write(2) returns, the kernel has no page of its range that lacks the written bytes.
+//! Copies of the page may still be on their way then, so the range is skipped until the page is read again.
+//! Holds: when write(2) returns, the kernel has no page of its range that lacks the written bytes. No range
+//! is skipped while the kernel may have a page of it that a program can change.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
+use parking_lot::Mutex;
 
-use super::dropped_ranges::around;
-use super::mapped::Pages;
-use crate::fs::MountFs;
-use crate::fuse::{Answer, Caller, Errno};
+use crate::fuse::Errno;
 use crate::runtime;
+use crate::types::InodeId;
 
-/// Longest time that a write waits for the kernel to drop the cached pages of its range. To drop the pages,
-/// the kernel may have to send another request. It cannot queue that request while many asynchronous writes
-/// are waiting, so a wait without a limit might never end.
+/// Longest wait for a drop. The kernel may have to send another request for it, and cannot queue that while
+/// many asynchronous writes are waiting.
 const DROP_PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum number of dropped ranges: more than writes overtake a request that the kernel has queued.
+const DROPPED_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct MappedWrites {
+    /// The ranges of the write(2) calls in progress.
+    writes: Mutex<Vec<Range<u64>>>,
+    /// Written ranges whose pages the kernel has not filled since their drop, the oldest first.
+    dropped: Mutex<VecDeque<Range<u64>>>,
+    /// Held while the mount stores pages that the kernel has written back.
+    pub(super) storing: tokio::sync::Mutex<()>,
+}
 
 /// A write(2) in progress.
-struct Writing<'p>(&'p Pages, Range<u64>);
+pub(super) struct Writing<'m> {
+    of: &'m MappedWrites,
+    range: Range<u64>,
+    is_dropping: bool,
+}
 
-impl<'p> Writing<'p> {
-    fn begin(pages: &'p Pages, range: Range<u64>) -> Self {
-        pages.writes.lock().push(range.clone());
-        Self(pages, range)
+impl MappedWrites {
+    pub(super) fn begin(&self, range: Range<u64>) -> Writing<'_> {
+        self.writes.lock().push(range.clone());
+        Writing { of: self, range, is_dropping: false }
+    }
+
+    /// The parts of written-back pages that are not older than a write(2).
+    pub(super) fn to_store(&self, range: Range<u64>) -> Vec<Range<u64>> {
+        let mut newer = self.writes.lock().clone();
+        newer.extend(
+            self.dropped.lock().iter().filter(|one| one.start < range.end && range.start < one.end).cloned(),
+        );
+        newer
+            .iter()
+            .fold(vec![range], |parts, write| parts.iter().flat_map(|part| around(part, write)).collect())
+    }
+
+    /// Notes that the kernel may have the pages that `range` touches.
+    pub(super) fn filled(&self, range: Range<u64>) {
+        let (mut ranges, page_len) = (self.dropped.lock(), rustix::param::page_size() as u64);
+        let pages = range.start - range.start % page_len..range.end.next_multiple_of(page_len);
+        *ranges = ranges.drain(..).flat_map(|old| around(&old, &pages)).collect();
+    }
+}
+
+impl Writing<'_> {
+    /// Ends the write with `dropping`, which makes the kernel drop its pages when it is polled.
+    pub(super) async fn end(mut self, inode: InodeId, dropping: impl Future<Output = Result<(), Errno>>) {
+        {
+            let mut ranges = self.of.dropped.lock();
+            let excess = ranges.len().saturating_sub(DROPPED_MAX);
+            ranges.drain(..excess);
+            ranges.push_back(self.range.clone());
+        }
+        self.is_dropping = true;
+        self.is_dropping = !matches!(runtime::timeout(DROP_PATIENCE, dropping).await, Ok(Ok(())));
+        if self.is_dropping {
+            logs::warn!(
+                inode = inode.0,
+                offset = self.range.start,
+                "a memory mapping may show old bytes: the kernel did not drop the page after a write"
+            );
+        }
     }
 }
 
 impl Drop for Writing<'_> {
     fn drop(&mut self) {
-        let mut writes = self.0.writes.lock();
-        if let Some(at) = writes.iter().position(|range| *range == self.1) {
+        if self.is_dropping {
+            self.of.filled(self.range.clone());
+        }
+        let mut writes = self.of.writes.lock();
+        if let Some(at) = writes.iter().position(|range| *range == self.range) {
             writes.swap_remove(at);
         }
     }
 }
 
-/// The parts of `range` that none of `writes` covers.
-fn uncovered(range: Range<u64>, writes: &[Range<u64>]) -> Vec<Range<u64>> {
-    writes
-        .iter()
-        .fold(vec![range], |parts, write| parts.iter().flat_map(|part| around(part, write)).collect())
-}
-
-impl MountFs {
-    /// The answer to a write request that has failed; `len` is the number of its bytes.
-    ///
-    /// Pages that the kernel writes back count as written, and the file keeps the error. The kernel would
-    /// give it to the first close only, of whichever process, and would not tell the mount of that close
-    /// (`fuse_flush`): the record locks of the process would stay.
-    pub(in crate::fs) fn write_failed(
-        &self,
-        thread: u32,
-        (handle, len, from_cache): (u64, usize, bool),
-        error: Errno,
-    ) -> Result<Answer, Errno> {
-        let open = self.shared.files.get(handle).ok_or(error)?;
-        if !from_cache {
-            open.pages.truncate_guard.failed(thread, error);
-            return Err(error);
-        }
-        let len = u32::try_from(len).map_err(|_| error)?;
-        open.file.note_refused(len, error.raw_os_error());
-        Ok(Answer::Written(len))
-    }
-
-    /// Answers a write request. The request comes from write(2) or, with `from_cache`, from pages that the
-    /// kernel writes back.
-    pub(in crate::fs) async fn write_beside_pages(
-        &self,
-        caller: Caller,
-        handle: u64,
-        offset: u64,
-        data: Bytes,
-        flags: u32,
-        from_cache: bool,
-    ) -> Result<Answer, Errno> {
-        let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
-        let (pages, inode) = (&open.pages, open.file.inode());
-        let len = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
-        let range = offset..offset.saturating_add(len.into());
-        if from_cache {
-            self.shared.pinned_reads.written_back(inode);
-            let _storing = pages.storing.lock().await;
-            let mut newer = pages.writes.lock().clone();
-            newer.extend(pages.dropped.within(&range));
-            let parts = uncovered(range, &newer);
-            let index = |at: u64| usize::try_from(at - offset).expect("within the request");
-            for part in parts {
-                let bytes = data.slice(index(part.start)..index(part.end));
-                self.write(caller.clone(), handle, part.start, bytes, flags, true).await?;
-            }
-            return Ok(Answer::Written(len));
-        }
-        let _writing = Writing::begin(pages, range.clone());
-        if pages.any() {
-            // Wait for written-back pages that are being stored right now. The request that stores them began
-            // before this range was registered, so that request does not skip the range.
-            drop(pages.storing.lock().await);
-        }
-        let written = self.write(caller, handle, offset, data, flags, false).await?;
-        if pages.any() && len > 0 {
-            let begun = pages.dropped.begin(range);
-            let dropping = self.shared.notifier.drop_range(self.number(inode), (offset, len.into()));
-            if matches!(runtime::timeout(DROP_PATIENCE, dropping).await, Ok(Ok(()))) {
-                begun.done();
-            } else {
-                logs::warn!(
-                    inode = inode.0,
-                    offset,
-                    "a memory mapping may show old bytes: the kernel did not drop the page after a write"
-                );
-            }
-        }
-        Ok(written)
-    }
+/// The parts of `range` outside `gap`.
+fn around(range: &Range<u64>, gap: &Range<u64>) -> impl Iterator<Item = Range<u64>> + use<> {
+    let parts = [range.start..range.end.min(gap.start), range.start.max(gap.end)..range.end];
+    parts.into_iter().filter(|part| !part.is_empty())
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::{pending, ready};
+
+    use futures::FutureExt;
+
     use super::*;
 
     #[test]
     fn a_page_is_stored_around_the_writes_in_progress() {
-        assert_eq!(uncovered(10..50, &[30..35, 0..12, 32..40, 60..70]), [12..30, 40..50]);
-        assert_eq!(uncovered(10..50, &[0..20, 20..50]), []);
+        let mapped = MappedWrites::default();
+        let _writes = [30..35, 0..12, 32..40, 60..70].map(|range| mapped.begin(range));
+        assert_eq!(mapped.to_store(10..50), [12..30, 40..50]);
+        let _whole = mapped.begin(12..50);
+        assert_eq!(mapped.to_store(10..50), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_range_counts_as_dropped_until_its_page_is_filled_or_its_drop_fails() {
+        let (mapped, page, inode) = (MappedWrites::default(), rustix::param::page_size() as u64, InodeId(5));
+        mapped.begin(10..3 * page).end(inode, ready(Ok(()))).await;
+        mapped.begin(4 * page..5 * page).end(inode, ready(Err(Errno::IO))).await;
+        mapped.begin(5 * page..6 * page).end(inode, pending()).await;
+        let given_up = mapped.begin(6 * page..7 * page).end(inode, pending()).now_or_never();
+        mapped.filled(page + 1..page + 2);
+        assert_eq!(given_up, None);
+        assert_eq!(mapped.to_store(0..8 * page), [0..10, page..2 * page, 3 * page..8 * page]);
     }
 }

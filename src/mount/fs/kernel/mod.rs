@@ -1,33 +1,33 @@
-//! What the kernel has from this mount: inodes, names, and answers with a time to live.
+//! All that the mount knows of the kernel, and its workarounds. docs/kernel-workarounds.md lists them.
 //!
-//! Every request passes [`KernelCache::begin`] and [`Call::end`]. The client calls in as well: when it gives
-//! up a lease or a delegation, and when the cluster asks who holds an orphan.
+//! Every request passes `serve`. [`KernelCache`] follows inodes, names and answers with a time to live; the
+//! client calls it when it gives up a lease or a delegation, and when the cluster asks who holds an orphan.
+//! [`KernelInode`] follows the size and the pages of an open file.
 //!
 //! Holds: a caller that wakes late keeps no answer beyond a change (`answers`). An orphan lives while the
-//! kernel has it (`nodes`); the mount makes the kernel drop the orphan's names, so that only programs keep
-//! it. Decision 0037 has the reasons.
-//! Not here: pages of files (`mapped`).
+//! kernel has it (`nodes`); the mount drops the orphan's names, so that only programs keep it.
 
 mod answers;
-pub(super) mod attr_requests;
+mod attr_requests;
 mod busy_dirs;
-pub(super) mod by_handle;
-pub(super) mod create_race;
-mod dropped_ranges;
+mod by_handle;
+mod create_race;
 mod growth;
+mod inode;
 mod long_ttl;
-pub(super) mod mapped;
+mod mapped;
 mod mapped_writes;
 mod nodes;
-pub(super) mod owner_cache;
-pub(super) mod page_cache;
-pub(super) mod pinned_reads;
-pub(super) mod size_limit;
+mod owner_cache;
+mod page_cache;
+mod pinned_reads;
+mod serve;
+mod size_limit;
 mod sizes;
 #[cfg(test)]
 mod tests;
 mod truncate_guard;
-pub(super) mod wakeup;
+mod wakeup;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -38,7 +38,6 @@ use parking_lot::Mutex;
 use rustix::fs::RenameFlags;
 use tokio::sync::Notify;
 
-use self::owner_cache::Owner;
 use self::wakeup::STARVED_MAX;
 use super::super::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
 use super::caller;
@@ -50,9 +49,12 @@ use crate::types::{FileKind, InodeId, Name};
 pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
 use self::busy_dirs::{BusyDirs, Running};
+pub(super) use self::inode::{HandedKernelInode, KernelInode, Write};
 use self::long_ttl::{LIFE, LongTtls};
 use self::nodes::Nodes;
 pub(super) use self::nodes::{Attempt, Dentry, HandedNodes, number_of};
+pub(super) use self::owner_cache::Owner;
+pub(super) use self::pinned_reads::Piece;
 
 /// A directory is quiet after this time without a request.
 const QUIET: Duration = Duration::from_millis(20);
@@ -62,6 +64,18 @@ const NEXT_STEP_MAX: Duration = Duration::from_millis(200);
 const LEASE_MARGIN: Duration = Duration::from_millis(50);
 /// Longer than a mount takes for a full queue of echoes.
 const LATELY: Duration = Duration::from_secs(300);
+
+/// The state of the workarounds that concern no single open file.
+#[derive(Debug, Default)]
+pub(super) struct Workarounds {
+    attr_requests: attr_requests::AttrRequests,
+    create_races: create_race::CreateRaces,
+    file_servers: by_handle::FileServers,
+    owner_cache: owner_cache::OwnerCache,
+    page_cache: page_cache::PageCache,
+    pinned_reads: pinned_reads::PinnedReads,
+    size_limits: size_limit::SizeLimits,
+}
 
 #[derive(Debug)]
 pub(super) struct KernelCache {
@@ -215,10 +229,8 @@ impl KernelCache {
         self.state.lock().nodes.last_attr(self.number(inode)).map(|attr| attr.size)
     }
 
-    /// The answer to a lookup that has failed with `error` because the cluster is away, if the kernel has the
-    /// name. After any such error, the kernel would drop the name and detach all mounts on it and below it
-    /// (`fuse_dentry_revalidate`). So it gets the node that it has, without attributes. The thread then
-    /// enters a mount, or asks for the attributes; that request gets the error.
+    /// The answer to a lookup that has failed because the cluster is away: the node that the kernel has, with
+    /// no attributes. The thread then enters a mount, or asks for the attributes; that request gets `error`.
     fn keep_name(&self, mut lookup: Arrival, name: &Dentry, error: Errno) -> Option<Entry> {
         let mut state = self.state.lock();
         let node = state.nodes.named(name)?;
@@ -233,8 +245,7 @@ impl KernelCache {
         Some(Entry { inode: node, generation: 0, attr, entry_ttl: Duration::ZERO, attr_ttl: Duration::ZERO })
     }
 
-    /// Call this before an entry is noted. The kernel drops its access lists when it asks for attributes or
-    /// repeats a lookup, but not when it finds an inode under a new name (`fuse_iget`).
+    /// Call this before an entry is noted: under a new name, the kernel would keep its access lists.
     fn drop_old_lists(&self, entry: &Entry) {
         let may_be_old = self.state.lock().nodes.may_have_old_list(entry.inode, entry.attr.ctime);
         if may_be_old {

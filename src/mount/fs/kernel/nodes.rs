@@ -1,9 +1,7 @@
 //! The inodes that the kernel has, and the names under which it has them.
 //!
-//! The kernel calls an inode by a *node id*, which is normally its `st_ino`. The kernel keeps a directory in
-//! one place only. If a lookup finds the directory in another parent, the kernel moves it there. During a
-//! rename it cannot: it repeats the call once, and then fails with ESTALE. So a thread that repeats such a
-//! lookup gets a second node id for the directory, which differs in the top byte. So does a directory that
+//! The kernel calls an inode by a *node id*, which is normally its `st_ino`. A thread that repeats the lookup
+//! of a moved directory gets a second node id for it, which differs in the top byte. So does a directory that
 //! returns from the trash while the kernel still holds it as removed.
 //!
 //! Holds: the table is bounded, and never counts more references than the kernel has.

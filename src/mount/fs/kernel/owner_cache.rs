@@ -1,9 +1,7 @@
 //! The owner of each inode, as the mount last reported it to the kernel.
 //!
-//! The kernel lets only the owner change the mode, the times and the access list of an inode. When a program
-//! makes such a change through a descriptor, the kernel checks the caller against the owner in its cache, but
-//! another mount may have changed the owner since. So `attrs` sends such a change in the name of the cached
-//! owner, and the cluster refuses it if the owner has changed.
+//! The kernel checks a `chmod` and the like against this owner. So `attrs` sends the change in that name, and
+//! the cluster refuses it if the owner has changed.
 //!
 //! Holds: memory is bounded. The owner of an open file is kept with the file (`open_files`). Other inodes
 //! share the slots here. An inode that has lost its slot to another one has the owner that `kernel` has noted
@@ -12,6 +10,7 @@
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::fs::MountFs;
 use crate::types::{Attr, Cred, InodeId, Version};
 
 /// The number of slots. One system call may look an inode up and then change it. There are enough slots that
@@ -36,7 +35,7 @@ impl Owner {
     }
 
     /// An owner from an unknown version, which every later answer replaces.
-    pub(in crate::fs) fn noted(inode: InodeId, uid: u32, gid: u32) -> Self {
+    pub(super) fn noted(inode: InodeId, uid: u32, gid: u32) -> Self {
         Self { inode, version: Version(0), uid, gid }
     }
 
@@ -59,7 +58,7 @@ impl Owner {
 
 /// The table of owners. Several inodes may share a slot.
 #[derive(Debug)]
-pub(in crate::fs) struct OwnerCache(Box<[Mutex<Owner>]>);
+pub(super) struct OwnerCache(Box<[Mutex<Owner>]>);
 
 impl Default for OwnerCache {
     fn default() -> Self {
@@ -73,15 +72,27 @@ impl OwnerCache {
         &self.0[usize::try_from(inode.0 % SLOTS as u64).unwrap_or(0)]
     }
 
-    /// Notes the owner of an inode, as the mount reports it to the kernel.
-    pub(in crate::fs) fn tell(&self, owner: Owner) {
-        self.slot(owner.inode).lock().tell(owner);
+    /// The owner of an inode, unless another inode has taken its slot.
+    fn owner(&self, inode: InodeId) -> Option<Owner> {
+        Some(*self.slot(inode).lock()).filter(|owner| owner.inode == inode)
+    }
+}
+
+impl MountFs {
+    /// Notes which owner of an inode the mount is about to report to the kernel.
+    pub(in crate::fs) fn tell_owner(&self, attr: &Attr) {
+        self.shared.workarounds.owner_cache.slot(attr.inode).lock().tell(Owner::of(attr));
+        self.shared.inodes.tell_owner(Owner::of(attr));
     }
 
-    /// The owner of an inode, unless another inode has taken its slot.
-    pub(in crate::fs) fn owner(&self, inode: InodeId) -> Option<Owner> {
-        let owner = *self.slot(inode).lock();
-        (owner.inode == inode).then_some(owner)
+    /// The owner and the group of an inode as the kernel knows them, if the mount remembers them.
+    pub(in crate::fs) fn told_owner(&self, inode: InodeId) -> Option<Cred> {
+        self.shared.inodes.owner(inode).or_else(|| self.known_owner(inode)).map(Owner::cred)
+    }
+
+    /// The owner of an inode that is not an open file, as the kernel knows it.
+    pub(super) fn known_owner(&self, inode: InodeId) -> Option<Owner> {
+        self.shared.workarounds.owner_cache.owner(inode).or_else(|| self.shared.kernel.owner(inode))
     }
 }
 
@@ -94,7 +105,12 @@ mod tests {
         let owner_cache = OwnerCache::default();
         assert_eq!(owner_cache.owner(InodeId(5)), None);
         let tell = |inode, version, uid| {
-            owner_cache.tell(Owner { inode: InodeId(inode), version: Version(version), uid, gid: uid + 1 });
+            owner_cache.slot(InodeId(inode)).lock().tell(Owner {
+                inode: InodeId(inode),
+                version: Version(version),
+                uid,
+                gid: uid + 1,
+            });
         };
         let owner = |inode| owner_cache.owner(InodeId(inode)).map(|owner| (owner.uid, owner.gid));
         tell(5, 1, 10);

@@ -25,7 +25,7 @@ const AT_REST: u64 = 3_000_000_000;
 const FILES_MAX: usize = 200_000;
 
 #[derive(Debug, Default)]
-pub(in crate::fs) struct PageCache {
+pub(super) struct PageCache {
     is_on: AtomicBool,
     files: Mutex<HashMap<InodeId, LastDrop>>,
 }
@@ -44,13 +44,15 @@ fn is_at_rest(changed: Timestamp) -> bool {
 }
 
 impl PageCache {
-    pub(in crate::fs) fn is_on(&self) -> bool {
+    pub(super) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
+}
 
+impl MountFs {
     /// Notes a `close(2)`, or the end of a program that ran from the file.
-    pub(in crate::fs) fn closed(&self, handle: u64, open: &OpenFile) {
-        let mut files = self.files.lock();
+    pub(in crate::fs) fn note_close(&self, handle: u64, open: &OpenFile) {
+        let mut files = self.shared.workarounds.page_cache.files.lock();
         if open.writable {
             // The pages may show writes that are never published.
             files.remove(&open.file.inode());
@@ -58,22 +60,20 @@ impl PageCache {
             dropped.unproven.take_if(|first| *first == handle);
         }
     }
-}
 
-impl MountFs {
     pub(crate) fn keep_pages(&self, is_on: bool) {
-        self.shared.page_cache.is_on.store(is_on, Ordering::Relaxed);
+        self.shared.workarounds.page_cache.is_on.store(is_on, Ordering::Relaxed);
     }
 
     /// True if the option is on, and no opener of the file has written to it.
     pub(in crate::fs) fn is_only_read(&self, inode: InodeId) -> bool {
-        self.shared.page_cache.is_on() && self.shared.inodes.written(inode).is_none()
+        self.shared.workarounds.page_cache.is_on() && self.shared.inodes.written(inode).is_none()
     }
 
     /// Gives the long life to the only name of a leased file at rest.
     pub(in crate::fs) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
         let inode = self.inode(entry.inode);
-        if self.shared.page_cache.is_on()
+        if self.shared.workarounds.page_cache.is_on()
             && (entry.attr.kind, entry.attr.nlink) == (FileKind::File, 1)
             && is_at_rest(entry.attr.ctime)
             && self.shared.inodes.get(inode).is_none()
@@ -85,7 +85,7 @@ impl MountFs {
 
     /// Call this before an answer is noted. If it has the attributes of a directory, returns when the kernel
     /// has no wrong name with the long life there.
-    pub(in crate::fs) async fn await_long_ttls(&self, node: u64, answer: &mut Answer) {
+    pub(super) async fn await_long_ttls(&self, node: u64, answer: &mut Answer) {
         let (kernel, client) = (&self.shared.kernel, &self.shared.client);
         let Some(last) = kernel.long_ttl_until() else { return };
         match answer {
@@ -110,16 +110,22 @@ impl MountFs {
         client.has_lease(None) || (ask().await.is_ok() && client.has_lease(None))
     }
 
-    /// True if an open reads through the kernel's pages.
-    pub(in crate::fs) fn reads_pages(&self, attr: &Attr, flags: u32) -> bool {
-        flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) == 0
+    /// Decides whether an open reads through the kernel's pages.
+    pub(in crate::fs) fn choose_pages(&self, attr: &Attr, flags: u32) -> bool {
+        let reads_pages = flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) == 0
             && self.is_only_read(attr.inode)
-            && is_at_rest(attr.mtime)
+            && is_at_rest(attr.mtime);
+        if self.shared.workarounds.page_cache.is_on() && !reads_pages {
+            // The attributes may have the long life, and this opener is owed exact ones.
+            self.shared.notifier.barrier(self.number(attr.inode));
+        }
+        reads_pages
     }
 
     /// Notes such an open. True if the pages of earlier opens are still right.
     pub(in crate::fs) fn keeps_pages(&self, attr: &Attr, flags: u32, handle: u64) -> bool {
-        let (state, mut files) = ((attr.version, attr.ctime), self.shared.page_cache.files.lock());
+        let (state, mut files) =
+            ((attr.version, attr.ctime), self.shared.workarounds.page_cache.files.lock());
         if files.get(&attr.inode) != Some(&LastDrop { state, unproven: None }) {
             if files.len() >= FILES_MAX {
                 files.clear();
@@ -129,7 +135,7 @@ impl MountFs {
         }
         drop(files);
         // No read may reach the mount.
-        self.shared.inodes.pages(attr.inode).read();
+        self.shared.inodes.kernel(attr.inode).unwrap_or_default().page_read();
         if flags & flag::NO_ATIME == 0 {
             self.note_read(attr);
         }

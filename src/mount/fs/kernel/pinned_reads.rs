@@ -1,8 +1,6 @@
 //! Keeps a read from losing its bytes if its buffer is a shared mapping of a file on this mount.
 //!
-//! A direct read pins the pages of its buffer before the request is sent (`fuse_get_user_pages`). Any mmap(2)
-//! of the mapped file, and any drop of its pages, removes pinned pages too. The kernel then copies the answer
-//! into pages of no file, and reports success. No request names the buffer, so the mount looks at the caller:
+//! The kernel may drop the buffer's pinned pages. No request names the buffer, so the mount looks for it:
 //!
 //! ```text
 //! the buffer is found  ── the mount writes the bytes to the mapped file, and then answers
@@ -23,12 +21,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::mapped::Pages;
+use super::inode::{KernelInode, Write};
 use crate::fs::MountFs;
 use crate::fs::caller::{self, Descriptor, LOOK_MAX, SystemCall};
 use crate::fs::convert::errno;
 use crate::fuse::read_buffers::{self, Mapping, Read};
-use crate::fuse::{Answer, Caller, Errno};
+use crate::fuse::{Caller, Errno};
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 
@@ -44,7 +42,7 @@ const SPARED_MAX: Duration = Duration::from_millis(100);
 
 /// The files that reads may go into, and the threads that read.
 #[derive(Debug, Default)]
-pub(in crate::fs) struct PinnedReads {
+pub(super) struct PinnedReads {
     has_files: AtomicBool,
     /// The minor device number of the filesystem. The major one is 0.
     minor: AtomicU32,
@@ -54,7 +52,7 @@ pub(in crate::fs) struct PinnedReads {
 #[derive(Debug, Default)]
 struct State {
     /// With the time at which the kernel last wrote pages back.
-    files: HashMap<InodeId, (Weak<Pages>, Option<Instant>)>,
+    files: HashMap<InodeId, (Weak<KernelInode>, Option<Instant>)>,
     written_back: Option<Instant>,
     threads: HashMap<u32, Thread>,
 }
@@ -97,21 +95,21 @@ impl State {
     }
 
     fn forget_closed(&mut self) {
-        self.files.retain(|_, (pages, _)| pages.strong_count() > 0);
+        self.files.retain(|_, (kernel, _)| kernel.strong_count() > 0);
     }
 }
 
 impl PinnedReads {
     /// Notes that the kernel has pages of a file; `thread` is reading them.
-    pub(in crate::fs) fn paged(&self, thread: Option<u32>, inode: InodeId, pages: &Arc<Pages>) {
-        if !pages.may_be_dirty() {
+    pub(super) fn paged(&self, thread: Option<u32>, inode: InodeId, kernel: &Arc<KernelInode>) {
+        if !kernel.may_be_dirty() {
             return;
         }
         let mut state = self.state.lock();
         if state.files.len() == state.files.capacity() {
             state.forget_closed();
         }
-        state.files.entry(inode).or_default().0 = Arc::downgrade(pages);
+        state.files.entry(inode).or_default().0 = Arc::downgrade(kernel);
         self.has_files.store(true, Ordering::SeqCst);
         if let Some(thread) = thread {
             state.thread(thread).paged.get_or_insert_with(runtime::now);
@@ -119,7 +117,7 @@ impl PinnedReads {
     }
 
     /// Notes that the kernel writes pages of a file back.
-    pub(in crate::fs) fn written_back(&self, inode: InodeId) {
+    pub(super) fn written_back(&self, inode: InodeId) {
         let (mut state, now) = (self.state.lock(), Some(runtime::now()));
         state.written_back = now;
         state.files.entry(inode).and_modify(|file| file.1 = now);
@@ -176,38 +174,16 @@ impl PinnedReads {
 impl MountFs {
     /// Tells the minor device number that the kernel has given to the filesystem.
     pub(crate) fn mounted_as(&self, minor: u32) {
-        self.shared.pinned_reads.minor.store(minor, Ordering::SeqCst);
+        self.shared.workarounds.pinned_reads.minor.store(minor, Ordering::SeqCst);
     }
 
     pub(in crate::fs) fn minor(&self) -> u32 {
-        self.shared.pinned_reads.minor.load(Ordering::SeqCst)
+        self.shared.workarounds.pinned_reads.minor.load(Ordering::SeqCst)
     }
 
-    /// Answers a read request. It comes from a direct read, unless it `fills_pages` of the kernel.
-    pub(in crate::fs) async fn read_call(
-        &self,
-        piece: Piece,
-        handle: u64,
-        len: u32,
-        flags: u32,
-        fills_pages: bool,
-    ) -> Result<Answer, Errno> {
-        if fills_pages {
-            return self.read_pages(piece.thread, handle, piece.offset, len, flags).await;
-        }
-        let answer = self.read(handle, piece.offset, len, flags).await?;
-        if let Answer::Data(parts) = &answer {
-            self.secure(piece, parts).await?;
-        }
-        Ok(answer)
-    }
-
-    /// Call this before a direct read is answered with `parts`.
-    ///
-    /// # Errors
-    /// The bytes might not arrive.
+    /// Call this before a direct read is answered with `parts`. Fails if they might not arrive.
     pub(in crate::fs) async fn secure(&self, piece: Piece, parts: &[Bytes]) -> Result<(), Errno> {
-        let (targets, thread) = (&self.shared.pinned_reads, piece.thread);
+        let (targets, thread) = (&self.shared.workarounds.pinned_reads, piece.thread);
         let has_bytes = parts.iter().any(|part| !part.is_empty());
         let Some(signs) = targets.signs(thread, piece.arrived).filter(|_| has_bytes) else { return Ok(()) };
         let began = runtime::now();
@@ -235,7 +211,7 @@ impl MountFs {
         signs: Signs,
         parts: &[Bytes],
     ) -> Result<(), Errno> {
-        let (targets, Piece { thread, offset, .. }) = (&self.shared.pinned_reads, piece);
+        let (targets, Piece { thread, offset, .. }) = (&self.shared.workarounds.pinned_reads, piece);
         let Some(call) = SystemCall::of(thread).await else { return Ok(()) };
         let rings: Arc<[Mapping]> = rings.into();
         let entered = rings.clone();
@@ -321,8 +297,8 @@ impl MountFs {
         let size = open.file.attr().await.map_err(|e| errno(&e))?.size;
         bytes.truncate(usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX));
         if !bytes.is_empty() {
-            let opener = Caller { uid: open.cred.uid, gid: open.cred.gid, ..Caller::default() };
-            self.write_beside_pages(opener, handle, offset, bytes, 0, false).await?;
+            let caller = Caller { uid: open.cred.uid, gid: open.cred.gid, ..Caller::default() };
+            self.write_direct(&open, Write { caller, handle, offset, data: bytes, flags: 0 }).await?;
         }
         Ok(())
     }
@@ -334,7 +310,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_thread_is_spared_only_for_a_while_and_without_a_reason() {
-        let (targets, pages) = (PinnedReads::default(), Arc::<Pages>::default());
+        let (targets, kernel) = (PinnedReads::default(), Arc::<KernelInode>::default());
         // Only the process of thread 7 has mappings.
         let looks = async |thread| {
             let began = runtime::now();
@@ -342,17 +318,17 @@ mod tests {
             targets.signs(thread, began).inspect(|_| targets.looked(thread, began, thread == 7)).is_some()
         };
         assert!(!looks(7).await);
-        pages.opened(None, true);
-        pages.read();
-        targets.paged(None, InodeId(5), &pages);
+        kernel.opened(None, true);
+        kernel.page_read();
+        targets.paged(None, InodeId(5), &kernel);
         assert_eq!([looks(8).await, looks(7).await, looks(7).await], [true, true, false]);
-        targets.paged(Some(7), InodeId(5), &pages);
+        targets.paged(Some(7), InodeId(5), &kernel);
         assert_eq!([looks(8).await, looks(7).await, looks(7).await], [false, true, false]);
         targets.written_back(InodeId(5));
         assert_eq!([looks(8).await, looks(7).await, looks(7).await], [false, true, false]);
         runtime::sleep(SPARED_MAX).await;
         assert!(looks(8).await);
-        drop(pages);
+        drop(kernel);
         assert!(!looks(7).await, "the file is closed");
     }
 }

@@ -1,8 +1,6 @@
 //! Corrects the kernel's size of a file for a program that appends under a limit on file sizes (`ulimit -f`).
 //!
-//! The kernel checks an append against the size that it has cached, before it sends any request
-//! (`generic_write_checks`). If other machines keep emptying the file, that size only grows. No notification
-//! lowers it. So when an append lands below the kernel's offset, a thread of the mount makes the kernel ask.
+//! When an append lands below the kernel's offset, a thread of the mount makes the kernel ask for the size.
 //! That thread waits for the lock of the inode, which the append holds: so it runs before the next append.
 //!
 //! Holds: at most one such thread exists, and none for programs without a limit.
@@ -12,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use crate::fs::MountFs;
 use crate::fs::caller::{self, Descriptor, LOOK_MAX, SystemCall};
 use crate::fuse::AttrRefresh;
 use crate::runtime::{self, Instant};
@@ -23,8 +22,8 @@ const SPARED: Duration = Duration::from_secs(1);
 const START_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
-pub(in crate::fs) struct SizeLimits {
-    pub(in crate::fs) refresh: Arc<AttrRefresh>,
+pub(super) struct SizeLimits {
+    refresh: Arc<AttrRefresh>,
     spared: Mutex<Option<(u32, Instant)>>,
 }
 
@@ -33,16 +32,22 @@ fn has_limit(limits: &str) -> bool {
     values.is_some_and(|values| !values.trim_start().starts_with("unlimited"))
 }
 
-impl SizeLimits {
+impl MountFs {
+    /// True if `thread` is the mount's own, whose `chown` must change nothing.
+    pub(in crate::fs) fn is_correcting_size(&self, thread: u32) -> bool {
+        self.shared.workarounds.size_limits.refresh.thread() == Some(thread)
+    }
+
     /// Call this before the answer to an append by `thread` that the kernel has placed too high.
-    pub(in crate::fs) async fn correct(&self, thread: u32, inode: InodeId) {
-        let spared = *self.spared.lock();
+    pub(in crate::fs) async fn correct_size(&self, thread: u32, inode: InodeId) {
+        let limits = &self.shared.workarounds.size_limits;
+        let spared = *limits.spared.lock();
         if spared.is_some_and(|(other, at)| other == thread && at.elapsed() < SPARED) {
             return;
         }
         // This file takes no lock that a process holds while it waits.
-        if !std::fs::read_to_string(format!("/proc/{thread}/limits")).is_ok_and(|limits| has_limit(&limits)) {
-            *self.spared.lock() = Some((thread, runtime::now()));
+        if !std::fs::read_to_string(format!("/proc/{thread}/limits")).is_ok_and(|text| has_limit(&text)) {
+            *limits.spared.lock() = Some((thread, runtime::now()));
             return;
         }
         if let Some(call @ SystemCall { args: [fd, ..], .. }) = SystemCall::of(thread).await
@@ -50,13 +55,15 @@ impl SizeLimits {
             && let Some(descriptor) = Descriptor::of(thread, fd, inode.0).await
         {
             // The thread for the previous append may have done its work, and not have ended yet.
-            self.let_refresh_run().await;
-            if self.refresh.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0) {
-                self.let_refresh_run().await;
+            limits.let_refresh_run().await;
+            if limits.refresh.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0) {
+                limits.let_refresh_run().await;
             }
         }
     }
+}
 
+impl SizeLimits {
     /// Returns when the thread has ended, or waits for the lock.
     async fn let_refresh_run(&self) {
         let began = runtime::now();

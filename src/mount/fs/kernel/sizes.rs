@@ -1,10 +1,6 @@
 //! The sizes that the kernel may have for an open file, and the order of the pieces of an append.
 //!
-//! The kernel takes a size from answers with attributes, unless it discards them, and raises it after its own
-//! writes. An append begins at that size. The kernel sends all pieces of an asynchronous append at once, with
-//! consecutive offsets, and different threads of the mount receive them. So a piece whose offset lies above
-//! the kernel's size waits for the piece before it.
-//!
+//! An append begins at the kernel's size. A piece whose offset lies above it waits for the piece before it.
 //! Holds: the offset of a piece gives only its order, never its place in the file. After a piece has failed,
 //! no later piece of that call is stored.
 
@@ -25,7 +21,7 @@ const SIZES_MAX: usize = 16;
 const PIECE_PATIENCE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(in crate::fs) struct Sizes {
+pub(super) struct Sizes {
     state: Mutex<State>,
     piece_ended: Notify,
 }
@@ -57,7 +53,7 @@ impl State {
 }
 
 /// A piece of an append. The next piece waits until this value is dropped.
-pub(in crate::fs) struct Piece<'s> {
+pub(super) struct Piece<'s> {
     sizes: &'s Sizes,
     range: Range<u64>,
     /// What the later pieces of the call fail with.
@@ -66,7 +62,7 @@ pub(in crate::fs) struct Piece<'s> {
 
 impl Piece<'_> {
     /// Ends the piece with the error of its write, if any.
-    pub(in crate::fs) fn end(mut self, error: Option<Errno>) {
+    pub(super) fn end(mut self, error: Option<Errno>) {
         self.error = error;
         if error.is_none() {
             self.sizes.raise(self.range.end);
@@ -76,18 +72,18 @@ impl Piece<'_> {
 }
 
 impl Sizes {
-    pub(in crate::fs) fn all(&self) -> BTreeSet<u64> {
+    pub(super) fn all(&self) -> BTreeSet<u64> {
         self.state.lock().sizes.clone()
     }
 
     /// Notes a size that the kernel may have.
-    pub(in crate::fs) fn add(&self, size: u64) {
+    pub(super) fn add(&self, size: u64) {
         self.state.lock().add(size);
     }
 
     /// Notes the size in the answer to a request that arrived at `asked`. Larger sizes are outdated, unless
     /// they were noted meanwhile.
-    pub(in crate::fs) fn tell(&self, size: u64, asked: Instant) {
+    pub(super) fn tell(&self, size: u64, asked: Instant) {
         let mut state = self.state.lock();
         if state.changed.is_none_or(|changed| changed < asked) {
             state.sizes.retain(|other| *other < size);
@@ -96,14 +92,14 @@ impl Sizes {
     }
 
     /// Notes a size that the kernel takes in any case.
-    pub(in crate::fs) fn set(&self, size: u64) {
+    pub(super) fn set(&self, size: u64) {
         let mut state = self.state.lock();
         state.sizes.clear();
         state.add(size);
     }
 
     /// Notes that the kernel raises a smaller size to `end`.
-    pub(in crate::fs) fn raise(&self, end: u64) {
+    pub(super) fn raise(&self, end: u64) {
         let mut state = self.state.lock();
         if state.sizes.first().is_some_and(|least| *least < end) {
             state.sizes.retain(|other| *other > end);
@@ -112,20 +108,18 @@ impl Sizes {
     }
 
     /// True if the kernel may have exactly this size.
-    pub(in crate::fs) fn may_be(&self, size: u64) -> bool {
+    pub(super) fn may_be(&self, size: u64) -> bool {
         self.state.lock().sizes.contains(&size)
     }
 
     /// True if the kernel may have a smaller size than this one.
-    pub(in crate::fs) fn may_be_below(&self, size: u64) -> bool {
+    pub(super) fn may_be_below(&self, size: u64) -> bool {
         self.state.lock().sizes.first().copied().unwrap_or(0) < size
     }
 
-    /// Waits until the piece of an append that the kernel places at `range` may be stored.
-    ///
-    /// # Errors
-    /// That of an earlier piece of the call.
-    pub(in crate::fs) async fn turn(&self, range: Range<u64>) -> Result<Piece<'_>, Errno> {
+    /// Waits until the piece of an append that the kernel places at `range` may be stored. Fails with the
+    /// error of an earlier piece of the call.
+    pub(super) async fn turn(&self, range: Range<u64>) -> Result<Piece<'_>, Errno> {
         let offset = range.start;
         self.state.lock().pieces.push(offset);
         // Only its deadline or a kill ends a request without a result.

@@ -69,3 +69,22 @@ async fn the_owner_of_an_open_directory_outlives_a_full_table_and_a_replacement(
         [Some(Owner::noted(InodeId(5), 33, 34)), None]
     );
 }
+
+/// The notification would wait for the lock of the directory, which the caller of a request may hold.
+#[tokio::test(start_paused = true)]
+async fn the_name_of_an_orphan_is_dropped_only_while_its_directory_is_quiet() {
+    let cache = KernelCache::new(InodeId(1), Notifier::default());
+    look_up(&cache, "removed", Ok(entry(5, FileKind::File))).unwrap();
+    assert!(cache.holds(InodeId(5)));
+    let is_kept = || {
+        cache.drop_quiet_names();
+        cache.named(&(Request::ROOT, Arc::from(&b"removed"[..]))).is_some()
+    };
+    let call = cache.begin(&request(8, Request::ROOT, Op::Getattr { handle: None }));
+    cache.busy_dirs.reset();
+    assert!(is_kept(), "a request is running");
+    drop(call);
+    assert!(is_kept(), "its caller may still have the lock");
+    cache.busy_dirs.reset();
+    assert!(!is_kept());
+}

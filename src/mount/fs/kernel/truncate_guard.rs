@@ -1,10 +1,8 @@
 //! Keeps the kernel from truncating a file to a size that it has cached.
 //!
-//! When an asynchronous write beyond that size fails, the kernel truncates the file to it (`fuse_direct_IO`),
-//! to take back the pieces that were stored. That would also cut off what other machines have written. The
-//! request looks like `ftruncate(2)`. But before `ftruncate` the kernel asks for the file's capabilities,
-//! unless a write has lately shown that there are none (`dentry_needs_remove_privs`). If the mount can trace
-//! the caller, its system call tells as well.
+//! This *rollback* of a failed write looks like `ftruncate(2)`. But before that call the kernel asks for the
+//! file's capabilities, unless a write has lately shown that there are none. If the mount can trace the
+//! caller, its system call tells as well.
 //!
 //! Holds: such a rollback is obeyed only if no other machine has changed the file since the kernel surely had
 //! its size. Otherwise it is refused: the kernel ignores the error, and a program that was mistaken for the
@@ -28,7 +26,7 @@ const SUBMITS: [libc::c_long; 2] = [libc::SYS_io_submit, libc::SYS_io_uring_ente
 
 /// What tells the truncates of one open file apart.
 #[derive(Debug, Default)]
-pub(in crate::fs) struct TruncateGuard(Mutex<State>);
+pub(super) struct TruncateGuard(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -44,7 +42,7 @@ struct State {
 
 /// Why a truncate may be a rollback.
 #[derive(Debug, PartialEq, Eq)]
-enum Sign {
+pub(super) enum Sign {
     /// A write of the thread has failed.
     Failed(Errno),
     /// The thread has not asked. A write may also fail within the kernel, for a bad address.
@@ -53,23 +51,23 @@ enum Sign {
 
 impl TruncateGuard {
     /// Notes an open of the file.
-    pub(in crate::fs) fn opened(&self, version: Option<Version>) {
+    pub(super) fn opened(&self, version: Option<Version>) {
         let mut state = self.0.lock();
         state.since = state.since.or(version);
     }
 
     /// Notes that the kernel takes the size of this version.
-    pub(in crate::fs) fn synced(&self, version: Version) {
+    pub(super) fn synced(&self, version: Version) {
         self.0.lock().since = Some(version);
     }
 
     /// Notes that requests for the file went to another program.
-    pub(in crate::fs) fn inherited(&self) {
+    pub(super) fn inherited(&self) {
         self.0.lock().may_be_silent = true;
     }
 
     /// Notes that `thread` asks for the capabilities of the file.
-    pub(in crate::fs) fn asks(&self, thread: u32) {
+    pub(super) fn asks(&self, thread: u32) {
         let mut state = self.0.lock();
         if state.asking.len() >= THREADS_MAX {
             state.asking.clear();
@@ -80,13 +78,13 @@ impl TruncateGuard {
     }
 
     /// Notes that `thread` writes, allocates or copies.
-    pub(in crate::fs) fn changes(&self, thread: u32) {
+    pub(super) fn changes(&self, thread: u32) {
         let mut state = self.0.lock();
         state.may_be_silent |= state.asking.remove(&thread);
     }
 
     /// Notes that a write of `thread` has failed.
-    pub(in crate::fs) fn failed(&self, thread: u32, error: Errno) {
+    pub(super) fn failed(&self, thread: u32, error: Errno) {
         let mut state = self.0.lock();
         if state.failed.len() >= THREADS_MAX {
             state.failed.pop_first();
@@ -94,8 +92,8 @@ impl TruncateGuard {
         state.failed.insert(thread, error);
     }
 
-    /// Notes a truncate by `thread`.
-    fn sign(&self, thread: u32) -> Option<Sign> {
+    /// Notes a truncate or a `chown` by `thread`.
+    pub(super) fn sign(&self, thread: u32) -> Option<Sign> {
         let mut state = self.0.lock();
         // The number 0 stands for many threads.
         let has_asked = if thread == 0 { state.asking.contains(&0) } else { state.asking.remove(&thread) };
@@ -103,17 +101,9 @@ impl TruncateGuard {
         state.failed.remove(&thread).map(Sign::Failed).or(unasked)
     }
 
-    /// Notes another call for which `thread` has asked: a `chown`, or a truncate that names no open file.
-    pub(in crate::fs) fn has_acted(&self, thread: u32) {
-        self.sign(thread);
-    }
-
     /// Call this before a truncate through an opener of `file`. Returns the attributes if nothing is to be
-    /// done.
-    ///
-    /// # Errors
-    /// The truncate is a rollback that could destroy another machine's change.
-    pub(in crate::fs) async fn check(
+    /// done. Fails for a rollback that could destroy another machine's change.
+    pub(super) async fn check(
         &self,
         file: &File,
         sizes: &Sizes,

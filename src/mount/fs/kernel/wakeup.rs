@@ -1,7 +1,5 @@
-//! Finds out whether a thread has taken the answer to its request.
+//! Finds out in `/proc` whether a thread has taken the answer to its request, which may take it a second.
 //!
-//! The kernel stores an answer only when the calling thread runs again, and does not tell the mount. On a
-//! busy machine that may be a second later. So the mount looks at the thread in `/proc`.
 //! Holds: a thread that is gone, or cannot be seen from here, counts as awake.
 
 use std::time::Duration;

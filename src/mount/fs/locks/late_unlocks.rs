@@ -115,7 +115,7 @@ impl MountFs {
         runtime::sleep(TRY_AGAIN).await;
         let inode = open.file.inode();
         let due = open.owed.0.read().await.unlocks.clone();
-        let is_written = due.iter().any(|unlock| open.pages.may_be_written_by(unlock.owner));
+        let is_written = due.iter().any(|unlock| open.kernel.may_be_written_by(unlock.owner));
         if is_written && self.fetch_mapped_writes(open).await.is_err() {
             return true;
         }

@@ -179,7 +179,7 @@ impl Drop for Granted<'_> {
 impl MountFs {
     /// Publishes the writes to the file, including those that `owner` made through mappings under its lock.
     async fn publish(&self, open: &OpenFile, owner: LockOwner) -> Result<(), Errno> {
-        if open.pages.may_be_written_by(owner) {
+        if open.kernel.may_be_written_by(owner) {
             self.fetch_mapped_writes(open).await?;
         }
         match open.file.flush().await {
@@ -210,11 +210,11 @@ impl MountFs {
     async fn show(&self, open: &Arc<OpenFile>, lock: Lock, had_before: bool) -> Result<(), Errno> {
         let Lock { inode, owner, range, write, .. } = lock;
         if write {
-            open.pages.locked_by(owner, |other| self.shared.client.has_locked(inode, other));
+            open.kernel.locked_by(owner, |other| self.shared.client.has_locked(inode, other));
         }
         let unlock = (!had_before).then_some(Unlock { inode, owner, range });
         let mut granted = Granted { fs: self, open, unlock };
-        self.refresh(open).await?;
+        self.refresh_pages(&open.file, &open.kernel).await?;
         granted.unlock = None;
         Ok(())
     }
@@ -326,7 +326,7 @@ impl MountFs {
     /// Before a change from an exclusive to a shared lock, publishes what was written under the exclusive
     /// lock, because the change lets others read.
     async fn publish_for_readers(&self, open: &OpenFile, call: &LockCall) -> Result<(), Errno> {
-        let is_clean = || open.file.overlay().is_empty() && !open.pages.may_be_dirty();
+        let is_clean = || open.file.overlay().is_empty() && !open.kernel.may_be_dirty();
         if call.lock.kind != KernelKind::Shared || is_clean() {
             return Ok(());
         }
@@ -401,7 +401,7 @@ impl MountFs {
         let Some(owner) = self.owner_of(&open, call) else { return Ok(Answer::Done) };
         let unlock = Unlock { inode, owner, range };
         self.note_held(&open, call, |held| held.remove(range));
-        let is_owed = !open.file.overlay().is_empty() || open.pages.may_be_written_by(owner);
+        let is_owed = !open.file.overlay().is_empty() || open.kernel.may_be_written_by(owner);
         if is_owed {
             // Register a late unlock first. It gives the lock back even if this request is given up.
             self.unlock_later(open.clone(), unlock, None).await;

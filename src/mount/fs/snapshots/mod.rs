@@ -27,7 +27,7 @@ use super::convert::{IO_LEN, errno};
 use super::data::HOLE_UNIT;
 use super::dir_cookies::Next;
 use super::dirs::goes_on_elsewhere;
-use super::kernel::pinned_reads::Piece;
+use super::kernel::Piece;
 use super::{MountFs, caller, name};
 use crate::client::backup::SnapshotReader;
 use crate::client::{ClientError, SeekFor};
