@@ -157,21 +157,6 @@ fn documented_error_codes_and_classes_match_the_sources() {
     assert_eq!(rows, answers.len() + exchange.len(), "the document has an error that does not exist");
 }
 
-/// Each row of the table in docs/limits.md names a file, and a text that must be in it.
-#[test]
-fn bounds_are_those_of_the_code() {
-    let document = read("docs/limits.md");
-    let from = document.lines().position(|l| l.starts_with("| what | bound | when it is full |")).unwrap();
-    let rows: Vec<&str> = document.lines().skip(from + 2).take_while(|l| l.starts_with('|')).collect();
-    assert!(rows.len() > 20, "{} rows", rows.len());
-    for row in rows {
-        let place = row.trim_end_matches('|').rsplit('|').next().unwrap().trim();
-        let (file, text) = place.split_once(": ").unwrap_or_else(|| panic!("{row}"));
-        let (file, text) = (file.trim_matches('`'), text.trim_matches('`'));
-        assert!(read(file).contains(text), "{file} no longer says {text}: {row}");
-    }
-}
-
 fn is_code(cell: &str) -> bool {
     cell.parse::<u16>().is_ok_and(|code| (1000..5000).contains(&code))
 }

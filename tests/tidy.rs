@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+#[path = "tidy/bounds.rs"]
+mod bounds;
 #[path = "tidy/pages.rs"]
 mod pages;
 #[path = "tidy/released.rs"]
