@@ -1,11 +1,12 @@
-//! Writes to a file that stays open become visible on another mount: by themselves after a while, and through
-//! a shared mapping after `msync`.
+//! Writes to a file that stays open become visible on another mount: at once, and through a shared mapping
+//! after `msync`.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::Write;
 use std::os::fd::AsRawFd;
 
+use pohmelfs_kit::Share;
 use pohmelfs_kit::mounts::{blocking, possible};
-use pohmelfs_kit::{Share, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_are_seen_without_a_sync_or_close() {
@@ -15,18 +16,14 @@ async fn writes_are_seen_without_a_sync_or_close() {
     let share = Share::writing_through().await;
     let (one, other) = (share.mount("a", &[]).await, share.mount("b", &[]).await);
     let (path, there) = (one.path("log"), other.path("log"));
-    let open = blocking(move || {
-        let file = File::create(&path).unwrap();
-        std::io::Write::write_all(&mut &file, b"a line").unwrap();
-        file
+    blocking(move || {
+        let mut file = File::create(&path).unwrap();
+        for (line, all) in [("one\n", "one\n"), ("two\n", "one\ntwo\n")] {
+            file.write_all(line.as_bytes()).unwrap();
+            assert_eq!(fs::read_to_string(&there).unwrap(), all, "the first read after the write");
+        }
     })
     .await;
-    until("the other mount to see it", async || {
-        let seen = fs::read(&there).map_err(|e| e.to_string())?;
-        if seen == b"a line" { Ok(()) } else { Err(format!("{seen:?}")) }
-    })
-    .await;
-    drop(open);
 }
 
 #[allow(unsafe_code, reason = "no safe call maps a file")]
