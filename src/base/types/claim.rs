@@ -100,7 +100,7 @@ pub enum ClaimKind {
     Delegation { number: u64 },
     /// A question for the size and the time of a claimed file. An older writer ends it, to no effect.
     Peek,
-    /// A request to store all changes and keep all claims. A client that fails, or is too old, ends it undone.
+    /// A request to store all changes and keep claims. A client that fails, or is too old, ends it undone.
     Flush { is_done: bool },
 }
 
