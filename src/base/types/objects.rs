@@ -6,11 +6,9 @@
 use std::fmt;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::codec::{self, CodecError};
-use super::{Attr, Claim, Extent, FileKind, InodeId, Name, QueryReply, Unlink, Version};
+use super::{Attr, Claim, Extent, FileKind, InodeId, Name, Unlink, Version};
 
 /// Longest key, in bytes, as in S3.
 pub const KEY_LEN_MAX: usize = 1024;
@@ -162,7 +160,7 @@ pub enum ObjectUpdate {
     Clear(Unlink, Clearing),
 }
 
-/// A question about objects. The answer is a [`QueryReply::of_objects`]. New variants go to the end.
+/// A question about objects. The answer is a `QueryReply::of_objects`. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ObjectQuery {
     /// The [`Trail`] of a path. Symlinks are not followed.
@@ -228,22 +226,6 @@ impl ListedKey {
     #[must_use]
     pub fn as_empty_prefix(&self) -> Option<&[u8]> {
         self.key.strip_suffix(&[EMPTY_PREFIX]).filter(|_| self.attr.kind == FileKind::Dir)
-    }
-}
-
-/// `QueryReply` cannot gain variants, so the answers for S3 travel encoded in [`QueryReply::Xattr`].
-#[doc(hidden)]
-impl QueryReply {
-    pub fn of_objects(answer: &impl Serialize) -> Result<Self, CodecError> {
-        Ok(Self::Xattr(codec::encode(answer)?.into()))
-    }
-
-    /// The error says why this is no such answer of the type `T`.
-    pub fn objects<T: DeserializeOwned>(&self) -> Result<T, String> {
-        match self {
-            Self::Xattr(bytes) => codec::decode(bytes).map_err(|error| error.to_string()),
-            other => Err(format!("{other:?} to a query about objects")),
-        }
     }
 }
 

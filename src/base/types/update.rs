@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::codec::{self, CodecError};
 use super::{
     Attr, BlockId, CancelLock, CloneRange, ClusterMap, Extent, ExtentSource, FsError, FsResult, HeldLock,
     InodeId, Link, Lock, MakeNode, MakeUnnamed, NodeAddress, NodeId, OpenSession, Publish, RangeChange,
@@ -538,6 +540,22 @@ pub enum QueryReply {
         /// True if `sizes` is complete. False if there are further sizes, which this answer leaves out.
         end: bool,
     },
+}
+
+/// `QueryReply` cannot gain variants, so the answers for S3 travel encoded in [`QueryReply::Xattr`].
+#[doc(hidden)]
+impl QueryReply {
+    pub fn of_objects(answer: &impl Serialize) -> Result<Self, CodecError> {
+        Ok(Self::Xattr(codec::encode(answer)?.into()))
+    }
+
+    /// The error says why this is no such answer of the type `T`.
+    pub fn objects<T: DeserializeOwned>(&self) -> Result<T, String> {
+        match self {
+            Self::Xattr(bytes) => codec::decode(bytes).map_err(|error| error.to_string()),
+            other => Err(format!("{other:?} to a query about objects")),
+        }
+    }
 }
 
 impl QueryReply {
