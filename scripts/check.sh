@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks formatting, lints, scripts, dependencies and the rules of the sources. This script changes no source
-# file; scripts/fix.sh applies fixes.
+# Checks formatting, lints, scripts, documentation, dependencies and the rules of the sources. This script
+# changes no source file; scripts/fix.sh applies fixes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -39,6 +39,10 @@ cargo clippy --workspace --all-targets --all-features --locked -- -D warnings
 cargo clippy --lib --bins --examples --locked -- -D warnings
 # Lint the client alone, as other programs embed it.
 cargo clippy --lib --no-default-features --locked -- -D warnings
+
+step documentation
+# With `--examples`, this too finds the dependencies checked.
+RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib --bins --examples --locked
 
 if [ "${1:-}" != --no-tests ]; then
     step "dependencies and rules of the sources"
