@@ -11,8 +11,10 @@ use pohmelfs::net::simulated::{HostId, Network};
 use pohmelfs::runtime;
 use pohmelfs::types::{FsError, InodeId, ROOT_INODE};
 
-use super::cluster::meta_addresses;
+use super::cluster::{META, meta_addresses};
 use super::delegation_stories::{Held, PACKED, mkdir, name};
+use super::sharing_stories::data_server;
+use super::stage::{SHORT, Stage};
 use super::workload;
 
 /// Longer than a session lives.
@@ -80,4 +82,13 @@ async fn play(holder: &Client, arrives: bool, cut: &impl Fn(bool, bool)) -> Held
 
 async fn append(holder: &Client, dir: InodeId, text: &str, bytes: &'static [u8]) -> Result<u64, ClientError> {
     holder.create_open_at(dir, name(text), OpenOptions::writing()).await?.file.append(bytes.into()).await
+}
+
+#[test]
+fn an_outage_repeats_no_change() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    stage.set_round_trip(2);
+    (1..=3).for_each(|number| stage.hosts.push(data_server(&stage, number)));
+    stage.pass(3000);
+    assert_eq!(stage.run(Box::pin(run(stage.network.clone(), META))), Vec::<String>::new());
 }

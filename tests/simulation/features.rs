@@ -61,6 +61,8 @@ pub enum Feature {
     Progress,
     /// A copy of a tree is kept by the feed of changes (`mirror`).
     Mirror,
+    /// Clients update a file under locks, and lose them with their sessions (`lockers`).
+    Lockers,
 }
 
 use Feature::*;
@@ -90,6 +92,7 @@ const CHANCES: &[(Feature, f64)] = &[
     (Sharers, 0.3),
     (LargeFiles, 0.4),
     (Mirror, 0.5),
+    (Lockers, 0.4),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload

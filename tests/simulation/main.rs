@@ -23,6 +23,8 @@ mod host;
 mod large_files;
 mod lease_stories;
 mod link_stories;
+mod lock_stories;
+mod lockers;
 mod members;
 mod mirror;
 mod moves;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use parking_lot::Mutex;
 use pohmelfs::types::{Name, ROOT_INODE};
 use pohmelfs_kit::judges::invariants::{
@@ -32,8 +33,8 @@ use super::progress::{self, Prober};
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{
-    delegation_outage, disasters, large_files, lease_stories, members, mirror, moves, rewrites, rights,
-    sharers, sleepers, slowness, sublessees,
+    delegation_outage, disasters, large_files, lease_stories, lockers, members, mirror, moves, rewrites,
+    rights, sharers, sleepers, slowness, sublessees,
 };
 
 /// Time between two checks of the metadata servers' status.
@@ -95,7 +96,7 @@ impl Plan {
         disturbances.extend(features.has(Delegations).then(|| delegations::stop_one(seed, from, to)));
         disturbances.extend(features.has(SilentSublessee).then(|| faults::silent_sublessee(seed, from, to)));
         let mut hosts = Vec::from_iter((META + DATA..).take(clients as usize));
-        // `run` adds the hosts in this order: clients, newcomers, the prober, the sleepers, the sharers.
+        // `run` adds the hosts in this order: clients, newcomers, the prober, sleepers, sharers, lockers.
         let mut next = META + DATA + hosts.len() + usize::from(features.has(Newcomers)) * members::NEWCOMERS;
         if features.has(Progress) {
             disturbances.extend(progress::plan(seed, &disturbances, from, to));
@@ -110,6 +111,11 @@ impl Plan {
         if features.has(Sharers) {
             disturbances.extend(sharers::plan(seed, next, from, to));
             hosts.push(next);
+            next += 1;
+        }
+        if features.has(Lockers) {
+            disturbances.extend(lockers::plan(seed, next, from, to));
+            hosts.extend([next, next + 1]);
         }
         if features.has(LargeFiles) {
             disturbances.extend(large_files::plan(seed, to));
@@ -187,6 +193,8 @@ pub fn run(plan: &Plan) -> Verdict {
     let shared = work.clone();
     let sharers = move || sharers::run(seed, shared.clone(), FAULTS_UNTIL);
     stories.extend(plan.has(Sharers).then(|| ("sharers", running.begin("sharers", sharers))));
+    let locks = lockers::History::default();
+    stories.extend(plan.has(Lockers).then(|| running.start_lockers(seed, &work, &locks)).unwrap_or_default());
     if has_rewrites {
         let program = move || rewrites::change_policies(FAULTS_UNTIL);
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
@@ -204,6 +212,9 @@ pub fn run(plan: &Plan) -> Verdict {
     of_health.iter().for_each(|found| running.collect("judge of health", found));
     if plan.has(Delegations) {
         running.ask("judge of the holders", move || delegations.clone().judge());
+    }
+    if plan.has(Lockers) {
+        running.ask("judge of the lockers", move || locks.clone().judge());
     }
     running.judge(&work);
     if plan.has(Newcomers) {
@@ -385,6 +396,20 @@ impl Running {
             let is_over = is_over.clone();
             async move { true_health::watch(&meta_addresses(), || is_over.load(Ordering::Relaxed)).await }
         })
+    }
+
+    fn start_lockers(
+        &mut self,
+        seed: u64,
+        work: &Work,
+        history: &lockers::History,
+    ) -> Vec<(&'static str, Found)> {
+        let start = |(machine, name)| {
+            let (work, history) = (work.clone(), history.clone());
+            let program = move || lockers::run(seed, machine, work.clone(), history.clone(), FAULTS_UNTIL);
+            (name, self.begin(name, move || program().map(|()| Vec::new())))
+        };
+        lockers::MACHINES.into_iter().enumerate().map(start).collect()
     }
 
     /// Starts the programs that run beside the clients, and returns those that report broken rules.

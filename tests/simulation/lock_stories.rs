@@ -1,0 +1,169 @@
+//! Stories about file locks. The judge of `lockers` checks each of them too.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use pohmelfs::client::ClientError;
+use pohmelfs::runtime;
+use pohmelfs::types::{FsError, LockKind, ROOT_INODE};
+use pohmelfs_kit::judges::Clock;
+
+use super::cluster::META;
+use super::host::Host;
+use super::lockers::{ALL, History, Hold, Locker};
+use super::sharing_stories::data_server;
+use super::stage::{SHORT, Stage};
+
+const MOMENT: Duration = Duration::from_millis(200);
+
+/// Ann and Bob, each on a machine of their own.
+struct Story {
+    stage: Stage,
+    history: History,
+    ann: Locker,
+    bob: Locker,
+}
+
+impl Story {
+    fn new(seed: u64) -> Self {
+        let (mut stage, history) = (Stage::new(seed, [SHORT; META]), History::default());
+        stage.set_round_trip(2);
+        (1..=3).for_each(|number| stage.hosts.push(data_server(&stage, number)));
+        stage.pass(3000);
+        // The judge needs only the order of events.
+        let count = Arc::new(AtomicU64::new(0));
+        let clock = Clock::new(move || count.fetch_add(1, Ordering::Relaxed));
+        let locker = |stage: &mut Stage| {
+            let (client, history, clock) = (stage.client(0), history.clone(), clock.clone());
+            stage.run(async move {
+                history.create(&client, ROOT_INODE).await;
+                Locker::open(client, history, clock).await
+            })
+        };
+        let ann = locker(&mut stage);
+        let mut host = Host::new(&stage.network, "bob", Box::new(|_disk| Box::pin(std::future::pending())));
+        host.start();
+        stage.hosts.push(host);
+        swap_machines(&mut stage);
+        let bob = locker(&mut stage);
+        swap_machines(&mut stage);
+        Self { stage, history, ann, bob }
+    }
+
+    fn ann<F: Future<Output: Send> + Send + 'static>(&mut self, call: impl FnOnce(Locker) -> F) -> F::Output {
+        self.stage.run(call(self.ann.clone()))
+    }
+
+    /// Bob updates the file while Ann's machine sleeps.
+    fn bob_updates(&mut self) {
+        self.stage.hosts[META].set_asleep(true);
+        swap_machines(&mut self.stage);
+        let bob = self.bob.clone();
+        self.stage.run(async move { update(&bob, exclusive(&bob).await).await });
+        swap_machines(&mut self.stage);
+        self.stage.hosts[META].set_asleep(false);
+    }
+
+    fn judge(mut self) {
+        assert_eq!(self.stage.run(self.history.judge()), Vec::<String>::new());
+    }
+}
+
+/// Chooses the other machine for [`Stage::run`].
+fn swap_machines(stage: &mut Stage) {
+    let last = stage.hosts.len() - 1;
+    stage.hosts.swap(META, last);
+}
+
+/// Waits for an exclusive lock on the whole file, and reads the file.
+async fn exclusive(locker: &Locker) -> Hold {
+    let mut hold = locker.lock(LockKind::Posix, ALL, true, None).await.unwrap();
+    locker.read(&mut hold).await;
+    hold
+}
+
+async fn update(locker: &Locker, mut hold: Hold) {
+    assert!(locker.write(&hold).await && locker.sync(&mut hold).await);
+    locker.unlock(hold).await;
+}
+
+fn refusal(answer: Result<Hold, ClientError>) -> Option<FsError> {
+    answer.unwrap_err().fs()
+}
+
+#[test]
+fn a_shared_lock_keeps_out_only_writers_of_its_range() {
+    let mut story = Story::new(1);
+    story.ann(async |ann| {
+        let try_lock = |records, write| ann.lock(LockKind::Posix, records, write, Some(Duration::ZERO));
+        let holds = [try_lock(0..=1, false).await, try_lock(1..=1, false).await, try_lock(2..=2, true).await];
+        assert_eq!(refusal(try_lock(0..=0, true).await), Some(FsError::WouldBlock));
+        assert_eq!(refusal(try_lock(2..=2, false).await), Some(FsError::WouldBlock));
+        for hold in holds {
+            ann.unlock(hold.unwrap()).await;
+        }
+    });
+    story.judge();
+}
+
+#[test]
+fn waiters_are_served_one_after_the_other() {
+    let mut story = Story::new(2);
+    story.ann(async |ann| {
+        let turn = async |held_for| {
+            let hold = exclusive(&ann).await;
+            runtime::sleep(held_for).await;
+            update(&ann, hold).await;
+        };
+        // A server answers a waiter after ten seconds at the latest, and the waiter must then ask again.
+        tokio::join!(turn(Duration::from_secs(12)), turn(MOMENT), turn(MOMENT));
+    });
+    story.judge();
+}
+
+#[test]
+fn an_interrupted_wait_leaves_no_lock_behind() {
+    let mut story = Story::new(3);
+    story.ann(async |ann| {
+        let hold = exclusive(&ann).await;
+        assert_eq!(
+            refusal(ann.lock(LockKind::Ofd, ALL, true, Some(MOMENT)).await),
+            Some(FsError::Interrupted)
+        );
+        update(&ann, hold).await;
+        ann.unlock(ann.lock(LockKind::Posix, ALL, true, Some(Duration::ZERO)).await.unwrap()).await;
+    });
+    story.judge();
+}
+
+#[test]
+fn a_holder_that_sleeps_before_its_write_cannot_write() {
+    let mut story = Story::new(4);
+    let hold = story.ann(async |ann| exclusive(&ann).await);
+    story.bob_updates();
+    story.ann(async |ann| {
+        // She hears of the end of her session first.
+        runtime::sleep(Duration::from_secs(5)).await;
+        assert!(!ann.write(&hold).await);
+        assert!(!ann.write(&hold).await, "a second try fails too");
+        ann.unlock(hold).await;
+    });
+    story.judge();
+}
+
+#[test]
+fn a_holder_that_sleeps_after_its_write_cannot_publish() {
+    let mut story = Story::new(5);
+    let mut hold = story.ann(async |ann| {
+        let hold = exclusive(&ann).await;
+        assert!(ann.write(&hold).await);
+        hold
+    });
+    story.bob_updates();
+    story.ann(async |ann| {
+        assert!(!ann.sync(&mut hold).await);
+        ann.unlock(hold).await;
+    });
+    story.judge();
+}

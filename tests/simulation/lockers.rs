@@ -1,0 +1,345 @@
+//! Clients on two machines update the records of one file under locks. One machine sleeps, and the other is
+//! cut off or paused, mostly for longer than a session lives.
+//!
+//! Each write notes the version that it has read, so the versions of a record form a chain. The rules
+//! (`docs/consistency.md`, "Locks"):
+//! - Two conflicting locks are never held at the same time.
+//! - The chain has each version that was acknowledged or read. So a holder that has lost its lock publishes
+//!   nothing.
+//! - A holder reads the version of the holder before it.
+//! - Each waiter is served: all clients end with a lock on the whole file.
+//!
+//! Not judged: reads just after a sleep, which may be old under a lock too (`docs/consistency.md`, "Clocks").
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use pohmelfs::client::{Client, ClientError, File};
+use pohmelfs::net::simulated::HostId;
+use pohmelfs::runtime;
+use pohmelfs::types::{InodeId, KeyRole, Lock, LockKind, LockOwner, LockRange, SessionId};
+use pohmelfs_kit::judges::{Clock, keys};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::cluster::meta_addresses;
+use super::delegation_stories::name;
+use super::faults::{Disturbance, Fault, Timed};
+use super::sleepers;
+use super::workload::{self, Work, until_done};
+
+/// Mixed into the seed, so that this module has its own stream of random numbers.
+const STREAM: u64 = 0x006c_6f63_6b65_7273;
+pub const MACHINES: [&str; 2] = ["sleeping lockers", "cut-off lockers"];
+/// The length of each record: inline, packed, and a block. A record repeats its version.
+const LENS: [usize; 3] = [48, 9_000, 72_000];
+/// The distance of two records in the file.
+const STRIDE: u64 = 1 << 17;
+/// Longer than any lease in a run.
+const LEASE_MAX: Duration = Duration::from_secs(3);
+pub const ALL: RangeInclusive<usize> = 0..=LENS.len() - 1;
+
+/// The first machine is `host`, and the second one follows it.
+pub fn plan(seed: u64, host: HostId, from: Duration, to: Duration) -> Vec<Disturbance> {
+    let (mut dice, other) = (StdRng::seed_from_u64(seed ^ STREAM), host + 1);
+    let at = dice.random_range(from..to);
+    let times = [at, at + Duration::from_millis(dice.random_range(1_000..16_000))];
+    let cuts = |inward: bool| {
+        let links = (0..host).map(|peer| if inward { (peer, other) } else { (other, peer) });
+        Vec::from_iter(links.map(|(from, to)| [Fault::Cut(from, to), Fault::Mend(from, to)]))
+    };
+    let faults = match dice.random_range(0..6) {
+        0 => vec![[Fault::Pause(other), Fault::Resume(other)]],
+        1 => cuts(true),
+        2 | 3 => [cuts(true), cuts(false)].concat(),
+        _ => Vec::new(),
+    };
+    let timed = faults.into_iter().flat_map(|pair| times.into_iter().zip(pair));
+    let outage = Vec::from_iter(timed.map(|(at, fault)| Timed { at, fault }));
+    let sleeps = sleepers::plan(seed ^ STREAM, host, from, to).into_iter();
+    sleeps.chain((!outage.is_empty()).then_some(outage)).collect()
+}
+
+/// A lock that was granted, and what its holder did.
+#[derive(Clone, Debug)]
+pub struct Hold {
+    /// The id of its owner is also the version that the holder writes.
+    lock: Lock,
+    records: RangeInclusive<usize>,
+    session: SessionId,
+    /// [`File::locks_lost`] at the grant.
+    losses: u64,
+    from: u64,
+    /// When the unlock began; `None` if the session may have ended before.
+    until: Option<u64>,
+    /// The version of each record that was read.
+    read: BTreeMap<usize, u64>,
+    /// True if the holder was told that its writes are durable.
+    is_acknowledged: bool,
+}
+
+/// What all lockers of a file have done.
+#[derive(Clone, Default)]
+pub struct History(Arc<Mutex<Events>>);
+
+#[derive(Default)]
+struct Events {
+    inode: Option<InodeId>,
+    request_count: u64,
+    holds: Vec<Hold>,
+}
+
+/// Runs two lockers, with and without write-back, until the cluster's time is `until`.
+pub async fn run(seed: u64, machine: usize, work: Work, history: History, until: Duration) {
+    let locker = async |writes_back: bool| {
+        let client = workload::connect_with(keys::of(KeyRole::Client), "locker", &meta_addresses()).await;
+        if machine == 0 && !writes_back {
+            let dir = work.make_aside(&client, "lockers").await;
+            history.create(&client, dir).await;
+        }
+        if writes_back {
+            client.start_write_back();
+        }
+        let locker = Locker::open(client, history.clone(), work.clock.clone()).await;
+        let number = 2 * machine as u64 + u64::from(writes_back);
+        let dice = StdRng::seed_from_u64(seed ^ STREAM ^ ((number + 1) << 56));
+        // Locks of `flock` do not conflict with the others, so a run has either kind.
+        let kinds = [[LockKind::Flock; 2], [LockKind::Posix, LockKind::Ofd]][usize::from(seed & 3 != 0)];
+        let kind = kinds[usize::from(writes_back)];
+        let clocks = (work.clock.now(), runtime::now());
+        let mut program = Program { locker, kind, dice, clocks };
+        while Duration::from_nanos(work.clock.now()) < until {
+            Box::pin(program.act()).await;
+        }
+        let last = until_done(|| program.locker.lock(kind, ALL, true, None)).await;
+        Box::pin(program.work(last)).await;
+        program.locker.client.close().await;
+    };
+    futures::future::join_all([false, true].map(|writes_back| Box::pin(locker(writes_back)))).await;
+}
+
+/// Takes random locks.
+struct Program {
+    locker: Locker,
+    kind: LockKind,
+    dice: StdRng,
+    /// The cluster's time and the machine's, when they were last compared.
+    clocks: (u64, runtime::Instant),
+}
+
+impl Program {
+    async fn act(&mut self) {
+        let (one, other) = (self.dice.random_range(ALL), self.dice.random_range(ALL));
+        let records = if self.kind == LockKind::Flock { ALL } else { one.min(other)..=one.max(other) };
+        let wait_max = match self.dice.random_range(0..5) {
+            0 => Some(Duration::ZERO),
+            1 => Some(Duration::from_millis(self.dice.random_range(1..500))),
+            _ => None,
+        };
+        // The lock may be busy, or the cluster away.
+        if let Ok(hold) = self.locker.lock(self.kind, records, self.dice.random_bool(0.7), wait_max).await {
+            self.work(hold).await;
+        }
+        self.pause().await;
+    }
+
+    async fn work(&mut self, mut hold: Hold) {
+        while self.has_slept() {
+            runtime::sleep(LEASE_MAX).await;
+        }
+        self.locker.read(&mut hold).await;
+        self.pause().await;
+        if hold.lock.write && self.locker.write(&hold).await {
+            self.pause().await;
+            self.locker.sync(&mut hold).await;
+        }
+        self.locker.unlock(hold).await;
+    }
+
+    /// True if the machine's clock has stood still since the last call.
+    fn has_slept(&mut self) -> bool {
+        let now = (self.locker.clock.now(), runtime::now());
+        let before = std::mem::replace(&mut self.clocks, now);
+        Duration::from_nanos(now.0 - before.0) > now.1 - before.1 + Duration::from_millis(10)
+    }
+
+    async fn pause(&mut self) {
+        runtime::sleep(Duration::from_millis(self.dice.random_range(0..200))).await;
+    }
+}
+
+/// A client that uses its locks as a mount does. Each request has a new owner, so that a lock which a request
+/// leaves behind keeps everybody out.
+#[derive(Clone)]
+pub struct Locker {
+    pub client: Client,
+    file: File,
+    history: History,
+    clock: Clock,
+}
+
+impl Locker {
+    /// Waits until the file of `history` exists.
+    pub async fn open(client: Client, history: History, clock: Clock) -> Self {
+        let inode = until_done(|| async { history.0.lock().inode.ok_or(()) }).await;
+        Self { file: until_done(|| client.share(inode)).await, client, history, clock }
+    }
+
+    /// Waits for a lock: not at all if `wait_max` is zero, and for ever if it is `None`.
+    pub async fn lock(
+        &self,
+        kind: LockKind,
+        records: RangeInclusive<usize>,
+        write: bool,
+        wait_max: Option<Duration>,
+    ) -> Result<Hold, ClientError> {
+        let (first, last) = (*records.start() as u64 * STRIDE, (*records.end() as u64 + 1) * STRIDE - 1);
+        let range = if records == ALL { LockRange::WHOLE } else { LockRange { first, last } };
+        let (inode, wait) = (self.file.inode(), wait_max != Some(Duration::ZERO));
+        let owner = LockOwner { kind, id: self.history.next_request() };
+        let lock = Lock { inode, owner, pid: 1, range, write, wait };
+        loop {
+            match wait_max.filter(|_| wait) {
+                Some(wait_max) => self.client.lock_unless(lock, runtime::sleep(wait_max)).await?,
+                None => self.client.lock(lock).await?,
+            }
+            self.file.renew().await;
+            if let Some(session) = self.client.session_id().filter(|_| self.client.has_locked(inode, owner)) {
+                let (losses, from, read) = (self.file.locks_lost(), self.clock.now(), BTreeMap::new());
+                return Ok(Hold {
+                    lock,
+                    records,
+                    session,
+                    losses,
+                    from,
+                    until: None,
+                    read,
+                    is_acknowledged: false,
+                });
+            }
+        }
+    }
+
+    pub async fn read(&self, hold: &mut Hold) {
+        for record in hold.records.clone() {
+            hold.read.insert(record, version(&self.file, record).await);
+        }
+    }
+
+    /// Writes each record that was read. False if that is refused because the lock is lost.
+    pub async fn write(&self, hold: &Hold) -> bool {
+        let file = self.file.on_lock(Some(hold.losses));
+        for record in hold.read.keys() {
+            let bytes = hold.lock.owner.id.to_le_bytes().repeat(LENS[*record] / 8);
+            let write = || async {
+                match file
+                    .write_coherently(self.client.cred(), *record as u64 * STRIDE, bytes.clone().into())
+                    .await
+                {
+                    Err(_) if file.locks_lost() != hold.losses => Ok(false),
+                    result => result.map(|()| true),
+                }
+            };
+            if !until_done(write).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Publishes the writes. False if they may be lost.
+    pub async fn sync(&self, hold: &mut Hold) -> bool {
+        until_done(|| self.file.flush()).await;
+        let synced = self.client.sync_changes(hold.lock.inode, &self.client.sync_mark()).await;
+        hold.is_acknowledged = synced.is_ok() && self.file.locks_lost() == hold.losses;
+        hold.is_acknowledged
+    }
+
+    pub async fn unlock(&self, mut hold: Hold) {
+        let began = self.clock.now();
+        until_done(|| self.client.release_owner(hold.lock.inode, hold.lock.owner)).await;
+        // If the session had ended, the answer to the unlock has told the client.
+        hold.until = (self.client.session_id() == Some(hold.session)).then_some(began);
+        self.history.0.lock().holds.push(hold);
+    }
+}
+
+/// The version of a record: 0 before the first write, and `u64::MAX`, which nobody writes, if it is torn.
+async fn version(file: &File, record: usize) -> u64 {
+    let mut bytes = until_done(|| file.read_at(record as u64 * STRIDE, LENS[record])).await.to_vec();
+    bytes.resize(LENS[record], 0);
+    let first = *bytes.first_chunk().unwrap();
+    if bytes == first.repeat(LENS[record] / 8) { u64::from_le_bytes(first) } else { u64::MAX }
+}
+
+impl History {
+    pub async fn create(&self, client: &Client, dir: InodeId) {
+        let made = until_done(|| client.create_at(dir, name("locked"), 0o644, false)).await;
+        self.0.lock().inode = Some(made.0.inode);
+    }
+
+    fn next_request(&self) -> u64 {
+        let mut events = self.0.lock();
+        events.request_count += 1;
+        events.request_count
+    }
+
+    /// Reads the file after all locks have ended. Returns the rules that were broken.
+    pub async fn judge(self) -> Vec<String> {
+        let client = workload::connect("judge of the lockers", &meta_addresses()).await;
+        let inode = until_done(|| async { self.0.lock().inode.ok_or(()) }).await;
+        let (file, holds) = (until_done(|| client.share(inode)).await, self.0.lock().holds.clone());
+        let mut broken = Vec::from_iter(exclude_each_other(&holds).err());
+        for record in ALL {
+            let holds = Vec::from_iter(holds.iter().filter(|hold| hold.read.contains_key(&record)));
+            broken.extend(form_a_chain(&holds, record, version(&file, record).await).err());
+        }
+        client.close().await;
+        let lost = holds.iter().filter(|hold| hold.until.is_none()).count();
+        println!("LOCKERS {} requests, {} locks, {lost} lost", self.0.lock().request_count, holds.len());
+        broken
+    }
+}
+
+fn exclude_each_other(holds: &[Hold]) -> Result<(), String> {
+    for (one, other) in holds.iter().flat_map(|one| holds.iter().map(move |other| (one, other))) {
+        let (a, b) = (one.lock, other.lock);
+        let conflict = a.owner != b.owner && (a.write || b.write) && a.range.overlaps(b.range);
+        // A lock that was lost later may have been lost before its holder heard of the grant.
+        let is_held = other.until.is_some() && one.until.is_some_and(|until| other.from < until);
+        if conflict && one.from <= other.from && is_held {
+            return Err(format!("two conflicting locks are held at the same time: {one:?} and {other:?}"));
+        }
+    }
+    Ok(())
+}
+
+/// `holds` have read `record`, whose last version is `last`.
+fn form_a_chain(holds: &[&Hold], record: usize, last: u64) -> Result<(), String> {
+    // The newest version comes first.
+    let (mut chain, mut version) = (vec![last], last);
+    while version != 0 {
+        let writer = holds.iter().find(|hold| hold.lock.owner.id == version);
+        version = writer.ok_or_else(|| format!("a locked record is torn: record {record}"))?.read[&record];
+        chain.push(version);
+    }
+    let age = |version: u64, hold: &Hold| {
+        let age = chain.iter().position(|known| *known == version);
+        age.ok_or_else(|| format!("an update under a lock is lost: {version} of record {record}, {hold:?}"))
+    };
+    for hold in holds {
+        let age_of_read = age(hold.read[&record], hold)?;
+        for writer in holds.iter().filter(|writer| writer.is_acknowledged) {
+            let is_earlier = writer.until.is_some_and(|until| until < hold.from);
+            if age(writer.lock.owner.id, writer)? < age_of_read && is_earlier {
+                return Err(format!(
+                    "a holder misses an earlier update: record {record}, {hold:?}, {writer:?}"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
