@@ -107,6 +107,21 @@ fn a_shared_lock_keeps_out_only_writers_of_its_range() {
     story.judge();
 }
 
+/// Ann's leases are from a leader that died while she slept, so no recall tells her of Bob's update.
+#[test]
+fn a_lock_after_a_sleep_shows_what_the_last_holder_has_written() {
+    let mut story = Story::new(6);
+    story.ann(async |ann| {
+        update(&ann, exclusive(&ann).await).await;
+        runtime::sleep(Duration::from_secs(3)).await;
+        ann.unlock(exclusive(&ann).await).await;
+    });
+    story.stage.hosts[0].kill();
+    story.bob_updates();
+    story.ann(async |ann| update(&ann, exclusive(&ann).await).await);
+    story.judge();
+}
+
 #[test]
 fn waiters_are_served_one_after_the_other() {
     let mut story = Story::new(2);

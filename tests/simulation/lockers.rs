@@ -8,8 +8,6 @@
 //!   nothing.
 //! - A holder reads the version of the holder before it.
 //! - Each waiter is served: all clients end with a lock on the whole file.
-//!
-//! Not judged: reads just after a sleep, which may be old under a lock too (`docs/consistency.md`, "Clocks").
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -38,8 +36,6 @@ pub const MACHINES: [&str; 2] = ["sleeping lockers", "cut-off lockers"];
 const LENS: [usize; 3] = [48, 9_000, 72_000];
 /// The distance of two records in the file.
 const STRIDE: u64 = 1 << 17;
-/// Longer than any lease in a run.
-const LEASE_MAX: Duration = Duration::from_secs(3);
 pub const ALL: RangeInclusive<usize> = 0..=LENS.len() - 1;
 
 /// The first machine is `host`, and the second one follows it.
@@ -109,8 +105,7 @@ pub async fn run(seed: u64, machine: usize, work: Work, history: History, until:
         // Locks of `flock` do not conflict with the others, so a run has either kind.
         let kinds = [[LockKind::Flock; 2], [LockKind::Posix, LockKind::Ofd]][usize::from(seed & 3 != 0)];
         let kind = kinds[usize::from(writes_back)];
-        let clocks = (work.clock.now(), runtime::now());
-        let mut program = Program { locker, kind, dice, clocks };
+        let mut program = Program { locker, kind, dice };
         while Duration::from_nanos(work.clock.now()) < until {
             Box::pin(program.act()).await;
         }
@@ -126,8 +121,6 @@ struct Program {
     locker: Locker,
     kind: LockKind,
     dice: StdRng,
-    /// The cluster's time and the machine's, when they were last compared.
-    clocks: (u64, runtime::Instant),
 }
 
 impl Program {
@@ -147,9 +140,6 @@ impl Program {
     }
 
     async fn work(&mut self, mut hold: Hold) {
-        while self.has_slept() {
-            runtime::sleep(LEASE_MAX).await;
-        }
         self.locker.read(&mut hold).await;
         self.pause().await;
         if hold.lock.write && self.locker.write(&hold).await {
@@ -157,13 +147,6 @@ impl Program {
             self.locker.sync(&mut hold).await;
         }
         self.locker.unlock(hold).await;
-    }
-
-    /// True if the machine's clock has stood still since the last call.
-    fn has_slept(&mut self) -> bool {
-        let now = (self.locker.clock.now(), runtime::now());
-        let before = std::mem::replace(&mut self.clocks, now);
-        Duration::from_nanos(now.0 - before.0) > now.1 - before.1 + Duration::from_millis(10)
     }
 
     async fn pause(&mut self) {

@@ -204,6 +204,8 @@ impl Waiter {
         let answer = (&mut self.answer).await.unwrap_or(Err(ClientError::Closed));
         if answer.is_ok() {
             self.request.asked.held();
+            // A machine that has slept trusts leases that have ended, and would miss recent writes.
+            self.request.core.records.forget(&[self.request.lock.inode]);
         }
         answer
     }

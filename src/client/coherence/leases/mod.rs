@@ -348,8 +348,7 @@ impl RecordCache {
         answer.ok().map(|(reply, _)| reply).filter(|reply| !alone.meets_claim(delegated, reply, session))
     }
 
-    /// Drops the cached records of inodes that are now delegated. No recall reports the changes of a
-    /// delegated inode, so these records would become stale.
+    /// Drops the cached records of inodes whose changes no recall may report, such as delegated ones.
     pub(crate) fn forget(&self, inodes: &[InodeId]) {
         let mut state = self.state.write();
         for inode in inodes {
