@@ -39,10 +39,8 @@ mod prefetch;
 mod reservations;
 mod workers;
 
-#[doc(hidden)]
-#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
-#[cfg(any(test, feature = "testing"))]
-pub mod testing;
+#[cfg(test)]
+mod testing;
 #[cfg(test)]
 mod tests;
 

@@ -9,12 +9,14 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use super::testing::{Fake, Fault};
 use super::*;
 use crate::runtime;
-use crate::types::{FileKind, FsError, Name, NodeId, RenameMode};
+use crate::types::{FileKind, FsError, Level, Name, NodeId, RenameMode};
 use crate::wire::Applied;
 use rand::{RngExt, SeedableRng};
 
 mod by_inode;
+mod coherence;
 pub(crate) mod get;
+mod majority_reads;
 mod sessions;
 mod std_like;
 
@@ -33,44 +35,6 @@ async fn contents(client: &Client, path: &str) -> Bytes {
     out.into()
 }
 
-/// An answer from a server that lags behind is not accepted: the witnesses know of newer updates.
-#[tokio::test]
-async fn an_outdated_answer_is_not_accepted() {
-    let fake = Fake::start(3, 0).await;
-    let client = fake.client().await;
-    for round in 0..3 {
-        let lags = &fake.meta[round];
-        lags.set(Fault::Lags);
-        for turn in 0..200 {
-            let path = format!("/{round}-{turn}");
-            // The query must not find the directory yet, whichever server answers.
-            assert_eq!(client.stat(&path).await.unwrap_err().errno(), 2);
-            client.mkdir(&path, 0o755).await.unwrap();
-            let seen = client.stat(&path).await.unwrap_or_else(|e| panic!("round {round}, turn {turn}: {e}"));
-            assert_eq!(seen.kind, FileKind::Dir);
-        }
-        lags.set(Fault::None);
-    }
-}
-
-/// A silent server delays only the first read that waits for it, whether the read asked that server for the
-/// answer or used it as a witness.
-#[tokio::test]
-async fn reads_go_on_while_a_server_is_silent() {
-    let fake = Fake::start(3, 0).await;
-    let client = fake.client().await;
-    client.mkdir("/there", 0o755).await.unwrap();
-    for fault in [Fault::Silent, Fault::Refuses] {
-        for server in &fake.meta {
-            server.set(fault);
-            for _ in 0..50 {
-                client.stat("/there").await.unwrap();
-            }
-            server.set(Fault::None);
-        }
-    }
-}
-
 /// Updates go to the leader once it is known, and to other servers when the leader refuses or does not
 /// answer.
 #[tokio::test]
@@ -79,7 +43,7 @@ async fn updates_go_to_the_leader_or_to_others_when_it_fails() {
     let client = fake.client().await;
     for leader in &fake.meta {
         let node = NodeId(fake.meta.iter().position(|m| m.address == leader.address).unwrap() as u64 + 1);
-        *fake.world.leader.lock() = Some(node);
+        fake.elect(node).await;
         let told = async {
             loop {
                 // This read reveals the leader, whichever server answers: each witness names the leader.
@@ -105,7 +69,7 @@ async fn a_client_that_only_updates_follows_the_leader() {
     let client = fake.client().await;
     let (servers, name) = (&client.core.connection.servers, crate::types::Name::new("f").unwrap());
     for (leader, node) in fake.meta.iter().zip(1..) {
-        *fake.world.leader.lock() = Some(NodeId(node));
+        fake.elect(NodeId(node)).await;
         let followed = async {
             while *servers.pick(servers.start_of_update(), 0).address() != leader.address {
                 client.create_at(crate::types::ROOT_INODE, name.clone(), 0o600, false).await.unwrap();
@@ -282,7 +246,9 @@ async fn an_update_waits_at_a_live_server_and_silent_ones_are_found() {
     let asked = client.core.connection.servers.pick(client.core.connection.servers.start_of_update(), 0);
     let at = fake.meta.iter().position(|m| m.address == *asked.address()).unwrap();
     let silent = &fake.meta[(at + 1) % 3];
-    fake.meta[at].set(Fault::Waits(700));
+    // The probes begin and end later by the lags that the client has measured.
+    let lags: Duration = client.core.connection.servers.list().iter().map(|server| server.lag()).sum();
+    fake.meta[at].set(Fault::Waits(700 + u64::try_from(lags.as_millis()).unwrap()));
     silent.set(Fault::Silent);
     let (before, began) = (fake.world.update_count.load(Ordering::Relaxed), runtime::now());
     client.mkdir_at(crate::types::ROOT_INODE, name("d"), 0o755).await.unwrap();

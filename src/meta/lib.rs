@@ -50,6 +50,10 @@ mod shared_disks;
 pub mod state;
 mod status;
 mod tasks;
+#[doc(hidden)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+#[cfg(feature = "testing")]
+pub mod testing;
 mod updates;
 mod work_division;
 

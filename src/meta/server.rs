@@ -31,7 +31,7 @@ use crate::config::{MetaConfig, resources};
 use crate::net::{Key, Limits, Server, try_listen};
 use crate::runtime::disk::{Disk, RealDisk};
 use crate::runtime::{self, Failures, Tasks};
-use crate::types::{ClusterId, Level, LogIndex, MetaNode, NodeAddress, NodeId};
+use crate::types::{ClusterId, Layout, Level, LogIndex, MetaNode, NodeAddress, NodeId};
 use crate::wire::status::{MetaStatus, ServerStatus, StatusSource};
 use crate::wire::{Hello, Role, RpcError};
 
@@ -45,7 +45,7 @@ const PEERS_PAUSE: Duration = Duration::from_millis(500);
 
 /// A running metadata server.
 pub struct MetaServer {
-    service: Arc<Service>,
+    pub(crate) service: Arc<Service>,
     source: Arc<MetaStatusSource>,
     local: SocketAddr,
     tasks: Tasks,
@@ -89,8 +89,8 @@ impl MetaServer {
                 "this server may be killed for lack of memory: give it more, or lower the sizes in `limits`"
             );
         }
-        let tasks = Tasks::new();
-        match Self::start_boxed(disk, config, key, &tasks).await {
+        let (tasks, layout) = (Tasks::new(), config.layout());
+        match Self::start_boxed(disk, config, layout, key, &tasks).await {
             Ok(server) => Ok(server),
             Err(e) => {
                 tasks.stop().await;
@@ -100,18 +100,20 @@ impl MetaServer {
     }
 
     /// An `async fn` is compiled anew in each crate that awaits it, with all that it calls. This one is not.
-    fn start_boxed(
+    pub(crate) fn start_boxed(
         disk: Arc<dyn Disk>,
         config: MetaConfig,
+        layout: Layout,
         key: Option<Key>,
         tasks: &Tasks,
     ) -> BoxFuture<'_, Result<Self, StoreError>> {
-        Box::pin(Self::start_in(disk, config, key, tasks))
+        Box::pin(Self::start_in(disk, config, layout, key, tasks))
     }
 
     async fn start_in(
         disk: Arc<dyn Disk>,
         config: MetaConfig,
+        layout: Layout,
         key: Option<Key>,
         tasks: &Tasks,
     ) -> Result<Self, StoreError> {
@@ -174,7 +176,7 @@ impl MetaServer {
         let watched = source.clone();
         // `watch_lags` keeps only what it has seen, in memory.
         tasks.spawn_until_stop("watch-lags", async move { watched.watch_lags().await });
-        let leading = leader_config(&config, configured, is_founding);
+        let leading = leader_config(&config, layout, configured, is_founding);
         start_tasks(service.clone(), server, identity, leading, tasks);
         let founds = !config.join;
         tasks.spawn_until_stop("bootstrap", async move {
@@ -345,7 +347,12 @@ fn limits(config: &MetaConfig, key: Option<Key>) -> Limits {
 
 /// The settings that this server uses when it leads. `configured` lists the metadata servers that the
 /// configuration names.
-fn leader_config(config: &MetaConfig, configured: Vec<MetaNode>, is_founding: bool) -> LeaderConfig {
+fn leader_config(
+    config: &MetaConfig,
+    layout: Layout,
+    configured: Vec<MetaNode>,
+    is_founding: bool,
+) -> LeaderConfig {
     LeaderConfig {
         times: NodeTimes {
             suspect_after: Duration::from_millis(config.timers.suspect_ms),
@@ -353,7 +360,7 @@ fn leader_config(config: &MetaConfig, configured: Vec<MetaNode>, is_founding: bo
         },
         repair_after: Duration::from_millis(config.timers.repair_ms),
         rewrite_after: Duration::from_millis(config.timers.rewrite_ms),
-        layout: config.layout(),
+        layout,
         founds: !config.join,
         is_founding,
         // A server that joins an existing cluster uses its configuration only to find servers to ask. So as a

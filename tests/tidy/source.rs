@@ -53,7 +53,11 @@ fn test_modules(path: &str, text: &str) -> Vec<String> {
 
 fn is_test(path: &str) -> bool {
     let file = path.rsplit('/').next().unwrap_or_default();
-    !path.starts_with("src/") || path.contains("/tests/") || file == "tests.rs" || file == "testing.rs"
+    !path.starts_with("src/")
+        || path.contains("/tests/")
+        || path.contains("/testing/")
+        || file == "tests.rs"
+        || file == "testing.rs"
 }
 
 /// Replaces comments and the contents of strings and characters with spaces.

@@ -519,7 +519,7 @@ async fn still_referenced(client: &Client, mut blocks: Vec<BlockId>) -> Result<V
 mod tests {
     use super::*;
     use crate::client::PutOptions;
-    use crate::client::testing::{Fake, Fault};
+    use pohmelfs_meta::testing::{Fake, Fault};
 
     #[tokio::test]
     async fn every_bad_replica_is_found_and_a_good_cluster_is_clean() {

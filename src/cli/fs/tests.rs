@@ -1,4 +1,4 @@
-//! The file commands, against a fake cluster in this process.
+//! The file commands, against a cluster in this process.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Parser;
 
 use super::*;
-use crate::client::testing::Fake;
+use pohmelfs_meta::testing::Fake;
 
 #[derive(Parser)]
 struct Line {
@@ -118,7 +118,7 @@ async fn a_failed_get_leaves_no_partial_file() {
     let fake = Fake::start(1, 3).await;
     let client = fake.client().await;
     client.put(&[1u8; 100_000][..], "/f", Default::default()).await.unwrap();
-    fake.data.values().for_each(|d| d.set(crate::client::testing::Fault::Loses));
+    fake.data.values().for_each(|d| d.set(pohmelfs_meta::testing::Fault::Loses));
     let temp = tempfile::tempdir().unwrap();
     std::fs::write(temp.path().join("f"), b"old").unwrap();
     let words = [OsStr::new("get"), OsStr::new("/f"), temp.path().as_os_str()];

@@ -1,7 +1,6 @@
-//! Receives, rollbacks and clones in the fake cluster, where a test can act between any two updates.
+//! Receives, rollbacks and clones in the test cluster, where a test can act between any two updates.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -17,9 +16,7 @@ use crate::{Client, ClientError};
 const ANN: Cred = Cred { uid: 7, gid: 7, groups: Vec::new() };
 
 pub(super) async fn cluster(level: Level) -> (Fake, Client) {
-    let fake = Fake::start(1, 1).await;
-    fake.world.apply(Op::RaiseLevel(level)).unwrap();
-    fake.world.knows_snapshots.store(true, Ordering::Relaxed);
+    let fake = Fake::at_level(level, 1, 1).await;
     let client = fake.client().await;
     client.mkdir("/home", 0o755).await.unwrap();
     (fake, client)
@@ -73,7 +70,7 @@ fn find(world: &World, path: &str) -> Option<InodeId> {
 }
 
 /// Calls `act` once, before the first update that finds `path`.
-fn once_there(fake: &Fake, path: &'static str, act: impl FnOnce(&World, InodeId) + Send + 'static) {
+fn once_there(fake: &Fake, path: &'static str, act: impl FnOnce(&Arc<World>, InodeId) + Send + 'static) {
     let (world, mut act) = (Arc::downgrade(&fake.world), Some(act));
     *fake.world.dice.lock() = Some(Box::new(move || {
         let world = world.upgrade().unwrap();
@@ -86,7 +83,7 @@ fn once_there(fake: &Fake, path: &'static str, act: impl FnOnce(&World, InodeId)
     }));
 }
 
-fn end_sessions(world: &World) {
+fn end_sessions(world: &Arc<World>) {
     let all = namespace::sessions(&world.view()).unwrap().into_iter().map(|one| one.session);
     world.apply(Op::ExpireSessions(all.collect())).unwrap();
 }

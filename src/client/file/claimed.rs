@@ -325,21 +325,13 @@ mod tests {
         let fake = Fake::start(1, 0).await;
         let client = fake.client_within(Duration::from_secs(2)).await;
         let file = client.open("/f", OpenOptions::writing()).await.unwrap();
-        file.write_at(0, vec![7; 9_000].into()).await.unwrap();
+        file.write_coherently(&Cred::root(), 0, vec![7; 9_000].into()).await.unwrap();
         let claims = &client.core.claims;
-        // The fake server grants no claims.
-        file.0
-            .state
-            .lock()
-            .await
-            .claim
-            .insert(claims.begin().unwrap())
-            .belongs_to(Arc::<Inner>::downgrade(&file.0));
         assert!(claims.give_back(claims.last_number()).await);
         assert!(!claims.store_all().await);
     }
 
-    /// The fake server delays the first write until the second one is done.
+    /// The server delays the first write until the second one is done.
     #[tokio::test]
     async fn an_unclaimed_write_of_a_killed_caller_does_not_overwrite_a_later_one() {
         const KEPT_MS: u64 = 300;

@@ -88,15 +88,16 @@ mod tests {
         let fake = Fake::start(1, 3).await;
         let client = fake.client_within(Duration::from_secs(1)).await;
         let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
-        let queued = || namespace::reclaim_queue(&fake.world.view(), None, 100).unwrap().len();
+        let queued = || namespace::reclaim_queue(&fake.world.view(), None, 100).unwrap();
         for truncates in [false, true] {
-            let before = queued();
             let file = client.share(inode).await.unwrap();
             let block_len = usize::try_from(file.block_len()).unwrap();
             file.write_at(0, Bytes::from(vec![7; block_len])).await.unwrap();
             while !file.0.state.lock().await.pending.iter().all(|p| p.has_ended()) {
                 crate::runtime::sleep(Duration::from_millis(5)).await;
             }
+            let newest = fake.data.values().filter_map(|server| server.blocks.lock().keys().max().copied());
+            let stored = newest.max().unwrap();
             fake.data.values().for_each(|server| server.set(Fault::Refuses));
             file.write_at(1 << 30, Bytes::from(vec![8; block_len])).await.unwrap();
             file.flush().await.unwrap_err();
@@ -109,7 +110,7 @@ mod tests {
             } else {
                 file.give_up(|| true, true).await;
             }
-            assert_eq!(queued(), before + 1, "the block is to be deleted");
+            assert!(queued().iter().any(|one| one.block == stored), "the block is to be deleted");
             assert_eq!(client.stat("/f").await.unwrap().size, 0);
         }
     }

@@ -290,7 +290,6 @@ mod tests {
     #[tokio::test]
     async fn writes_in_conflict_are_saved_beside_the_file_and_reported_by_its_directory() {
         let fake = Fake::start(1, 3).await;
-        fake.raise_level();
         let (client, file) = written(&fake).await;
         client.attach_kernel(std::sync::Arc::new(OneName));
         let copy = format!("/f.conflict-{}-{}.partial", file.session().id().0, file.inode().0);

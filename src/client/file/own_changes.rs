@@ -67,7 +67,6 @@ mod tests {
     #[tokio::test]
     async fn own_writes_are_distinguished_from_changes_by_other_clients() {
         let fake = Fake::start(1, 0).await;
-        fake.raise_level();
         let (client, other) = (fake.client().await, fake.client().await);
         let attr = client.put(&b"text"[..], "/f", PutOptions::default()).await.unwrap();
         let file = client.open("/f", OpenOptions::writing()).await.unwrap();

@@ -65,7 +65,7 @@ mod tests {
         }
     }
 
-    /// The fake applies the next update and loses the answer. Later updates meet the fault `then`.
+    /// The cluster applies the next update and loses the answer. Later updates meet the fault `then`.
     fn lose_next_answer(fake: &Fake, then: Fault) {
         let mut first = Some(Fault::Forgetful);
         *fake.world.dice.lock() = Some(Box::new(move || first.take().unwrap_or(then)));
@@ -108,12 +108,9 @@ mod tests {
         let client = connect(&fake).await;
         let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
         let file = client.share(inode).await.unwrap();
-        file.write_at(0, "one".into()).await.unwrap();
+        file.write_coherently(&Cred::root(), 0, "one".into()).await.unwrap();
         file.flush().await.unwrap();
-        // Make the claim by hand, because the fake's format level has no claims.
-        let mut claim = file.core().claims.begin().unwrap();
-        claim.grant(file.session(), inode);
-        file.0.state.lock().await.claim = Some(claim);
+        assert_eq!(client.claim_use().held, 1);
         fake.expire_sessions();
         let other = fake.client().await;
         other.put(&b"two"[..], "/f", PutOptions::default()).await.unwrap();

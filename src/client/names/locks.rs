@@ -458,8 +458,7 @@ mod tests {
         fake.meta[0].set(Fault::Silent);
         one.release_owner(inode, BOB).await.unwrap();
         waiting.await.unwrap().unwrap();
-        // Let the server answer again. `close` waits only one second for an answer, and this fake cluster
-        // never lets a session expire by itself.
+        // Let the server answer again. `close` waits only one second for an answer.
         fake.meta[0].set(Fault::None);
         let held = one.test_lock(write(inode, false)).await.unwrap().unwrap();
         assert_eq!(Some(held.session), two.session_id());

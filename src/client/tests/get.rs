@@ -10,7 +10,6 @@ use crate::{Client, ClientOptions, OpenOptions, Place};
 
 pub(crate) async fn start() -> (Fake, Client) {
     let fake = Fake::start(1, 1).await;
-    fake.raise_level();
     let client = fake.connect(ClientOptions { blocks_in_flight: 1, ..ClientOptions::default() }).await;
     (fake, client)
 }

@@ -74,12 +74,18 @@ async fn keep_alives_answer_for_open_files_and_close_ends_the_session() {
     let options = ClientOptions { session_ttl: Duration::from_secs(1), ..ClientOptions::default() };
     let client = fake.connect(options).await;
     let file = client.open("/f", OpenOptions::writing()).await.unwrap();
-    let other = crate::types::InodeId(99);
-    *fake.world.ask.lock() = vec![file.inode(), other];
-    while fake.world.told.lock().len() < 2 {
+    let other = client.put(&b"text"[..], "/other", PutOptions::default()).await.unwrap().inode;
+    let remover = fake.client().await;
+    remover.unlink("/f").await.unwrap();
+    remover.unlink("/other").await.unwrap();
+    remover.close().await;
+    // The leader asks each session whether it holds the removed files, and frees the one that nobody holds.
+    let orphans = || crate::namespace::orphans(&fake.world.view(), None, 9).unwrap();
+    while orphans().len() > 1 || !fake.world.told.lock().contains(&(file.inode(), true)) {
         runtime::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(*fake.world.told.lock(), [(file.inode(), true), (other, false)]);
+    assert!(fake.world.told.lock().contains(&(other, false)));
+    assert_eq!(orphans()[0].inode, file.inode());
     drop(file);
     assert_eq!(crate::namespace::sessions(&fake.world.view()).unwrap().len(), 1);
     let clone = client.clone();
@@ -152,12 +158,11 @@ async fn a_client_that_only_reads_opens_a_new_session_for_its_files() {
         }
     };
     runtime::timeout(Duration::from_secs(30), renewed).await.expect("a session without a call");
-    fake.world.told.lock().clear();
-    *fake.world.ask.lock() = vec![file.inode()];
+    client.unlink("/f").await.unwrap();
     while fake.world.told.lock().is_empty() {
         runtime::sleep(Duration::from_millis(5)).await;
     }
-    assert_eq!(*fake.world.told.lock(), [(file.inode(), true)]);
+    assert_eq!(fake.world.told.lock()[0], (file.inode(), true));
 }
 
 /// After a lock is lost, no change that relies on the lock takes effect. Such a change could overwrite what

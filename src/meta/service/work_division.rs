@@ -21,7 +21,7 @@ use crate::work_division::{Division, RANGES_MAX};
 
 impl Service {
     /// True once this server has taken over the leader's duties.
-    pub(super) fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.leader.borrow().is_some()
     }
 

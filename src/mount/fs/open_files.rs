@@ -396,7 +396,7 @@ impl OpenInodes {
 mod tests {
     use super::*;
     use crate::client::PutOptions;
-    use crate::client::testing::Fake;
+    use pohmelfs_meta::testing::Fake;
 
     /// An inode keeps its shared file until the last of several closes has stored its bytes. Otherwise these
     /// bytes could later overwrite what another program has written and synced.

@@ -76,7 +76,7 @@ fn statfs_of(totals: &FsTotals, files_free: Option<u64>) -> Statfs {
 mod tests {
     use super::super::tests::mounted;
     use super::*;
-    use crate::client::testing::Fake;
+    use pohmelfs_meta::testing::Fake;
 
     #[test]
     fn counts_of_statfs_fit_into_32_bits() {

@@ -171,9 +171,9 @@ impl MountFs {
 mod tests {
     use super::super::tests::mounted;
     use super::*;
-    use crate::client::testing::{Fake, Fault};
     use crate::fs::FsOptions;
     use crate::fuse::Notifier;
+    use pohmelfs_meta::testing::{Fake, Fault};
 
     const READ_WRITE: u32 = 2;
     const LEN: usize = 10_000;

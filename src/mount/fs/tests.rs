@@ -14,10 +14,10 @@ use super::super::fuse::{
 };
 use super::locks::late_unlocks::TRY_AGAIN;
 use super::{FsOptions, MountFs};
-use crate::client::testing::{Fake, Fault};
 use crate::client::{Client, OpenOptions, PutOptions};
 use crate::runtime;
 use crate::types::{Attr, InodeId, Lock, LockKind, LockOwner, LockRange, ROOT_INODE, SetAttr};
+use pohmelfs_meta::testing::{Fake, Fault};
 
 const READ_ONLY: u32 = 0;
 const WRITE_ONLY: u32 = 0o1;
@@ -571,7 +571,6 @@ async fn publish(client: &Client, text: &'static str) {
 #[tokio::test]
 async fn pages_are_dropped_after_a_lock_if_others_have_changed_the_file() {
     let fake = Fake::start(1, 0).await;
-    fake.raise_level();
     let (kernel, fs) = Kernel::start(&fake).await;
     let other = fake.client().await;
     let (inode, handle) = create(&fs, "a").await;

@@ -255,7 +255,6 @@ mod tests {
     #[tokio::test]
     async fn the_log_has_all_bytes_that_it_publishes() {
         let fake = Fake::start(1, 1).await;
-        fake.raise_level();
         let (client, root) = (fake.client().await, Cred::root());
         let inode = client.put(&b""[..], "/f", PutOptions::default()).await.unwrap().inode;
         let take = OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 };
