@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 
 use super::super::StoreError;
 use super::messages::{Compared, History, kind, pack, unpack};
-use super::network::{Lane, RECONNECT_MAX};
+use super::network::RECONNECT_MAX;
 use super::types::{Vote, log_index};
 use super::{Consensus, RaftConfig};
 use crate::runtime::{self, Instant};
@@ -220,7 +220,7 @@ impl Consensus {
         let applied = || self.members().addresses.get(&node).cloned();
         let unknown = || RpcError::NotReady { reason: "its address is not known yet".into() };
         let address = self.address(node).or_else(applied).ok_or_else(unknown)?;
-        let channel = self.shared.network.channel(node.0, &address, Lane::Beat);
+        let channel = self.shared.network.control_channel(node, &address);
         unpack(&channel.call(kind::COMPARE, pack(&self.history())?, Bytes::new(), patience).await?.meta)
     }
 

@@ -40,7 +40,6 @@ use openraft::{BasicNode, EntryPayload};
 use super::log::{EntryId, Standing, StoredVote};
 use super::membership::OwnMembership;
 use super::messages::{Probed, Roster, kind, pack, unpack};
-use super::network::Lane;
 use super::store::{LogStore, log_id};
 use super::types::{Membership, RaftEntryOf};
 use super::{Consensus, Leader, MetricsWatch, StoreError, leader_of, log_index_of};
@@ -286,7 +285,7 @@ impl Consensus {
 
     async fn ask(&self, node: NodeId, address: &NodeAddress) -> Result<Probed, RpcError> {
         let address = self.shared.network.address(node.0, Some(&address.0));
-        let channel = self.shared.network.channel(node.0, &address, Lane::Beat);
+        let channel = self.shared.network.control_channel(node, &address);
         let reply = channel.call(kind::PROBE, pack(&())?, Bytes::new(), ANSWER_MAX).await?;
         let answer: Probed = unpack(&reply.meta)?;
         if answer.node != node.0 {

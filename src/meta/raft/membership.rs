@@ -22,7 +22,6 @@ use openraft::{BasicNode, ChangeMembers, Precondition};
 use tokio::sync::watch;
 
 use super::messages::{Roster, kind, pack, unpack};
-use super::network::Lane;
 use super::types::{Members, Payload};
 use super::{Consensus, ConsensusError, leader_of, stopped};
 use crate::runtime::{self, Instant};
@@ -254,7 +253,7 @@ impl Consensus {
 
     async fn ask_roster(&self, node: NodeId, address: &NodeAddress) -> Result<Roster, RpcError> {
         let address = self.shared.network.address(node.0, Some(&address.0));
-        let channel = self.shared.network.channel(node.0, &address, Lane::Beat);
+        let channel = self.shared.network.control_channel(node, &address);
         let reply = channel.call(kind::ROSTER, pack(&())?, Bytes::new(), ROSTER_MAX).await?;
         let roster: Roster = unpack(&reply.meta)?;
         if roster.probed.node != node.0 {

@@ -59,7 +59,7 @@ type Answer = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Lane {
+enum Lane {
     /// Entries.
     Append,
     /// Heartbeats, votes, probes.
@@ -133,7 +133,12 @@ impl Network {
         self.peers.addresses.clone()
     }
 
-    pub(super) fn channel(&self, node: u64, address: &NodeAddress, lane: Lane) -> Channel {
+    /// The channel for heartbeats, votes and probes.
+    pub(super) fn control_channel(&self, node: NodeId, address: &NodeAddress) -> Channel {
+        self.channel(node.0, address, Lane::Beat)
+    }
+
+    fn channel(&self, node: u64, address: &NodeAddress, lane: Lane) -> Channel {
         let mut channels = self.channels.lock();
         let channel = channels.entry((node, lane)).or_insert_with(|| {
             let mut options = ChannelOptions {

@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use crate::net::Channel;
-use crate::raft::network::Lane;
 use crate::raft::{Consensus, Leader};
 use crate::runtime;
 
@@ -49,7 +48,7 @@ impl Consensus {
         let (leader, voters, timers) = (self.leader()?, self.voters()?, self.timers());
         let others = voters.iter().filter(|node| **node != leader.node);
         let (rank, _) = (0_u32..).zip(others).find(|(_, node)| **node == self.node())?;
-        let channel = self.shared.network.channel(leader.node.0, &self.address(leader.node)?, Lane::Beat);
+        let channel = self.shared.network.control_channel(leader.node, &self.address(leader.node)?);
         // The others may have heard the leader a moment later. A pre-vote and a vote take two round trips.
         let first = timers.election_max + timers.heartbeat / 2;
         let turn = first + (timers.heartbeat + channel.round_trip() * 2) * rank;
