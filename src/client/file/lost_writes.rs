@@ -270,11 +270,7 @@ impl File {
     #[doc(hidden)]
     pub async fn store_closed(&self, is_closed: impl Fn() -> bool) -> bool {
         let Err(error) = self.flush().await else { return true };
-        let has_name = match self.0.client.getattr(self.inode()).await {
-            Ok(attr) => attr.nlink > 0,
-            // A key for one directory also gets ESTALE for a file that was only moved out.
-            Err(e) => e.fs() != Some(FsError::Stale) || self.core().connection.tokens.path().is_some(),
-        };
+        let has_name = !self.0.client.getattr(self.inode()).await.is_ok_and(|attr| attr.nlink == 0);
         if has_name && error.is_outage() {
             return false;
         }
