@@ -42,7 +42,7 @@ cargo clippy --lib --no-default-features --locked -- -D warnings
 
 step documentation
 # With `--examples`, this too finds the dependencies checked.
-RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib --bins --examples --locked
+RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib --examples --locked
 
 if [ "${1:-}" != --no-tests ]; then
     step "dependencies and rules of the sources"

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 /// With this much memory, tables have their full size.
 const ROOMY: u64 = 2 << 30;
 
-/// The memory of this process in bytes, as of the first call. A machine that hides it counts as [`ROOMY`].
+/// The memory of this process in bytes, as of the first call. A machine that hides it counts as `ROOMY`.
 #[must_use]
 pub fn memory() -> u64 {
     static MEMORY: OnceLock<u64> = OnceLock::new();

@@ -22,7 +22,7 @@ const TURNS: u16 = 3;
 /// that no other cluster takes the ports of a killed server.
 static TURN: AtomicU16 = AtomicU16::new(0);
 
-/// The right to run a cluster on this machine: one at a time in each process, and at most [`TURNS`] on the
+/// The right to run a cluster on this machine: one at a time in each process, and at most `TURNS` on the
 /// machine.
 pub struct Turn {
     _locks: Option<(File, MutexGuard<'static, ()>)>,

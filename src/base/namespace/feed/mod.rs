@@ -1,6 +1,6 @@
 //! The feed of changes (decision 0063).
 //!
-//! No operation knows of it: `apply` runs each update through [`observed`]. Holds: all servers make the same
+//! No operation knows of it: `apply` runs each update through `observed`. Holds: all servers make the same
 //! events from the same log; while nobody watches, an update pays one cached read.
 //!
 //! ```text

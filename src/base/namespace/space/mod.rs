@@ -1,6 +1,6 @@
 //! Sums, quotas and the trash (decision 0049).
 //!
-//! No operation knows of them. `apply` runs each change through [`accounted`], which looks at what was
+//! No operation knows of them. `apply` runs each change through `accounted`, which looks at what was
 //! written: it moves the sums, takes the change back if it exceeds a quota, and keeps the names that were
 //! removed. Holds: a cluster without quotas and trash pays one cached read for each change.
 //!
