@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn golden_division() {
         let (node, index, (range, inodes)) = (NodeId(2), LogIndex(9), Range::of(InodeId(1000)));
-        let errands = [
+        let rewrites = [
             RewriteRequest::Offer(Some("{}".into())),
             RewriteRequest::Commit(RewriteStep::Adopt(Vec::new())),
             RewriteRequest::Recall(Vec::new()),
@@ -126,7 +126,7 @@ mod tests {
             Division::Collect { table_id: 3, ranges: vec![range] },
         ];
         let mut all =
-            of("Division", subleases.into_iter().chain(errands.map(|e| Division::Rewrite(node, e))));
+            of("Division", subleases.into_iter().chain(rewrites.map(|e| Division::Rewrite(node, e))));
         all.extend(of("Lent", [Subleased { inodes: vec![(range, inodes)], index, has_room: true }]));
         all.extend(of("Leases", [Leases { client: 5, range, inodes }]));
         all.extend(of("Assigned", [Assigned { has_job: true, result: None, index }]));

@@ -1,5 +1,5 @@
 //! The file locks of a session, by file and lock owner: held locks, unfinished requests, and the order in
-//! which an owner's requests run. "Owner" here means a [`LockOwner`], not the owner of a grant.
+//! which an owner's requests run. "Owner" here means a [`LockOwner`].
 //!
 //! `names/locks` notes here which locks it requests from the cluster, and the outcomes. A signal may end a
 //! caller's wait while no server answers. The cluster may then still grant the lock, although nobody waits

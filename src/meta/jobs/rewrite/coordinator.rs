@@ -27,7 +27,7 @@ use crate::work_division::{Assigned, Division, RewriteRequest};
 /// Longest wait for the leader, which may have to wait for leases to end.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Both ends of the rewriter's errands.
+/// Both ends of the rewriter's requests.
 #[derive(Clone)]
 pub(crate) struct Coordinator {
     pub(crate) consensus: Consensus,
@@ -47,7 +47,7 @@ impl Coordinator {
         result.ok_or_else(|| RpcError::NotReady { reason: "another server rewrites now".into() })
     }
 
-    /// Takes an errand to the leader, which may be this server.
+    /// Takes a request to the leader, which may be this server.
     pub(super) async fn ask(&self, request: RewriteRequest) -> Result<Assigned, RpcError> {
         let (own, leader) = (self.consensus.node(), self.consensus.leader().ok_or(RpcError::NoLeader)?);
         if leader.node == own {
@@ -65,7 +65,7 @@ impl Coordinator {
         Ok(self.reader.level()? >= Level::SAFEGUARDS)
     }
 
-    /// On the leader: does an errand for `node`.
+    /// On the leader: answers a request of `node`.
     pub(crate) async fn answer(&self, node: NodeId, request: RewriteRequest) -> Result<Assigned, RpcError> {
         let leader = self.consensus.leader().filter(|leader| leader.node == self.consensus.node());
         let (leader, recovery) = leader.zip(self.recovery.read().clone()).ok_or(RpcError::NoLeader)?;
