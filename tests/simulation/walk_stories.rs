@@ -130,7 +130,7 @@ fn a_listing_brings_the_next_directories() {
         })
     });
     println!("requests for records: {counts:?}");
-    assert!(counts.iter().sum::<u64>() < 5 * (6 * 8 / 2), "{counts:?}");
+    assert!(counts.iter().sum::<u64>() < 5 * (1 + 6 + 6 * 8) / 2, "one for two directories: {counts:?}");
 }
 
 #[test]
