@@ -147,6 +147,7 @@ impl Position {
     }
 
     /// A frame with valid checksums around any record.
+    #[cfg(any(test, feature = "testing"))]
     pub(super) fn seal(self, record: &[u8]) -> io::Result<Vec<u8>> {
         frame(self.digest, record, &[])
     }
