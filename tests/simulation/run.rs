@@ -194,7 +194,9 @@ pub fn run(plan: &Plan) -> Verdict {
     let sharers = move || sharers::run(seed, shared.clone(), FAULTS_UNTIL);
     stories.extend(plan.has(Sharers).then(|| ("sharers", running.begin("sharers", sharers))));
     let locks = lockers::History::default();
-    stories.extend(plan.has(Lockers).then(|| running.start_lockers(seed, &work, &locks)).unwrap_or_default());
+    if plan.has(Lockers) {
+        stories.extend(running.start_lockers(seed, &work, &locks));
+    }
     if has_rewrites {
         let program = move || rewrites::change_policies(FAULTS_UNTIL);
         running.cluster.add("operator", Box::new(move |_disk| Box::pin(program())));
