@@ -39,6 +39,7 @@ const IN_CLUSTER: &[(&str, &[&str])] = &[
     ("keys client", &["path"]),
     ("keys s3 add", &["path"]),
     ("locate", &["path"]),
+    ("locks", &["path"]),
     ("policy get", &["path"]),
     ("policy set", &["path"]),
     ("policy unset", &["path"]),

@@ -19,6 +19,7 @@
 mod backup;
 mod bench;
 mod check;
+mod clients;
 mod cluster;
 mod connect;
 mod control;
@@ -155,6 +156,10 @@ Examples:
     Status(status::StatusArgs),
     /// Show the live activity of each client and server
     Top(top::TopArgs),
+    /// List the clients and their sessions, or evict one
+    Clients(clients::ClientsArgs),
+    /// Show who holds file locks, and who waits for them
+    Locks(clients::LocksArgs),
     /// Add, drain, replace and remove servers while the cluster runs, and choose the leader
     Cluster(cluster::ClusterArgs),
     /// Show or change how files are stored: replicas, erasure coding
@@ -352,6 +357,8 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         }
         Command::Status(args) => tool(&global, status::run(&global, &args)),
         Command::Top(args) => tool(&global, top::run(&global, &args)),
+        Command::Clients(args) => tool(&global, clients::run(&global, &args)),
+        Command::Locks(args) => tool(&global, clients::locks(&global, &args)),
         Command::Cluster(args) => tool(&global, cluster::run(&global, &args)),
         Command::Policy(args) => tool(&global, cluster::policy(&global, &args)),
         Command::Workers(args) => tool(&global, cluster::workers(&global, &args)),

@@ -19,7 +19,9 @@ use super::{Failure, Global, text};
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::types::{NodeAddress, Timestamp, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
-use crate::wire::status::{ClusterStatus, DataNodeStatus, GraceStatus, Health, MetaNodeStatus};
+use crate::wire::status::{
+    ClusterStatus, DataNodeStatus, GraceStatus, Health, MetaNodeStatus, StatusError, report_in,
+};
 use crate::wire::{Class, Hello, Role};
 
 /// Longest wait for one server. Before it answers, that server asks all other servers, with a shorter
@@ -78,6 +80,23 @@ pub(super) fn channels(servers: &[NodeAddress], key: Option<&Key>) -> Vec<(NodeA
         (a.clone(), Channel::new(a.clone(), hello.clone(), Class::Metadata, ChannelOptions::with_key(key)))
     };
     servers.iter().map(open).collect()
+}
+
+/// Asks all servers for a report, and returns the first one.
+pub(super) async fn report<T: serde::de::DeserializeOwned>(
+    channels: &[(NodeAddress, Channel)],
+    request: MetaRequest,
+) -> Result<T, Failure> {
+    let request = &codec::encode(&request).map_err(Failure::new)?;
+    let ask = async |channel: &Channel| {
+        let reply =
+            channel.call_patiently(kind::META, request.clone(), Bytes::new(), None, ANSWER_TIMEOUT).await;
+        let reply = reply.map_err(|e| Failure::new(StatusError::no_report(&e)))?;
+        report_in(codec::decode(&reply.meta).map_err(Failure::new)?).map_err(Failure::new)
+    };
+    let (json, _) =
+        futures::future::select_ok(channels.iter().map(|(_, channel)| Box::pin(ask(channel)))).await?;
+    serde_json::from_str(&json).map_err(Failure::new)
 }
 
 /// Asks all servers for the status of the cluster. Returns the first answer that has the leader's figures,

@@ -7,19 +7,17 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::{Args, ValueEnum};
 use comfy_table::Cell;
 use console::{Term, truncate_str};
-use futures::future::select_ok;
 use indicatif::HumanBytes;
 
 use super::status::{self, known};
 use super::{Failure, Global, text};
 use crate::net::Channel;
-use crate::types::{NodeAddress, codec};
-use crate::wire::message::{MetaRequest, Topic, kind};
-use crate::wire::status::{Activity, ClusterStatus, StatusError, report_in};
+use crate::types::NodeAddress;
+use crate::wire::message::{MetaRequest, Topic};
+use crate::wire::status::{Activity, ClusterStatus};
 use crate::wire::traffic::{ClientStatus, Rates};
 
 /// The headings of the rates, padded to the widest figures, so that the columns stay in place between
@@ -114,9 +112,9 @@ async fn ask(
     channels: &[(NodeAddress, Channel)],
     order: Option<Column>,
 ) -> Result<(ClusterStatus, Activity), Failure> {
-    let first = select_ok(channels.iter().map(|(_, channel)| Box::pin(ask_one(channel))));
+    let first = status::report::<Activity>(channels, MetaRequest::Show(Topic::Activity));
     let (cluster, activity) = futures::join!(status::ask(channels), first);
-    let (cluster, (mut activity, _)) = (cluster?, activity?);
+    let (cluster, mut activity) = (cluster?, activity?);
     if let Some(column) = order {
         activity.clients.sort_by(|a, b| match column {
             Column::Client => a.name.cmp(&b.name),
@@ -128,14 +126,6 @@ async fn ask(
         });
     }
     Ok((cluster, activity))
-}
-
-async fn ask_one(channel: &Channel) -> Result<Activity, Failure> {
-    let request = codec::encode(&MetaRequest::Show(Topic::Activity)).map_err(Failure::new)?;
-    let reply = channel.call_patiently(kind::META, request, Bytes::new(), None, status::ANSWER_TIMEOUT).await;
-    let reply = reply.map_err(|e| Failure::new(StatusError::no_report(&e)))?;
-    let json = report_in(codec::decode(&reply.meta).map_err(Failure::new)?).map_err(Failure::new)?;
-    serde_json::from_str(&json).map_err(Failure::new)
 }
 
 /// The lines of one update. The last line of the terminal stays free for the cursor.
@@ -216,7 +206,7 @@ fn figures(rates: Option<Rates>) -> [Cell; 4] {
     ]
 }
 
-fn age(seconds: i64) -> String {
+pub(super) fn age(seconds: i64) -> String {
     match seconds {
         ..120 => format!("{}s", seconds.max(0)),
         120..7200 => format!("{}m", seconds / 60),

@@ -30,6 +30,8 @@ mod coherence;
 mod connection;
 mod core;
 mod error;
+#[doc(hidden)]
+pub mod fencing;
 mod file;
 #[doc(hidden)]
 pub mod handover;
@@ -237,6 +239,26 @@ impl Client {
     #[must_use]
     pub fn session_id(&self) -> Option<SessionId> {
         self.core.connection.live_session().map(|s| s.id())
+    }
+
+    /// For how long the current session lives without a keep-alive. The cluster may grant less than was
+    /// asked.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn session_ttl(&self) -> Option<Duration> {
+        self.core.connection.live_session().map(|session| session.ttl())
+    }
+
+    /// Makes the cluster keep this client's open files while its session has lapsed, even if they are
+    /// removed. That is of use only for [shared](Client::share) files, which outlive their session.
+    #[doc(hidden)]
+    pub async fn keep_files(&self) {
+        self.core.connection.keeps_files.store(true, std::sync::atomic::Ordering::Relaxed);
+        let Some(session) = self.core.connection.live_session() else { return };
+        session.is_introduced.store(false, std::sync::atomic::Ordering::Relaxed);
+        if let Err(error) = workers::introduce_in(&self.core, &session).await {
+            logs::debug!(%error, "the client introduces itself later");
+        }
     }
 
     /// Bytes that are dirty in all files of this client: written, but not being sent to data servers yet.

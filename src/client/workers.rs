@@ -6,6 +6,7 @@
 //! what is lost when a branch is dropped.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -14,6 +15,7 @@ use tokio::sync::mpsc;
 
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::feed::FeedUpdate;
+use crate::types::sessions::{ClientInfo, SessionUpdate};
 use crate::types::{Cred, InodeId, Query, Update, codec};
 use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading};
 
@@ -30,6 +32,14 @@ use super::core::{Core, recalls};
 /// Number of keep-alives per ttl of a session. One is not enough: an election may take a second or two, and
 /// several keep-alives may be lost.
 const KEEP_ALIVES: u32 = 4;
+/// Longest time between two keep-alives. They also carry the answers without which no removed file is freed.
+const KEEP_ALIVE_MAX: Duration = Duration::from_millis(3750);
+/// Shortest time between two keep-alives.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+/// A client introduces itself after this time, so that short commands need no update for it.
+const INTRODUCTION_DELAY: Duration = Duration::from_millis(2500);
+/// Pause after an introduction that the cluster's format level does not allow.
+const INTRODUCTION_PAUSE: Duration = Duration::from_secs(10);
 /// Pause between two probes of servers that failed.
 const PROBE_PERIOD: Duration = Duration::from_millis(250);
 /// Pause between two checks of which server is the leader. After an election, the client's updates go through
@@ -49,6 +59,7 @@ const CLOSES_PAUSE: Duration = Duration::from_millis(20);
 pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<PendingUpdate>) {
     let (connection, tasks) = (&core.connection, &core.connection.tasks);
     tasks.spawn("client-keep-alive", keep_alive(core.clone(), tasks.stopping()));
+    tasks.spawn_until_stop("client-introduction", introduce(core.clone()));
     if connection.tokens.is_confined() {
         tasks.spawn("client-tokens", rights::renew(connection.clone(), tasks.stopping()));
     }
@@ -64,8 +75,44 @@ pub(super) fn start(core: &Arc<Core>, settling: mpsc::UnboundedReceiver<PendingU
     tasks.spawn_until_stop("client-closes", report_closes(core.clone()));
 }
 
-/// Keeps the current session alive. If files are open but there is no session, opens a session. Closes the
-/// session at the stop signal.
+fn keep_alive_period(session: &Session) -> Duration {
+    KEEP_ALIVE_MAX.min(session.ttl() / KEEP_ALIVES)
+}
+
+/// Tells the cluster who this client is, and which lapsed sessions it no longer needs.
+async fn introduce(core: Arc<Core>) {
+    let (connection, mut pause) = (&core.connection, INTRODUCTION_DELAY);
+    loop {
+        // The result does not matter: both a wake-up and a timeout lead to a new look.
+        let _ = runtime::timeout(pause, connection.has_resumed.notified()).await;
+        let Some(session) = connection.live_session() else { continue };
+        let resumed = connection.resumed.lock().clone();
+        let told = if resumed.is_empty() {
+            Box::pin(introduce_in(&core, &session)).await
+        } else {
+            let forget = Update::Session(Box::new(SessionUpdate::Forget(resumed.clone())));
+            let sent = Box::pin(core.updates.send_for_sure(&session, &Cred::root(), forget)).await;
+            sent.map(|_| connection.resumed.lock().retain(|id| !resumed.contains(id)))
+        };
+        pause = INTRODUCTION_DELAY;
+        if let Err(error) = told {
+            logs::debug!(%error, "the cluster has not heard of this client's sessions");
+            pause = INTRODUCTION_PAUSE;
+        }
+    }
+}
+
+pub(super) async fn introduce_in(core: &Core, session: &Arc<Session>) -> Result<(), ClientError> {
+    if !session.is_introduced.load(Ordering::Relaxed) {
+        let introduction = core.connection.introduction(Vec::new(), Vec::new());
+        core.updates.send(session, &Cred::root(), introduction, core.deadline()).await?;
+        session.is_introduced.store(true, Ordering::Relaxed);
+    }
+    Ok(())
+}
+
+/// Keeps the current session alive. If the client has open files or locks but no session, opens one. Closes
+/// the session at the stop signal.
 async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
     let mut heard = true;
     let (opening, keeping) = (Failures::default(), Failures::default());
@@ -87,10 +134,15 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
         // be sent in time.
         let pause = match session.as_ref() {
             None => Duration::from_secs(1),
-            Some(session) if heard => session.ttl() / KEEP_ALIVES,
+            Some(session) if heard => keep_alive_period(session),
             Some(_) => RETRY_PAUSE,
         };
-        let Some(()) = stop.until(runtime::sleep(pause.max(Duration::from_millis(50)))).await else { break };
+        let pausing = async {
+            runtime::sleep(PAUSE_MIN).await;
+            runtime::timeout(pause.saturating_sub(PAUSE_MIN), core.connection.keep_alive_wanted.notified())
+                .await
+        };
+        let Some(_) = stop.until(pausing).await else { break };
         let Some(session) = core.connection.live_session() else { continue };
         tokio::select! {
             () = stop.stopped() => break,
@@ -114,11 +166,13 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
 
 /// Sends a keep-alive and answers the cluster's questions. False if no server answered.
 async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool {
-    let mut handles: Vec<(InodeId, bool)> = Vec::new();
+    // If the session lapses, the cluster keeps the files that it has named last.
+    let named = if core.connection.keeps_files.load(Ordering::Relaxed) { ClientInfo::FILES_MAX } else { 0 };
+    let mut handles = Vec::from_iter(session.held_inodes(named).into_iter().rev().map(|inode| (inode, true)));
     loop {
         let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: handles.clone() });
         let sent = runtime::now();
-        let deadline = sent + session.ttl() / KEEP_ALIVES + 2 * core.connection.servers.lag();
+        let deadline = sent + keep_alive_period(session) + 2 * core.connection.servers.lag();
         match core.connection.request(&request, deadline).await {
             Ok(MetaReply::KeptAlive { ask, epoch }) => {
                 session.confirm(sent);
@@ -144,8 +198,13 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
                 handles.extend(ask.into_iter().map(|inode| (inode, holds(inode))));
             }
             Ok(MetaReply::SessionGone) => {
-                logs::warn!(session = session.id().0, "session has expired: its locks are gone");
+                logs::warn!(session = session.id().0, "session has expired, or was evicted");
+                // An evicted session stays open until its client closes it, or its time is over.
+                let may_be_open = session.is_confirmed();
                 session.set_gone();
+                if may_be_open {
+                    Box::pin(core.connection.close(session)).await;
+                }
                 return true;
             }
             // The servers refuse the key, and the session may have expired. Give the session up. Otherwise

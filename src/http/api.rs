@@ -22,6 +22,7 @@ use crate::runtime;
 use crate::types::Cookie;
 use crate::wire::PageTopic;
 use crate::wire::message::Topic;
+use crate::wire::status::clients::{Clients, Locks};
 use crate::wire::status::holdings::{Holdings, PastFiles, TrashStatus};
 use crate::wire::status::{
     Activity, ClusterStatus, Files, History, PathStatus, ServerStatus, StatusError, StatusSource, Usage,
@@ -67,7 +68,10 @@ pub(super) fn router(source: Arc<dyn StatusSource>, lists_files: bool, key: Opti
         .route("/holdings", get(holdings))
         .route("/trash", get(trash))
         .route("/snapshot", get(snapshot))
-        // The routes above show names of files, so they may need a login token. The routes below need none.
+        .route("/clients", get(clients))
+        .route("/locks", get(locks))
+        // The routes above show names of files or keys, so they may need a login token. The routes below need
+        // none.
         .route_layer(axum::middleware::from_fn_with_state(key, login::guard))
         .route("/", get(status_page))
         .route("/healthz", get(healthz))
@@ -154,6 +158,8 @@ fn known_path(path: &str) -> &'static str {
         "/holdings",
         "/trash",
         "/snapshot",
+        "/clients",
+        "/locks",
         "/metrics",
         "/openapi.json",
         "/docs",
@@ -300,6 +306,26 @@ async fn snapshot(State(app): Shared, request: Request) -> Response {
     .await
 }
 
+/// The sessions of all clients, also lapsed and evicted ones.
+#[utoipa::path(get, path = "/clients", tag = "namespace",
+    responses((status = 200, body = Clients), (status = 503, body = StatusError)))]
+async fn clients(State(app): Shared, request: Request) -> Response {
+    report_names(&app, request, |_| Ok(app.source.page(PageTopic::Clients))).await
+}
+
+/// The locks of a file, or of all files below a directory, with their holders and waiters.
+#[utoipa::path(get, path = "/locks", tag = "namespace",
+    params(("path" = Option<String>, Query, description = "As for /lookup; the root if absent", example = "/")),
+    responses((status = 200, body = Locks), (status = 400, body = StatusError),
+        (status = 404, body = StatusError), (status = 503, body = StatusError)))]
+async fn locks(State(app): Shared, request: Request) -> Response {
+    report_names(&app, request, |query| {
+        let path = if query.is_empty() { b"/".into() } else { path_of(query)? };
+        Ok(app.source.page(PageTopic::Locks { path }))
+    })
+    .await
+}
+
 /// A report that lists names of files. `ask` parses the query.
 async fn report_names<'a>(
     app: &App,
@@ -426,7 +452,7 @@ fn after_of(query: &str) -> Result<Cookie, &'static str> {
         description = "Status of a POHMELFS server and of its cluster. Everything is read-only. \
                        Errors are JSON: code, error, hint."
     ),
-    paths(healthz, readyz, status, cluster, activity, history, lookup, files, usage, holdings, trash, snapshot, prometheus, openapi_json, docs_page, status_page),
+    paths(healthz, readyz, status, cluster, activity, history, lookup, files, usage, holdings, trash, snapshot, clients, locks, prometheus, openapi_json, docs_page, status_page),
     tags(
         (name = "health", description = "For load balancers and orchestrators"),
         (name = "status", description = "For people and dashboards"),

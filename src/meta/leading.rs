@@ -212,7 +212,7 @@ async fn tick(
         // During a restore, the leader decides nothing.
         if namespace::superblock(view)?.is_some_and(|s| s.restoring.is_none()) {
             let kept_below = service.data_servers.grace(view)?.map_or(SessionId(0), |grace| grace.below);
-            ops.extend(leader.decide(view, &map, kept_below, now)?);
+            ops.extend(leader.decide(view, &map, kept_below, (now, runtime::wall_clock()))?);
         }
         Ok(ops)
     });

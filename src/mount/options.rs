@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::fs::FenceScope;
 use super::fuse;
 use crate::net::Key;
 use crate::types::NodeAddress;
@@ -36,7 +37,8 @@ pub struct MountOptions {
     pub separate: bool,
     /// All mounts of a filesystem have the same values for some options. This list names those of them that
     /// the user gave explicitly, spelled as in [`settings`](super::status::MountStatus::settings). For the
-    /// others, the values of the first mount apply. `pagecache` is on if it is in this list.
+    /// others, the values of the first mount apply. `pagecache` is on if it is in this list, and so is
+    /// a value of `fence`.
     pub asked: Vec<&'static str>,
     /// Options of the transport.
     pub fuse: fuse::Options,
@@ -45,5 +47,9 @@ pub struct MountOptions {
 impl MountOptions {
     pub(crate) fn keeps_pages(&self) -> bool {
         self.asked.contains(&"pagecache")
+    }
+
+    pub(crate) fn fence(&self) -> FenceScope {
+        FenceScope::ALL.into_iter().find(|scope| self.asked.contains(&scope.option())).unwrap_or_default()
     }
 }

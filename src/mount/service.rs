@@ -88,6 +88,8 @@ pub struct Extras {
     pub read_from: Option<String>,
     /// The directories of `-o notify`, relative to the root of the mount.
     pub notify: Vec<PathBuf>,
+    /// See [`ClientOptions::session_ttl`].
+    pub session_ttl: Option<Duration>,
 }
 
 /// A mount.
@@ -127,6 +129,7 @@ impl Service {
             cred: Cred::root(),
             call_timeout: options.timeout,
             connect_timeout: options.connect_timeout,
+            session_ttl: extras.session_ttl.unwrap_or(ClientOptions::default().session_ttl),
             channel_count: 2,
             // Half of the memory is for blocks in flight and dirty bytes, the other half for read-ahead and
             // the cache.
@@ -141,14 +144,16 @@ impl Service {
             .map_err(StartError::Cluster)?;
         let (mut options, snapshot) = (within_key(&client, options), extras.snapshot.as_deref());
         options.separate |= snapshot.is_some();
-        if let Err(error) = client.read_from(extras.read_from.as_deref()) {
+        let checked = client.read_from(extras.read_from.as_deref());
+        if let Err(error) = checked.and_then(|()| has_ttl(&client, extras.session_ttl)) {
             if matches!(extras.predecessor, Predecessor::None) {
                 client.close().await;
                 return Err(StartError::Cluster(error));
             }
-            // A server that was removed since the first start must not end the mount.
-            logs::warn!(%error, "the mount reads from all servers");
+            // A change of the servers since the first start must not end the mount.
+            logs::warn!(%error, "an option of the mount has no effect");
         }
+        client.keep_files().await;
         let mut started = match extras.predecessor {
             Predecessor::None => {
                 let notify = notify::paths(&options.subdir, &extras.notify);
@@ -373,6 +378,19 @@ fn within_key(client: &Client, mut options: MountOptions) -> MountOptions {
     options
 }
 
+/// Fails if the cluster has granted a shorter session than the mount was told to have.
+fn has_ttl(client: &Client, asked: Option<Duration>) -> Result<(), ClientError> {
+    let Some((granted, _)) = client.session_ttl().zip(asked).filter(|(granted, asked)| granted < asked)
+    else {
+        return Ok(());
+    };
+    let why = format!(
+        "-o session_ttl: the cluster allows {} s at most; raise timers.session_ttl_ms on all metadata servers",
+        granted.as_secs()
+    );
+    Err(std::io::Error::new(std::io::ErrorKind::InvalidInput, why).into())
+}
+
 fn fs_options(options: &MountOptions, root: InodeId) -> FsOptions {
     FsOptions {
         root,
@@ -439,6 +457,7 @@ impl Server {
         let notifier = Notifier::default();
         let fs = MountFs::new(client.clone(), fs_options(options, root), notifier.clone());
         fs.keep_pages(options.keeps_pages());
+        fs.set_fence(options.fence());
         if let Some(number) = snapshot {
             fs.show_snapshot(number);
         }
@@ -523,6 +542,7 @@ impl Server {
             }
         }
         let mut settings = shared_superblock::settings(options);
+        settings.extend(shared_superblock::ttl_setting(self.fs.client()));
         settings.extend(
             shared_superblock::key_serial(self.fs.client())
                 .map(|serial| (shared_superblock::KEY.to_owned(), serial)),

@@ -129,6 +129,7 @@ pub(super) fn settings(options: &MountOptions) -> BTreeMap<String, String> {
         ("pagecache", yes(options.keeps_pages())),
         ("long_cookies", yes(options.long_cookies)),
         ("direct_io", options.fuse.direct_io.map_or_else(|| "auto".to_owned(), yes)),
+        ("fence", options.fence().name().to_owned()),
         ("atime", options.atime.name().to_owned()),
         ("writeback", yes(options.write_back == Some(true))),
     ];
@@ -142,6 +143,13 @@ pub(super) const KEY: &str = "key";
 /// decides what its mounts may do, and they all end when that key is revoked or expires.
 pub(super) fn key_serial(client: &Client) -> Option<String> {
     client.key().map(|key| key.info().serial.to_string())
+}
+
+/// The entry in the `settings` that has the ttl of the session, in seconds.
+const SESSION_TTL: &str = "session_ttl";
+
+pub(super) fn ttl_setting(client: &Client) -> Option<(String, String)> {
+    client.session_ttl().map(|ttl| (SESSION_TTL.to_owned(), ttl.as_secs().to_string()))
 }
 
 /// The entry in the `settings` that lists the directories of `-o notify`, separated by newlines.
@@ -158,6 +166,8 @@ struct Other {
     entries: Vec<MountEntry>,
     status: MountStatus,
     has_same_key: bool,
+    /// The [`ttl_setting`] of the mount that wants to join.
+    own_ttl: Option<(String, String)>,
     /// True if its `-o notify` covers the directories that the new mount names.
     notifies: bool,
 }
@@ -183,7 +193,8 @@ impl Others {
                 status.inspect_err(|reason| logs::info!(%reason, "cannot get the status of another mount: that mount is ignored")).ok()?;
             let theirs = status.settings.get(NOTIFY).map_or("", String::as_str);
             let notifies = notify.iter().all(|dir| theirs.lines().any(|top| dir.starts_with(top)));
-            Some(Other { has_same_key: status.settings.get(KEY) == key.as_ref(), notifies, entries, status })
+            let has_same_key = status.settings.get(KEY) == key.as_ref();
+            Some(Other { has_same_key, own_ttl: ttl_setting(client), notifies, entries, status })
         });
         let found = join_all(asked).await.into_iter().flatten();
         Self(found.filter(|other| other.is_of(cluster, options)).collect())
@@ -283,8 +294,15 @@ impl Other {
         if !self.notifies {
             return Some(format!("{other} was not mounted with -o notify for these directories"));
         }
-        let ours = settings(options);
-        let differs = options.asked.iter().find(|name| ours.get(**name) != self.status.settings.get(**name));
+        let mut ours = settings(options);
+        ours.extend(self.own_ttl.clone());
+        // Another fence than the usual one is never inherited.
+        let fence = self.status.settings.contains_key("fence").then_some(&"fence");
+        let differs = options
+            .asked
+            .iter()
+            .chain(fence)
+            .find(|name| ours.get(**name) != self.status.settings.get(**name));
         differs.map(|name| {
             let value = |of: &BTreeMap<String, String>| of.get(*name).cloned().unwrap_or_default();
             format!("{other} has {name}={}, not {}", value(&self.status.settings), value(&ours))

@@ -23,6 +23,7 @@ mod hung;
 mod kernel_calls;
 mod kernel_names;
 mod kernel_pages;
+mod lapses;
 mod like_a_disk;
 mod listing;
 mod lock_crowd;

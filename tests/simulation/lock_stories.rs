@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pohmelfs::client::ClientError;
 use pohmelfs::runtime;
-use pohmelfs::types::{FsError, LockKind, ROOT_INODE};
+use pohmelfs::types::{FsError, Lock, LockKind, LockOwner, LockRange, ROOT_INODE};
 use pohmelfs_kit::judges::Clock;
 
 use super::cluster::META;
@@ -55,12 +55,15 @@ impl Story {
         self.stage.run(call(self.ann.clone()))
     }
 
-    /// Bob updates the file while Ann's machine sleeps.
     fn bob_updates(&mut self) {
+        self.bob_acts(async |bob| update(&bob, exclusive(&bob).await).await);
+    }
+
+    /// Ann's machine sleeps meanwhile.
+    fn bob_acts<F: Future<Output = ()> + Send + 'static>(&mut self, call: impl FnOnce(Locker) -> F) {
         self.stage.hosts[META].set_asleep(true);
         swap_machines(&mut self.stage);
-        let bob = self.bob.clone();
-        self.stage.run(async move { update(&bob, exclusive(&bob).await).await });
+        self.stage.run(call(self.bob.clone()));
         swap_machines(&mut self.stage);
         self.stage.hosts[META].set_asleep(false);
     }
@@ -181,4 +184,75 @@ fn a_holder_that_sleeps_after_its_write_cannot_publish() {
         ann.unlock(hold).await;
     });
     story.judge();
+}
+
+/// Ann sleeps for longer than her session lives. Bob only reads her files meanwhile.
+#[test]
+fn an_outage_without_a_conflict_takes_nothing_away() {
+    let mut story = Story::new(7);
+    let mut hold = story.ann(async |ann| {
+        let hold = exclusive(&ann).await;
+        assert!(ann.write(&hold).await);
+        hold
+    });
+    story.bob_acts(async |bob| {
+        runtime::sleep(Duration::from_secs(15)).await;
+        bob.client.read("/locked").await.unwrap();
+    });
+    let hold = story.ann(async |ann| {
+        assert!(ann.sync(&mut hold).await, "her lock and her unsent bytes are back");
+        hold
+    });
+    story.bob_acts(async |bob| {
+        assert_eq!(
+            refusal(bob.lock(LockKind::Posix, ALL, false, Some(Duration::ZERO)).await),
+            Some(FsError::WouldBlock)
+        );
+    });
+    story.ann(async |ann| ann.unlock(hold).await);
+    story.judge();
+}
+
+/// Whatever has shown Bob that the lock is free, Ann must not get it back.
+#[test]
+fn a_lapsed_lock_gives_way_to_a_lock_a_test_and_a_write() {
+    for act in ["lock", "test", "write"] {
+        let mut story = Story::new(8);
+        let hold = story.ann(async |ann| exclusive(&ann).await);
+        story.bob_acts(async move |bob| {
+            runtime::sleep(Duration::from_secs(15)).await;
+            let (inode, owner) =
+                (bob.client.stat("/locked").await.unwrap().inode, LockOwner { kind: LockKind::Posix, id: 0 });
+            let lock = Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: false, wait: false };
+            match act {
+                "lock" => bob.unlock(bob.lock(LockKind::Posix, ALL, false, None).await.unwrap()).await,
+                "test" => assert_eq!(bob.client.test_lock(lock).await.unwrap(), None),
+                _ => bob.client.write("/locked", "").await.map(drop).unwrap(),
+            }
+        });
+        story.ann(async move |ann| {
+            ann.client.confirm_locks().await.unwrap();
+            assert!(hold.locks.are_lost(), "{act}");
+        });
+    }
+}
+
+/// Bob takes the lock and only reads, so no file shows a conflict.
+#[test]
+fn a_lost_holder_changes_no_other_file() {
+    for writes_first in [true, false] {
+        let mut story = Story::new(9);
+        let mut hold = story.ann(async move |ann| {
+            let hold = exclusive(&ann).await;
+            assert!(!writes_first || ann.write(&hold).await);
+            hold
+        });
+        story.bob_acts(async |bob| bob.unlock(exclusive(&bob).await).await);
+        story.ann(async move |ann| {
+            ann.client.confirm_locks().await.unwrap();
+            assert!(writes_first || !ann.write(&hold).await);
+            assert!(!ann.sync(&mut hold).await);
+            assert_eq!(ann.client.stat("/counter").await.unwrap().size, 0, "{writes_first}");
+        });
+    }
 }

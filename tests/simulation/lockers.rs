@@ -1,11 +1,13 @@
-//! Clients on two machines update the records of one file under locks. One machine sleeps, and the other is
-//! cut off or paused, mostly for longer than a session lives.
+//! Clients on two machines update the records of one file under locks, and with a lock on the whole file also
+//! a counter in a second file. One machine sleeps, and the other is cut off or paused, mostly for longer than
+//! a session lives.
 //!
 //! Each write notes the version that it has read, so the versions of a record form a chain. The rules
 //! (`docs/consistency.md`, "Locks"):
 //! - Two conflicting locks are never held at the same time.
 //! - The chain has each version that was acknowledged or read. So a holder that has lost its lock publishes
-//!   nothing.
+//!   nothing, in either file.
+//! - A lock that nobody else asks for is never lost.
 //! - A holder reads the version of the holder before it.
 //! - Each waiter is served: all clients end with a lock on the whole file.
 
@@ -15,10 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pohmelfs::client::fencing::{FileLocks, LockSet};
 use pohmelfs::client::{Client, ClientError, File};
 use pohmelfs::net::simulated::HostId;
 use pohmelfs::runtime;
-use pohmelfs::types::{InodeId, KeyRole, Lock, LockKind, LockOwner, LockRange, SessionId};
+use pohmelfs::types::{InodeId, KeyRole, Level, Lock, LockKind, LockOwner, LockRange};
+use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs::wire::status::ClusterStatus;
 use pohmelfs_kit::judges::{Clock, keys};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -33,10 +38,12 @@ use super::workload::{self, Work, until_done};
 const STREAM: u64 = 0x006c_6f63_6b65_7273;
 pub const MACHINES: [&str; 2] = ["sleeping lockers", "cut-off lockers"];
 /// The length of each record: inline, packed, and a block. A record repeats its version.
-const LENS: [usize; 3] = [48, 9_000, 72_000];
+const LENS: [usize; 4] = [48, 9_000, 72_000, 48];
+/// The record that lies in the second file.
+const COUNTER: usize = 3;
 /// The distance of two records in the file.
 const STRIDE: u64 = 1 << 17;
-pub const ALL: RangeInclusive<usize> = 0..=LENS.len() - 1;
+pub const ALL: RangeInclusive<usize> = 0..=COUNTER - 1;
 
 /// The first machine is `host`, and the second one follows it.
 pub fn plan(seed: u64, host: HostId, from: Duration, to: Duration) -> Vec<Disturbance> {
@@ -65,11 +72,11 @@ pub struct Hold {
     /// The id of its owner is also the version that the holder writes.
     lock: Lock,
     records: RangeInclusive<usize>,
-    session: SessionId,
+    pub locks: FileLocks,
     /// [`File::locks_lost`] at the grant.
     losses: u64,
     from: u64,
-    /// When the unlock began; `None` if the session may have ended before.
+    /// When the unlock began; `None` if the lock was lost before.
     until: Option<u64>,
     /// The version of each record that was read.
     read: BTreeMap<usize, u64>,
@@ -83,7 +90,9 @@ pub struct History(Arc<Mutex<Events>>);
 
 #[derive(Default)]
 struct Events {
-    inode: Option<InodeId>,
+    /// The directory, the locked file and that of the counter.
+    inodes: Option<[InodeId; 3]>,
+    broken: Vec<String>,
     request_count: u64,
     holds: Vec<Hold>,
 }
@@ -105,12 +114,21 @@ pub async fn run(seed: u64, machine: usize, work: Work, history: History, until:
         // Locks of `flock` do not conflict with the others, so a run has either kind.
         let kinds = [[LockKind::Flock; 2], [LockKind::Posix, LockKind::Ofd]][usize::from(seed & 3 != 0)];
         let kind = kinds[usize::from(writes_back)];
+        let unwanted = locker.lock_unwanted(number).await;
         let mut program = Program { locker, kind, dice };
         while Duration::from_nanos(work.clock.now()) < until {
             Box::pin(program.act()).await;
         }
         let last = until_done(|| program.locker.lock(kind, ALL, true, None)).await;
         Box::pin(program.work(last)).await;
+        until_done(|| program.locker.client.confirm_locks()).await;
+        if unwanted.is_some_and(|locks| locks.are_lost()) {
+            history
+                .0
+                .lock()
+                .broken
+                .push(format!("locker {number} has lost a lock that nobody has asked for"));
+        }
         program.locker.client.close().await;
     };
     futures::future::join_all([false, true].map(|writes_back| Box::pin(locker(writes_back)))).await;
@@ -159,7 +177,7 @@ impl Program {
 #[derive(Clone)]
 pub struct Locker {
     pub client: Client,
-    file: File,
+    files: [File; 2],
     history: History,
     clock: Clock,
 }
@@ -167,8 +185,21 @@ pub struct Locker {
 impl Locker {
     /// Waits until the file of `history` exists.
     pub async fn open(client: Client, history: History, clock: Clock) -> Self {
-        let inode = until_done(|| async { history.0.lock().inode.ok_or(()) }).await;
-        Self { file: until_done(|| client.share(inode)).await, client, history, clock }
+        Self { files: history.open(&client).await, client, history, clock }
+    }
+
+    /// Locks a file of its own for good. `None` if the cluster's format level lets no session lapse.
+    pub async fn lock_unwanted(&self, number: u64) -> Option<FileLocks> {
+        let status = until_done(|| self.client.request(&MetaRequest::Status, Duration::from_secs(5))).await;
+        let MetaReply::Status(json) = status else { panic!("{status:?}") };
+        serde_json::from_str::<ClusterStatus>(&json).ok().filter(|status| status.level >= Level::LAPSES.0)?;
+        let [dir, ..] = self.history.0.lock().inodes.unwrap();
+        let own = format!("own-{number}");
+        let inode = until_done(|| self.client.create_at(dir, name(&own), 0o644, false)).await.0.inode;
+        let owner = LockOwner { kind: LockKind::Flock, id: self.history.next_request() };
+        let lock = Lock { inode, owner, pid: 1, range: LockRange::WHOLE, write: true, wait: false };
+        until_done(|| self.client.lock(lock)).await;
+        self.client.file_locks(inode, owner)
     }
 
     /// Waits for a lock: not at all if `wait_max` is zero, and for ever if it is `None`.
@@ -181,7 +212,7 @@ impl Locker {
     ) -> Result<Hold, ClientError> {
         let (first, last) = (*records.start() as u64 * STRIDE, (*records.end() as u64 + 1) * STRIDE - 1);
         let range = if records == ALL { LockRange::WHOLE } else { LockRange { first, last } };
-        let (inode, wait) = (self.file.inode(), wait_max != Some(Duration::ZERO));
+        let (inode, wait) = (self.files[0].inode(), wait_max != Some(Duration::ZERO));
         let owner = LockOwner { kind, id: self.history.next_request() };
         let lock = Lock { inode, owner, pid: 1, range, write, wait };
         loop {
@@ -189,13 +220,13 @@ impl Locker {
                 Some(wait_max) => self.client.lock_unless(lock, runtime::sleep(wait_max)).await?,
                 None => self.client.lock(lock).await?,
             }
-            self.file.renew().await;
-            if let Some(session) = self.client.session_id().filter(|_| self.client.has_locked(inode, owner)) {
-                let (losses, from, read) = (self.file.locks_lost(), self.clock.now(), BTreeMap::new());
+            self.files[0].renew().await;
+            if let Some(locks) = self.client.file_locks(inode, owner) {
+                let (losses, from, read) = (self.files[0].locks_lost(), self.clock.now(), BTreeMap::new());
                 return Ok(Hold {
                     lock,
                     records,
-                    session,
+                    locks,
                     losses,
                     from,
                     until: None,
@@ -207,22 +238,25 @@ impl Locker {
     }
 
     pub async fn read(&self, hold: &mut Hold) {
-        for record in hold.records.clone() {
-            hold.read.insert(record, version(&self.file, record).await);
+        for record in hold.records.clone().chain((hold.records == ALL).then_some(COUNTER)) {
+            hold.read.insert(record, version(&self.files, record).await);
         }
     }
 
     /// Writes each record that was read. False if that is refused because the lock is lost.
     pub async fn write(&self, hold: &Hold) -> bool {
-        let file = self.file.on_lock(Some(hold.losses));
-        for record in hold.read.keys() {
+        for record in hold.read.keys().rev() {
             let bytes = hold.lock.owner.id.to_le_bytes().repeat(LENS[*record] / 8);
+            // Each of the two guards alone must keep the lost holder from its file.
+            let (file, locks) = match *record {
+                COUNTER => (self.files[1].clone(), LockSet::from_iter([hold.locks.clone()])),
+                _ => (self.files[0].on_lock(Some(hold.losses)), LockSet::default()),
+            };
             let write = || async {
-                match file
-                    .write_coherently(self.client.cred(), *record as u64 * STRIDE, bytes.clone().into())
-                    .await
-                {
-                    Err(_) if file.locks_lost() != hold.losses => Ok(false),
+                let writing =
+                    file.write_coherently(self.client.cred(), *record as u64 * STRIDE, bytes.clone().into());
+                match locks.clone().over(writing).await {
+                    Err(_) if hold.locks.are_lost() => Ok(false),
                     result => result.map(|()| true),
                 }
             };
@@ -235,23 +269,27 @@ impl Locker {
 
     /// Publishes the writes. False if they may be lost.
     pub async fn sync(&self, hold: &mut Hold) -> bool {
-        until_done(|| self.file.flush()).await;
-        let synced = self.client.sync_changes(hold.lock.inode, &self.client.sync_mark()).await;
-        hold.is_acknowledged = synced.is_ok() && self.file.locks_lost() == hold.losses;
+        let mut is_synced = true;
+        for file in &self.files {
+            until_done(|| file.flush()).await;
+            is_synced &= self.client.sync_changes(file.inode(), &self.client.sync_mark()).await.is_ok();
+        }
+        hold.is_acknowledged = is_synced && !hold.locks.are_lost();
         hold.is_acknowledged
     }
 
     pub async fn unlock(&self, mut hold: Hold) {
         let began = self.clock.now();
         until_done(|| self.client.release_owner(hold.lock.inode, hold.lock.owner)).await;
-        // If the session had ended, the answer to the unlock has told the client.
-        hold.until = (self.client.session_id() == Some(hold.session)).then_some(began);
+        until_done(|| self.client.confirm_locks()).await;
+        hold.until = (!hold.locks.are_lost()).then_some(began);
         self.history.0.lock().holds.push(hold);
     }
 }
 
 /// The version of a record: 0 before the first write, and `u64::MAX`, which nobody writes, if it is torn.
-async fn version(file: &File, record: usize) -> u64 {
+async fn version(files: &[File; 2], record: usize) -> u64 {
+    let file = &files[usize::from(record == COUNTER)];
     let mut bytes = until_done(|| file.read_at(record as u64 * STRIDE, LENS[record])).await.to_vec();
     bytes.resize(LENS[record], 0);
     let first = *bytes.first_chunk().unwrap();
@@ -260,8 +298,15 @@ async fn version(file: &File, record: usize) -> u64 {
 
 impl History {
     pub async fn create(&self, client: &Client, dir: InodeId) {
-        let made = until_done(|| client.create_at(dir, name("locked"), 0o644, false)).await;
-        self.0.lock().inode = Some(made.0.inode);
+        let create =
+            async |text| until_done(|| client.create_at(dir, name(text), 0o644, false)).await.0.inode;
+        let inodes = [dir, create("locked").await, create("counter").await];
+        self.0.lock().inodes = Some(inodes);
+    }
+
+    async fn open(&self, client: &Client) -> [File; 2] {
+        let [_, locked, counter] = until_done(|| async { self.0.lock().inodes.ok_or(()) }).await;
+        [until_done(|| client.share(locked)).await, until_done(|| client.share(counter)).await]
     }
 
     fn next_request(&self) -> u64 {
@@ -273,12 +318,15 @@ impl History {
     /// Reads the file after all locks have ended. Returns the rules that were broken.
     pub async fn judge(self) -> Vec<String> {
         let client = workload::connect("judge of the lockers", &meta_addresses()).await;
-        let inode = until_done(|| async { self.0.lock().inode.ok_or(()) }).await;
-        let (file, holds) = (until_done(|| client.share(inode)).await, self.0.lock().holds.clone());
-        let mut broken = Vec::from_iter(exclude_each_other(&holds).err());
-        for record in ALL {
+        let files = self.open(&client).await;
+        let (holds, mut broken) = {
+            let events = self.0.lock();
+            (events.holds.clone(), events.broken.clone())
+        };
+        broken.extend(exclude_each_other(&holds).err());
+        for record in 0..=COUNTER {
             let holds = Vec::from_iter(holds.iter().filter(|hold| hold.read.contains_key(&record)));
-            broken.extend(form_a_chain(&holds, record, version(&file, record).await).err());
+            broken.extend(form_a_chain(&holds, record, version(&files, record).await).err());
         }
         client.close().await;
         let lost = holds.iter().filter(|hold| hold.until.is_none()).count();

@@ -45,7 +45,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     restart_as(&mut cluster, 2, None).await;
     load.progress(10).await;
     let status = cluster.cluster_status().await.unwrap();
-    assert_eq!((status.level, status.level_possible), (1, Some(5)), "an operator says when");
+    assert_eq!((status.level, status.level_possible), (1, Some(6)), "an operator says when");
     // Until the level is raised, a server may go back to the older program.
     restart_as(&mut cluster, 1, Some(OLDER)).await;
     load.progress(10).await;
@@ -58,7 +58,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     })
     .await;
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"));
-    cluster.at_level(5).await;
+    cluster.at_level(6).await;
     label(&cluster, "farm").unwrap();
     until("the label to be known", async || match cluster.cluster_status().await?.label {
         label if label == "farm" => Ok(()),
@@ -72,7 +72,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     let late = cluster.follower().await;
     cluster.nodes[late].kill();
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
-    says(&told, &["format level 5", "knows level 1", "start the program that ran here before"]);
+    says(&told, &["format level 6", "knows level 1", "start the program that ran here before"]);
     load.progress(10).await;
     // If that server comes back with an empty disk, it learns the format level from the other servers.
     let kept = cluster.nodes[late].dir.with_extension("kept");
@@ -80,7 +80,7 @@ async fn servers_are_upgraded_one_by_one_and_the_level_follows_the_last() {
     // If the other servers are too busy to answer, the restarted server waits, and learns the format level
     // later.
     let told = fails_as(&mut cluster, late, Some(OLDER)).await;
-    says(&told, &["format level 5", "knows level 1"]);
+    says(&told, &["format level 6", "knows level 1"]);
     if cluster.nodes[late].dir.exists() {
         cluster.nodes[late].wipe();
     }

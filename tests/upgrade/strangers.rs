@@ -9,14 +9,14 @@ use super::{NEWER, OLDER, cluster_of, fails_as, says, upgrade};
 async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let mut cluster = cluster_of(Shape::keyless().meta_only(), NEWER).await;
     // A new cluster begins at the newest level that all its founders know.
-    cluster.at_level(6).await;
+    cluster.at_level(7).await;
     assert_eq!(upgrade(&cluster).as_deref(), Ok("already so"));
     let load = Load::creators(&cluster, "/load", 2).await;
     load.progress(10).await;
     let late = cluster.follower().await;
     cluster.nodes[late].kill();
     let told = fails_as(&mut cluster, late, None).await;
-    says(&told, &["format level 6", "knows level 1 to 5", "start the program that ran here before"]);
+    says(&told, &["format level 7", "knows level 1 to 6", "start the program that ran here before"]);
     load.progress(10).await;
     cluster.nodes[late].pretend = Some(NEWER.into());
     cluster.nodes[late].start();
@@ -27,7 +27,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
     let mut node = cluster.dismiss(fourth);
     let status = until("the older server to give up", async || node.ended().ok_or("it runs".into())).await;
     assert!(!status.success());
-    says(&node.log_text(), &["the servers in `peers`", "format level 6"]);
+    says(&node.log_text(), &["the servers in `peers`", "format level 7"]);
     let output = cluster.command(&["cluster", "add", "4", &address]);
     assert!(!output.status.success());
     load.finish(&cluster).await.assert_clean("load beside programs that do not fit");
@@ -39,7 +39,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_program_is_not_added_to_a_newer_cluster() {
     let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
-    cluster.at_level(5).await;
+    cluster.at_level(6).await;
     let fourth = cluster.prepare_stranger(4);
     // Give the new server only a peer that does not exist. Otherwise its peers would tell it that its program
     // is too old.
@@ -61,7 +61,7 @@ async fn an_older_program_is_not_added_to_a_newer_cluster() {
         &told,
         &[
             "metadata server 4 runs program 0.0.9",
-            "format level 5",
+            "format level 6",
             "install the program of the other servers",
         ],
     );
@@ -76,7 +76,7 @@ async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
     // Pick a follower, but not server 0, because the test asks server 0 for the status.
     let odd = if cluster.leader().await == 2 { 1 } else { 2 };
     cluster.nodes[odd].kill();
-    cluster.nodes[odd].pretend = Some("9.9.9,1-5,7-9".into());
+    cluster.nodes[odd].pretend = Some("9.9.9,1-6,7-9".into());
     cluster.nodes[odd].start();
     let name = cluster.nodes[odd].name.clone();
     let reason = until("a word about it", async || {
@@ -111,7 +111,7 @@ async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
         node.pretend = None;
     }
     cluster.start_all();
-    cluster.at_level(5).await;
+    cluster.at_level(6).await;
 }
 
 /// A new cluster gets the newest format level when its last founder is back, even if the cluster is already
@@ -133,5 +133,5 @@ async fn a_new_cluster_in_use_gets_the_newest_level_when_its_last_founder_is_bac
     assert_eq!(cluster.meta_status(0).await.unwrap().1.level, 1, "a silent founder may be older");
     cluster.nodes[2].pretend = None;
     cluster.nodes[2].start();
-    cluster.at_level(5).await;
+    cluster.at_level(6).await;
 }

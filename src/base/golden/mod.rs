@@ -29,6 +29,8 @@ pub(crate) mod rights;
 #[cfg(test)]
 mod samples;
 #[cfg(test)]
+pub(crate) mod sessions;
+#[cfg(test)]
 pub(crate) mod snapshots;
 #[cfg(test)]
 pub(crate) mod space;

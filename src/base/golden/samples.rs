@@ -168,6 +168,7 @@ pub(super) fn updates() -> Vec<Update> {
     all.extend(super::objects::updates());
     all.extend(super::delegations::range_claims(make(FileKind::File)));
     all.extend(super::feed::updates());
+    all.extend(super::sessions::updates());
     all
 }
 
@@ -220,6 +221,7 @@ pub(super) fn update_replies() -> Vec<UpdateReply> {
         UpdateReply::RoomIsLent,
         UpdateReply::Claimed(attr(), 5..300),
         UpdateReply::MadeOwned { attr: attr(), record: "r".into(), dir_version: crate::types::Version(2) },
+        super::sessions::reply(),
     ]
 }
 
@@ -374,6 +376,7 @@ pub(super) fn ops() -> Vec<Op> {
         BackupStep::Rejoin(spec()),
     ];
     all.extend(backup.map(Op::Backup));
+    all.extend(super::sessions::steps().map(Op::Sessions));
     all
 }
 

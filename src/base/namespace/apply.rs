@@ -10,7 +10,7 @@ use super::command::Caller;
 use super::space::{self, Author};
 use super::txn::{Step, Stop, for_caller};
 use super::{Command, Op, Reply, Txn, ViewError};
-use super::{audit, backrefs, feed, ops, restore, snapshots};
+use super::{audit, backrefs, clients, feed, ops, restore, snapshots};
 use crate::types::space::SpaceUpdate;
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
@@ -78,7 +78,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
                     feed::closes::session_opened(txn, *request, &reply)?;
                     Ok(reply)
                 }
-                _ => ops::session::end(txn, *session),
+                _ => clients::close(txn, at, *session),
             })
         }
         Op::Found { .. } => Err(FsError::Exists.into()),
@@ -94,6 +94,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
             }
             Ok(UpdateReply::Done)
         }
+        Op::Sessions(step) => clients::step(txn, at, step),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
         Op::Restore(step) => restore::steps::restore(txn, at, step),
@@ -139,16 +140,18 @@ fn checked_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Update) -> St
     single_update(txn, caller, update, Author::Checked(caller, update))
 }
 
-/// Quotas and the feed see every update here, however it has come.
+/// Quotas, the feed and lapsed locks see every update here, however it has come.
 fn single_update(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
     update: &Update,
     author: Author<'_>,
 ) -> Step<UpdateReply> {
-    feed::observed(txn, caller.session, update, &mut |txn| {
+    let reply = feed::observed(txn, caller.session, update, &mut |txn| {
         space::accounted(txn, author, &mut |txn| client_update(txn, caller, update))
-    })
+    })?;
+    super::locks::lapsed::follow_update(&txn.records, update)?;
+    Ok(reply)
 }
 
 /// How the steps of a delegation run.
@@ -202,6 +205,7 @@ pub(super) fn client_update(txn: &mut Txn<'_>, caller: &Caller<'_>, update: &Upd
         Update::Space(update) => space::update(txn, caller, update),
         Update::Snapshot(update) => snapshots::update(txn, caller, update),
         Update::SetLabel(set) => ops::label::set(txn, caller, set),
+        Update::Session(update) => clients::update(txn, caller, update),
         Update::Feed(update) => feed::update(txn, caller, update),
         // `decide` handles both before it looks at a session.
         Update::OpenSession(_) | Update::CloseSession => Err(FsError::Invalid.into()),

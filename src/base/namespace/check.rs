@@ -384,6 +384,10 @@ impl Check<'_> {
             oldest.insert(SessionId(one(key)?), Session::decode(value)?.oldest);
             Ok(ControlFlow::Continue(()))
         })?;
+        self.sessions = oldest.keys().copied().collect();
+        let (lapsed, bad) = super::clients::verify(self.view)?;
+        oldest.extend(lapsed);
+        self.bad.extend(bad);
         let mut counts: BTreeMap<SessionId, u64> = BTreeMap::new();
         scan(self.view, &keys::all_replies(), |key, value| {
             let (session, request) = two(key)?;
@@ -404,7 +408,6 @@ impl Check<'_> {
         if let Some((last, _)) = oldest.last_key_value() {
             hold!(self, *last < self.superblock.next_session, "session {last} has an id above the counter");
         }
-        self.sessions = oldest.into_keys().collect();
         Ok(())
     }
 

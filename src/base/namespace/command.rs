@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::sessions::SessionStep;
 use crate::types::space::SpaceStep;
 use crate::types::{
     BlockId, Claim, ClusterId, Cred, Group, InodeId, Layout, Level, MetaNode, NodeId, NodeReport, NodeSpec,
@@ -102,6 +103,9 @@ pub enum Op {
     /// A step of the work for snapshots.
     #[doc(hidden)]
     Snapshots(crate::types::snapshots::SnapshotStep),
+    /// A session lapses, or loses what it has kept.
+    #[doc(hidden)]
+    Sessions(SessionStep),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -167,6 +171,10 @@ impl Op {
             Self::Backup(_) | Self::Space(_) | Self::Sign { .. } | Self::Snapshots(_) => {
                 (Level::SAFEGUARDS, 0)
             }
+            Self::Sessions(SessionStep::Lapse { files, .. }) => {
+                (Level::LAPSES, size_of_val(files.as_slice()))
+            }
+            Self::Sessions(SessionStep::Tested(_) | SessionStep::Forget(_)) => (Level::LAPSES, 0),
             Self::Abandon(blocks) => (Level::SAFEGUARDS, size_of_val(blocks.as_slice())),
         };
         (level, Payload::Plain(len))

@@ -204,13 +204,18 @@ pub fn told_by_answer(reply: &QueryReply) -> Vec<Scope> {
     }
 }
 
-/// The token that a confined key gets with the answer to an update.
+/// The tokens that a confined key gets with the answer to an update.
 #[must_use]
-pub fn told_by_update(reply: &UpdateReply) -> Option<Scope> {
-    if let UpdateReply::Made { attr, .. } | UpdateReply::MadeOwned { attr, .. } = reply {
-        file_of(attr)
-    } else {
-        None
+pub fn told_by_update(reply: &UpdateReply) -> Vec<Scope> {
+    let made = |reply: &UpdateReply| match reply {
+        UpdateReply::Made { attr, .. } | UpdateReply::MadeOwned { attr, .. } => file_of(attr),
+        _ => None,
+    };
+    match reply {
+        UpdateReply::Resumed(Some(resumed)) => {
+            resumed.results().filter_map(|(_, result)| made(&result.ok()?.ok()?)).collect()
+        }
+        other => Vec::from_iter(made(other)),
     }
 }
 

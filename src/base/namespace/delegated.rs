@@ -116,11 +116,19 @@ pub struct Basis {
     pub home: InodeId,
     /// The ctime that the update leaves on its inodes.
     pub ctime: Timestamp,
+    /// The attributes of the subject before the update.
+    pub before: Option<Box<crate::types::Attr>>,
 }
 
 impl Default for Basis {
     fn default() -> Self {
-        Self { dirs: Vec::new(), expected: Expected::default(), home: NO_DIR, ctime: Timestamp(0) }
+        Self {
+            dirs: Vec::new(),
+            expected: Expected::default(),
+            home: NO_DIR,
+            ctime: Timestamp(0),
+            before: None,
+        }
     }
 }
 
@@ -231,6 +239,7 @@ impl DelegatedRecords {
         if let Some(id) = needed.inodes.get(needed.names.len()) {
             let inode = inode_of(self, *id).ok()??;
             (basis.expected.subject, basis.home) = (Some((*id, inode.version)), inode.parent);
+            basis.before = Some(Box::new(inode.attr(*id)));
         }
         Some(basis)
     }

@@ -88,6 +88,7 @@ pub fn needed_by(update: &Update) -> Touched {
         // An access time is not worth a recall: `Accessed` skips delegated inodes.
         Payload::Delegation(_) | Payload::Reads(_) => return Touched::default(),
         Payload::Plain(_)
+        | Payload::Sessions(_)
         | Payload::Extents(_)
         | Payload::Object(_)
         | Payload::Unlinks(_)

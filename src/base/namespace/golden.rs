@@ -8,6 +8,7 @@ use std::path::Path;
 use bytes::Bytes;
 
 use super::acl::{Extended, Named};
+use super::clients::records as clients;
 use super::dentry::HashRule;
 use super::locks::{LockCount, StoredLock, Waiting};
 use super::ops::fixture::Bench;
@@ -268,6 +269,7 @@ fn values() -> Vec<Sample> {
     all.push(of("", &super::sorted::Progress::DONE));
     all.push(of("", &super::sorted::Target(InodeId(300))));
     all.push(of("", &golden::objects::access_key()));
+    all.extend(client_samples());
 
     // The cookies of names. The hash uses a different algorithm for each range of lengths, so each range has
     // a sample.
@@ -277,6 +279,21 @@ fn values() -> Vec<Sample> {
         all.push((format!("cookie of a name of {len} bytes"), home.0.to_be_bytes().to_vec()));
     }
     all
+}
+
+fn client_samples() -> [Sample; 4] {
+    use crate::types::{LockKind, LockOwner, LockRange};
+    let (at, client) = (Timestamp(5), golden::sessions::client());
+    let session = Session { ttl_ms: 300, label: "l".into(), opened: Timestamp(4), oldest: RequestId(2) };
+    let (locked, files) = (vec![InodeId(3)], vec![InodeId(4)]);
+    let (owner, range) = (LockOwner { kind: LockKind::Flock, id: 2 }, LockRange::WHOLE);
+    let lock = StoredLock { session: SessionId(6), owner, pid: 7, range, write: true, waiting: None };
+    [
+        of("", &client),
+        of("", &clients::Lapsed { session, client: Some(client), at, locked, files, is_evicted: true }),
+        of("", &super::locks::lapsed::LapsedLocks(vec![lock])),
+        of("", &clients::Eviction { label: "l".into(), until: at }),
+    ]
 }
 
 /// Each table, and the name of a sample of its values. The format level has a golden file of its own,
@@ -311,6 +328,7 @@ const TABLES: &[(u8, &str)] = &[
     (keys::SORTED, "sorted name"),
     (keys::ACCESS_KEY, "access key"),
     (keys::FEED, "mark"),
+    (keys::CLIENTS, "lapsed session"),
     (keys::LINEAGE[0], "lineage"),
     (keys::POLICY, "policy"),
     (keys::REWRITES, "retained block"),
@@ -409,6 +427,7 @@ fn golden_keys() {
         ("crawl", keys::CRAWL.to_vec()),
         ("writer", keys::writer(SessionId(6)).to_vec()),
         ("feed", vec![keys::FEED]),
+        ("client", keys::clients::key(keys::clients::INFO, 6).to_vec()),
     ];
     let tags: BTreeSet<u8> = keys.iter().map(|(_, key)| key[0]).collect();
     assert_eq!(tags.len(), keys.len(), "each table has a tag of its own");
@@ -418,6 +437,9 @@ fn golden_keys() {
         ("clone count", keys::clone_count(InodeId(4096 + 22))),
         ("time of a retained block", keys::retained_at(id)),
         ("backups", keys::BACKUPS.to_vec()),
+        ("lapsed session", keys::clients::key(keys::clients::LAPSED, 6).to_vec()),
+        ("lapsed locks", keys::clients::key(keys::clients::LOCKS, 14).to_vec()),
+        ("eviction", keys::clients::key(keys::clients::EVICTION, 6).to_vec()),
     ];
     golden::check("keys", keys.into_iter().chain(more).map(|(name, key)| (name.to_owned(), key)).collect());
 }

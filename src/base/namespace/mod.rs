@@ -11,6 +11,8 @@ mod audit;
 mod backrefs;
 mod backups;
 mod check;
+#[doc(hidden)]
+pub mod clients;
 mod command;
 mod confinement;
 mod delegated;

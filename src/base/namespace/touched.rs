@@ -38,7 +38,7 @@ impl Touched {
             Vec::from_iter(reach.names.into_iter().flatten().map(|(dir, name)| (dir, name.clone())));
         let mut targets = reach.targets;
         match payload {
-            Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
+            Payload::Plain(_) | Payload::Sessions(_) | Payload::Extents(_) | Payload::Object(_) => {}
             Payload::Unlinks(unlinks) => {
                 names.extend(unlinks.iter().map(|unlink| (unlink.parent, unlink.name.clone())));
                 targets = true;

@@ -9,11 +9,12 @@
 
 use super::feed::FeedUpdate;
 use super::objects::{AccessKey, Body, Note, ObjectUpdate, Put};
+use super::sessions::SessionUpdate;
 use super::snapshots::SnapshotUpdate;
 use super::space::SpaceUpdate;
 use super::{
     Accessed, Extent, ExtentSource, FallocateMode, InodeId, Level, LockKind, MakeNode, Name, Need,
-    NewContents, OwnerUpdate, RangeClaim, Rename, Resend, Resent, SetAttr, Unlink, Update, Use,
+    NewContents, OwnerUpdate, ROOT_INODE, RangeClaim, Rename, Resend, Resent, SetAttr, Unlink, Update, Use,
 };
 
 /// One row of the table.
@@ -85,6 +86,8 @@ pub enum Payload<'u> {
     Delegation(&'u OwnerUpdate),
     /// Other updates.
     Resend(&'u Resend),
+    /// Sessions and requests.
+    Sessions(&'u SessionUpdate),
 }
 
 impl Update {
@@ -176,6 +179,7 @@ impl Update {
             },
             Self::Object(update) => return of_object(update),
             Self::AccessKey(_) => (4, Stays, Admin, Sent, NOTHING, Plain(AccessKey::LEN_MAX)),
+            Self::Session(update) => return of_session(update),
             Self::Feed(FeedUpdate::Mark(dir)) => (5, Stays, Read, Sent, reads(*dir, Use::Read), Plain(0)),
             Self::Feed(FeedUpdate::Closed(files)) => {
                 (5, Stays, Read, Sent, NOTHING, Plain(size_of_val(files.as_slice())))
@@ -251,7 +255,7 @@ impl Update {
                     checked.extend(update.uses().into_iter().map(|(inode, _)| inode));
                 }
             }
-            Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
+            Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) | Payload::Sessions(_) => {}
         }
         let single = [reach.read, reach.subject, reach.locked.map(|inode| (inode, Use::Lock))];
         single.into_iter().flatten().chain(checked.into_iter().map(|inode| (inode, Use::Checked))).collect()
@@ -263,6 +267,17 @@ const fn of_claim(step: &RangeClaim) -> Payload<'static> {
         RangeClaim::Change { ranges, .. } => size_of_val(ranges.as_slice()),
         RangeClaim::Begin { .. } | RangeClaim::Check { .. } => 0,
     })
+}
+
+const fn of_session(update: &SessionUpdate) -> Description<'_> {
+    let (need, reach) = match update {
+        // The root makes the answer pass the guard, which adds the tokens for the replies in it.
+        SessionUpdate::Resume(_) => (Need::Read, reads(ROOT_INODE, Use::Walk(&[]))),
+        SessionUpdate::Forget(_) => (Need::Read, NOTHING),
+        SessionUpdate::Evict { .. } => (Need::Admin, NOTHING),
+    };
+    let payload = Payload::Sessions(update);
+    Description { level: Level::LAPSES, space: Space::Stays, need, delivery: Delivery::Sent, reach, payload }
 }
 
 const fn of_space(update: &SpaceUpdate) -> Description<'_> {
@@ -398,6 +413,8 @@ impl<'u> Payload<'u> {
             Self::Reads(reads) => size_of_val(reads),
             Self::Delegation(update) => update.weight(),
             Self::Resend(resend) => resend.changes.iter().map(Resent::weight).sum(),
+            Self::Sessions(SessionUpdate::Resume(resume)) => 512 + size_of_val(resume.unanswered.as_slice()),
+            Self::Sessions(SessionUpdate::Forget(_) | SessionUpdate::Evict { .. }) => 128,
         }
     }
 
@@ -413,6 +430,9 @@ impl<'u> Payload<'u> {
                 (!update.is_bounded()).then(|| "a request of a holder names too many inodes or steps".into())
             }
             Self::Resend(resend) => over(resend.changes.len(), Resend::CHANGES_MAX, "changes"),
+            Self::Sessions(update) => {
+                (!update.is_bounded()).then(|| "too many sessions or requests, or too long a name".into())
+            }
         }
     }
 
@@ -423,7 +443,12 @@ impl<'u> Payload<'u> {
             Self::Extents(extents) => extents,
             Self::Object(Put { body: Body::Extents(extents), .. }) => extents.as_slice(),
             Self::Object(_) => &[],
-            Self::Plain(_) | Self::Unlinks(_) | Self::Reads(_) | Self::Delegation(_) | Self::Resend(_) => &[],
+            Self::Plain(_)
+            | Self::Unlinks(_)
+            | Self::Reads(_)
+            | Self::Delegation(_)
+            | Self::Resend(_)
+            | Self::Sessions(_) => &[],
         }
     }
 }

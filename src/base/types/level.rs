@@ -13,7 +13,7 @@
 //!          groups move and are split; orders and policies of operators; leases, claims, delegations
 //!          and access times; signed tokens
 //! level 4  safeguards against the loss of acknowledged changes
-//! level 5  what `docs/data-on-disk.md` lists for it
+//! level 5  and later ones: what `docs/data-on-disk.md` lists for them
 //! ```
 //!
 //! Not here: versions of the protocol, which `wire/hello` agrees on for each connection.
@@ -82,8 +82,12 @@ impl Level {
     /// From this level on, directories can be watched.
     #[doc(hidden)]
     pub const FEED: Self = Self(5);
+    /// From this level on, a silent session lapses: its client may take its locks, replies and open files
+    /// into its next session. Operators may evict clients.
+    #[doc(hidden)]
+    pub const LAPSES: Self = Self(6);
     /// The newest level that this program knows.
-    pub const NEWEST: Self = Self(5);
+    pub const NEWEST: Self = Self(6);
 }
 
 impl Default for Level {

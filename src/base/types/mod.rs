@@ -36,6 +36,8 @@ mod policy;
 mod records;
 mod recovery;
 mod resend;
+#[doc(hidden)]
+pub mod sessions;
 mod shard;
 pub mod snapshots;
 pub mod space;

@@ -106,6 +106,9 @@ pub enum Update {
     /// Watch a directory, or tell its watchers of closed files.
     #[doc(hidden)]
     Feed(super::feed::FeedUpdate),
+    /// Resume a lapsed session, or evict a client.
+    #[doc(hidden)]
+    Session(Box<super::sessions::SessionUpdate>),
 }
 
 impl Update {
@@ -205,10 +208,20 @@ pub enum UpdateReply {
         /// The version of the directory, which tells whether other clients change it.
         dir_version: super::Version,
     },
+    /// Answer to a resume. `None` if the cluster has kept nothing of the earlier session.
+    #[doc(hidden)]
+    Resumed(Option<super::sessions::Resumed>),
 }
 
 /// The result of an update. The cluster remembers it for each session and request id.
 pub type UpdateResult = Result<UpdateReply, FsError>;
+
+impl super::sessions::Resumed {
+    /// The decoded `replies`. They are kept as bytes, so that replies cannot nest without a bound.
+    pub fn results(&self) -> impl Iterator<Item = (super::RequestId, Result<UpdateResult, CodecError>)> {
+        self.replies.iter().map(|(request, reply)| (*request, codec::decode(reply)))
+    }
+}
 
 /// A question to the namespace, which changes nothing. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,6 +15,8 @@ use super::traffic::Traffic;
 use crate::types::{ClusterId, LevelRange, NodeId, NodeState};
 
 #[doc(hidden)]
+pub mod clients;
+#[doc(hidden)]
 pub mod holdings;
 mod jobs;
 mod key;

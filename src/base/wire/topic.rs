@@ -25,7 +25,7 @@ pub enum Topic {
     },
 }
 
-/// What a report on quotas, the trash or snapshots is about. New variants go to the end.
+/// What a report on quotas, the trash, snapshots or clients is about. New variants go to the end.
 #[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PageTopic {
@@ -35,4 +35,8 @@ pub enum PageTopic {
     Trash { path: Vec<u8> },
     /// Answered by `status::holdings::PastFiles`. The path begins at the directory of the snapshot.
     Snapshot { number: u64, path: Vec<u8>, after: Cookie },
+    /// Answered by `status::clients::Clients`.
+    Clients,
+    /// Answered by `status::clients::Locks`, for a file or for all files below a directory.
+    Locks { path: Vec<u8> },
 }

@@ -48,7 +48,7 @@ In fstab, for a client that starts together with its servers:\n  \
 If root mounts a cluster on several directories, they are one filesystem, served by the program of the first mount until \
 the last one is unmounted. So programs can tell that two paths lead to the same file: otherwise `cp` or `mv` of a file onto \
 itself would destroy it. A mount is a filesystem of its own with -o separate, with another key, with other values of the \
-shared options (sync, transport, memory, timeout, writeback, long_cookies, direct_io, pagecache, notify), and for users other than root; a \
+shared options (sync, transport, memory, timeout, session_ttl, fence, writeback, long_cookies, direct_io, pagecache, notify), and for users other than root; a \
 warning says so.")]
 pub(crate) struct MountArgs {
     /// The mount point
@@ -63,6 +63,8 @@ pub(crate) struct MountArgs {
     /// Mount options, separated by commas: ro, suid, dev, noexec, sync, allow_other, subdir=PATH, transport=,
     /// memory=, timeout=, connect_timeout=SECONDS (how long to wait for the cluster to answer;
     /// default 10), log=FILE, fsname=NAME (shown as the source), separate (a filesystem of its own),
+    /// session_ttl=SECONDS (how long a silent mount keeps others from its locks; default 10),
+    /// fence=file|process|mount (what a lost lock stops; default process),
     /// cache=DIR and cache_size=SIZE (keep what was read on a local disk; default 10G), pagecache (read
     /// through the kernel's cache: faster, and exact at each open),
     /// notify or notify=DIR (see --notify), nosupervisor (do not mount anew after a crash),
@@ -150,6 +152,7 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
     if args.fake {
         return Ok(ExitCode::SUCCESS);
     }
+    let asked = asked_options(args, &given);
     let key = Global { key_file: global.key_file.clone().or(given.key), ..global.clone() }.key()?;
     if !args.foreground {
         return if is_mounted_so(args, dir) { Ok(ExitCode::SUCCESS) } else { daemon::start(dir, log_file) };
@@ -165,19 +168,6 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
             "list_ttl and call_window have no effect any more: names and attributes are kept while nobody else changes them"
         );
     }
-    let asked = [
-        (timeout.is_some(), "timeout"),
-        (memory.is_some(), "memory"),
-        (fuse.transport != Transport::Auto, "transport"),
-        // A mount can share the filesystem of an existing mount. If the new mount asks for `sync`, that
-        // filesystem must have `sync` too. Otherwise either kind of filesystem will do, because more syncing
-        // does no harm.
-        (fuse.sync, "sync"),
-        (fuse.direct_io.is_some(), "direct_io"),
-        (given.long_cookies, "long_cookies"),
-        (given.page_cache, "pagecache"),
-        (given.write_back.is_some(), "writeback"),
-    ];
     let options = MountOptions {
         cluster,
         key,
@@ -189,7 +179,7 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         atime,
         write_back: if fuse.sync { Some(false) } else { given.write_back },
         separate: given.separate,
-        asked: asked.iter().filter(|(is_asked, _)| *is_asked).map(|(_, name)| *name).collect(),
+        asked,
         host: rustix::system::uname().nodename().to_string_lossy().into_owned(),
         fuse,
     };
@@ -200,7 +190,13 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         .map_err(Failure::usage)?;
     logging::raise_file_limit();
     let manner = Manner { launch, tell: args.tell, is_supervised: args.tell && !given.no_supervisor };
-    let extras = Extras { predecessor: manner.predecessor()?, snapshot, read_from: given.read_from, notify };
+    let extras = Extras {
+        predecessor: manner.predecessor()?,
+        snapshot,
+        read_from: given.read_from,
+        notify,
+        session_ttl: given.session_ttl,
+    };
     // A program that another one has started is in the namespace already.
     let ended = helper::enter(args.namespace.as_deref().filter(|_| launch.role.is_none()))
         .and_then(|()| run_to_end(runtime(global)?, Box::pin(serve(&dir, manner, options, extras, caches))));
@@ -210,6 +206,27 @@ fn mount(global: &Global, args: &MountArgs, dir: &Path, launch: &Launch) -> Resu
         daemon::tell(&daemon::Outcome { failure: Some(failure.message.clone()), ..Default::default() });
     }
     ended
+}
+
+/// The options that the user has set, and that a shared filesystem must therefore have.
+fn asked_options(args: &MountArgs, given: &options::Given) -> Vec<&'static str> {
+    let asked = [
+        (args.timeout.or(given.timeout).is_some(), "timeout"),
+        (args.memory.or(given.memory).is_some(), "memory"),
+        (args.transport.or(given.transport).unwrap_or_default() != Transport::Auto, "transport"),
+        // A mount can share the filesystem of an existing mount. If the new mount asks for `sync`, that
+        // filesystem must have `sync` too. Otherwise either kind of filesystem will do, because more syncing
+        // does no harm.
+        (given.fuse.sync, "sync"),
+        (given.fuse.direct_io.is_some(), "direct_io"),
+        (given.session_ttl.is_some(), "session_ttl"),
+        (given.fence.is_some(), "fence"),
+        (given.fence.is_some(), given.fence.unwrap_or_default().option()),
+        (given.long_cookies, "long_cookies"),
+        (given.page_cache, "pagecache"),
+        (given.write_back.is_some(), "writeback"),
+    ];
+    asked.iter().filter(|(is_asked, _)| *is_asked).map(|(_, name)| *name).collect()
 }
 
 /// The directory of the cluster to mount, and the name of its snapshot.

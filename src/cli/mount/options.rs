@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::super::snapshot_path::SnapshotPath;
 use crate::config::units;
 use crate::mount::caches::Caches;
-use crate::mount::fs::Atime;
+use crate::mount::fs::{Atime, FenceScope};
 use crate::mount::fuse::{self, Transport};
 
 /// Default for the longest time of an operation.
@@ -46,6 +46,8 @@ pub(super) struct Given {
     pub(super) timeout: Option<Duration>,
     /// True if `list_ttl` or `call_window` was given. These options had an effect only in release 0.1.
     pub(super) has_old_times: bool,
+    pub(super) session_ttl: Option<Duration>,
+    pub(super) fence: Option<FenceScope>,
     pub(super) long_cookies: bool,
     no_atime: bool,
     no_dir_atime: bool,
@@ -172,6 +174,8 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
             "memory" => given.memory = Some(size(value("a size")?).map_err(named)?),
             "timeout" => given.timeout = Some(seconds(value("seconds")?).map_err(named)?),
             "connect_timeout" => given.connect_timeout = Some(seconds(value("seconds")?).map_err(named)?),
+            "session_ttl" => given.session_ttl = Some(session_ttl(value("seconds")?).map_err(named)?),
+            "fence" => given.fence = Some(value("file, process or mount")?.parse().map_err(named)?),
             "list_ttl" | "call_window" => {
                 milliseconds(value("milliseconds")?).map_err(named)?;
                 given.has_old_times = true;
@@ -203,6 +207,7 @@ pub(super) fn parse(list: &str, sloppy: bool) -> Result<Given, String> {
                 return Err(format!(
                     "unknown option -o {name}: use ro, suid, dev, noexec, sync, allow_other, separate, subdir=PATH, \
                      transport=auto|uring|dev, memory=SIZE, timeout=SECONDS, connect_timeout=SECONDS, \
+                     session_ttl=SECONDS, fence=file|process|mount, \
                      cache=DIR, cache_size=SIZE, pagecache, notify, notify=DIR, nosupervisor, \
                      writeback, nowriteback, noatime, long_cookies, direct_io, nodirect_io, \
                      key=FILE, log=FILE, fsname=NAME, read_from=SERVER, and those of mount(8)"
@@ -249,6 +254,15 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     let allowed = Duration::from_secs(1)..=Duration::from_secs(86_400);
     let time = units::time(text, Duration::from_secs(1)).filter(|time| allowed.contains(time));
     time.ok_or_else(|| format!("{text:?}: give seconds, 1 to 86400"))
+}
+
+/// Parses the ttl of a session, which the cluster bounds in the same way.
+fn session_ttl(text: &str) -> Result<Duration, String> {
+    let time = seconds(text)
+        .ok()
+        .filter(|time| time.as_secs() <= 600)
+        .map(|time| Duration::from_secs(time.as_secs()));
+    time.ok_or_else(|| format!("{text:?}: give seconds, 1 to 600"))
 }
 
 /// Parses a time in milliseconds, from 0 to ten minutes.

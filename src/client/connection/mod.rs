@@ -1,12 +1,13 @@
 //! The first layer of a client: the metadata servers, the session, the tokens and the cluster map.
 //!
 //! `blocks` and `core` send their requests to metadata servers through here.
-//! Holds: no answer comes from a cache, and no request waits for a higher layer. After a session is gone, the
-//! next call opens a new one for all callers.
+//! Holds: no answer comes from a cache, and no request waits for a higher layer. `sessions` has the way from
+//! one session to the next.
 //! Not here: updates (`updates`), the background workers (`workers`), what the calls mean (`names`).
 
 pub(crate) mod link;
 pub(crate) mod metadata;
+mod sessions;
 pub(crate) mod tokens;
 
 use std::pin::Pin;
@@ -18,13 +19,11 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use crate::runtime::{self, Handle, Instant, Tasks};
-use crate::types::feed::SessionPromise;
 use crate::types::{
-    BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, OpenSession, Query, QueryReply, RequestId,
-    SessionId, Token, Update, UpdateReply, codec,
+    BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, Query, QueryReply, SessionId, Token, codec,
 };
 use crate::wire::claims::{ClaimsRequest, Peek};
-use crate::wire::message::{MetaReply, MetaRequest, Reading, UpdateRequest};
+use crate::wire::message::{MetaReply, MetaRequest, Reading};
 use crate::wire::needs::Need;
 use crate::wire::rights::RightsRequest;
 use crate::wire::{Applied, RpcError};
@@ -78,7 +77,16 @@ pub(super) struct Connection {
     /// See [`Connection::newest_epoch`].
     seen_epoch: AtomicU64,
     session: RwLock<Option<Arc<Session>>>,
-    renewing: tokio::sync::Mutex<()>,
+    /// The sessions that were opened to resume the last one, and whose answer is missing.
+    renewing: tokio::sync::Mutex<Vec<SessionId>>,
+    /// Lapsed sessions that this client has resumed, and that the cluster may forget.
+    pub(super) resumed: Mutex<Vec<SessionId>>,
+    /// Wakes the worker that tells the cluster of them.
+    pub(super) has_resumed: Notify,
+    /// Wakes the keep-alive worker: a call must know that the session lives.
+    pub(super) keep_alive_wanted: Notify,
+    /// See `Client::keep_files`.
+    pub(super) keeps_files: AtomicBool,
     closed: AtomicBool,
     /// True if the present session is the last one: see `Client::with_only_session`.
     pub(super) is_session_final: AtomicBool,
@@ -130,7 +138,11 @@ impl Connection {
             epoch: AtomicU64::new(0),
             seen_epoch: AtomicU64::new(0),
             session: RwLock::new(None),
-            renewing: tokio::sync::Mutex::new(()),
+            renewing: tokio::sync::Mutex::default(),
+            resumed: Mutex::default(),
+            has_resumed: Notify::new(),
+            keep_alive_wanted: Notify::new(),
+            keeps_files: AtomicBool::new(false),
             closed: AtomicBool::new(false),
             is_session_final: AtomicBool::new(false),
             here_unknown: Mutex::default(),
@@ -271,115 +283,9 @@ impl Connection {
         Ok(answer)
     }
 
-    /// The session; opens a new one if the last one is gone.
-    ///
-    /// # Errors
-    /// When none can be opened before `deadline`.
-    pub(super) async fn session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
-        match self.live_session() {
-            Some(session) => Ok(session),
-            None => self.open_session(deadline).await,
-        }
-    }
-
-    fn open_session(&self, deadline: Instant) -> Boxed<'_, Result<Arc<Session>, ClientError>> {
-        Box::pin(async move {
-            let _one_at_a_time = self.renewing.lock().await;
-            if let Some(session) = self.live_session() {
-                return Ok(session);
-            }
-            self.check_open()?;
-            if self.is_session_final.load(Ordering::Relaxed) {
-                let text = "the session has expired, and its locks with it: repeat the command";
-                return Err(std::io::Error::other(text).into());
-            }
-            let ttl_ms = u32::try_from(self.options.session_ttl.as_millis()).unwrap_or(u32::MAX);
-            let open = OpenSession { ttl_ms, label: label(&self.options.label) };
-            // If the reply is lost and the request is sent again, the cluster opens a second session. The
-            // first one gets no keep-alives and expires.
-            let request = MetaRequest::Update(UpdateRequest {
-                session: SessionId(0),
-                request: SessionPromise::ReportsCloses.encode(),
-                lowest_unanswered: RequestId(0),
-                cred: Cred::root(),
-                update: Update::OpenSession(open),
-            });
-            let sent = runtime::now();
-            // A second attempt cannot take over the outcome of the first, as it can under a request id. So
-            // the first one goes on, in case the disks are slow, while later ones look for a better server.
-            let later = async {
-                runtime::sleep(metadata::retry::ATTEMPT_TIMEOUT + self.servers.lag()).await;
-                self.request(&request, deadline).await
-            };
-            let reply = tokio::select! {
-                biased;
-                reply = self.request_with(&request, AttemptLimit::Deadline, deadline) => reply,
-                Ok(reply) = later => Ok(reply),
-            };
-            match reply? {
-                MetaReply::Updated { result, epoch } => match result? {
-                    UpdateReply::Session { session, ttl_ms } => {
-                        let ttl = Duration::from_millis(u64::from(ttl_ms));
-                        logs::debug!(session = session.0, ?ttl, "session opened");
-                        let mut current = self.session.write();
-                        let session = Arc::new(Session::new(session, ttl, current.as_ref()));
-                        session.confirm(sent);
-                        self.observers.iter().for_each(|observer| observer.follow_session(session.id()));
-                        *current = Some(session.clone());
-                        drop(current);
-                        self.saw_epoch(epoch);
-                        Ok(session)
-                    }
-                    other => Err(ClientError::Protocol(format!("{other:?} to OpenSession"))),
-                },
-                other => Err(unexpected(&other)),
-            }
-        })
-    }
-
-    /// Ends a session as an outage would. If the cluster does not hear of it, the session expires.
-    pub(super) async fn give_up(&self, session: &Session) {
-        session.set_gone();
-        let request = MetaRequest::Update(UpdateRequest {
-            session: session.id(),
-            request: RequestId(0),
-            lowest_unanswered: RequestId(0),
-            cred: Cred::root(),
-            update: Update::CloseSession,
-        });
-        if let Err(error) = self.request(&request, self.deadline()).await {
-            logs::debug!(%error, "cannot close the session");
-        }
-    }
-
     /// True if a server has refused a request because of the bounds of this client's key.
     pub(super) fn is_out_of_bounds(&self, error: &ClientError) -> bool {
         self.tokens.is_confined() && matches!(error, ClientError::Rpc { last, .. } if last.denial().is_some())
-    }
-
-    /// Continues a session that another client has opened.
-    pub(super) async fn adopt(&self, session: Arc<Session>) {
-        let _one_at_a_time = self.renewing.lock().await;
-        let mut current = self.session.write();
-        self.observers.iter().for_each(|observer| observer.follow_session(session.id()));
-        *current = Some(session);
-    }
-
-    /// The session, unless it is gone or was never opened.
-    pub(crate) fn live_session(&self) -> Option<Arc<Session>> {
-        self.session.read().as_ref().filter(|s| !s.is_gone()).cloned()
-    }
-
-    /// True if `session` is the live session of this client.
-    pub(super) fn is_own(&self, session: SessionId) -> bool {
-        self.live_session().is_some_and(|own| own.id() == session)
-    }
-
-    /// True if files are open but the client has no session. Without a session, the cluster cannot ask the
-    /// client which files it has open.
-    pub(crate) fn lacks_session(&self) -> bool {
-        !self.is_session_final.load(Ordering::Relaxed)
-            && self.session.read().as_ref().is_some_and(|last| last.is_gone() && last.is_holding())
     }
 
     /// Checks that this client's key has the rights in `need`. If not, returns the error that a server would
@@ -510,15 +416,6 @@ impl Connection {
             other => Err(ClientError::Protocol(format!("{other:?} to Map"))),
         }
     }
-}
-
-/// Shortens `text` to at most 128 bytes, without cutting a character.
-fn label(text: &str) -> String {
-    let mut end = text.len().min(128);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text[..end].to_owned()
 }
 
 /// The error of a call that the cluster kept deferring until the call's deadline.

@@ -58,6 +58,7 @@ impl Core {
     ) -> Result<UpdateReply, ClientError> {
         self.connection.check_open()?;
         session.require_live()?;
+        crate::fencing::check()?;
         if self.delegations.has_no_loss()
             && let Some(result) = self.log_now(session, cred, &update)
         {

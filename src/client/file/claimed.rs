@@ -97,6 +97,7 @@ impl File {
             return Box::pin(self.write_unclaimed(&mut state, cred, offset, data)).await;
         }
         let range = offset..offset.saturating_add(data.len() as u64);
+        state.may_grow_to(range.end);
         if !state.has_live_claim() || !self.reserve(&state, &range) {
             Box::pin(self.claim(&mut state, &range)).await?;
         }
@@ -165,7 +166,7 @@ impl File {
     }
 
     /// Makes sure that a claim covers `range`, if the cluster's format level allows claims.
-    async fn claim(&self, state: &mut State, range: &Range<u64>) -> Result<(), ClientError> {
+    pub(super) async fn claim(&self, state: &mut State, range: &Range<u64>) -> Result<(), ClientError> {
         let mut takes_turns = false;
         while !state.has_live_claim() || !self.reserve(state, range) {
             if state.has_live_claim() {

@@ -31,6 +31,7 @@ mod discard_blocks;
 pub(super) mod extents;
 mod get;
 pub(super) mod lost_writes;
+mod mapped_pages;
 mod memory_limit;
 mod next_session;
 pub(super) mod objects;
@@ -60,6 +61,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex as Lock;
 use tokio::sync::Mutex;
 
+use crate::fencing::LockSet;
 use crate::runtime::{self, Failures};
 use crate::types::{
     Attr, Cred, Extent, FsError, INLINE_LEN_MAX, InodeId, Policy, RangeClaim, Update, UpdateReply, Version,
@@ -389,6 +391,7 @@ impl File {
     /// Those of [`File::write_at`].
     pub async fn write_at_as(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let mut state = self.0.state.lock().await;
+        state.may_grow_to(offset.saturating_add(data.len() as u64));
         self.end_range_claim_outside(&mut state, &(offset..offset.saturating_add(data.len() as u64))).await;
         self.write_locked(&mut state, cred, offset, data).await
     }
@@ -415,6 +418,7 @@ impl File {
             let room = self.full_len().saturating_sub(state.dirty.len()).max(1);
             let part = rest.split_to(room.min(rest.len()));
             state.wrote_as(cred);
+            state.locks.add(LockSet::of_caller());
             let held = state.dirty.len();
             state.dirty.write(at, &part);
             at += part.len() as u64;
@@ -473,6 +477,9 @@ impl File {
             return Ok(());
         }
         self.writable(state).await?;
+        if state.end_without_pages.is_some() {
+            Box::pin(self.cut_pages(state)).await?;
+        }
         self.pack_dirty(state).await;
         // The last few bytes travel inside the publish; the rest becomes blocks.
         while state.dirty.len() > INLINE_LEN_MAX {
@@ -501,7 +508,7 @@ impl File {
 
     /// Records that all writes are published, so that the attributes come from the cluster alone again.
     fn published(&self, state: &mut State) {
-        state.writer = None;
+        (state.writer, state.locks, state.end_without_pages) = (None, LockSet::default(), None);
         state.reservations.clear();
         *self.0.overlay.lock() = Overlay::default();
         self.finish_closing();
@@ -595,14 +602,14 @@ impl File {
         let session = self.session();
         let cred = state.writer.clone().unwrap_or_else(|| self.0.client.cred().clone());
         self.0.sent_count.fetch_add(1, Ordering::Relaxed);
-        let (inode, version) = (self.inode(), state.version);
+        let (inode, version, locks) = (self.inode(), state.version, state.locks_of(pending_count > 0));
         let task = {
             // Spawn the task in the client's runtime: the task may outlive this call, and even the caller's
             // runtime.
             let home = core.connection.home.clone();
             let _home = home.enter();
             runtime::spawn("client-publish", async move {
-                core.update_file(&session, &cred, update, inode, version).await
+                locks.over(core.update_file(&session, &cred, update, inode, version)).await
             })
         };
         state.outstanding = Some(Outstanding { pending_count, task });

@@ -1,7 +1,7 @@
 //! Moves a file whose session has ended to the next session, with its unpublished writes.
 //!
 //! ```text
-//! it had locks ── yes ──────────────────────────────────────────────────────> the writes are lost
+//! a lock on it or behind its writes is lost, or the client evicted ── yes ──> the writes are lost
 //! its contents or its claimed ranges are as before ── yes ──────────────────> they are stored again
 //! a publish has no answer ── yes ──> the file has its bytes ── yes ─────────> the rest is stored again
 //!                                                           └─ no ──────────> the writes are lost
@@ -20,6 +20,7 @@ use super::File;
 use super::extents::{Piece, Source};
 use super::unpublished::State;
 use super::write_buffer::Dirty;
+use crate::fencing::{self, LockSet};
 use crate::types::{BLOCK_LEN_MAX, FsError};
 use crate::wire::Applied;
 
@@ -28,15 +29,17 @@ use crate::wire::Applied;
 const SEEN_MAX: Duration = Duration::from_secs(1);
 
 impl File {
-    /// Makes sure that the file has a live session. Fails if the previous session held locks on this file
-    /// when it ended. A caller that held one of these locks gets the error on every later call too.
+    /// Makes sure that the file has a live session. Fails if locks on this file were lost with the previous
+    /// one. A caller that held one of these locks gets the error on every later call too.
     ///
     /// Call this right before each change. An earlier check is not enough: a file lock may be lost while the
     /// caller flushes or waits for the mutex of the state.
     pub(super) async fn alive(&self, state: &mut State) -> Result<(), ClientError> {
         if self.session().is_gone() {
-            Box::pin(self.move_on(state)).await?;
+            // A caller that has lost a lock still saves the writes.
+            Box::pin(LockSet::default().over(self.move_on(state))).await?;
         }
+        fencing::check()?;
         self.check_losses()
     }
 
@@ -49,15 +52,23 @@ impl File {
         let new = core.connection.session(core.deadline()).await?;
         // An update in flight may have published bytes before the session ended.
         self.settle_earlier(state).await?;
-        let had_locks = old.has_lockers(self.inode());
-        if had_locks {
+        let had_locks = old.has_lost_locks(self.inode());
+        let obstacle = if old.is_evicted() {
+            Some("an operator has evicted the client")
+        } else if had_locks || state.locks.has_lost() {
             // Published now, the bytes would overwrite what the next holder of the lock has written.
-            self.save_conflict(state).await?;
-            self.lose(state, old.id(), "they were written under a lock that has ended with its session");
-            self.0.losses.lock().add_locks(old.id());
+            Some("they were written under a lock that is lost")
         } else if !state.is_published() && self.conflicts(state).await? {
+            Some("another client has changed the file during an outage")
+        } else {
+            None
+        };
+        if let Some(reason) = obstacle {
             self.save_conflict(state).await?;
-            self.lose(state, old.id(), "another client has changed the file during an outage");
+            self.lose(state, old.id(), reason);
+        }
+        if had_locks {
+            self.0.losses.lock().add_locks(old.id());
         }
         state.in_doubt = 0;
         state.leave_session(&core.transfers.failed);
@@ -110,8 +121,9 @@ impl File {
             state.pending.drain(..state.in_doubt);
         } else if !is_as_before
             && let Some(seen) = state.seen
-            // Writes that have only been buffered in an open file count as if they were made now.
-            && (self.overlay().is_closed() || state.pending.iter().any(|pending| pending.copy.is_some()))
+            // Writes that have only been buffered in an open file count as if they were made now, unless a
+            // lock has given them an earlier place.
+            && (self.overlay().is_closed() || !state.locks.is_empty() || state.pending.iter().any(|pending| pending.copy.is_some()))
             && (attr.size < seen.size || self.meets_data(state).await?)
         {
             return Ok(true);

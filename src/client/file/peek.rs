@@ -37,6 +37,38 @@ impl File {
         overlay.apply(&mut attr);
         Ok(attr)
     }
+
+    /// Returns when the writes to this file that other clients had accepted before the call are durable.
+    ///
+    /// # Errors
+    /// Those of a query; an I/O error if such a client cannot store its writes.
+    #[doc(hidden)]
+    pub async fn sync_other_writers(&self) -> Result<(), ClientError> {
+        let (core, query) = (self.core(), Query::GetAttr { inode: self.inode() });
+        if core.answer_from_here(self.cred(), &query).is_some() {
+            return Ok(());
+        }
+        let deadline = core.deadline();
+        let ask = || core.query_past_delegations(self.cred(), &query, None, false, deadline);
+        let mut before = ask().await?;
+        before.claims.retain(|claim| !core.connection.is_own(claim.session));
+        exchange::recall(&core.connection, before.claims.clone(), deadline).await?;
+        // A writer gives its claim back even if it cannot store its bytes.
+        for claim in before.claims.iter().filter(|claim| !claim.is_joint()) {
+            let after = ask().await?;
+            if after.claims.is_empty()
+                && after.result == before.result
+                && exchange::peek(&core.connection, Peek::Ask(*claim)).await?.is_some()
+                && ask().await.map(|last| last.claims.is_empty() && last.result == before.result)?
+            {
+                let session = claim.session;
+                return Err(
+                    std::io::Error::other(format!("session {session} cannot store its writes")).into()
+                );
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Client {

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::fencing::LockSet;
 use crate::runtime::{self, Instant, Task};
 use crate::types::{Attr, BlockRef, Cred, Extent, ExtentSource, Timestamp, UpdateReply, Version};
 
@@ -87,6 +88,11 @@ pub(crate) struct State {
     pub(super) claim: Option<super::super::coherence::claims::HeldClaim>,
     /// How many of the next small writes are each published immediately, without a claim.
     pub(super) unclaimed_writes: u32,
+    /// The locks on which the unpublished writes rely.
+    pub(super) locks: LockSet,
+    /// Set while pages of a mapping are unpublished. The value is the end of all other unpublished writes,
+    /// which alone may make the file longer.
+    pub(super) end_without_pages: Option<u64>,
     /// The reservations to which the unpublished writes were charged.
     pub(super) reservations: Vec<std::sync::Arc<super::super::reservations::Reservation>>,
 }
@@ -99,6 +105,16 @@ impl State {
         if self.writer.as_ref() != Some(cred) && (!unprivileged || !cred.is_root()) {
             self.writer = Some(cred.clone());
         }
+    }
+
+    /// The locks on which an update relies: one that `publishes` earlier writes, or else one of the caller.
+    pub(super) fn locks_of(&self, publishes: bool) -> LockSet {
+        if publishes { self.locks.clone() } else { LockSet::of_caller() }
+    }
+
+    /// Notes a write that ends at `end`, and does not come from a mapping.
+    pub(super) fn may_grow_to(&mut self, end: u64) {
+        self.end_without_pages = self.end_without_pages.map(|earlier| earlier.max(end));
     }
 
     /// Notes the attributes on which the unpublished writes and later ones build.

@@ -21,7 +21,8 @@ impl File {
         }
         self.0.sent_count.fetch_add(1, Ordering::Relaxed);
         let cred = state.writer.as_ref().unwrap_or_else(|| self.cred());
-        let result = self.core().log_now(&self.session(), cred, update)?;
+        let result =
+            state.locks_of(publishes).during(|| self.core().log_now(&self.session(), cred, update))?;
         if let Ok(UpdateReply::Attr(attr)) = &result {
             state.builds_on(attr);
             let note = if publishes { OwnChanges::published } else { OwnChanges::saw };

@@ -4,7 +4,8 @@
 //! was granted, and asks one server after the other if need be. Holds: a call that is dropped or interrupted
 //! never leaves an unknown lock behind. The call's request is taken out of the queue, and a lock granted
 //! meanwhile is released, unless the lock's owner holds it through another call (`metadata/lockers`).
-//! Not here: which locks conflict (`namespace`). Locks end with their session.
+//! Not here: which locks conflict (`namespace`); how locks pass to the next session
+//! (`connection/sessions`).
 
 use std::future::Future;
 use std::sync::Arc;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::fencing::FileLocks;
 use crate::runtime;
 use crate::types::{
     CancelLock, Cred, FsError, HeldLock, InodeId, Lock, LockOwner, LockRange, Query, QueryReply, RequestId,
@@ -61,6 +63,25 @@ async fn in_the_end(
     }
 }
 
+/// As [`in_the_end`] for an unlock, in whichever session has the locks by then.
+async fn unlock_in_the_end(core: &Core, cred: &Cred, unlock: Unlock) -> Result<(), ClientError> {
+    loop {
+        let unlocked = match core.connection.session(core.deadline()).await {
+            Ok(session) => match in_the_end(core, &session, cred, Update::Unlock(unlock)).await {
+                Err(_) if session.is_gone() => continue,
+                unlocked => unlocked.map(drop),
+            },
+            Err(error) if error.is_outage() => {
+                runtime::sleep(FAILED_PAUSE).await;
+                continue;
+            }
+            // No session follows, so the lock will not come back.
+            Err(_) => Ok(()),
+        };
+        return unlocked;
+    }
+}
+
 impl Request {
     async fn update(&self, update: Update) -> Result<UpdateReply, ClientError> {
         self.core.update_for_sure(&self.session, &self.cred, update).await
@@ -97,11 +118,19 @@ impl Request {
             _ = interrupted => {}
         }
         let cancel = CancelLock { inode: self.lock.inode, request };
-        match in_the_end(&self.core, &self.session, &self.cred, Update::CancelLock(cancel)).await? {
-            UpdateReply::Done => Err(FsError::Interrupted.into()),
-            UpdateReply::Locked => Ok(()),
-            other => Err(ClientError::Protocol(format!("{other:?} to CancelLock"))),
+        match in_the_end(&self.core, &self.session, &self.cred, Update::CancelLock(cancel)).await {
+            Ok(UpdateReply::Done) => Err(FsError::Interrupted.into()),
+            Ok(UpdateReply::Locked) => Ok(()),
+            Ok(other) => Err(ClientError::Protocol(format!("{other:?} to CancelLock"))),
+            Err(_) if self.session.is_gone() => Err(self.in_doubt()),
+            Err(error) => Err(error),
         }
+    }
+
+    /// The error for a lock that may have been granted before its session ended. The next session then has
+    /// it.
+    fn in_doubt(&self) -> ClientError {
+        ClientError::SessionExpired { session: self.session.id(), applied: Applied::Maybe }
     }
 
     /// Waits until the request is granted.
@@ -116,11 +145,9 @@ impl Request {
                 Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to LockWaits"))),
                 Err(ClientError::Fs(FsError::SessionExpired)) => {
                     self.session.set_gone();
-                    return Err(ClientError::SessionExpired { session, applied: Applied::Maybe });
+                    return Err(self.in_doubt());
                 }
-                Err(ClientError::Rpc { .. }) if self.session.is_gone() => {
-                    return Err(ClientError::SessionExpired { session, applied: Applied::Maybe });
-                }
+                Err(ClientError::Rpc { .. }) if self.session.is_gone() => return Err(self.in_doubt()),
                 Err(ClientError::Rpc { last, .. }) => {
                     logs::debug!(error = %last, inode = self.lock.inode.0, "cannot ask whether a lock was granted; trying again");
                     runtime::sleep(FAILED_PAUSE).await;
@@ -143,18 +170,19 @@ impl Request {
                 continue;
             };
             for range in stray {
-                let unlock = Update::Unlock(Unlock { inode, owner, range });
-                if let Err(error) = in_the_end(&self.core, &self.session, &self.cred, unlock).await {
+                if let Err(error) =
+                    unlock_in_the_end(&self.core, &self.cred, Unlock { inode, owner, range }).await
+                {
                     logs::debug!(
                         %error,
                         inode = inode.0,
                         "cannot release an abandoned lock: it is held until its file is closed or the \
                          session ends"
                     );
-                    if error.fs().is_some() {
+                    if let (Some(_), Some(session)) = (error.fs(), self.core.connection.live_session()) {
                         // The cluster refused the unlock. Record the lock as held, so that it is released
                         // later, with the other locks of its owner.
-                        self.asked.held();
+                        let _ = self.asked.held(session.id());
                     }
                 }
             }
@@ -183,8 +211,12 @@ impl Waiter {
             let answer = running.run(interrupted).await;
             // If the request was refused, drop it before the waiter gets the answer, so that the client no
             // longer counts it among the owner's requests.
-            let granted = answer.is_ok().then_some(running);
-            if let (Err(Ok(())), Some(request)) = (told.send(answer), granted) {
+            let is_in_doubt =
+                matches!(answer, Err(ClientError::SessionExpired { applied: Applied::Maybe, .. }));
+            let granted = (answer.is_ok() || is_in_doubt).then_some(running);
+            if (told.send(answer).is_err() || is_in_doubt)
+                && let Some(request) = granted
+            {
                 request.give_back().await;
             }
         })
@@ -201,13 +233,21 @@ impl Waiter {
 
     async fn answer(&mut self) -> Answer {
         // `Err`: the runtime of the task is shutting down.
-        let answer = (&mut self.answer).await.unwrap_or(Err(ClientError::Closed));
-        if answer.is_ok() {
-            self.request.asked.held();
-            // A machine that has slept trusts leases that have ended, and would miss recent writes.
-            self.request.core.records.forget(&[self.request.lock.inode]);
+        (&mut self.answer).await.unwrap_or(Err(ClientError::Closed))?;
+        if !self.request.asked.held(self.request.session.id()) {
+            self.give_back();
+            return Err(self.request.in_doubt());
         }
-        answer
+        // A machine that has slept trusts leases that have ended, and would miss recent writes. A virtual
+        // machine that was paused may not know that it has.
+        self.request.core.records.forget_after_sleep();
+        self.request.core.records.forget(&[self.request.lock.inode]);
+        Ok(())
+    }
+
+    fn give_back(&self) {
+        let request = self.request.clone();
+        runtime::spawn("client-lock", async move { request.give_back().await }).detach();
     }
 }
 
@@ -216,8 +256,7 @@ impl Drop for Waiter {
         self.request.asked.left();
         self.answer.close();
         if let Ok(Ok(())) = self.answer.try_recv() {
-            let request = self.request.clone();
-            runtime::spawn("client-lock", async move { request.give_back().await }).detach();
+            self.give_back();
         }
     }
 }
@@ -265,7 +304,7 @@ impl Client {
                 // If `interrupted` completes first, this call of `answer` is dropped. The code below then
                 // waits for the same answer again.
                 answer = waiter.answer() => match answer {
-                    // The lock, or the place in the queue, was lost with the session: request it again.
+                    // The place in the queue has ended with the session: request the lock again.
                     Err(ClientError::SessionExpired { .. }) => continue,
                     answer => return answer,
                 },
@@ -279,7 +318,27 @@ impl Client {
     /// True if this client holds a lock on the file for this owner, or is requesting one.
     #[must_use]
     pub fn has_locked(&self, inode: InodeId, owner: LockOwner) -> bool {
-        self.core.connection.live_session().is_some_and(|session| session.lockers().knows(inode, owner))
+        self.core.connection.lockers().is_some_and(|lockers| lockers.knows(inode, owner))
+    }
+
+    /// This client's locks on a file, if `owner` has one of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn file_locks(&self, inode: InodeId, owner: LockOwner) -> Option<FileLocks> {
+        self.core.connection.lockers()?.of_owner(inode, owner)
+    }
+
+    /// Returns at a moment at which no lock is lost that is not [marked](FileLocks::are_lost) so. Sends
+    /// nothing while keep-alives are answered.
+    ///
+    /// # Errors
+    /// If no server answers.
+    #[doc(hidden)]
+    pub async fn confirm_locks(&self) -> Result<(), ClientError> {
+        if self.core.connection.live_session().is_some_and(|session| session.is_confirmed()) {
+            return Ok(());
+        }
+        Box::pin(self.core.connection.confirm_session(self.core.deadline())).await
     }
 
     /// Releases the locks of an owner within a range. Sends no update if this client has locked nothing for
@@ -288,8 +347,9 @@ impl Client {
     /// # Errors
     /// If no server answers.
     pub async fn unlock(&self, unlock: Unlock) -> Result<(), ClientError> {
-        match self.core.connection.live_session() {
-            Some(session) => self.release(session, unlock).await,
+        let Unlock { inode, owner, range } = unlock;
+        match self.core.connection.lockers().and_then(|lockers| lockers.give_up(inode, owner, range)) {
+            Some(asked) => self.release(asked, unlock).await,
             None => Ok(()),
         }
     }
@@ -305,17 +365,15 @@ impl Client {
 
     /// Sends an unlock that is completed even if the caller is dropped. The caller may be a process that is
     /// being killed, and a cancelled unlock would leave its lock in place for as long as this client lives.
-    async fn release(&self, session: Arc<Session>, unlock: Unlock) -> Result<(), ClientError> {
+    async fn release(&self, asked: Asked, unlock: Unlock) -> Result<(), ClientError> {
         let (core, cred) = (self.core.clone(), self.cred.clone());
-        let Unlock { inode, owner, range } = unlock;
-        let Some(asked) = session.lockers().give_up(inode, owner, range) else { return Ok(()) };
         let (told, answer) = oneshot::channel();
         {
             let _home = self.core.connection.home.enter();
-            // The task ends when a server has answered, or when the session is gone.
+            // The task ends when a server has answered, or when the client is closed.
             runtime::spawn("client-unlock", async move {
                 let turn = asked.turn().await;
-                let done = in_the_end(&core, &session, &cred, Update::Unlock(unlock)).await.map(drop);
+                let done = unlock_in_the_end(&core, &cred, unlock).await;
                 if done.is_ok() {
                     asked.given_up();
                 }
@@ -325,6 +383,10 @@ impl Client {
                 let _ = told.send(done);
             })
             .detach();
+        }
+        // A lapsed lock keeps nobody out.
+        if self.core.connection.live_session().is_none() {
+            return Ok(());
         }
         let began = runtime::now();
         match runtime::timeout_at(self.core.deadline(), answer).await {

@@ -40,6 +40,7 @@ function route() {
   else if (view === "files") openPath(path);
   else if (["snapshots", "trash", "quotas"].includes(view)) openHoldings(view, path);
   else refreshActivity();
+  if (view === "clients") openSessions();
   if (view === "work") offerLackingFiles();
 }
 

@@ -18,6 +18,7 @@ const SCRIPT: &str = concat!(
     include_str!("activity.js"),
     include_str!("files.js"),
     include_str!("holdings.js"),
+    include_str!("sessions.js"),
     include_str!("main.js")
 );
 
@@ -93,6 +94,7 @@ fn views() -> Markup {
                 "Written bytes count once for each replica. "
                 "What a client answers from its own caches is not counted."
             }
+            div #sessions {}
         }
         section #view-work hidden {
             h2 { "Missing replicas" } div #missing {} div #lacking {}

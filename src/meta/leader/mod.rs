@@ -6,6 +6,7 @@
 //! own start, so that no session ends early. Not here: timers and proposals. Every method takes `now`, so
 //! that tests choose the time.
 
+mod lapsed;
 mod map;
 mod nodes;
 mod orphans;
@@ -22,9 +23,10 @@ use parking_lot::Mutex;
 
 use crate::namespace::{self, BackupStep, Op, View, ViewError};
 use crate::runtime::Instant;
-use crate::types::{BlockId, ClusterMap, InodeId, Level, NodeId, NodeReport, SessionId};
+use crate::types::{BlockId, ClusterMap, InodeId, Level, NodeId, NodeReport, SessionId, Timestamp};
 use crate::wire::message::{Kept, Trouble};
 
+use lapsed::LapsedTable;
 use map::MapTable;
 use nodes::NodeTable;
 use orphans::OrphanTable;
@@ -77,6 +79,7 @@ pub struct Leader {
 struct Tables {
     map: MapTable,
     sessions: SessionTable,
+    lapsed: LapsedTable,
     orphans: OrphanTable,
     nodes: NodeTable,
     reclaim: ReclaimTable,
@@ -94,6 +97,7 @@ impl Leader {
         let tables = Tables {
             map: MapTable::default(),
             sessions: SessionTable::default(),
+            lapsed: LapsedTable::default(),
             orphans: OrphanTable::default(),
             nodes: NodeTable::begin(now),
             reclaim: ReclaimTable::default(),
@@ -125,6 +129,7 @@ impl Leader {
         if !tables.sessions.seen(session, now) {
             return None;
         }
+        tables.lapsed.named(session, handles);
         tables.orphans.answered(session, handles);
         Some(tables.orphans.questions(session, handles))
     }
@@ -182,7 +187,7 @@ impl Leader {
 
     /// The commands to propose now: expired sessions, states and figures of data servers, new groups, orphans
     /// to free, and reclaimed blocks. During the grace after a restore, older orphans keep their blocks:
-    /// those that lost their last name before session `kept_below` began.
+    /// those that lost their last name before session `kept_below` began. `clock` is the wall clock.
     ///
     /// # Errors
     /// The namespace cannot be read.
@@ -191,7 +196,7 @@ impl Leader {
         view: &dyn View,
         map: &ClusterMap,
         kept_below: SessionId,
-        now: Instant,
+        (now, clock): (Instant, Timestamp),
     ) -> Result<Vec<Op>, ViewError> {
         let mut ops = Vec::new();
         let tables = &mut *self.tables.lock();
@@ -200,10 +205,18 @@ impl Leader {
 
         let expired = tables.sessions.expired(view, PAGE, now)?;
         self.session_count.store(tables.sessions.alive().len(), Ordering::Relaxed);
+        let level = namespace::level(view)?.0;
+        if level >= Level::LAPSES {
+            ops.extend(tables.lapsed.follow(view, tables.sessions.alive(), clock)?.map(Op::Sessions));
+            for session in &expired {
+                let orphans = tables.orphans.asked_until(*session, tables.sessions.active_until(*session));
+                ops.push(Op::Sessions(tables.lapsed.lapse(view, *session, orphans)?));
+            }
+        }
         for session in &expired {
             tables.orphans.session_ended(*session);
         }
-        if !expired.is_empty() {
+        if !expired.is_empty() && level < Level::LAPSES {
             ops.push(Op::ExpireSessions(expired));
         }
 
@@ -215,12 +228,13 @@ impl Leader {
 
         let after = tables.orphans.cursor();
         let page = namespace::orphans(view, after, PAGE)?;
-        let free = tables.orphans.observe(&page, PAGE, tables.sessions.alive(), kept_below);
+        let kept = tables.lapsed.kept_of(view, page.iter().map(|orphan| orphan.inode))?;
+        let free = tables.orphans.observe(&page, PAGE, (tables.sessions.alive(), &kept), kept_below, now);
         if !free.is_empty() {
             ops.push(Op::FreeOrphans(free));
         }
         let restored = orphans::restored(&page, kept_below);
-        if !restored.is_empty() && namespace::level(view)?.0 >= Level::SAFEGUARDS {
+        if !restored.is_empty() && level >= Level::SAFEGUARDS {
             ops.push(Op::Backup(BackupStep::ForgetOrphans(restored)));
         }
 

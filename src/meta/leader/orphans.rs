@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::gone_since;
 use crate::namespace::OrphanInfo;
+use crate::runtime::Instant;
 use crate::types::{InodeId, SessionId, Timestamp};
 
 /// The maximum number of orphans that the answer to one keep-alive asks about. A session that gets questions
@@ -34,6 +35,10 @@ struct Waiting {
     holder: Option<SessionId>,
     /// When the inode became an orphan. A file in the trash may be one several times.
     at: Timestamp,
+    /// It grows when a session takes the orphan over from a lapsed one.
+    sessions_below: SessionId,
+    /// When the leader began to ask.
+    since: Instant,
     /// Sessions that have not yet said that they do not hold the inode.
     sessions: BTreeSet<SessionId>,
 }
@@ -54,13 +59,15 @@ impl OrphanTable {
 
     /// Takes in the next page of orphans: the first `page_max` after the cursor, or fewer at the end. Returns
     /// the orphans that no session holds. An orphan that lost its last dentry before session `kept_below`
-    /// began is kept: after a restore, a newer dump may have a name for it.
+    /// began is kept: after a restore, a newer dump may have a name for it. So are those that are `kept` for
+    /// lapsed sessions.
     pub(super) fn observe(
         &mut self,
         page: &[OrphanInfo],
         page_max: usize,
-        alive: &BTreeSet<SessionId>,
+        (alive, kept): (&BTreeSet<SessionId>, &BTreeSet<InodeId>),
         kept_below: SessionId,
+        now: Instant,
     ) -> Vec<InodeId> {
         let (after, end) = (self.cursor, page.last().filter(|_| page.len() >= page_max).map(|o| o.inode));
         self.cursor = end;
@@ -74,10 +81,11 @@ impl OrphanTable {
             if orphan.sessions_below < kept_below {
                 continue;
             }
+            let OrphanInfo { holder, at, sessions_below, .. } = *orphan;
             let known = self
                 .waiting
                 .get(&orphan.inode)
-                .is_some_and(|w| (w.holder, w.at) == (orphan.holder, orphan.at));
+                .is_some_and(|w| (w.holder, w.at, w.sessions_below) == (holder, at, sessions_below));
             if !known && !orphan.freeing {
                 self.forget(orphan.inode);
                 let may_hold =
@@ -86,9 +94,11 @@ impl OrphanTable {
                 for session in &sessions {
                     self.asked.entry(*session).or_default().insert(orphan.inode);
                 }
-                self.waiting.insert(orphan.inode, Waiting { holder: orphan.holder, at: orphan.at, sessions });
+                self.waiting
+                    .insert(orphan.inode, Waiting { holder, at, sessions_below, since: now, sessions });
             }
-            let held = self.waiting.get(&orphan.inode).is_some_and(|w| !w.sessions.is_empty());
+            let held = (kept.contains(&orphan.inode) && !orphan.freeing)
+                || self.waiting.get(&orphan.inode).is_some_and(|w| !w.sessions.is_empty());
             if !held && free.len() < FREED_MAX {
                 // If the command is lost, a later page shows the orphan again, and all sessions are asked
                 // again.
@@ -131,6 +141,13 @@ impl OrphanTable {
         asked.filter(|inode| !known.contains(inode)).take(QUESTIONS_MAX).copied().collect()
     }
 
+    /// The orphans that a session has not denied, of those that were there at the moment `until`. Later ones
+    /// were removed by other clients.
+    pub(super) fn asked_until(&self, session: SessionId, until: Option<Instant>) -> Vec<InodeId> {
+        let is_early = |inode: &InodeId| self.waiting.get(inode).is_some_and(|w| Some(w.since) <= until);
+        self.asked.get(&session).into_iter().flatten().copied().filter(is_early).collect()
+    }
+
     /// Drops all questions to a session that has ended: such a session holds no orphan.
     pub(super) fn session_ended(&mut self, session: SessionId) {
         for inode in self.asked.remove(&session).unwrap_or_default() {
@@ -167,12 +184,21 @@ mod tests {
         }
     }
 
+    fn observe(
+        table: &mut OrphanTable,
+        page: &[OrphanInfo],
+        alive: &BTreeSet<SessionId>,
+        floor: SessionId,
+    ) -> Vec<InodeId> {
+        table.observe(page, 8, (alive, &BTreeSet::new()), floor, crate::runtime::now())
+    }
+
     #[test]
     fn an_orphan_is_freed_once_no_session_holds_it() {
         let mut table = OrphanTable::default();
         let alive = BTreeSet::from([SessionId(1), SessionId(2), SessionId(9)]);
         let page = [orphan(70, 5)];
-        assert!(table.observe(&page, 8, &alive, NOBODY).is_empty());
+        assert!(observe(&mut table, &page, &alive, NOBODY).is_empty());
         assert_eq!(table.questions(SessionId(1), &[]), [InodeId(70)]);
         assert!(table.questions(SessionId(9), &[]).is_empty(), "a later session cannot hold it");
 
@@ -182,9 +208,9 @@ mod tests {
         assert_eq!(table.questions(SessionId(1), &[]), [InodeId(70)], "but with the next keep-alive");
 
         table.answered(SessionId(2), &[(InodeId(70), false)]);
-        assert!(table.observe(&page, 8, &alive, NOBODY).is_empty());
+        assert!(observe(&mut table, &page, &alive, NOBODY).is_empty());
         table.answered(SessionId(1), &[(InodeId(70), false)]);
-        assert_eq!(table.observe(&page, 8, &alive, NOBODY), [InodeId(70)]);
+        assert_eq!(observe(&mut table, &page, &alive, NOBODY), [InodeId(70)]);
     }
 
     /// An orphan gets a dentry, and later becomes an orphan again. The earlier answers of the sessions no
@@ -196,20 +222,20 @@ mod tests {
         let no = [(InodeId(70), false)];
         for seen_while_linked in [true, false] {
             let mut table = OrphanTable::default();
-            assert!(table.observe(&unnamed, 8, &alive, NOBODY).is_empty());
+            assert!(observe(&mut table, &unnamed, &alive, NOBODY).is_empty());
             assert!(table.questions(SessionId(2), &[]).is_empty(), "only session 1 may hold it");
             if seen_while_linked {
-                assert!(table.observe(&[], 8, &alive, NOBODY).is_empty());
+                assert!(observe(&mut table, &[], &alive, NOBODY).is_empty());
                 assert!(table.waiting.is_empty() && table.questions(SessionId(1), &[]).is_empty());
             }
-            assert!(table.observe(&[orphan(70, 5)], 8, &alive, NOBODY).is_empty());
+            assert!(observe(&mut table, &[orphan(70, 5)], &alive, NOBODY).is_empty());
             table.answered(SessionId(1), &no);
             assert!(
-                table.observe(&[orphan(70, 5)], 8, &alive, NOBODY).is_empty(),
+                observe(&mut table, &[orphan(70, 5)], &alive, NOBODY).is_empty(),
                 "the other session may hold it now"
             );
             table.answered(SessionId(2), &no);
-            assert_eq!(table.observe(&[orphan(70, 5)], 8, &alive, NOBODY), [InodeId(70)]);
+            assert_eq!(observe(&mut table, &[orphan(70, 5)], &alive, NOBODY), [InodeId(70)]);
         }
     }
 
@@ -217,9 +243,9 @@ mod tests {
     fn a_session_that_ended_holds_nothing() {
         let mut table = OrphanTable::default();
         let page = [orphan(70, 5)];
-        assert!(table.observe(&page, 8, &[SessionId(1), SessionId(2)].into(), NOBODY).is_empty());
+        assert!(observe(&mut table, &page, &[SessionId(1), SessionId(2)].into(), NOBODY).is_empty());
         table.session_ended(SessionId(1));
-        assert_eq!(table.observe(&page, 8, &[].into(), NOBODY), [InodeId(70)], "closed without an expiry");
+        assert_eq!(observe(&mut table, &page, &[].into(), NOBODY), [InodeId(70)], "closed without an expiry");
     }
 
     /// After a restore, older orphans keep their blocks: a newer dump, restored later, may have a name for
@@ -230,11 +256,11 @@ mod tests {
         let floor = SessionId(1 << 40);
         let begun = OrphanInfo { freeing: true, ..orphan(72, 5) };
         let page = [orphan(70, 5), orphan(71, floor.0), begun];
-        let free = table.observe(&page, 8, &[].into(), floor);
+        let free = observe(&mut table, &page, &[].into(), floor);
         assert_eq!(free, [InodeId(71)], "newer ones go");
         assert_eq!(restored(&page, floor), [InodeId(70), InodeId(72)]);
         assert_eq!(
-            table.observe(&[orphan(70, 5)], 8, &[].into(), NOBODY),
+            observe(&mut table, &[orphan(70, 5)], &[].into(), NOBODY),
             [InodeId(70)],
             "the grace is over"
         );

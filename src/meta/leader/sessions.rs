@@ -16,6 +16,9 @@ use crate::types::SessionId;
 /// replies.
 const EXPIRED_MAX: usize = 16;
 
+/// A client whose next keep-alive is this late has been cut off.
+const ACTIVE_FOR: Duration = Duration::from_secs(4);
+
 #[derive(Default)]
 pub(super) struct SessionTable {
     alive: BTreeSet<SessionId>,
@@ -31,6 +34,11 @@ pub(super) struct SessionTable {
 impl SessionTable {
     pub(super) const fn alive(&self) -> &BTreeSet<SessionId> {
         &self.alive
+    }
+
+    /// The last moment at which a session that has fallen silent may have reached the cluster.
+    pub(super) fn active_until(&self, session: SessionId) -> Option<Instant> {
+        self.seen.get(&session).map(|seen| *seen + ACTIVE_FOR)
     }
 
     /// Notes a keep-alive. Returns false if the leader has already decided to end the session. The client

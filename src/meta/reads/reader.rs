@@ -111,41 +111,42 @@ impl StateReader {
         with_claims: bool,
         as_of: impl FnOnce(LogIndex) -> Option<LogIndex>,
     ) -> Result<MetaReply, RpcError> {
-        self.read_at(|at, view, now| {
-            let finder = namespace::DelegationFinder::new(view);
-            let mut result = match query {
-                Query::AccessKeys => Ok(namespace::access_keys(view)?),
-                _ => namespace::query(&finder, cred, query)?,
-            };
-            if let Ok(QueryReply::Totals(totals)) = &mut result {
-                self.disks.count_once(view, self.map_of(view, now)?.layout, totals)?;
-            }
-            let mut claims = finder.finish();
-            if !claims.is_empty() {
-                if let (true, Ok(reply)) = (with_claims, &result) {
-                    claims.extend(namespace::claims_in(view, reply)?);
-                }
-                return Ok(MetaReply::Owner(OwnerReply::Met {
-                    result,
-                    claims,
-                    epoch: now,
-                    as_of: as_of(at),
-                }));
-            }
+        self.read_at(|at, view, now| self.answer_in((view, now), cred, query, epoch, with_claims, as_of(at)))
+    }
+
+    /// As [`StateReader::answer`], from a view whose map has the epoch `now`.
+    pub(crate) fn answer_in(
+        &self,
+        (view, now): (&dyn View, Epoch),
+        cred: &Cred,
+        query: &Query,
+        epoch: Epoch,
+        with_claims: bool,
+        as_of: Option<LogIndex>,
+    ) -> Result<MetaReply, ViewError> {
+        let finder = namespace::DelegationFinder::new(view);
+        let mut result = match query {
+            Query::AccessKeys => Ok(namespace::access_keys(view)?),
+            _ => namespace::query(&finder, cred, query)?,
+        };
+        if let Ok(QueryReply::Totals(totals)) = &mut result {
+            self.disks.count_once(view, self.map_of(view, now)?.layout, totals)?;
+        }
+        let mut claims = finder.finish();
+        if !claims.is_empty() {
             if let (true, Ok(reply)) = (with_claims, &result) {
-                let claims = namespace::claims_in(view, reply)?;
-                if !claims.is_empty() {
-                    return Ok(MetaReply::Claimed {
-                        reply: reply.clone(),
-                        claims,
-                        epoch: now,
-                        as_of: as_of(at),
-                    });
-                }
+                claims.extend(namespace::claims_in(view, reply)?);
             }
-            let map = self.map_of(view, now)?;
-            let addresses = if map.epoch == epoch { Vec::new() } else { map.addresses_in(&result) };
-            Ok(MetaReply::Answered { result, epoch: map.epoch, addresses, as_of: as_of(at) })
-        })
+            return Ok(MetaReply::Owner(OwnerReply::Met { result, claims, epoch: now, as_of }));
+        }
+        if let (true, Ok(reply)) = (with_claims, &result) {
+            let claims = namespace::claims_in(view, reply)?;
+            if !claims.is_empty() {
+                return Ok(MetaReply::Claimed { reply: reply.clone(), claims, epoch: now, as_of });
+            }
+        }
+        let map = self.map_of(view, now)?;
+        let addresses = if map.epoch == epoch { Vec::new() } else { map.addresses_in(&result) };
+        Ok(MetaReply::Answered { result, epoch: map.epoch, addresses, as_of })
     }
 }

@@ -394,7 +394,7 @@ impl Guard {
                     UpdateReply::Owner(OwnerOutcome::Done { ids, .. }) if pass.reserves => {
                         ids.clone().map(InodeId).map(Scope::File).collect()
                     }
-                    other => Vec::from_iter(namespace::told_by_update(other)),
+                    other => namespace::told_by_update(other),
                 }
             }
             _ => Vec::new(),

@@ -13,6 +13,7 @@ mod dumps;
 mod feed;
 mod guarded;
 mod queries;
+mod sessions;
 mod space;
 mod updates;
 mod work_division;
@@ -55,12 +56,10 @@ use super::updates::proposer::Proposer;
 use crate::namespace::{self, View, ViewError};
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Instant};
-use crate::types::{ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, codec};
+use crate::types::{ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Query, codec};
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
-use crate::wire::message::{
-    BLOCKS_MAX, ChangeRequest, Introduction, KeepAlive, MetaReply, MetaRequest, PeerRequest, kind,
-};
+use crate::wire::message::{ChangeRequest, Introduction, MetaReply, MetaRequest, PeerRequest, kind};
 use crate::wire::needs::Need;
 use crate::wire::status::{StatusSource, report_reply};
 use crate::wire::{Applied, Program, Role, RpcError};
@@ -499,6 +498,9 @@ impl Service {
             MetaRequest::Claims(request) => Ok(MetaReply::Claims(self.claims.answer(request).await?)),
             MetaRequest::Flush(flush) => Box::pin(self.claims.flush(flush)).await.map(MetaReply::Flush),
             MetaRequest::KeepAlive(keep_alive) => self.keep_alive(leader, &keep_alive).await,
+            MetaRequest::Query { query: Query::TestLock { lock, .. }, .. } => {
+                self.take_tested_locks(lock).await
+            }
             MetaRequest::Register { spec, cluster } => {
                 self.data_servers.register(leader, spec, cluster).await
             }
@@ -538,29 +540,6 @@ impl Service {
     /// Recovery, if this server leads.
     fn recovery(&self) -> Result<Arc<Recovery>, RpcError> {
         self.recovery.read().clone().ok_or(RpcError::NoLeader)
-    }
-
-    async fn keep_alive(&self, leader: &Leader, keep_alive: &KeepAlive) -> Result<MetaReply, RpcError> {
-        if keep_alive.handles.len() > BLOCKS_MAX {
-            return Err(RpcError::Refused { reason: "too many handles in one keep-alive".into() });
-        }
-        let session = keep_alive.session;
-        let (alive, epoch) =
-            self.read(|view, epoch| Ok((namespace::session_alive(view, session)?, epoch)))?;
-        if !alive {
-            return Ok(MetaReply::SessionGone);
-        }
-        if self.claims.is_overdue(session)? {
-            return Err(RpcError::NotReady { reason: "the session has not answered a recall".into() });
-        }
-        let ask = leader.keep_alive(session, &keep_alive.handles, runtime::now());
-        let ask = ask.ok_or_else(|| RpcError::NotReady { reason: "the session is being ended".into() })?;
-        // A leader that was replaced must not confirm a keep-alive: its successor has already begun to count
-        // the session's ttl.
-        if !self.consensus.leads_until(runtime::now()) {
-            self.consensus.read_index().await?;
-        }
-        Ok(MetaReply::KeptAlive { ask, epoch })
     }
 
     async fn peer(self: &Arc<Self>, from: IpAddr, bytes: &[u8]) -> Result<Vec<u8>, RpcError> {

@@ -28,13 +28,8 @@ impl Service {
         mut request: UpdateRequest,
         own: Own<'_>,
     ) -> Result<(UpdateResult, Epoch), RpcError> {
-        let opens = matches!(request.update, Update::OpenSession(_));
-        if opens && !leader.one_more_session(self.bounds.sessions_max) {
-            let reason = format!(
-                "{} sessions are open, and no more may be (limits.sessions)",
-                self.bounds.sessions_max
-            );
-            return Err(RpcError::TooMany { peer: self.own.address.clone(), reason });
+        if let Update::OpenSession(open) = &request.update {
+            self.admit_session(leader, open)?;
         }
         if request.cred.groups.len() > Cred::GROUPS_MAX {
             return Err(RpcError::Refused { reason: format!("more than {} groups", Cred::GROUPS_MAX) });

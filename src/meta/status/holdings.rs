@@ -27,6 +27,8 @@ pub(super) async fn report(parts: &Observed, topic: PageTopic) -> Result<String,
         PageTopic::Holdings => json(&holdings(parts).await?),
         PageTopic::Trash { path } => json(&trash(parts, path).await?),
         PageTopic::Snapshot { number, path, after } => json(&past_files(parts, number, &path, after).await?),
+        PageTopic::Clients => json(&super::clients::clients(parts).await?),
+        PageTopic::Locks { path } => json(&super::clients::locks(parts, path).await?),
     }
 }
 

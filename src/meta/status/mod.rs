@@ -4,6 +4,7 @@
 //! for silent servers, and names them; the lookup of a path is linearizable.
 
 mod agreement;
+mod clients;
 mod figures;
 mod health;
 mod history;

@@ -1,5 +1,5 @@
-//! The background work of a mount: publishes written bytes when they are old or too many, and frees the
-//! read-ahead data of idle readers.
+//! The background work of a mount: publishes written bytes when they are old or too many, frees the
+//! read-ahead data of idle readers, and reports lost locks.
 
 use std::collections::{HashSet, VecDeque};
 use std::time::Duration;
@@ -37,6 +37,7 @@ impl MountFs {
                     next_look = runtime::now() + period;
                     self.shared.files.all().iter().for_each(|open| open.reader.rest());
                     self.shared.past.rest_readers();
+                    self.report_lost_locks();
                     // Look for new due files only after all files from the previous check have begun their
                     // flush. Otherwise some files would never be flushed.
                     if due.is_empty() {

@@ -162,6 +162,14 @@ pub(super) fn process(thread: u32) -> Option<(u32, Vec<u8>)> {
     Some((id, std::fs::read(format!("/proc/{id}/comm")).ok()?))
 }
 
+/// The process of a thread, and the parent of that process. `None` for a process that has ended.
+pub(super) fn process_and_parent(thread: u32) -> Option<(u32, u32)> {
+    let status = status(thread)
+        .filter(|status| !status.contains("\nState:\tZ") || !status.contains("\nThreads:\t1\n"))?;
+    let id = |name| status.lines().find_map(|l| l.strip_prefix(name))?.trim().parse().ok();
+    id("Tgid:").zip(id("PPid:"))
+}
+
 fn parse_groups(status: &str) -> Option<Vec<u32>> {
     let line = status.lines().find_map(|l| l.strip_prefix("Groups:"))?;
     Some(line.split_ascii_whitespace().filter_map(|g| g.parse().ok()).collect())

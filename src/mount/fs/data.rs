@@ -10,7 +10,6 @@ use super::convert::{errno, flag};
 use super::open_files::OpenFile;
 use super::{MountFs, caller};
 use crate::client::{File, SeekFor};
-use crate::runtime;
 use crate::types::{Cred, FallocateMode, FsError, RangeChange, Update};
 
 /// Holes are reported in units of this length, as on local filesystems. GNU tar and bsdtar need each part of
@@ -105,13 +104,9 @@ impl MountFs {
         // Use the flags of this write request, not those of the open: a remount can set `-o sync` while the
         // file is open.
         if from_cache {
-            // The kernel does not send a page again. So the bytes are kept first, and the file is claimed
-            // afterwards. Without the claim, others see the bytes once they are stored.
-            file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
-            let claiming = file.write_coherently(&cred, offset, Bytes::new());
-            if let Ok(Err(error)) = runtime::timeout(self.shared.options.timeout / 2, claiming).await {
-                logs::debug!(inode = file.inode().0, %error, "a mapped file is written without a claim");
-            }
+            file.write_pages(&cred, offset, data, self.shared.options.timeout / 2)
+                .await
+                .map_err(|e| errno(&e))?;
         } else if flags & flag::UNBUFFERED != 0 {
             file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
             open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;

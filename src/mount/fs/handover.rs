@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dirs::{HandedDir, OpenDir};
 use super::kernel::HandedNodes;
+use super::locks::fence::HandedFence;
 use super::locks::owners::HandedOwners;
 use super::open_files::{HandedHandles, HandedInodes, OpenFile};
 use super::snapshots::{HandedPast, Opens};
@@ -33,6 +34,8 @@ pub(crate) struct HandedFs {
     /// The files whose close the feed of changes waits for.
     #[serde(default)]
     being_written: BTreeSet<InodeId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fence: HandedFence,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,6 +48,8 @@ struct HandedFile {
     is_cached: bool,
     lockers: BTreeSet<u64>,
     locked: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    opener: Option<u32>,
 }
 
 fn handed_file(open: &OpenFile) -> HandedFile {
@@ -57,6 +62,7 @@ fn handed_file(open: &OpenFile) -> HandedFile {
         is_cached: open.is_cached,
         lockers: open.lockers.lock().clone(),
         locked: open.locked.lock().map(|(lost, _)| lost),
+        opener: Some(open.opener).filter(|thread| *thread != 0),
     }
 }
 
@@ -96,6 +102,7 @@ impl MountFs {
             files: files.handed(|open| Some(handed_file(open)))?,
             dirs: dirs.handed(OpenDir::handed)?,
             owners: owners.handed(),
+            fence: self.shared.fence.handed(),
             past: self.shared.past.handed(),
             past_opens: self.shared.past.opens.lock().clone(),
             being_written: writers.map(|open| open.file.inode()).collect(),
@@ -108,7 +115,7 @@ impl MountFs {
         kernel.inherit(handed.nodes);
         self.shared.past.inherit(handed.past);
         *self.shared.past.opens.lock() = handed.past_opens;
-        owners.inherit(handed.owners);
+        self.shared.fence.inherit(client, [owners.inherit(handed.owners), handed.fence].concat());
         inodes.inherit(client, handed.inodes).await.map_err(io::Error::other)?;
         for file in handed.being_written.into_iter().filter_map(|inode| inodes.get(inode)) {
             file.begin_writing();
@@ -119,7 +126,7 @@ impl MountFs {
     }
 
     fn inherit_file(&self, handed: HandedFile) -> Option<OpenFile> {
-        let HandedFile { inode, told, cred, readable, writable, is_cached, lockers, locked } = handed;
+        let HandedFile { inode, told, cred, readable, writable, is_cached, lockers, locked, opener } = handed;
         let inodes = &self.shared.inodes;
         let (file, kernel, (owed, endings)) =
             (inodes.get(inode)?, inodes.kernel(inode)?, inodes.unlocks(inode));
@@ -132,6 +139,7 @@ impl MountFs {
             told,
             reader,
             cred,
+            opener: opener.unwrap_or_default(),
             readable,
             writable,
             is_cached,

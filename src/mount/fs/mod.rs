@@ -53,6 +53,9 @@ pub use self::access_times::Atime;
 use self::dirs::OpenDir;
 pub(crate) use self::inotify::{Echoes, Feed, OwedEchoes, Paused, Position};
 use self::kernel::{Arrival, KernelCache, Piece, Workarounds, Write};
+use self::locks::fence::Fence;
+#[doc(hidden)]
+pub use self::locks::fence::FenceScope;
 use self::locks::owners::Owners;
 use self::open_files::{Handles, OpenFile, OpenInodes};
 use self::space::LastSpace;
@@ -118,6 +121,7 @@ struct Shared {
     inodes: OpenInodes,
     files: Handles<OpenFile>,
     owners: Owners,
+    fence: Fence,
     dirs: Handles<OpenDir>,
     notifier: Notifier,
     kernel: Arc<KernelCache>,
@@ -157,6 +161,7 @@ impl MountFs {
             inodes: OpenInodes::default(),
             files: Handles::default(),
             owners: Owners::default(),
+            fence: Fence::default(),
             dirs: Handles::default(),
         };
         Self { shared: Arc::new(shared), acting: None }
@@ -335,18 +340,20 @@ impl MountFs {
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
         let pid = request.caller.pid;
+        let reliance = self.reliance(&request);
         if let Op::SetlkWait(call) = request.op {
-            return self.setlk_wait(call, pid, interrupt).await;
+            return self.fenced(reliance, Box::pin(self.setlk_wait(call, pid, interrupt))).await;
         }
         let moves_bytes = self.moves_bytes(&request);
         let mut out_of_time = pin!(self.out_of_time(moves_bytes));
         self.shared.removers.note(&request.caller, self.inode(request.inode), &request.op);
         let acting = self.acting_for(&request);
         let fs = acting.as_ref().unwrap_or(self);
-        let mut running: BoxFuture<'_, _> = match control::step_of(&request.op) {
+        let running: BoxFuture<'_, _> = match control::step_of(&request.op) {
             Some((name, set)) => Box::pin(fs.control(request.caller, self.inode(request.inode), name, set)),
             None => fs.dispatch(request, arrival),
         };
+        let mut running = self.fenced(reliance, running);
         // A dropped operation may have an update on its way; the client makes sure that the update takes
         // effect at most once.
         tokio::select! {

@@ -104,6 +104,8 @@ pub(super) struct OpenFile {
     pub(super) reader: Reader,
     /// The user that opened the file.
     pub(super) cred: Cred,
+    /// The thread that opened the file; 0 if the mount cannot see it.
+    pub(super) opener: u32,
     /// Opened for reading.
     pub(super) readable: bool,
     /// Opened for writing.

@@ -61,7 +61,7 @@ impl Drop for Opening<'_> {
 }
 
 impl Opening<'_> {
-    fn finish(mut self, cred: Cred, flags: u32, reads_pages: bool) -> Opened {
+    fn finish(mut self, (opener, cred): (u32, Cred), flags: u32, reads_pages: bool) -> Opened {
         self.done = true;
         let file = self.file.clone();
         let shared = &self.fs.shared;
@@ -75,6 +75,7 @@ impl Opening<'_> {
             reader: Reader::new(file.clone()),
             file,
             cred,
+            opener,
             readable: is_readable(flags),
             writable: is_writable(flags),
             is_cached,
@@ -129,7 +130,7 @@ impl MountFs {
             && flags & flag::TRUNCATE == 0
             && self.refresh_pages(&opening.file, &kernel).await.is_ok();
         let reads_pages = self.choose_pages(&attr, flags);
-        let mut opened = opening.finish(cred, flags, reads_pages);
+        let mut opened = opening.finish((caller.pid, cred), flags, reads_pages);
         opened.flags.keep_cache = (reads_pages && self.keeps_pages(&attr, flags, opened.handle)) || is_fresh;
         self.end_create_race(caller.pid);
         Ok(Answer::Open(opened))
@@ -189,7 +190,7 @@ impl MountFs {
             break (opening, self.with_own_writes(attr).await?, cred);
         };
         self.end_create_race(caller.pid);
-        let opened = opening.finish(cred, flags, false);
+        let opened = opening.finish((caller.pid, cred), flags, false);
         Ok(Answer::Create(self.entry(&attr), opened))
     }
 
@@ -219,7 +220,7 @@ impl MountFs {
         let (attr, file) = made.map_err(|e| errno(&e))?;
         let cred = caller::writer(&caller, attr.mode);
         let opening = Opening { file: self.shared.inodes.adopt(file), fs: self, done: false };
-        Ok(Answer::Create(self.entry(&attr), opening.finish(cred, flags, false)))
+        Ok(Answer::Create(self.entry(&attr), opening.finish((caller.pid, cred), flags, false)))
     }
 
     /// Removes an opener. A task publishes the remaining unpublished writes.
@@ -261,6 +262,7 @@ impl MountFs {
         let mut unlocks: Vec<Unlock> =
             numbers.into_iter().flat_map(|number| self.shared.owners.closed(number, inode, handle)).collect();
         let flock = Unlock { inode, owner: locks::flock_owner(handle), range: LockRange::WHOLE };
+        unlocks.iter().chain([&flock]).for_each(|unlock| self.shared.fence.release(*unlock));
         unlocks.extend(flock_owner.map(|_| flock));
         unlocks.retain(|unlock| self.shared.client.has_locked(inode, unlock.owner));
         if unlocks.is_empty() {
@@ -293,6 +295,9 @@ impl MountFs {
         // Forget the owner at once, because the kernel may reuse its number. Do so whichever descriptor is
         // closed: the process may have taken its locks through another one.
         let owner = self.shared.owners.leave(lock_owner, inode);
+        if let Some(owner) = owner {
+            self.shared.fence.release(Unlock { inode, owner, range: LockRange::WHOLE });
+        }
         let owner = owner.filter(|owner| self.shared.client.has_locked(inode, *owner));
         let ending = owner.map(|_| ending);
         // The kernel interrupts the closes of a process that is being killed. So a close that has writes to
@@ -360,6 +365,12 @@ impl MountFs {
         open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
         // The answer to the publish saves a query.
         let knows_all = has_written && !open.file.has_other_writers();
+        if !knows_all {
+            open.file.sync_other_writers().await.map_err(|e| {
+                logs::warn!(path = open.file.shown_path(), error = %e, "an fsync cannot cover the writes of another mount");
+                errno(&e)
+            })?;
+        }
         if knows_all && !open.kernel.has_pages() && open.kernel.is_current(&open.file, open.file.version()) {
             return Ok(Answer::Done);
         }

@@ -231,6 +231,7 @@ impl Server {
         let notifier = Notifier::default();
         let fs = MountFs::new(client.clone(), fs_options(&options, outline.root), notifier.clone());
         fs.keep_pages(options.keeps_pages());
+        fs.set_fence(options.fence());
         link.send(&()).await?;
 
         let (state, joiners) = (link.receive::<State>().await?, link.receive_descriptors().await?);

@@ -27,6 +27,8 @@ mod task;
 mod time;
 
 pub use tokio::runtime::Handle;
+#[doc(hidden)]
+pub use tokio::task_local;
 
 pub use local::{Local, RuntimeId, current_runtime};
 

@@ -128,6 +128,7 @@ impl Script {
             UpdateReply::Removed(Some(attr)) => format!("removed: {}", stat(&attr)),
             UpdateReply::Locked => "locked".into(),
             UpdateReply::Owner(outcome) => format!("{outcome:?}"),
+            UpdateReply::Resumed(resumed) => format!("{resumed:?}"),
             UpdateReply::RoomIsLent => "room is lent".into(),
             UpdateReply::Lent(amount) => format!("{amount:?}"),
             UpdateReply::Snapshot(snapshot) => format!("snapshot {}", snapshot.number),

@@ -90,6 +90,7 @@ pub(crate) fn session_ended(txn: &mut Txn<'_>, session: SessionId) -> Result<(),
 
 /// Deletes the locks of an inode that is being freed. No session has it open, so none needs them.
 pub(crate) fn inode_freed(txn: &mut Txn<'_>, inode: InodeId) -> Result<(), ViewError> {
+    locks::lapsed::revoke(&txn.records, inode, |_| true)?;
     let mut table = Table::load(&txn.records, inode)?;
     if table.len() > 0 {
         table.clear();

@@ -64,7 +64,7 @@ fn change(
 ) -> Step<()> {
     let (update, Resent { at, cred, expected, .. }) = (resent.update().ok_or(FsError::Invalid)?, resent);
     if let Some(id) = update.subject()
-        && (!expected.allows_subject(&txn.inode(id)?.attr(id)) || is_in_use(txn, id)?)
+        && (!expected.allows_subject(&txn.inode(id)?.attr(id)) || is_in_use(txn, sender.session, id)?)
     {
         return Err(FsError::Busy.into());
     }
@@ -72,7 +72,8 @@ fn change(
     for (index, (dir, name)) in Touched::by(&update).names.iter().enumerate() {
         newer_dirs.extend((txn.dir(*dir)?.ctime > *at).then_some(*dir));
         if let Some(id) = txn.child(*dir, name)?.map(|(_, entry)| entry.inode)
-            && (!expected.allows_target(index, &txn.named(id)?.attr(id)) || is_in_use(txn, id)?)
+            && (!expected.allows_target(index, &txn.named(id)?.attr(id))
+                || is_in_use(txn, sender.session, id)?)
         {
             return Err(FsError::Busy.into());
         }
@@ -95,14 +96,16 @@ fn change(
     Ok(())
 }
 
-/// True if a living session has a claim or a lock on the file. Its version does not show that.
-fn is_in_use(txn: &mut Txn<'_>, id: InodeId) -> Result<bool, ViewError> {
+/// True if a living session has a claim or a lock on the file. Its version does not show that. A sender
+/// that has kept its own lock has the right that it had.
+fn is_in_use(txn: &mut Txn<'_>, sender: SessionId, id: InodeId) -> Result<bool, ViewError> {
     for (writer, _) in Vec::from_iter(txn.any_inode(id)?.into_iter().flat_map(|inode| inode.claims())) {
         if txn.records.get(&keys::session(writer))?.is_some() {
             return Ok(true);
         }
     }
-    Ok(locks::Table::load(&txn.records, id)?.len() > 0)
+    let table = locks::Table::load(&txn.records, id)?;
+    Ok(table.len() > 0 && !(table.is_held_by(sender) && super::level::is_reached(txn, Level::LAPSES)?))
 }
 
 #[cfg(test)]

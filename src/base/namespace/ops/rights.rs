@@ -95,8 +95,17 @@ impl Opener {
     /// # Errors
     /// When the view cannot be read.
     pub fn of(view: &dyn View, session: SessionId) -> Result<Option<Self>, ViewError> {
-        let serial = |label: &str| label.strip_prefix("key ")?.split_once(':')?.0.parse().ok();
         let record = read::<Session>(view, &keys::session(session))?;
-        Ok(record.map(|record| serial(&record.label).map_or(Self::Keyless, Self::Key)))
+        Ok(record.map(|record| Self::split(&record.label).0))
+    }
+
+    /// The opener in a label, and the label that the client has stated.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn split(label: &str) -> (Self, &str) {
+        let marked = label.strip_prefix("key ").and_then(|rest| rest.split_once(':'));
+        let keyed = marked.and_then(|(serial, stated)| Some((Self::Key(serial.parse().ok()?), stated)));
+        keyed
+            .map_or((Self::Keyless, label), |(key, stated)| (key, stated.strip_prefix(' ').unwrap_or(stated)))
     }
 }

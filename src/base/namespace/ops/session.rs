@@ -60,18 +60,25 @@ pub(crate) fn open(txn: &mut Txn<'_>, at: Timestamp, open: &OpenSession) -> Step
 /// Ends a session. It is no error if there is none: the client may have sent its close again.
 pub(crate) fn end(txn: &mut Txn<'_>, session: SessionId) -> Step<UpdateReply> {
     if txn.records.get(&keys::session(session))?.is_some() {
-        super::lock::session_ended(txn, session)?;
-        super::super::space::session_ended(txn, session)?;
-        super::super::feed::closes::session_ended(txn, session)?;
-        txn.records.delete(&keys::session(session))?;
-        super::resend::keep_delegation(txn, session)?;
-        txn.records.delete(&keys::delegation(session))?;
-        txn.records.delete(&keys::writer(session))?;
+        end_but_replies(txn, session)?;
         txn.records.delete_range(&keys::replies(session), usize::MAX)?;
-        txn.records.delete_range(&keys::reclaimed_of(session), usize::MAX)?;
-        txn.memo.announced.remove(&session);
     }
     Ok(UpdateReply::Done)
+}
+
+/// Ends an open session, and leaves its replies to the caller.
+pub(crate) fn end_but_replies(txn: &mut Txn<'_>, session: SessionId) -> Result<(), ViewError> {
+    super::lock::session_ended(txn, session)?;
+    super::super::space::session_ended(txn, session)?;
+    super::super::feed::closes::session_ended(txn, session)?;
+    txn.records.delete(&keys::clients::key(keys::clients::INFO, session.0))?;
+    txn.records.delete(&keys::session(session))?;
+    super::resend::keep_delegation(txn, session)?;
+    txn.records.delete(&keys::delegation(session))?;
+    txn.records.delete(&keys::writer(session))?;
+    txn.records.delete_range(&keys::reclaimed_of(session), usize::MAX)?;
+    txn.memo.announced.remove(&session);
+    Ok(())
 }
 
 /// Checks a request before it runs. Returns the remembered reply, or none if the request is new. An error

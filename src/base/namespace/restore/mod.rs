@@ -11,7 +11,7 @@
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
 //! dropped       sessions, delegations, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
-//!               the running time, marks of watched directories
+//!               the running time, marks of watched directories, lapsed sessions, evictions
 //! computed      the list of groups whose members are all up
 //! ```
 
@@ -178,6 +178,14 @@ pub(super) enum Fate {
 }
 
 impl Fate {
+    fn of_superblock(value: &Bytes) -> Result<Self, ViewError> {
+        let superblock = Superblock::decode(value)?;
+        if superblock.restoring.is_some() {
+            return Err(corrupt("the dump was taken while its cluster was itself being restored".into()));
+        }
+        Ok(Self::Superblock(Box::new(superblock)))
+    }
+
     fn of_space(key: &[u8], value: &[u8]) -> Result<Self, ViewError> {
         Ok(if super::space::survives_restore(key, value)? { Self::Kept } else { Self::Dropped })
     }
@@ -189,15 +197,7 @@ impl Fate {
         let one = || keys::first(key).filter(|_| key.len() == 9).ok_or_else(wrong_key);
         let two = || keys::second(key).map(drop).ok_or_else(wrong_key);
         match key.first().copied() {
-            _ if key == keys::SUPERBLOCK => {
-                let superblock = Superblock::decode(value)?;
-                if superblock.restoring.is_some() {
-                    return Err(corrupt(
-                        "the dump was taken while its cluster was itself being restored".into(),
-                    ));
-                }
-                Ok(Self::Superblock(Box::new(superblock)))
-            }
+            _ if key == keys::SUPERBLOCK => Self::of_superblock(value),
             Some(keys::INODE) => Ok(Self::Inode(InodeId(one()?), Box::new(Inode::decode(value)?))),
             Some(keys::DENTRY) => two().and_then(|()| Slot::decode(value)).map(|_| Self::Kept),
             Some(keys::XATTR) if (10..=9 + 255).contains(&key.len()) => Ok(Self::Kept),
@@ -219,6 +219,7 @@ impl Fate {
                 | keys::ENDED_DELEGATION
                 | keys::WRITER
                 | keys::FEED
+                | keys::CLIENTS
                 | keys::REPLY
                 | keys::META_NODE
                 | keys::RECLAIMED

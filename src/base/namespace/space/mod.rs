@@ -25,6 +25,7 @@ mod trash;
 mod verify;
 
 pub use answers::{Outlook, answer, outlook};
+pub use quotas::is_crowded_by;
 pub(super) use quotas::session_ended;
 pub(super) use records::{TAGS, is_governed, is_in_trash, survives_restore};
 pub(super) use trash::{Candidate, candidates, closed_in_trash};

@@ -16,7 +16,7 @@ use super::records::{
 use super::sums::{self, Moves};
 use super::{charges, cross_quota_links};
 use crate::types::space::{Account, Amount, Limit, Payer, SpaceUpdate};
-use crate::types::{FsError, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
+use crate::types::{FsError, InodeId, SessionId, Timestamp, Update, UpdateReply, UpdateResult};
 
 /// A reservation takes this part of the free room, so that other mounts find room too.
 const RESERVATION_PARTS: u64 = 8;
@@ -254,6 +254,25 @@ pub(super) fn release(records: &Overlay<'_>, session: SessionId, number: u64) ->
         })?;
     }
     records.delete(&key)
+}
+
+/// True if an inode counts under a quota that is nearly full, or that has less room left than the inode
+/// takes.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn is_crowded_by(view: &dyn View, id: InodeId) -> Result<bool, ViewError> {
+    let txn = &mut Txn::new(view);
+    let Some(inode) = txn.any_inode(id)?.cloned() else { return Ok(false) };
+    let Some(charge) = charges::Charge::stored(view, id, inode)? else { return Ok(false) };
+    for account in charge.accounts(txn, None)? {
+        let Some(max) = records::of::<Limit>(view, LIMIT, account)?.bytes else { continue };
+        let room = max.saturating_sub(records::total(view, account)?.usage().used);
+        if room < charge.sums.usage().used.max(max / 10) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 pub(crate) fn session_ended(txn: &Txn<'_>, session: SessionId) -> Result<(), ViewError> {

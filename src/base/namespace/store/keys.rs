@@ -43,6 +43,7 @@
 //! 38 dir:8 name                     name in a large directory, in the order of S3
 //! 39 name                           access key of S3
 //! 3c                                marks and unclosed files (`feed`)
+//! 3d                                clients, lapsed sessions and their locks, evictions (`clients`)
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -384,6 +385,21 @@ pub(in crate::namespace) fn of_inode(id: InodeId) -> [Range; 4] {
 pub(in crate::namespace) const SORTED: u8 = 56;
 pub(in crate::namespace) const ACCESS_KEY: u8 = 57;
 pub(in crate::namespace) const FEED: u8 = 60;
+pub(in crate::namespace) const CLIENTS: u8 = 61;
+
+/// The kinds of keys in the table of clients; see `clients/records.rs`.
+pub(in crate::namespace) mod clients {
+    pub(in crate::namespace) const INFO: u8 = 0;
+    pub(in crate::namespace) const LAPSED: u8 = 1;
+    pub(in crate::namespace) const LOCKS: u8 = 2;
+    pub(in crate::namespace) const EVICTION: u8 = 3;
+
+    pub(in crate::namespace) fn key(kind: u8, number: u64) -> [u8; 10] {
+        let mut key = [super::CLIENTS; 10];
+        key[1..].copy_from_slice(&super::one(kind, number));
+        key
+    }
+}
 
 pub(in crate::namespace) fn sorted(dir: InodeId, name: &[u8]) -> Vec<u8> {
     [&one(SORTED, dir.0), name].concat()

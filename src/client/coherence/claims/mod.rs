@@ -144,9 +144,12 @@ impl Claims {
         is_dropped
     }
 
-    /// The unpublished writes to a claimed file.
+    /// The unpublished writes to a file that is claimed, or was given back without them.
     pub(crate) fn written(&self, inode: InodeId) -> Option<Written> {
-        let claimants: Vec<_> = self.table.lock().held.values().flatten().cloned().collect();
+        let claimants: Vec<_> = {
+            let table = self.table.lock();
+            table.held.values().flatten().chain(table.unstored.get(&inode)).cloned().collect()
+        };
         claimants.iter().filter_map(Weak::upgrade).find_map(|claimant| claimant.written(inode))
     }
 

@@ -13,6 +13,7 @@ use super::super::leases::kernel_ttl::{AdaptiveTtl, SLACK};
 use super::log::{BATCH_LEN_MAX, Entry, Log};
 use super::packed_files::{PackedFiles, inline_len};
 use crate::connection::metadata::session::Session;
+use crate::fencing::LockSet;
 use crate::namespace::DelegatedRecords;
 use crate::runtime::{self, Instant};
 use crate::types::{
@@ -179,7 +180,7 @@ impl Delegation {
         let step = Logged::Change { at, cred: cred.clone(), update: encoded.into() };
         let packed = first_packed..self.packed_files.count();
         let contents = self.packed_files.bytes(&Vec::from_iter(packed.clone()));
-        log.push(Entry { basis, packed, packed_len, contents, ..step.into() });
+        log.push(Entry { basis, locks: LockSet::of_caller(), packed, packed_len, contents, ..step.into() });
         Some(result)
     }
 

@@ -66,6 +66,8 @@ pub(super) struct Entry {
     pub(super) create: Option<Arc<Create>>,
     /// Empty unless the step is a change.
     pub(super) basis: Basis,
+    /// The locks on which the change relies.
+    pub(super) locks: crate::fencing::LockSet,
     /// The indexes in `PackedFiles` of the placeholders that the step publishes, and their file bytes.
     pub(super) packed: Range<usize>,
     pub(super) packed_len: usize,
@@ -88,6 +90,7 @@ impl From<Logged> for Entry {
     fn from(step: Logged) -> Self {
         Self {
             step,
+            locks: Default::default(),
             create: None,
             basis: Basis::default(),
             contents: Vec::new(),

@@ -41,6 +41,9 @@ use self::own_updates::{OwnUpdates, Touching};
 use crate::connection::Observer;
 use crate::connection::metadata::sources::Sources;
 
+/// A shorter sleep of the machine is within the margin of a lease.
+const SLEEP_MIN: Duration = Duration::from_millis(4);
+
 /// Maximum memory for records, in bytes. Beyond that, all records are forgotten, and those in use are fetched
 /// again.
 const LEN_MAX: usize = 64 << 20;
@@ -73,6 +76,8 @@ struct State {
     /// The client's newest session. A cached record is not used for answers if another session has claimed
     /// its file.
     session: SessionId,
+    /// The monotonic and the wall clock at the last [`RecordCache::forget_after_sleep`].
+    clocks: Option<(Instant, crate::types::Timestamp)>,
     /// Some cached records describe groups of data servers. This is the epoch of the cluster map from which
     /// they come.
     epoch: Epoch,
@@ -358,6 +363,17 @@ impl RecordCache {
         state.removed += inodes.len();
     }
 
+    /// Forgets all records if the machine has slept since the last call: its leases then seem to hold,
+    /// because only its wall clock has gone on.
+    pub(crate) fn forget_after_sleep(&self) {
+        let (mut state, now) = (self.state.write(), (runtime::now(), runtime::wall_clock()));
+        let awake_ms =
+            |since: Instant| u64::try_from((now.0 - since + SLEEP_MIN).as_millis()).unwrap_or(u64::MAX);
+        if state.clocks.replace(now).is_some_and(|(since, wall)| wall.plus_millis(awake_ms(since)) < now.1) {
+            state.forget_all();
+        }
+    }
+
     /// Stops asking the leader for records until `so_long` has passed.
     pub(crate) fn pause(&self, so_long: Duration) {
         let pause = &mut self.state.write().pause;
@@ -439,6 +455,7 @@ impl Observer for RecordCache {
 
     fn follow_session(&self, session: SessionId) {
         self.state.write().session = session;
+        self.forget_after_sleep();
     }
 }
 

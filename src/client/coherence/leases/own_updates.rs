@@ -37,7 +37,11 @@ impl Touching {
             Payload::Reads(_) => return Some(Self { only_attrs: true, ..touching }),
             // When a holder takes inodes, it fetches their records with a separate request.
             Payload::Delegation(_) if touched.names.is_empty() => return Some(touching),
-            Payload::Delegation(_) | Payload::Plain(_) | Payload::Extents(_) | Payload::Object(_) => {}
+            Payload::Delegation(_)
+            | Payload::Plain(_)
+            | Payload::Extents(_)
+            | Payload::Object(_)
+            | Payload::Sessions(_) => {}
         }
         for (dir, name) in touched.names {
             touching.slots.push(part.slot(dir, &name)?);

@@ -19,8 +19,8 @@ use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off, unexpected};
 use crate::error::ClientError;
 use crate::runtime::{self, Instant};
-use crate::types::{Cred, FsError, Update, UpdateReply};
-use crate::wire::message::MetaReply;
+use crate::types::{Cred, FsError, Update, UpdateReply, UpdateResult};
+use crate::wire::message::{MetaReply, RecordsReply};
 use crate::wire::{Applied, RpcError};
 
 /// Pause before the client resends an update that the cluster has deferred ([`FsError::TooManyInFlight`]).
@@ -80,8 +80,10 @@ impl Updates {
                     if Applied::Maybe == applied || pending.applied() == Applied::Maybe =>
                 {
                     if session.is_gone() {
-                        let applied = Applied::Maybe;
-                        return Err(ClientError::SessionExpired { session: session.id(), applied });
+                        match self.kept_reply(&mut pending, self.connection.deadline()).await {
+                            Err(ClientError::Rpc { .. }) => {}
+                            settled => return settled,
+                        }
                     }
                     logs::debug!(error = %last, "an update of a file has no answer yet");
                     runtime::sleep(UNSETTLED_PAUSE).await;
@@ -130,24 +132,57 @@ impl Updates {
                     runtime::sleep(NO_ROOM_PAUSE).await;
                 }
                 Err(FsError::SessionExpired) => {
-                    pending.answered();
                     pending.session().set_gone();
                     let (session, applied) = (pending.session().id(), pending.applied());
+                    if applied == Applied::Maybe && pending.is_awaited() {
+                        return Box::pin(self.kept_reply(pending, deadline)).await;
+                    }
+                    pending.answered();
                     return Err(ClientError::SessionExpired { session, applied });
                 }
                 Err(FsError::NoSpace) if pending.is_refused_in_doubt(FsError::NoSpace) => {}
                 result => {
-                    pending.answered();
-                    let is_refused = matches!(result, Ok(UpdateReply::RoomIsLent));
-                    let refusal = Err(FsError::Quota);
-                    pending.learn(if is_refused { &refusal } else { &result }, then);
                     self.connection.saw_epoch(epoch);
-                    let Some(result) = pending.meaning(result) else {
-                        return Err(ClientError::GivenUp { after: began.elapsed() });
-                    };
-                    return Ok(result?);
+                    return conclude(pending, result, then, began);
                 }
             }
         }
     }
+
+    /// The outcome of an update that may have taken effect before its session ended. The next session brings
+    /// the replies that the cluster has kept. Only an outage gives [`ClientError::Rpc`].
+    async fn kept_reply(
+        &self,
+        pending: &mut PendingUpdate,
+        deadline: Instant,
+    ) -> Result<UpdateReply, ClientError> {
+        let began = runtime::now();
+        if let Err(error) = self.connection.session(deadline).await
+            && error.is_outage()
+            && let ClientError::Rpc { last, attempts, after, .. } = error
+        {
+            return Err(ClientError::Rpc { last, attempts, after, applied: Applied::Maybe });
+        }
+        let applied = match pending.session().kept_reply(pending.id) {
+            Some(Some(result)) => return conclude(pending, result, None, began),
+            Some(None) => Applied::No,
+            None => Applied::Maybe,
+        };
+        pending.answered();
+        Err(ClientError::SessionExpired { session: pending.session().id(), applied })
+    }
+}
+
+/// Takes the answer to an update that was first sent at `began`.
+fn conclude(
+    pending: &mut PendingUpdate,
+    result: UpdateResult,
+    then: Option<RecordsReply>,
+    began: Instant,
+) -> Result<UpdateReply, ClientError> {
+    pending.answered();
+    let is_refused = matches!(result, Ok(UpdateReply::RoomIsLent));
+    let refusal = Err(FsError::Quota);
+    pending.learn(if is_refused { &refusal } else { &result }, then);
+    Ok(pending.meaning(result).ok_or_else(|| ClientError::GivenUp { after: began.elapsed() })??)
 }

@@ -162,6 +162,12 @@ impl PendingUpdate {
         matches!(&self.request, Some(MetaRequest::Update(request)) if request.update.begins_claim())
     }
 
+    /// True if a caller needs the outcome. One that closes the session must not open the next.
+    pub(crate) fn is_awaited(&self) -> bool {
+        let closes = matches!(&self.request, Some(MetaRequest::Update(request)) if request.update == Update::CloseSession);
+        !self.given_up && !closes
+    }
+
     /// Notes that the answer arrived.
     pub(crate) fn answered(&mut self) {
         self.outcome = Outcome::Answered;

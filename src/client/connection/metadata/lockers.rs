@@ -1,4 +1,4 @@
-//! The file locks of a session, by file and lock owner: held locks, unfinished requests, and the order in
+//! The file locks of a client, by file and lock owner: held locks, unfinished requests, and the order in
 //! which an owner's requests run. "Owner" here means a [`LockOwner`].
 //!
 //! `names/locks` notes here which locks it requests from the cluster, and the outcomes. A signal may end a
@@ -6,16 +6,18 @@
 //! for it. The client gives that lock back, except for bytes that the owner requests again or holds by
 //! another request.
 //! Holds: an owner is known while it holds a lock or has a request that has not ended. A lock that was
-//! reported to its owner belongs to the owner until the owner gives it up.
+//! reported to its owner belongs to the owner until the owner gives it up, or it is lost with a session.
 //! Not here: sending requests; which locks conflict (`namespace`).
 
-use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 
-use crate::types::{InodeId, LockKind, LockOwner, LockRange};
+use crate::fencing::FileLocks;
+use crate::types::{InodeId, LockKind, LockOwner, LockRange, SessionId};
 
 /// Bytes of a file, as ranges that neither overlap nor touch.
 #[derive(Debug, Default)]
@@ -61,11 +63,47 @@ struct Locker {
     /// This mutex is held while a file lock of this owner is given back. New lock requests wait for the
     /// mutex; otherwise the unlock could also release a file lock that was granted meanwhile.
     turn: Arc<tokio::sync::Mutex<()>>,
+    /// Set from the first granted lock on.
+    of_file: Option<FileLocks>,
 }
 
-/// All locks and requests of a session, by file and owner.
+#[derive(Debug, Default)]
+struct Table {
+    /// The session in which the locks are held. None after they are lost with no session to follow.
+    session: Option<SessionId>,
+    owners: HashMap<(InodeId, LockOwner), Locker>,
+    /// The [`FileLocks`] of each file, and how many owners have them.
+    files: HashMap<InodeId, (Weak<AtomicBool>, usize)>,
+}
+
+impl Table {
+    fn note_held(&mut self, whose: (InodeId, LockOwner), range: LockRange) -> &mut Locker {
+        let locker = self.owners.entry(whose).or_default();
+        locker.held.add(range);
+        locker.of_file.get_or_insert_with(|| {
+            let (known, count) = self.files.entry(whose.0).or_default();
+            let locks = known.upgrade().map_or_else(FileLocks::default, FileLocks);
+            (*known, *count) = (Arc::downgrade(&locks.0), *count + 1);
+            locks
+        });
+        locker
+    }
+
+    fn remove(&mut self, whose: (InodeId, LockOwner)) {
+        if self.owners.remove(&whose).is_some_and(|locker| locker.of_file.is_some())
+            && let Some((_, count)) = self.files.get_mut(&whose.0)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.files.remove(&whose.0);
+            }
+        }
+    }
+}
+
+/// All locks and requests of a client, by file and owner. They pass from session to session.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Lockers(Arc<Mutex<HashMap<(InodeId, LockOwner), Locker>>>);
+pub(crate) struct Lockers(Arc<Mutex<Table>>);
 
 /// The ranges that each owner holds in each file.
 pub(super) type HeldRanges = Vec<(InodeId, LockOwner, Vec<LockRange>)>;
@@ -74,22 +112,49 @@ impl Lockers {
     /// All locks. `None` while a request has not ended.
     pub(super) fn held(&self) -> Option<HeldRanges> {
         let lockers = self.0.lock();
-        let held = lockers.iter().map(|((inode, owner), locker)| {
+        let held = lockers.owners.iter().map(|((inode, owner), locker)| {
             locker.requests.is_empty().then(|| (*inode, *owner, locker.held.0.clone()))
         });
         held.collect()
     }
 
-    pub(super) fn holding(held: HeldRanges) -> Self {
-        let locker =
-            |(inode, owner, ranges)| ((inode, owner), Locker { held: Ranges(ranges), ..Locker::default() });
-        Self(Arc::new(Mutex::new(held.into_iter().map(locker).collect())))
+    pub(super) fn holding(session: SessionId, held: HeldRanges) -> Self {
+        let mut table = Table { session: Some(session), ..Table::default() };
+        for (inode, owner, ranges) in held {
+            for range in ranges {
+                table.note_held((inode, owner), range);
+            }
+        }
+        Self(Arc::new(Mutex::new(table)))
+    }
+
+    /// Moves the locks into the next session. Returns the files on which held locks are lost.
+    pub(super) fn move_to(
+        &self,
+        session: Option<SessionId>,
+        is_lost: impl Fn(InodeId) -> bool,
+    ) -> BTreeSet<InodeId> {
+        let (table, mut lost) = (&mut *self.0.lock(), BTreeSet::new());
+        table.session = session;
+        table.files.retain(|inode, _| !is_lost(*inode));
+        table.owners.retain(|(inode, _), locker| {
+            if is_lost(*inode) {
+                locker.told_since = Ranges::default();
+                let of_file = locker.of_file.take();
+                if !std::mem::take(&mut locker.held).0.is_empty() {
+                    of_file.iter().for_each(FileLocks::lose);
+                    lost.insert(*inode);
+                }
+            }
+            !locker.requests.is_empty() || !locker.held.0.is_empty()
+        });
+        lost
     }
 
     /// Notes that a caller requests a lock and waits for the answer.
     pub(crate) fn ask(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Asked {
         let mut lockers = self.0.lock();
-        let locker = lockers.entry((inode, owner)).or_default();
+        let locker = lockers.owners.entry((inode, owner)).or_default();
         let asked = self.note(locker, (inode, owner), range);
         locker.requests.insert(asked.number, Some(asked.range));
         asked
@@ -98,7 +163,7 @@ impl Lockers {
     /// Notes that an owner gives up a lock. None if the owner neither holds nor requests a lock on the file.
     pub(crate) fn give_up(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Option<Asked> {
         let mut lockers = self.0.lock();
-        lockers.get_mut(&(inode, owner)).map(|locker| self.note(locker, (inode, owner), range))
+        lockers.owners.get_mut(&(inode, owner)).map(|locker| self.note(locker, (inode, owner), range))
     }
 
     fn note(&self, locker: &mut Locker, whose: (InodeId, LockOwner), range: LockRange) -> Asked {
@@ -111,18 +176,27 @@ impl Lockers {
 
     /// Whether the lock owner holds a lock on the file, or has an unfinished request that may give it one.
     pub(crate) fn knows(&self, inode: InodeId, owner: LockOwner) -> bool {
-        self.0.lock().contains_key(&(inode, owner))
+        self.0.lock().owners.contains_key(&(inode, owner))
     }
 
-    /// Whether any owner holds a lock on a file.
-    pub(super) fn any_holds(&self, inode: InodeId) -> bool {
-        self.0.lock().iter().any(|((locked, _), locker)| *locked == inode && !locker.held.0.is_empty())
+    pub(crate) fn are_held_in(&self, session: SessionId) -> bool {
+        self.0.lock().session == Some(session)
+    }
+
+    /// True if no owner holds or requests a lock.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.lock().owners.is_empty()
+    }
+
+    /// The locks on a file, if `owner` has one of them.
+    pub(crate) fn of_owner(&self, inode: InodeId, owner: LockOwner) -> Option<FileLocks> {
+        self.0.lock().owners.get(&(inode, owner))?.of_file.clone()
     }
 
     /// Whether all requests of a lock owner for this file have ended.
     #[cfg(test)]
     pub(crate) fn have_ended(&self, inode: InodeId, owner: LockOwner) -> bool {
-        self.0.lock().get(&(inode, owner)).is_none_or(|locker| locker.requests.is_empty())
+        self.0.lock().owners.get(&(inode, owner)).is_none_or(|locker| locker.requests.is_empty())
     }
 }
 
@@ -138,7 +212,7 @@ pub(crate) struct Asked {
 
 impl Asked {
     fn locker<T>(&self, act: impl FnOnce(&mut Locker) -> T) -> T {
-        act(self.lockers.0.lock().entry(self.whose).or_default())
+        act(self.lockers.0.lock().owners.entry(self.whose).or_default())
     }
 
     /// Waits until no lock of this owner is being given back. While the guard lives, no other lock of the
@@ -149,13 +223,18 @@ impl Asked {
         turn
     }
 
-    /// Notes that the lock was granted and reported to its owner.
-    pub(crate) fn held(&self) {
-        self.locker(|locker| {
+    /// Notes that the lock was granted in `session`, and is reported to its owner. False if the locks have
+    /// left that session since: this one may be lost, and must be requested again.
+    #[must_use]
+    pub(crate) fn held(&self, session: SessionId) -> bool {
+        let mut table = self.lockers.0.lock();
+        let is_current = table.session == Some(session);
+        if is_current {
+            let locker = table.note_held(self.whose, self.range);
             locker.requests.insert(self.number, None);
-            locker.held.add(self.range);
             locker.told_since.add(self.range);
-        });
+        }
+        is_current
     }
 
     /// Notes that the request waits in the cluster's queue. For a `flock`, also notes that the old lock is
@@ -198,10 +277,10 @@ impl Asked {
 impl Drop for Asked {
     fn drop(&mut self) {
         let mut lockers = self.lockers.0.lock();
-        if let Some(locker) = lockers.get_mut(&self.whose) {
+        if let Some(locker) = lockers.owners.get_mut(&self.whose) {
             locker.requests.remove(&self.number);
             if locker.requests.is_empty() && locker.held.0.is_empty() {
-                lockers.remove(&self.whose);
+                lockers.remove(self.whose);
             }
         }
     }
@@ -219,7 +298,11 @@ mod tests {
     }
 
     fn take(lockers: &Lockers, bytes: LockRange) {
-        lockers.ask(INODE, BOB, bytes).held();
+        assert!(lockers.ask(INODE, BOB, bytes).held(SessionId(1)));
+    }
+
+    fn any_holds(lockers: &Lockers) -> bool {
+        lockers.0.lock().owners.values().any(|locker| !locker.held.0.is_empty())
     }
 
     async fn give_up(lockers: &Lockers, bytes: LockRange) {
@@ -245,7 +328,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_owner_is_known_until_it_has_given_up_all_its_locks() {
-        let lockers = Lockers::default();
+        let lockers = Lockers::holding(SessionId(1), Vec::new());
         drop(lockers.ask(INODE, BOB, range(0, 9)));
         assert!(!lockers.knows(INODE, BOB), "it was refused");
         assert!(lockers.give_up(INODE, BOB, LockRange::WHOLE).is_none());
@@ -254,24 +337,24 @@ mod tests {
         drop(lockers.ask(INODE, BOB, range(50, 59)));
         for (bytes, is_known) in [(range(0, 9), true), (range(15, 40), false)] {
             give_up(&lockers, bytes).await;
-            assert_eq!((lockers.knows(INODE, BOB), lockers.any_holds(INODE)), (is_known, is_known));
+            assert_eq!((lockers.knows(INODE, BOB), any_holds(&lockers)), (is_known, is_known));
         }
     }
 
     #[tokio::test]
     async fn a_lock_granted_while_another_is_given_up_stays_known() {
-        let lockers = Lockers::default();
+        let lockers = Lockers::holding(SessionId(1), Vec::new());
         take(&lockers, range(0, 9));
         let waits = lockers.ask(INODE, BOB, range(5, 14));
         let unlock = lockers.give_up(INODE, BOB, LockRange::WHOLE).unwrap();
         let turn = unlock.turn().await;
-        waits.held();
+        assert!(waits.held(SessionId(1)));
         unlock.given_up();
         drop((turn, waits));
         drop(unlock);
-        assert!(lockers.any_holds(INODE));
+        assert!(any_holds(&lockers));
         give_up(&lockers, range(5, 14)).await;
-        assert!(!lockers.any_holds(INODE));
+        assert!(!any_holds(&lockers));
     }
 
     /// An owner that waits for an exclusive `flock` loses its shared `flock`. Here the caller stops waiting,
@@ -279,18 +362,19 @@ mod tests {
     /// nothing else.
     #[tokio::test]
     async fn waiting_for_a_stronger_flock_gives_up_the_weaker_one() {
-        let (lockers, owner) = (Lockers::default(), LockOwner { kind: LockKind::Flock, ..BOB });
-        lockers.ask(INODE, owner, LockRange::WHOLE).held();
+        let (lockers, owner) =
+            (Lockers::holding(SessionId(1), Vec::new()), LockOwner { kind: LockKind::Flock, ..BOB });
+        assert!(lockers.ask(INODE, owner, LockRange::WHOLE).held(SessionId(1)));
         let stronger = lockers.ask(INODE, owner, LockRange::WHOLE);
         drop(stronger.turn().await);
         stronger.queued();
         stronger.left();
-        assert_eq!((lockers.any_holds(INODE), stronger.stray()), (false, Some(vec![LockRange::WHOLE])));
+        assert_eq!((any_holds(&lockers), stronger.stray()), (false, Some(vec![LockRange::WHOLE])));
     }
 
     #[test]
     fn an_abandoned_lock_is_given_back_except_for_bytes_that_its_owner_holds_or_requests() {
-        let lockers = Lockers::default();
+        let lockers = Lockers::holding(SessionId(1), Vec::new());
         take(&lockers, range(0, 4));
         let stray = lockers.ask(INODE, BOB, range(0, 9));
         stray.left();
@@ -299,8 +383,23 @@ mod tests {
         assert_eq!(stray.stray(), Some(vec![range(5, 9)]));
         let again = lockers.ask(INODE, BOB, range(9, 9));
         assert_eq!(stray.stray(), None);
-        again.held();
+        assert!(again.held(SessionId(1)));
         assert_eq!(stray.stray(), Some(vec![range(5, 8)]));
         drop((apart, again));
+    }
+
+    #[test]
+    fn locks_pass_to_the_next_session_unless_they_are_lost() {
+        for is_lost in [false, true] {
+            let lockers = Lockers::holding(SessionId(1), Vec::new());
+            take(&lockers, range(0, 9));
+            let (before, late) =
+                (lockers.of_owner(INODE, BOB).unwrap(), lockers.ask(INODE, BOB, range(20, 29)));
+            assert_eq!(lockers.move_to(Some(SessionId(2)), |_| is_lost).len(), usize::from(is_lost));
+            assert_eq!((before.are_lost(), any_holds(&lockers)), (is_lost, !is_lost));
+            assert!(!late.held(SessionId(1)), "a grant in the ended session proves nothing");
+            assert!(late.held(SessionId(2)));
+            assert_eq!(lockers.of_owner(INODE, BOB).unwrap() == before, !is_lost);
+        }
     }
 }

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::runtime::{self, Instant};
-use crate::types::{BlockId, InodeId, RequestId, SessionId};
+use crate::types::sessions::Resumed;
+use crate::types::{BlockId, InodeId, RequestId, SessionId, Timestamp, UpdateResult};
 use crate::wire::Applied;
 
 use super::closes::Writing;
@@ -115,6 +116,16 @@ struct Handles {
     asked: HashMap<InodeId, u64>,
 }
 
+/// What the client has learnt about a session after its end.
+#[derive(Debug, Default)]
+struct Ending {
+    /// The replies to the requests that were unanswered. `None`: the request has had no effect.
+    replies: HashMap<RequestId, Option<UpdateResult>>,
+    /// The files whose locks were lost with this session or a later one.
+    lost: BTreeSet<InodeId>,
+    is_evicted: bool,
+}
+
 /// A session of this client.
 #[derive(Debug)]
 pub(crate) struct Session {
@@ -128,7 +139,10 @@ pub(crate) struct Session {
     lockers: Lockers,
     gone: AtomicBool,
     /// The send time of the latest request whose answer confirmed that the session is alive.
-    confirmed: Mutex<Option<Instant>>,
+    confirmed: Mutex<Option<(Instant, Timestamp)>>,
+    /// True once the cluster knows who the client is.
+    pub(crate) is_introduced: AtomicBool,
+    ending: Mutex<Ending>,
     /// True if the client had an older session.
     renewed: bool,
     /// The previous session, and all older sessions that were still in memory when this session began. The
@@ -150,9 +164,11 @@ impl Session {
             moved: Notify::new(),
             next_block: AtomicU64::new(1),
             handles: Mutex::default(),
-            lockers: Lockers::default(),
+            lockers: last.map_or_else(|| Lockers::holding(id, Vec::new()), |last| last.lockers.clone()),
             gone: AtomicBool::new(false),
             confirmed: Mutex::default(),
+            is_introduced: AtomicBool::new(false),
+            ending: Mutex::default(),
             renewed: last.is_some(),
             before,
         }
@@ -160,7 +176,16 @@ impl Session {
 
     /// Notes that the cluster has renewed the session, in answer to a request that was sent at `sent`.
     pub(crate) fn confirm(&self, sent: Instant) {
-        *self.confirmed.lock() = Some(sent);
+        let ago = i64::try_from(sent.elapsed().as_nanos()).unwrap_or(i64::MAX);
+        *self.confirmed.lock() = Some((sent, Timestamp(runtime::wall_clock().0.saturating_sub(ago))));
+    }
+
+    /// As [`Session::surely_lives`], and also by the wall clock, which goes on while the machine sleeps.
+    pub(crate) fn is_confirmed(&self) -> bool {
+        let margin = u64::try_from((self.ttl * 3 / 4).as_millis()).unwrap_or(u64::MAX);
+        let is_recent =
+            self.confirmed.lock().is_some_and(|(_, at)| runtime::wall_clock() < at.plus_millis(margin));
+        is_recent && self.surely_lives() && !self.is_gone()
     }
 
     /// True if the cluster cannot have ended the session yet. The client counts on only three quarters of the
@@ -172,7 +197,7 @@ impl Session {
 
     /// The moment until which [`Session::surely_lives`] is true. Each confirmed keep-alive moves it.
     pub(crate) fn surely_lives_until(&self) -> Option<Instant> {
-        self.confirmed.lock().map(|sent| sent + self.ttl * 3 / 4)
+        self.confirmed.lock().map(|(sent, _)| sent + self.ttl * 3 / 4)
     }
 
     /// Call this before something is sent in the session. Fails if the session is gone.
@@ -277,15 +302,74 @@ impl Session {
         holds(self) || self.older().any(|session| holds(&session))
     }
 
-    /// The file locks of this session, by file and lock owner. A lock owner without an entry has nothing to
+    /// Up to `limit` of the inodes on which this session or an older one has a handle.
+    pub(crate) fn held_inodes(&self, limit: usize) -> BTreeSet<InodeId> {
+        let of = |session: &Self| Vec::from_iter(session.handles.lock().held.keys().copied());
+        let all =
+            BTreeSet::from_iter(of(self).into_iter().chain(self.older().flat_map(|session| of(&session))));
+        // The newest files are the likeliest to be temporary ones.
+        all.into_iter().rev().take(limit).collect()
+    }
+
+    /// The file locks of this client, by file and lock owner. A lock owner without an entry has nothing to
     /// release.
     pub(crate) const fn lockers(&self) -> &Lockers {
         &self.lockers
     }
 
-    /// Whether any owner holds a lock on a file.
-    pub(crate) fn has_lockers(&self, inode: InodeId) -> bool {
-        self.lockers.any_holds(inode)
+    /// True if locks on a file were lost with this session or a later one. Ask this once there is a new one.
+    pub(crate) fn has_lost_locks(&self, inode: InodeId) -> bool {
+        self.ending.lock().lost.contains(&inode)
+    }
+
+    /// True if an operator has evicted this session or a later one. Ask this once there is a new one.
+    pub(crate) fn is_evicted(&self) -> bool {
+        self.ending.lock().is_evicted
+    }
+
+    /// The reply that the cluster has kept for a request, if the client could ask for it. The inner `None`
+    /// means that the request has had no effect.
+    pub(crate) fn kept_reply(&self, request: RequestId) -> Option<Option<UpdateResult>> {
+        self.ending.lock().replies.remove(&request)
+    }
+
+    /// The first `limit` requests without an answer.
+    pub(crate) fn unanswered_requests(&self, limit: usize) -> Vec<RequestId> {
+        let window = self.window.lock();
+        let open = (window.base..).zip(&window.answered).filter(|(_, is_answered)| !**is_answered);
+        open.map(|(id, _)| RequestId(id)).take(limit).collect()
+    }
+
+    /// Passes the locks of this ended session on to `next`. Without `resumed`, all are lost. `asked` are the
+    /// requests whose replies it has. Returns the number of files whose locks are lost.
+    pub(crate) fn pass_on(
+        &self,
+        next: Option<SessionId>,
+        resumed: Option<&Resumed>,
+        asked: &[RequestId],
+    ) -> usize {
+        let taken =
+            resumed.filter(|resumed| !resumed.is_evicted).map(|resumed| BTreeSet::from_iter(&resumed.lost));
+        let lost =
+            self.lockers.move_to(next, |inode| taken.as_ref().is_none_or(|taken| taken.contains(&inode)));
+        let note = |session: &Self| {
+            let mut ending = session.ending.lock();
+            ending.lost.extend(&lost);
+            ending.is_evicted |= resumed.is_some_and(|resumed| resumed.is_evicted);
+        };
+        note(self);
+        self.older().for_each(|session| note(&session));
+        if let Some(resumed) = resumed {
+            let replies = &mut self.ending.lock().replies;
+            replies.extend(asked.iter().map(|request| (*request, None)));
+            for (request, result) in resumed.results() {
+                match result {
+                    Ok(result) => replies.insert(request, Some(result)),
+                    Err(_) => replies.remove(&request),
+                };
+            }
+        }
+        lost.len()
     }
 
     /// Waits until another request may be in flight, then returns the next request id and the lowest
@@ -388,7 +472,7 @@ impl Session {
             window: Mutex::new(Window { base: handed.next_request, ..Window::new() }),
             next_block: AtomicU64::new(handed.next_block),
             handles: Mutex::new(Handles { denied, ..Handles::default() }),
-            lockers: Lockers::holding(handed.locks),
+            lockers: Lockers::holding(handed.id, handed.locks),
             renewed: handed.renewed,
             ..Self::new(handed.id, handed.ttl, None)
         }
@@ -449,178 +533,4 @@ impl Drop for Making {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::retry::Watch;
-    use super::*;
-    use crate::coherence::updates::pending::PendingUpdate;
-    use crate::types::{Cred, SetAttr, SetAttrs, Update};
-    use std::future::Future;
-    use std::pin::pin;
-    use std::task::{Context, Poll, Waker};
-    use tokio::sync::mpsc;
-
-    fn poll_once<F: Future>(future: F) -> Option<F::Output> {
-        match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(value) => Some(value),
-            Poll::Pending => None,
-        }
-    }
-
-    fn pending(
-        session: &Arc<Session>,
-        settle: &mpsc::UnboundedSender<PendingUpdate>,
-    ) -> Option<PendingUpdate> {
-        let update = SetAttrs { inode: InodeId(3), set: SetAttr::default(), by_handle: false };
-        poll_once(PendingUpdate::take(session, &Cred::root(), Update::SetAttrs(update), settle))
-    }
-
-    fn lowest(session: &Session) -> u64 {
-        session.window.lock().base
-    }
-
-    #[test]
-    fn the_lowest_unanswered_id_is_exact_whatever_the_order_of_answers() {
-        let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
-        let (settle, _kept) = mpsc::unbounded_channel();
-        let mut pending_updates: Vec<_> = (0..4).map(|_| pending(&session, &settle).unwrap()).collect();
-        assert_eq!(pending_updates.iter().map(|t| t.id.0).collect::<Vec<_>>(), [1, 2, 3, 4]);
-        for (position, expected) in [(2, 1), (0, 2), (0, 4), (0, 5)] {
-            let mut done = pending_updates.remove(position);
-            done.sending();
-            done.answered();
-            drop(done);
-            assert_eq!(lowest(&session), expected);
-        }
-    }
-
-    /// While the request of a dropped call may still be on its way, the cluster must not forget its reply.
-    /// Otherwise a resend would be applied a second time.
-    #[test]
-    fn a_dropped_call_counts_as_unanswered_until_it_is_settled() {
-        let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
-        let (settle, mut settling) = mpsc::unbounded_channel();
-        let mut dropped = pending(&session, &settle).unwrap();
-        let mut refused = pending(&session, &settle).unwrap();
-        dropped.sending();
-        drop(dropped);
-        refused.sending();
-        refused.not_applied();
-        drop(refused);
-        assert_eq!(lowest(&session), 1);
-        let mut settled = settling.try_recv().unwrap();
-        assert!(settling.try_recv().is_err(), "what had no effect needs no settling");
-        settled.answered();
-        drop(settled);
-        assert_eq!(lowest(&session), 3);
-    }
-
-    /// A new update waits until every given-up update is settled. Otherwise a follower could still have a
-    /// given-up truncate, and forward it to the next leader after the client has written the file anew. The
-    /// truncate would then destroy the new bytes.
-    #[test]
-    fn no_update_begins_before_a_given_up_one_is_settled() {
-        let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
-        let (settle, mut settling) = mpsc::unbounded_channel();
-        let mut given_up = pending(&session, &settle).unwrap();
-        given_up.sending();
-        drop(given_up);
-        assert!(pending(&session, &settle).is_none());
-        assert!(
-            poll_once(PendingUpdate::take(&session, &Cred::root(), Update::CloseSession, &settle)).is_some(),
-            "the end of the session ends all updates"
-        );
-        // Imitate a settling worker that takes the pending update but is dropped before the answer comes. The
-        // pending update returns to the queue.
-        drop(settling.try_recv().unwrap());
-        assert!(pending(&session, &settle).is_none());
-        let mut settled = settling.try_recv().unwrap();
-        settled.answered();
-        drop(settled);
-        assert!(pending(&session, &settle).is_some());
-    }
-
-    #[test]
-    fn requests_in_flight_and_the_window_are_bounded_and_slots_are_reused() {
-        let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
-        let (settle, _kept) = mpsc::unbounded_channel();
-        let mut pending_updates: Vec<_> =
-            (0..IN_FLIGHT_MAX).map(|_| pending(&session, &settle).unwrap()).collect();
-        assert!(pending(&session, &settle).is_none());
-        let first = pending_updates.remove(0);
-        pending_updates.clear();
-        let mut count = 0;
-        while let Some(mut next) = pending(&session, &settle) {
-            next.answered();
-            count += 1;
-        }
-        assert_eq!(count, WINDOW_MAX - IN_FLIGHT_MAX as u64);
-        drop(first);
-        assert!(pending(&session, &settle).is_some());
-    }
-
-    #[test]
-    fn handles_are_counted() {
-        let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
-        let first = session.hold(InodeId(3));
-        let second = session.hold(InodeId(3));
-        drop(first);
-        assert!(session.holds(InodeId(3)));
-        assert!(!second.is_late());
-        drop(second);
-        assert!(!session.holds(InodeId(3)));
-    }
-
-    /// A late handle may fail to keep an orphan alive. A handle is late if the session has already told the
-    /// cluster "I do not hold this inode". If the client had an older session, the first handle on any inode
-    /// is late.
-    #[test]
-    fn an_open_is_late_after_the_session_has_denied_holding_the_inode() {
-        let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
-        assert!(!session.hold(InodeId(3)).is_late());
-        assert!(!session.may_hold(InodeId(3)));
-        let late = session.hold(InodeId(3));
-        assert!(late.is_late());
-        assert!(!session.hold(InodeId(4)).is_late());
-        // If an inode became an orphan before a session began, the cluster does not ask that session about
-        // it.
-        let renewed = Arc::new(Session::new(SessionId(8), Duration::from_secs(15), Some(&session)));
-        assert!(renewed.hold(InodeId(4)).is_late());
-    }
-
-    /// A file that was opened in an older session stays held in the next one. Otherwise a program that runs
-    /// from the mount dies of SIGBUS when another client replaces its file.
-    #[test]
-    fn a_file_opened_in_an_older_session_stays_held() {
-        let new = |id, last: Option<&Arc<Session>>| {
-            Arc::new(Session::new(SessionId(id), Duration::from_secs(15), last))
-        };
-        let first = new(7, None);
-        let (running, closed) = (first.hold(InodeId(3)), first.hold(InodeId(4)));
-        let second = new(8, Some(&first));
-        drop((first, closed));
-        let third = new(9, Some(&second));
-        drop(second);
-        assert!(third.is_holding() && third.may_hold(InodeId(3)));
-        assert!(!third.may_hold(InodeId(4)));
-        drop(running);
-        assert!(!third.is_holding() && !third.may_hold(InodeId(3)));
-    }
-
-    /// Another client may unlink a new file before the reply to the create arrives here. The file must not be
-    /// freed then. But a session that always has some create in flight must not keep every orphan alive.
-    #[test]
-    fn an_inode_that_a_create_may_have_made_counts_as_held() {
-        let session = Arc::new(Session::new(SessionId(7), Duration::from_secs(15), None));
-        assert!(!session.may_hold(InodeId(3)));
-        let first = session.making();
-        assert!(session.may_hold(InodeId(3)));
-        let second = session.making();
-        assert!(session.may_hold(InodeId(3)), "the first create may have made it");
-        let handle = session.hold(InodeId(4));
-        drop(first);
-        assert!(!session.may_hold(InodeId(3)), "the second began after the question");
-        assert!(session.may_hold(InodeId(4)));
-        drop((second, handle));
-        assert!(!session.may_hold(InodeId(4)));
-    }
-}
+mod tests;

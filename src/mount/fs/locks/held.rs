@@ -1,8 +1,8 @@
-//! The record locks that a program believes to hold. They differ from the cluster's after a lost session.
+//! The ranges that one owner believes to have locked in one file.
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Lock, LockRange};
+use crate::types::LockRange;
 
 /// The shortest range that covers both.
 pub(in crate::fs) fn around(a: LockRange, b: LockRange) -> LockRange {
@@ -13,34 +13,23 @@ pub(in crate::fs) fn around(a: LockRange, b: LockRange) -> LockRange {
 struct Piece {
     range: LockRange,
     write: bool,
-    /// The file's count of lost locks when this one was taken. It is lost once the count is higher.
-    losses: u64,
 }
 
-/// What one owner has locked in one file, and has not unlocked. `losses` is always the file's current count.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct HeldLocks(Vec<Piece>);
 
 impl HeldLocks {
-    fn lost(&self, losses: u64) -> impl Iterator<Item = &Piece> {
-        self.0.iter().filter(move |piece| piece.losses < losses)
-    }
-
-    pub(super) fn add(&mut self, lock: Lock, losses: u64) {
-        let Lock { mut range, write, .. } = lock;
-        // A downgrade is atomic, so it carries a loss on.
-        let converted = self.lost(losses).find(|old| old.range.overlaps(range) && old.write != write);
-        let losses = converted.map_or(losses, |old| old.losses);
+    pub(super) fn add(&mut self, mut range: LockRange, write: bool) {
         self.remove(range);
         let near = LockRange { first: range.first.saturating_sub(1), last: range.last.saturating_add(1) };
         self.0.retain(|old| {
-            let joins = (old.write, old.losses) == (write, losses) && old.range.overlaps(near);
+            let joins = old.write == write && old.range.overlaps(near);
             if joins {
                 range = around(range, old.range);
             }
             !joins
         });
-        self.0.push(Piece { range, write, losses });
+        self.0.push(Piece { range, write });
     }
 
     pub(super) fn remove(&mut self, gone: LockRange) {
@@ -48,14 +37,26 @@ impl HeldLocks {
         self.0 = self.0.iter().copied().flat_map(rest).collect();
     }
 
-    /// True if the owner has lost locks and asks for more than one of them, so that it still relies on them.
-    pub(super) fn builds_on_lost(&self, lock: Lock, losses: u64) -> bool {
-        let includes = |old: &Piece| old.range.covers(lock.range) && (old.write || !lock.write);
-        self.lost(losses).next().is_some() && !self.lost(losses).any(includes)
+    pub(super) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
-    /// True if a lost lock conflicts with `lock` of another owner.
-    pub(super) fn lost_excludes(&self, lock: Lock, losses: u64) -> bool {
-        self.lost(losses).any(|old| old.range.overlaps(lock.range) && (old.write || lock.write))
+    pub(super) fn has_exclusive(&self) -> bool {
+        self.0.iter().any(|piece| piece.write)
+    }
+
+    /// True if a lock of this mode would change the mode of some bytes.
+    pub(super) fn converts(&self, range: LockRange, write: bool) -> bool {
+        self.0.iter().any(|old| old.range.overlaps(range) && old.write != write)
+    }
+
+    /// True if one of these locks permits as much as the given one.
+    pub(super) fn includes(&self, range: LockRange, write: bool) -> bool {
+        self.0.iter().any(|old| old.range.covers(range) && (old.write || !write))
+    }
+
+    /// True if these locks conflict with the given one of another owner.
+    pub(super) fn excludes(&self, range: LockRange, write: bool) -> bool {
+        self.0.iter().any(|old| old.range.overlaps(range) && (old.write || write))
     }
 }

@@ -3,12 +3,15 @@
 //! The kernel identifies a lock owner by a number. For record locks, the number stands for a process's table
 //! of files; for `flock` and OFD locks, it stands for the open file.
 //! Holds: the locks of a process end with its first close of the file. The locks of an open file end with the
-//! open file. All locks end with the mount's session. Bytes written under a lock, also through a mapping, are
-//! published before the lock is given back. After a lock is granted, mappings of the file show everything
-//! that other mounts have published (`mapped`).
+//! open file. Other clients may take them while the mount is silent (`fence`). Bytes written under a lock,
+//! also through a mapping, are published before the lock is given back. After a lock is granted, mappings of
+//! the file show everything that other mounts have published (`mapped`).
 
+pub(super) mod fence;
+mod fenced_calls;
 pub(super) mod held;
 pub(super) mod late_unlocks;
+mod lineage;
 pub(super) mod owners;
 
 use std::collections::BTreeSet;
@@ -24,6 +27,7 @@ use super::convert::errno;
 use super::open_files::OpenFile;
 use super::{MountFs, caller};
 use crate::client::ClientError;
+use crate::client::fencing::FileLocks;
 use crate::runtime::{self, Instant};
 use crate::types::{FsError, Lock, LockKind, LockOwner, LockRange, Unlock};
 
@@ -244,14 +248,10 @@ impl MountFs {
         owner
     }
 
-    fn admit(&self, open: &OpenFile, lock: Lock) -> Result<(), Errno> {
-        self.shared.owners.admit(lock, open.file.locks_lost())
-    }
-
-    /// As [`Self::admit`], but waits until other owners have given up the lost locks that are in the way.
-    async fn until_admitted(&self, open: &OpenFile, lock: Lock, interrupt: &Interrupt) -> Result<(), Errno> {
+    /// Waits until other owners have given up the lost locks that are in the way of `lock`.
+    async fn until_admitted(&self, lock: Lock, interrupt: &Interrupt) -> Result<(), Errno> {
         loop {
-            match self.admit(open, lock) {
+            match self.shared.fence.admit(lock) {
                 Err(Errno::AGAIN) => {}
                 other => return other,
             }
@@ -261,9 +261,11 @@ impl MountFs {
         }
     }
 
-    fn note_held(&self, open: &OpenFile, call: &LockCall, change: impl FnOnce(&mut held::HeldLocks)) {
-        if !call.flock {
-            self.shared.owners.note(call.owner, open.file.inode(), change);
+    /// Notes a lock for the fence, unless its owner has closed the file meanwhile.
+    fn note_granted(&self, open: &OpenFile, call: &LockCall, lock: Lock, locks: FileLocks) {
+        self.note_held(open, lock, locks);
+        if self.owner_of(open, call) != Some(lock.owner) {
+            self.shared.fence.release(Unlock { inode: lock.inode, owner: lock.owner, range: lock.range });
         }
     }
 
@@ -302,7 +304,7 @@ impl MountFs {
         let client = &self.shared.client;
         loop {
             let wanted = wanted(&open, self.locking(&open, &call), &call, false);
-            self.admit(&open, wanted)?;
+            self.shared.fence.admit(wanted)?;
             let late_count = open.owed.late_count().await;
             let since = open.endings.count();
             let locked = match client.lock(wanted).await {
@@ -314,9 +316,9 @@ impl MountFs {
                 other => other,
             };
             locked.map_err(|e| errno(&e))?;
-            if let Some(losses) = self.confirm_lock(&open, &call, wanted, late_count).await? {
+            if let Some(locks) = self.confirm_lock(&open, &call, wanted, late_count).await? {
                 self.show(&open, wanted, had_before).await?;
-                self.note_held(&open, &call, |held| held.add(wanted, losses));
+                self.note_granted(&open, &call, wanted, locks);
                 return Ok(Answer::Done);
             }
             open.endings.until(open.endings.last()).await;
@@ -339,7 +341,7 @@ impl MountFs {
     /// Checks whether the caller keeps a lock that was just granted. `late_count` is the number of late
     /// unlocks that were done before the request.
     ///
-    /// Returns the file's count of lost locks, or `None` if this lock may be gone:
+    /// Returns the client's locks on the file, or `None` if this lock may be gone:
     /// - a late unlock was done meanwhile;
     /// - the session expired;
     /// - it was given back, because another owner's lost lock is in its way;
@@ -356,7 +358,7 @@ impl MountFs {
         call: &LockCall,
         granted: Lock,
         late_count: u64,
-    ) -> Result<Option<u64>, Errno> {
+    ) -> Result<Option<FileLocks>, Errno> {
         let Lock { inode, owner, range, .. } = granted;
         let owed = open.owed.forgive(owner, range).await;
         let is_sure = owed.late_count == late_count;
@@ -365,15 +367,17 @@ impl MountFs {
         drop(owed);
         if is_same_owner {
             open.file.renew().await;
-            let losses = open.file.locks_lost();
-            let admitted =
-                if adds_to_lost_locks(open, call) { Err(Errno::IO) } else { self.admit(open, granted) };
+            let admitted = if adds_to_lost_locks(open, call) {
+                Err(Errno::IO)
+            } else {
+                self.shared.fence.admit(granted)
+            };
             if let Err(error) = admitted {
                 self.shared.client.unlock(Unlock { inode, owner, range }).await.map_err(|e| errno(&e))?;
                 return if error == Errno::AGAIN { Ok(None) } else { Err(error) };
             }
             open.note_locked(range);
-            return Ok((is_sure && self.shared.client.has_locked(inode, owner)).then_some(losses));
+            return Ok(self.shared.client.file_locks(inode, owner).filter(|_| is_sure));
         }
         let is_open = open.lockers.lock().contains(&call.owner);
         // The owner has closed the file meanwhile. If the owner has locks on other files, it still has the
@@ -400,7 +404,7 @@ impl MountFs {
         // If the owner has locked nothing on this file, there is nothing to unlock.
         let Some(owner) = self.owner_of(&open, call) else { return Ok(Answer::Done) };
         let unlock = Unlock { inode, owner, range };
-        self.note_held(&open, call, |held| held.remove(range));
+        self.shared.fence.release(unlock);
         let is_owed = !open.file.overlay().is_empty() || open.kernel.may_be_written_by(owner);
         if is_owed {
             // Register a late unlock first. It gives the lock back even if this request is given up.
@@ -451,7 +455,7 @@ impl MountFs {
             let late_count = open.owed.late_count().await;
             let locking = async {
                 open.endings.until(last_close).await;
-                self.until_admitted(&open, wanted, &interrupt).await?;
+                self.until_admitted(wanted, &interrupt).await?;
                 self.wait_for(wanted, pid, &interrupt).await.map_err(|e| errno(&e))
             };
             // After a signal, `lock_unless` cancels the request at the cluster. That cannot finish while the
@@ -472,7 +476,7 @@ impl MountFs {
                 locked = locking => locked?,
                 () = given_up => return Err(Errno::INTR),
             }
-            if let Some(losses) = self.confirm_lock(&open, &call, wanted, late_count).await? {
+            if let Some(locks) = self.confirm_lock(&open, &call, wanted, late_count).await? {
                 // The lock is granted. From now on, only a signal that kills the caller ends the call.
                 let killed = async {
                     interrupt.interrupted().await;
@@ -484,7 +488,7 @@ impl MountFs {
                     () = killed => return Err(Errno::INTR),
                     () = caller::dying_unheard(pid) => return Err(Errno::INTR),
                 }
-                self.note_held(&open, &call, |held| held.add(wanted, losses));
+                self.note_granted(&open, &call, wanted, locks);
                 return Ok(Answer::Done);
             }
             last_close = open.endings.last();

@@ -19,9 +19,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::super::super::fuse::Errno;
+use super::fence::{HandedFence, Holding};
 use super::held::{HeldLocks, around};
-use crate::types::{InodeId, Lock, LockKind, LockOwner, LockRange, Unlock};
+use crate::types::{InodeId, LockKind, LockOwner, LockRange, Unlock};
 
 /// A lock owner to which the kernel has given a number.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -30,15 +30,14 @@ struct OwnerLocks {
     /// Files on which the owner has requested locks since it opened them. Each handle that the owner used
     /// maps to a range that covers all its requests through that handle.
     files: HashMap<InodeId, BTreeMap<u64, LockRange>>,
-    /// The locks that were granted on these files.
-    #[serde(default)]
+    /// The granted locks, as release 0.4 hands them over. The fence has them now.
+    #[serde(default, skip_serializing)]
     held: HashMap<InodeId, HeldLocks>,
 }
 
 fn leave(known: &mut HashMap<u64, OwnerLocks>, number: u64, inode: InodeId) -> Option<LockOwner> {
     let owner = known.get_mut(&number)?;
     owner.files.remove(&inode)?;
-    owner.held.remove(&inode);
     let id = owner.id;
     if owner.files.is_empty() {
         known.remove(&number);
@@ -65,9 +64,17 @@ impl Owners {
         HandedOwners { last: self.last.load(Ordering::Relaxed), known: self.known.lock().clone() }
     }
 
-    pub(in crate::fs) fn inherit(&self, handed: HandedOwners) {
+    /// Returns the locks that the last program has kept with their owners.
+    pub(in crate::fs) fn inherit(&self, mut handed: HandedOwners) -> HandedFence {
+        let mut older = HandedFence::new();
+        for OwnerLocks { id, held, .. } in handed.known.values_mut() {
+            let owner = LockOwner { kind: LockKind::Posix, id: *id };
+            let held = held.drain().filter(|(_, held)| !held.is_empty());
+            older.extend(held.map(|(inode, held)| (inode, Holding::of_unknown_holder(owner, held), false)));
+        }
         self.last.store(handed.last, Ordering::Relaxed);
         *self.known.lock() = handed.known;
+        older
     }
 
     fn new_id(&self) -> u64 {
@@ -84,33 +91,6 @@ impl Owners {
         let asked = owner.files.entry(inode).or_default().entry(handle).or_insert(range);
         *asked = around(*asked, range);
         LockOwner { kind: LockKind::Posix, id: owner.id }
-    }
-
-    /// Changes the record of the locks that the owner has on a file, unless it has closed the file.
-    pub(super) fn note(&self, number: u64, inode: InodeId, change: impl FnOnce(&mut HeldLocks)) {
-        if let Some(owner) = self.known.lock().get_mut(&number)
-            && owner.files.get(&inode).is_some_and(|through| !through.is_empty())
-        {
-            change(owner.held.entry(inode).or_default());
-        }
-    }
-
-    /// Checks a request against the record locks that are lost; `losses` is the file's count of such events.
-    ///
-    /// # Errors
-    /// EIO if it builds on lost locks of its owner. EAGAIN if it conflicts with those of another owner, which
-    /// may still write other files under them, as SQLite does with its WAL.
-    pub(super) fn admit(&self, lock: Lock, losses: u64) -> Result<(), Errno> {
-        if losses == 0 || lock.owner.kind == LockKind::Flock {
-            return Ok(());
-        }
-        let known = self.known.lock();
-        let all = || known.values().filter_map(|owner| Some((owner.id, owner.held.get(&lock.inode)?)));
-        if all().any(|(id, held)| id == lock.owner.id && held.builds_on_lost(lock, losses)) {
-            return Err(Errno::IO);
-        }
-        let is_busy = all().any(|(id, held)| id != lock.owner.id && held.lost_excludes(lock, losses));
-        if is_busy { Err(Errno::AGAIN) } else { Ok(()) }
     }
 
     /// Notes that an owner has closed a file, but still holds its locks until a late unlock. If the owner
@@ -164,10 +144,7 @@ impl Owners {
         }
         let id = owner.id;
         let ranges: Vec<_> = match through.values().copied().reduce(around) {
-            Some(asked) => {
-                let held = owner.held.entry(inode).or_default();
-                LockRange::WHOLE.without(asked).inspect(|range| held.remove(*range)).collect()
-            }
+            Some(asked) => LockRange::WHOLE.without(asked).collect(),
             None => {
                 leave(&mut known, number, inode);
                 vec![LockRange::WHOLE]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::log::Entry;
 use super::super::packed_files;
+use crate::fencing::LockSet;
 use crate::namespace::Basis;
 use crate::types::{
     Cred, Expected, Extent, InodeId, Logged, MakeNode, Name, Timestamp, Update, Version, codec,
@@ -23,10 +24,15 @@ pub(super) struct Change {
     pub(super) cred: Cred,
     pub(super) update: Update,
     pub(super) basis: Basis,
+    pub(super) locks: LockSet,
     /// True if the inline extents of the publish belong into a block.
     pub(super) is_packed: bool,
     /// True if the inode that the change makes may have existed already, until another client removed it.
     pub(super) is_doubtful: bool,
+    /// True if the change may have taken effect, and other clients have covered its traces.
+    pub(super) may_have_arrived: bool,
+    /// How often it was sent again on top of changes that do not overlap it.
+    pub(super) rebases: u8,
     /// How many other places were tried for the change.
     pub(super) redirects: u8,
 }
@@ -56,7 +62,10 @@ impl Change {
             update,
             basis: entry.basis.clone(),
             is_packed: !entry.contents.is_empty(),
+            locks: entry.locks.clone(),
             is_doubtful: false,
+            may_have_arrived: false,
+            rebases: 0,
             redirects: 0,
         }))
     }
@@ -78,6 +87,11 @@ pub(super) struct Redirects {
     /// Inodes that lack a change of the log. Their versions prove nothing: another client's change may have
     /// got the number of the missing one.
     pub(super) spoiled: BTreeSet<InodeId>,
+    /// Inodes that other clients have changed without an overlap: by how much their versions are ahead of the
+    /// log, and their ctime.
+    pub(super) rebased: BTreeMap<InodeId, (u64, Timestamp)>,
+    /// New inodes of fenced changes. They have conflict names, or lie below one.
+    pub(super) diverted: BTreeSet<InodeId>,
 }
 
 impl Redirects {
@@ -85,10 +99,34 @@ impl Redirects {
         self.ids.get(&inode).copied().unwrap_or(inode)
     }
 
+    /// The time of a change as it is sent. The ctime of a file must not go back.
+    pub(super) fn time(&self, change: &Change) -> Timestamp {
+        let later = change.basis.versions().filter_map(|(inode, _)| self.rebased.get(&inode));
+        later.fold(change.at, |at, (_, ctime)| at.max(*ctime))
+    }
+
+    /// True if a change concerns only conflict copies, so that even a fenced one can do no harm.
+    pub(super) fn is_contained(&self, change: &Change) -> bool {
+        let (Basis { dirs, expected, .. }, is_diverted) = (&change.basis, |id| self.diverted.contains(id));
+        match &change.update {
+            Update::Make(_) | Update::Link(_) | Update::Rename(_) => {
+                dirs.iter().chain(&expected.subject).all(|(inode, _)| is_diverted(inode))
+            }
+            Update::Unlink(_) | Update::UnlinkBy(..) => {
+                expected.targets.iter().flatten().all(|(inode, _)| is_diverted(inode))
+            }
+            _ => expected
+                .subject
+                .iter()
+                .all(|(inode, _)| is_diverted(inode) || self.copies.contains_key(inode)),
+        }
+    }
+
     /// The update and its conditions, as they are sent.
     pub(super) fn lead(&self, change: &Change) -> (Update, Expected) {
         let (mut update, mut expected) = (change.update.clone(), change.basis.expected.clone());
         for (inode, version) in expected.subject.iter_mut().chain(expected.targets.iter_mut().flatten()) {
+            version.0 += self.rebased.get(inode).map_or(0, |(ahead, _)| *ahead);
             if self.spoiled.contains(inode) {
                 *version = NO_VERSION;
             }

@@ -7,6 +7,7 @@
 //! anything else                the change is left out
 //! ```
 //!
+//! A fenced change always conflicts. Others do only if they overlap the other client's work (`overlap`).
 //! Holds: the work of the other client stays as it is.
 
 use bytes::Bytes;
@@ -26,6 +27,10 @@ const LOST_AND_FOUND: &str = "lost+found";
 impl Resender<'_> {
     /// Gives the first change another place for the next round, or takes it out of the log.
     pub(super) async fn resolve_conflict(&mut self) -> Result<(), ClientError> {
+        let is_fenced = self.is_fenced(&self.changes[0]);
+        if !is_fenced && self.rebase().await? {
+            return Ok(());
+        }
         let change = &self.changes[0];
         let (update, expected) = self.redirects.lead(change);
         let places = Touched::by(&update).names;
@@ -41,6 +46,7 @@ impl Resender<'_> {
                 return Ok(());
             }
             Update::Make(_) | Update::Publish(_) => true,
+            _ if is_fenced => false,
             Update::Link(_) => self.is_as_expected(&expected, &[]).await?,
             Update::Rename(rename) if rename.mode != RenameMode::Exchange && !is_source_gone => {
                 self.is_as_expected(&expected, &places[..1]).await?
@@ -59,13 +65,14 @@ impl Resender<'_> {
             "the saved file has only the bytes that were not stored yet, and zeros before and between them: \
              do not put it in the place of the other"
         };
+        let cause = if is_fenced {
+            "a change was made under a lock that is lost, or before an eviction"
+        } else {
+            "a change conflicts with one that another client made during an outage"
+        };
         if can_be_saved && let Some(other) = self.redirect(&place, logged).await? {
             self.report(place.0);
-            logs::error!(
-                path,
-                saved_as = other,
-                "a change conflicts with one that another client made during an outage: {advice}"
-            );
+            logs::error!(path, saved_as = other, "{cause}: {advice}");
         } else if matches!(update, Update::Make(_) | Update::Publish(_)) {
             logs::error!(path, "a file could not be stored after an outage: write it again");
             self.report(place.0);
@@ -75,7 +82,7 @@ impl Resender<'_> {
             logs::error!(
                 path,
                 change = verb(&update),
-                "a change is left out, because the file is not as it was before an outage: repeat the change if it is still wanted"
+                "{cause}, and is left out: repeat it if it is still wanted"
             );
             self.report(place.0);
             self.leave_out();

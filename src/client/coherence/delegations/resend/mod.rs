@@ -12,6 +12,7 @@
 mod change;
 pub(crate) mod conflicts;
 mod contents;
+mod overlap;
 mod unknown_outcome;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -172,15 +173,29 @@ impl<'c> Resender<'c> {
             self.in_doubt = Some(InDoubt { count, is_whole: false });
         }
         let Some(done) = sent? else { return Ok(()) };
+        let fenced = self.changes.range(..done.min(count)).filter(|change| self.is_fenced(change));
+        let made = Vec::from_iter(fenced.filter_map(|change| change.basis.expected.made));
+        self.redirects.diverted.extend(made);
         self.finish(done.min(count));
         // Only the first change of a request tells a conflict from a lack of room.
         let may_lack_room = done > 0 && OwnerUpdate::is_checked(self.ended.1);
         if done < count && !may_lack_room { self.resolve_conflict().await } else { Ok(()) }
     }
 
+    /// True if a change must not reach its place, whether or not the cluster shows a conflict: other clients
+    /// may have relied on its absence.
+    fn is_fenced(&self, change: &Change) -> bool {
+        let ended = &self.ended.0;
+        ended.is_evicted()
+            || change.locks.has_lost()
+            || change.basis.inodes().any(|inode| ended.has_lost_locks(inode))
+    }
+
     /// The change as it is sent. `None` if it must not be sent as it is.
     fn resent(&self, change: &Change) -> Result<Option<Resent>, ClientError> {
-        if change.is_doubtful {
+        if change.is_doubtful
+            || (self.is_fenced(change) && change.redirects == 0 && !self.redirects.is_contained(change))
+        {
             return Ok(None);
         }
         let (mut update, expected) = self.redirects.lead(change);
@@ -188,7 +203,7 @@ impl<'c> Resender<'c> {
             publish.extents = self.contents.extents(change);
         }
         let update = codec::encode(&update).map_err(|e| unfit(&e))?.into();
-        Ok(Some(Resent { at: change.at, cred: change.cred.clone(), update, expected }))
+        Ok(Some(Resent { at: self.redirects.time(change), cred: change.cred.clone(), update, expected }))
     }
 
     /// Returns how many of the changes took effect, and the first unused id of the delegation. `None` if the
@@ -210,9 +225,7 @@ impl<'c> Resender<'c> {
     /// conflicts.
     async fn send_plainly(&mut self, resent: &Resent) -> Result<bool, ClientError> {
         let update: Update = codec::decode(&resent.update).map_err(|e| unfit(&e))?;
-        // The lock has ended with the session, and another client may hold it now.
-        let was_locked = update.subject().is_some_and(|inode| self.ended.0.has_lockers(inode));
-        if was_locked || !self.is_as_expected(&resent.expected, &Touched::by(&update).names).await? {
+        if !self.is_as_expected(&resent.expected, &Touched::by(&update).names).await? {
             return Ok(false);
         }
         let reply = self.update(&resent.cred, update).await?;

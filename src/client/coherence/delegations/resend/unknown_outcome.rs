@@ -1,7 +1,7 @@
 //! Finds out which changes of an unanswered request have taken effect.
 //!
-//! The cluster forgets its replies with the session, so the evidence is the unused ids of the kept
-//! delegation, and the versions and times of the inodes.
+//! This is needed only if the cluster has not kept the replies of the session. The evidence is then the
+//! unused ids of the kept delegation, and the versions and times of the inodes.
 //! Holds: a change without evidence cannot take effect twice. It expects a version that is gone; or, if it
 //! makes an inode, it counts as a conflict.
 
@@ -55,6 +55,7 @@ impl Resender<'_> {
         let missing = missing.map_or(count, |first| if is_whole { 0 } else { first });
         for change in self.changes.range_mut(arrived..missing.max(arrived)) {
             let is_in_old_dir = change.basis.dirs.iter().any(|(dir, _)| !self.made.contains(dir));
+            change.may_have_arrived = true;
             change.is_doubtful = change.basis.expected.made.is_some() && is_in_old_dir;
         }
         self.finish(arrived);

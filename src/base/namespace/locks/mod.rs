@@ -20,6 +20,8 @@
 //! Not here: sessions; permissions (an open file is enough); how a waiting client learns that it has the
 //! lock.
 
+pub(super) mod lapsed;
+
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -92,7 +94,7 @@ impl StoredLock {
             && self.range.overlaps(other.range)
     }
 
-    fn held(&self) -> HeldLock {
+    pub(super) fn held(&self) -> HeldLock {
         let Self { session, owner, pid, range, write, .. } = *self;
         HeldLock { session, owner, pid, range, write }
     }
@@ -137,6 +139,11 @@ impl Table {
 
     pub(super) fn holders(&self) -> impl Iterator<Item = &StoredLock> {
         self.locks.values().filter(|l| l.waiting.is_none())
+    }
+
+    /// True if `session` holds any lock on this file.
+    pub(super) fn is_held_by(&self, session: SessionId) -> bool {
+        self.holders().any(|held| held.session == session)
     }
 
     pub(super) fn waiters(&self) -> impl Iterator<Item = (u64, &StoredLock)> {
@@ -289,12 +296,12 @@ impl Table {
 
     /// True if `session` has locks on this file already, or may have locks on one more file.
     pub(super) fn has_room(&self, records: &Overlay<'_>, session: SessionId) -> Result<bool, ViewError> {
-        Ok(self.before.values().any(|l| l.session == session)
-            || count(records, session, InodeId(0))? < FILES_MAX)
+        Ok(self.before.values().any(|l| l.session == session) || file_count(records, session)? < FILES_MAX)
     }
 
-    /// Writes the records that changed.
+    /// Writes the records that changed. Lapsed locks give way to the held ones.
     pub(super) fn store(self, records: &Overlay<'_>) -> Result<(), ViewError> {
+        lapsed::revoke(records, self.inode, |lock| self.conflict(lock).is_some())?;
         for number in self.before.keys().filter(|number| !self.locks.contains_key(number)) {
             records.delete(&keys::lock(self.inode, *number))?;
         }
@@ -310,7 +317,7 @@ impl Table {
                 continue;
             }
             put_count(records, *session, self.inode, new.unwrap_or(0))?;
-            let files = count(records, *session, InodeId(0))?;
+            let files = file_count(records, *session)?;
             let files =
                 files.saturating_add(u64::from(old.is_none())).saturating_sub(u64::from(new.is_none()));
             put_count(records, *session, InodeId(0), files)?;
@@ -319,7 +326,12 @@ impl Table {
     }
 }
 
-fn count(records: &Overlay<'_>, session: SessionId, inode: InodeId) -> Result<u64, ViewError> {
+/// The number of files on which a session holds locks or waits for one.
+pub(super) fn file_count(view: &dyn View, session: SessionId) -> Result<u64, ViewError> {
+    count(view, session, InodeId(0))
+}
+
+fn count(records: &dyn View, session: SessionId, inode: InodeId) -> Result<u64, ViewError> {
     Ok(read::<LockCount>(records, &keys::lock_count(session, inode))?.map_or(0, |c| c.count))
 }
 

@@ -1,0 +1,45 @@
+//! Samples of lapsed sessions and evictions.
+
+use crate::types::sessions::*;
+use crate::types::{
+    InodeId, Lock, LockKind, LockOwner, LockRange, RequestId, SessionId, Update, UpdateReply,
+};
+use crate::wire::PageTopic;
+use crate::wire::message::MetaRequest;
+
+pub(crate) fn client() -> ClientInfo {
+    ClientInfo { host: "h".into(), pid: 300, version: "v".into(), key_name: "k".into(), keeps_files: true }
+}
+
+pub(super) fn updates() -> [Update; 3] {
+    let session = SessionId(300);
+    [
+        SessionUpdate::Resume(Resume {
+            client: client(),
+            earlier: vec![session],
+            unanswered: vec![RequestId(5)],
+        }),
+        SessionUpdate::Forget(vec![session]),
+        SessionUpdate::Evict { session, barred_ms: 7 },
+    ]
+    .map(|update| Update::Session(Box::new(update)))
+}
+
+pub(super) fn reply() -> UpdateReply {
+    let replies = vec![(RequestId(5), vec![0, 0].into())];
+    UpdateReply::Resumed(Some(Resumed { lost: vec![InodeId(3)], replies, is_evicted: true }))
+}
+
+pub(super) fn steps() -> [SessionStep; 3] {
+    let (session, owner) = (SessionId(300), LockOwner { kind: LockKind::Posix, id: 2 });
+    let lock = Lock { inode: InodeId(3), owner, pid: 4, range: LockRange::WHOLE, write: true, wait: false };
+    [
+        SessionStep::Lapse { session, files: vec![InodeId(3)] },
+        SessionStep::Tested(lock),
+        SessionStep::Forget(vec![session]),
+    ]
+}
+
+pub(super) fn requests() -> Vec<MetaRequest> {
+    [PageTopic::Clients, PageTopic::Locks { path: b"/a".into() }].map(MetaRequest::Page).into()
+}

@@ -1,0 +1,92 @@
+//! Gives a client's new session what its lapsed ones have kept.
+//!
+//! Holds: only the key that has opened a session resumes it. The lapsed record stays until the client has
+//! the answer, so a resume whose answer is lost can be repeated in yet another session.
+
+use std::collections::BTreeSet;
+
+use super::super::command::Caller;
+use super::super::locks::{LOCKS_MAX, StoredLock, Table, lapsed as lapsed_locks};
+use super::super::store::keys;
+use super::super::store::records::{Born, Orphan, read};
+use super::super::store::view::corrupt;
+use super::super::txn::Step;
+use super::super::{Opener, Txn, ViewError, remembered};
+use super::records::{INFO, LAPSED, Lapsed, key};
+use super::{lapse, records};
+use crate::types::sessions::{Resume, Resumed};
+use crate::types::{FsError, InodeId, SessionId, codec};
+
+pub(super) fn resume(txn: &mut Txn<'_>, caller: &Caller<'_>, resume: &Resume) -> Step<Option<Resumed>> {
+    let Resume { client, earlier, unanswered } = resume;
+    if earlier.contains(&caller.session) {
+        return Err(FsError::Invalid.into());
+    }
+    txn.records.put(&key(INFO, caller.session.0), client)?;
+    for id in earlier {
+        // The client has given this session up, and the leader has not noticed yet.
+        if Opener::of(&txn.records, *id)? == Opener::of(&txn.records, caller.session)? {
+            lapse::lapse(txn, caller.at, *id, &[])?;
+        }
+    }
+    let kept = own(txn, caller, earlier)?;
+    let Some(&(first, _)) = kept.first().filter(|(id, _)| Some(id) == earlier.first()) else {
+        return Ok(None);
+    };
+    let is_evicted = kept.iter().any(|(_, lapsed)| lapsed.is_evicted);
+    let mut resumed = Resumed { is_evicted, ..Resumed::default() };
+    for (id, lapsed) in kept.iter().filter(|_| !is_evicted) {
+        lapsed.locked.iter().try_for_each(|file| take_locks(txn, *file, *id, caller.session))?;
+        lapsed.files.iter().try_for_each(|file| take_orphan(txn, *file, *id, caller.session))?;
+    }
+    for file in BTreeSet::from_iter(kept.iter().flat_map(|(_, lapsed)| &lapsed.locked)) {
+        resumed.lost.extend((!Table::load(&txn.records, *file)?.is_held_by(caller.session)).then_some(*file));
+    }
+    for request in BTreeSet::from_iter(unanswered) {
+        if let Some(reply) = remembered(&txn.records, first, *request)? {
+            let reply = codec::encode(&reply).map_err(|error| corrupt(error.to_string()))?;
+            resumed.replies.push((*request, reply.into()));
+        }
+    }
+    Ok(Some(resumed))
+}
+
+pub(super) fn forget(txn: &mut Txn<'_>, caller: &Caller<'_>, sessions: &[SessionId]) -> Step<()> {
+    for (id, lapsed) in own(txn, caller, sessions)? {
+        lapse::forget(txn, id, &lapsed)?;
+        eviction::forget_if_over(txn, caller.at, id)?;
+    }
+    Ok(())
+}
+
+/// Those of `sessions` that have lapsed, and that the caller's key has opened.
+fn own(txn: &Txn<'_>, caller: &Caller<'_>, sessions: &[SessionId]) -> Step<Vec<(SessionId, Lapsed)>> {
+    let (opener, mut found) = (Opener::of(&txn.records, caller.session)?, Vec::new());
+    for id in sessions {
+        let lapsed = read::<Lapsed>(&txn.records, &key(LAPSED, id.0))?;
+        let is_own = |lapsed: &Lapsed| Some(Opener::split(&lapsed.session.label).0) == opener;
+        found.extend(lapsed.filter(is_own).map(|lapsed| (*id, lapsed)));
+    }
+    Ok(found)
+}
+
+fn take_locks(txn: &Txn<'_>, file: InodeId, from: SessionId, to: SessionId) -> Result<(), ViewError> {
+    let kept = lapsed_locks::revoke(&txn.records, file, |lock| lock.session == from)?;
+    let mut table = Table::load(&txn.records, file)?;
+    if table.len() + kept.len() <= LOCKS_MAX && table.has_room(&txn.records, to)? {
+        kept.into_iter().for_each(|lock| table.hold(StoredLock { session: to, ..lock }));
+        table.store(&txn.records)?;
+    }
+    Ok(())
+}
+
+/// Makes the leader ask the session `to` before it frees an orphan that `from` may have had open.
+fn take_orphan(txn: &mut Txn<'_>, file: InodeId, from: SessionId, to: SessionId) -> Result<(), ViewError> {
+    let orphan = read::<Orphan>(&txn.records, &keys::orphan(file))?;
+    let Some(orphan) = orphan.filter(|orphan| !orphan.freeing && from < orphan.sessions_below) else {
+        return Ok(());
+    };
+    let born = orphan.born.map(|born| if born.session == from { Born { session: to, ..born } } else { born });
+    let sessions_below = txn.founded()?.next_session;
+    txn.records.put(&keys::orphan(file), &Orphan { sessions_below, born, ..orphan })
+}

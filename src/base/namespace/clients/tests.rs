@@ -1,0 +1,215 @@
+//! A lapsed session gets back exactly what no other client has asked for.
+
+use super::super::ops::fixture::{Bench, name};
+use super::super::{Op, Opener, check, orphans, remembered, session_alive};
+use super::*;
+use crate::types::sessions::{ClientInfo, Resume, Resumed};
+use crate::types::{
+    FsError, KeySerial, Level, Link, Lock, LockKind, LockOwner, LockRange, MakeUnnamed, OpenSession,
+    ROOT_INODE, Unlock, Update,
+};
+
+const OWNER: LockOwner = LockOwner { kind: LockKind::Posix, id: 1 };
+
+fn bench() -> Bench {
+    let mut bench = Bench::new();
+    bench.command(Op::RaiseLevel(Level::LAPSES)).unwrap();
+    bench
+}
+
+/// Opens a session, in which the bench goes on.
+fn open_as(bench: &mut Bench, label: &str) -> SessionId {
+    let opened = bench.update(Update::OpenSession(OpenSession { ttl_ms: 10_000, label: label.into() }));
+    let Ok(UpdateReply::Session { session, .. }) = opened else { panic!("{opened:?}") };
+    bench.session = session;
+    session
+}
+
+fn wanted(inode: InodeId, first: u64, write: bool) -> Lock {
+    Lock { inode, owner: OWNER, pid: 7, range: LockRange { first, last: first + 9 }, write, wait: false }
+}
+
+fn lock(bench: &mut Bench, inode: InodeId, first: u64, write: bool) -> Result<UpdateReply, FsError> {
+    bench.update(Update::Lock(wanted(inode, first, write)))
+}
+
+fn let_lapse(bench: &mut Bench, session: SessionId, files: &[InodeId]) {
+    bench.command(Op::Sessions(SessionStep::Lapse { session, files: files.to_vec() })).unwrap();
+    assert_eq!(check(&bench.view).unwrap(), [""; 0]);
+}
+
+fn send(bench: &mut Bench, update: SessionUpdate) -> Result<UpdateReply, FsError> {
+    let reply = bench.update(Update::Session(Box::new(update)));
+    assert_eq!(check(&bench.view).unwrap(), [""; 0]);
+    reply
+}
+
+fn resume(bench: &mut Bench, earlier: &[SessionId], unanswered: Vec<RequestId>) -> Option<Resumed> {
+    let resume = Resume { client: ClientInfo::default(), earlier: earlier.to_vec(), unanswered };
+    match send(bench, SessionUpdate::Resume(resume)) {
+        Ok(UpdateReply::Resumed(resumed)) => resumed,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn only_a_conflict_takes_lapsed_locks_and_only_on_its_file() {
+    type Act = fn(&mut Bench, InodeId);
+    let test: Act = |b, f| drop(b.command(Op::Sessions(SessionStep::Tested(wanted(f, 5, false)))).unwrap());
+    let lock_and_unlock: Act = |b, f| {
+        lock(b, f, 5, false).unwrap();
+        b.update(Update::Unlock(Unlock { inode: f, owner: OWNER, range: LockRange::WHOLE })).unwrap();
+    };
+    let cases: [(Act, bool); 7] = [
+        (|_, _| {}, false),
+        (|b, f| drop(lock(b, f, 50, true).unwrap()), false),
+        (|b, f| drop(lock(b, f, 20, false).unwrap()), false),
+        (lock_and_unlock, true),
+        (test, true),
+        (|b, f| b.write(f, 100, b"x"), true),
+        (|b, inode| drop(b.update(Update::Claim { inode, number: 1 }).unwrap()), true),
+    ];
+    for (index, (act, is_lost)) in cases.into_iter().enumerate() {
+        let mut b = bench();
+        let (file, other) = (b.make_file("f"), b.make_file("g"));
+        let silent = b.session;
+        for (inode, first, write) in [(file, 0, true), (file, 20, false), (other, 0, true)] {
+            lock(&mut b, inode, first, write).unwrap();
+        }
+        let_lapse(&mut b, silent, &[]);
+        let rival = open_as(&mut b, "rival");
+        act(&mut b, file);
+        open_as(&mut b, "back");
+        assert_eq!(
+            resume(&mut b, &[silent], vec![]).unwrap().lost,
+            Vec::from_iter(is_lost.then_some(file)),
+            "{index}"
+        );
+        b.session = rival;
+        assert_eq!(lock(&mut b, other, 0, false), Err(FsError::WouldBlock), "{index}");
+        assert_eq!(lock(&mut b, file, 20, true).is_ok(), is_lost, "{index}");
+    }
+}
+
+#[test]
+fn a_waiter_gets_the_lock_when_its_holder_lapses() {
+    let mut b = bench();
+    let (file, silent) = (b.make_file("f"), b.session);
+    lock(&mut b, file, 0, true).unwrap();
+    let waiter = open_as(&mut b, "waiter");
+    b.update(Update::Lock(Lock { wait: true, ..wanted(file, 0, true) })).unwrap();
+    let_lapse(&mut b, silent, &[]);
+    let listed = locks_on(&b.view, file).unwrap();
+    assert_eq!(
+        Vec::from_iter(listed.iter().map(|(lock, state)| (lock.session, *state))),
+        [(waiter, LockState::Held)]
+    );
+    open_as(&mut b, "back");
+    assert_eq!(resume(&mut b, &[silent], vec![]).unwrap().lost, [file]);
+}
+
+#[test]
+fn a_resume_without_an_answer_can_be_repeated_in_the_next_session() {
+    for is_applied in [false, true] {
+        let mut b = bench();
+        let (kept, lost, first) = (b.make_file("f"), b.make_file("g"), b.session);
+        lock(&mut b, kept, 0, true).unwrap();
+        lock(&mut b, lost, 0, true).unwrap();
+        let asked = Vec::from_iter((0..20).map(RequestId));
+        let answered = asked.iter().filter(|id| remembered(&b.view, first, **id).unwrap().is_some()).count();
+        let_lapse(&mut b, first, &[]);
+        let second = open_as(&mut b, "second");
+        if is_applied {
+            resume(&mut b, &[first], asked.clone()).unwrap();
+        }
+        let_lapse(&mut b, second, &[]);
+        open_as(&mut b, "rival");
+        lock(&mut b, lost, 0, true).unwrap();
+        let third = open_as(&mut b, "third");
+        let resumed = resume(&mut b, &[first, second], asked).unwrap();
+        assert_eq!((resumed.lost, resumed.replies.len()), (vec![lost], answered));
+        assert!(answered >= 2);
+        assert_eq!(locks_on(&b.view, kept).unwrap()[0].0.session, third);
+        send(&mut b, SessionUpdate::Forget(vec![first, second])).unwrap();
+        assert_eq!(lapsed_sessions(&b.view).unwrap(), []);
+    }
+}
+
+#[test]
+fn another_key_neither_resumes_nor_ends_nor_forgets_a_session() {
+    let mut b = bench();
+    let file = b.make_file("f");
+    let own = open_as(&mut b, &Opener::label(KeySerial(1), "a"));
+    lock(&mut b, file, 0, true).unwrap();
+    open_as(&mut b, &Opener::label(KeySerial(2), &Opener::label(KeySerial(1), "a")));
+    assert_eq!(resume(&mut b, &[own], vec![]), None);
+    assert!(session_alive(&b.view, own).unwrap());
+    let_lapse(&mut b, own, &[]);
+    assert_eq!(resume(&mut b, &[own], vec![]), None);
+    send(&mut b, SessionUpdate::Forget(vec![own])).unwrap();
+    open_as(&mut b, &Opener::label(KeySerial(1), "a"));
+    assert_eq!(resume(&mut b, &[own], vec![]), Some(Resumed::default()));
+}
+
+#[test]
+fn a_file_without_a_name_passes_to_the_next_session() {
+    let mut b = bench();
+    let silent = b.session;
+    resume(&mut b, &[], vec![]);
+    let make = MakeUnnamed { parent: ROOT_INODE, mode: 0o600, umask: 0, linkable: true };
+    let Ok(UpdateReply::Made { attr, .. }) = b.update(Update::MakeUnnamed(make)) else { panic!() };
+    let_lapse(&mut b, silent, &[attr.inode]);
+    let next = open_as(&mut b, "back");
+    resume(&mut b, &[silent], vec![]).unwrap();
+    let orphan = orphans(&b.view, None, 1).unwrap()[0];
+    assert!(orphan.holder == Some(next) && next < orphan.sessions_below);
+    b.update(Update::Link(Link { inode: attr.inode, parent: ROOT_INODE, name: name("f") })).unwrap();
+    assert_eq!(path_of(&b.view, attr.inode).unwrap().unwrap(), b"/f");
+}
+
+#[test]
+fn an_evicted_client_regains_nothing_and_is_barred_for_its_time() {
+    for lapses_first in [false, true] {
+        let mut b = bench();
+        let (file, admin) = (b.make_file("f"), b.session);
+        let hog = open_as(&mut b, "hog");
+        lock(&mut b, file, 0, true).unwrap();
+        if lapses_first {
+            let_lapse(&mut b, hog, &[file]);
+        }
+        b.session = admin;
+        send(&mut b, SessionUpdate::Evict { session: hog, barred_ms: 60_000 }).unwrap();
+        assert_eq!(session_alive(&b.view, hog).unwrap(), !lapses_first, "its client may trust its lock");
+        let now = list(&b.view).unwrap()[&hog].opened.unwrap();
+        assert!(barred_until(&b.view, "hog", now).unwrap().is_some());
+        assert_eq!(barred_until(&b.view, "other", now).unwrap(), None);
+        assert_eq!(barred_until(&b.view, "hog", now.plus_millis(120_000)).unwrap(), None);
+        b.session = hog;
+        b.update(Update::CloseSession).unwrap();
+        open_as(&mut b, "hog");
+        let resumed = resume(&mut b, &[hog], vec![]).unwrap();
+        assert!(resumed.is_evicted && resumed.lost == [file] && locks_on(&b.view, file).unwrap().is_empty());
+        assert_eq!(
+            send(&mut b, SessionUpdate::Evict { session: SessionId(99), barred_ms: 0 }),
+            Err(FsError::NotFound)
+        );
+    }
+}
+
+#[test]
+fn lapsed_sessions_are_bounded_and_those_with_locks_stay_longest() {
+    let mut b = bench();
+    let (file, locker) = (b.make_file("f"), b.session);
+    lock(&mut b, file, 0, true).unwrap();
+    let_lapse(&mut b, locker, &[]);
+    for _ in 0..10 {
+        let session = open_as(&mut b, "idle");
+        resume(&mut b, &[], vec![]);
+        let_lapse(&mut b, session, &[]);
+    }
+    let all = lapsed_sessions(&b.view).unwrap();
+    assert!(all.len() == 4 && all.contains(&locker));
+    b.command(Op::Sessions(SessionStep::Forget(all.clone()))).unwrap();
+    assert_eq!(lapsed_sessions(&b.view).unwrap(), all, "their day is not over");
+    assert_eq!(locked_files(&b.view, InodeId(0), 9).unwrap(), [file]);
+}

@@ -1,0 +1,93 @@
+//! What a session says about itself, takes over from earlier ones, and suffers from an operator.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{InodeId, Lock, RequestId, SessionId};
+
+/// An update that concerns sessions. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionUpdate {
+    /// Introduces the client, and takes over what its earlier sessions have left.
+    Resume(Resume),
+    /// The client has the answer to its `Resume`, so these lapsed sessions can go.
+    Forget(Vec<SessionId>),
+    /// Ends a session for good. Its client gets no new one for `barred_ms`.
+    Evict { session: SessionId, barred_ms: u64 },
+}
+
+/// May be sent again, also in a later session: the answer is the same.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resume {
+    pub client: ClientInfo,
+    /// The last session that the client has used, and then those in which it has tried to resume that one.
+    pub earlier: Vec<SessionId>,
+    /// The requests of the first earlier session whose replies the client lacks.
+    pub unanswered: Vec<RequestId>,
+}
+
+impl Resume {
+    /// Maximum number of earlier sessions.
+    pub const EARLIER_MAX: usize = 16;
+    /// Maximum number of unanswered requests, whose replies must fit into one record.
+    pub const UNANSWERED_MAX: usize = 256;
+}
+
+/// What a client says about itself. Nobody verifies it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientInfo {
+    pub host: String,
+    pub pid: u32,
+    /// The version of its program.
+    pub version: String,
+    /// The name in its key; empty without a key.
+    pub key_name: String,
+    /// True if its open files outlive their session, as those of a mount do.
+    pub keeps_files: bool,
+}
+
+impl ClientInfo {
+    /// Longest text in a field, in bytes.
+    pub const TEXT_LEN_MAX: usize = 128;
+    /// Maximum number of open files that a keep-alive names, and that a lapsed session keeps.
+    pub const FILES_MAX: usize = 1024;
+}
+
+/// What a session has taken over.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resumed {
+    /// The files whose locks were taken away. The new session has all other locks.
+    pub lost: Vec<InodeId>,
+    /// The encoded replies to those unanswered requests that have taken effect. The others never will.
+    pub replies: Vec<(RequestId, Bytes)>,
+    /// True if an operator has evicted the client.
+    pub is_evicted: bool,
+}
+
+/// A decision of the leader about sessions. New variants go to the end.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SessionStep {
+    /// A silent session ends, but keeps its locks, its replies and the open `files` for its client.
+    Lapse { session: SessionId, files: Vec<InodeId> },
+    /// A client has tested this lock, so the lapsed locks in its way are taken away.
+    Tested(Lock),
+    /// Lapsed sessions and evictions whose time is over.
+    Forget(Vec<SessionId>),
+}
+
+impl SessionUpdate {
+    /// True if no list and no text is too long.
+    #[must_use]
+    pub fn is_bounded(&self) -> bool {
+        match self {
+            Self::Resume(Resume { client, earlier, unanswered }) => {
+                let texts = [&client.host, &client.version, &client.key_name];
+                texts.iter().all(|text| text.len() <= ClientInfo::TEXT_LEN_MAX)
+                    && earlier.len() <= Resume::EARLIER_MAX
+                    && unanswered.len() <= Resume::UNANSWERED_MAX
+            }
+            Self::Forget(sessions) => sessions.len() <= Resume::EARLIER_MAX,
+            Self::Evict { .. } => true,
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! Leads the requests that read or change files past the fence, and reports lost locks.
+
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+
+use super::super::convert::{errno, flag};
+use super::super::open_files::OpenFile;
+use super::super::{MountFs, caller};
+use super::fence::{FenceScope, Holder};
+use crate::client::fencing::{FileLocks, LockSet};
+use crate::fuse::{Answer, Errno, Op, Request};
+use crate::runtime;
+use crate::types::{InodeId, Lock, LockKind};
+
+/// How long the release of a lost lock waits for the kernel to write the pages of mappings back.
+const PAGES_PATIENCE: Duration = Duration::from_secs(5);
+
+type Running<'a> = BoxFuture<'a, Result<Answer, Errno>>;
+
+/// What the fence must know of a request.
+#[derive(Default)]
+pub(in crate::fs) struct Reliance {
+    /// The locks on the file that it reads.
+    read: LockSet,
+    /// The locks on which its change relies.
+    change: LockSet,
+    /// True if it may release a lost lock that stops changes of other files.
+    may_lift: bool,
+}
+
+impl MountFs {
+    /// Chooses whose changes a lost lock stops.
+    #[doc(hidden)]
+    pub fn set_fence(&self, scope: FenceScope) {
+        self.shared.fence.set_scope(scope);
+    }
+
+    pub(in crate::fs) fn reliance(&self, request: &Request) -> Reliance {
+        let (fence, inode) = (&self.shared.fence, self.inode(request.inode));
+        let (mut caller, mut read) = ((request.caller.pid, request.caller.uid), LockSet::default());
+        let written = match &request.op {
+            Op::Read { .. } => return Reliance { read: fence.of_file(inode), ..Reliance::default() },
+            Op::Flush { .. } | Op::Release { .. } | Op::Setlk(_) | Op::SetlkWait(_) => {
+                return Reliance { may_lift: fence.reaches_beyond(inode), ..Reliance::default() };
+            }
+            // The kernel does not know which process has changed a mapped page.
+            Op::Write { handle, from_cache: true, .. } => {
+                caller = self.shared.files.get(*handle).map_or(caller, |open| (open.opener, open.cred.uid));
+                Some(inode)
+            }
+            Op::Write { .. } | Op::Fallocate { .. } => Some(inode),
+            Op::Open { flags, .. } if flags & flag::TRUNCATE != 0 => Some(inode),
+            Op::Setattr(set) => set.size.map(|_| inode),
+            Op::CopyFileRange { to_handle, .. } => {
+                read = fence.of_file(inode);
+                self.shared.files.get(*to_handle).map(|open| open.file.inode())
+            }
+            Op::Symlink { .. }
+            | Op::Mknod { .. }
+            | Op::Mkdir { .. }
+            | Op::Unlink { .. }
+            | Op::Rmdir { .. }
+            | Op::Rename { .. }
+            | Op::Link { .. }
+            | Op::Create { .. }
+            | Op::Tmpfile { .. }
+            | Op::SetXattr { .. }
+            | Op::RemoveXattr { .. } => None,
+            _ => return Reliance::default(),
+        };
+        Reliance { read, change: fence.of_change(caller, written), may_lift: false }
+    }
+
+    /// Runs a request unless it relies on a lost lock. A read counts only if its locks have lasted until its
+    /// end.
+    pub(in crate::fs) fn fenced<'a>(&'a self, reliance: Reliance, running: Running<'a>) -> Running<'a> {
+        let Reliance { read, change, may_lift } = reliance;
+        if read.is_empty() && change.is_empty() && !may_lift {
+            return running;
+        }
+        Box::pin(async move {
+            if read.has_lost() || change.has_lost() {
+                return Err(Errno::IO);
+            }
+            if may_lift {
+                self.refuse_mapped_writes().await;
+            }
+            let answer = change.over(running).await?;
+            if !read.is_empty() {
+                self.shared.client.confirm_locks().await.map_err(|e| errno(&e))?;
+            }
+            if read.has_lost() { Err(Errno::IO) } else { Ok(answer) }
+        })
+    }
+
+    /// Makes the kernel send the changed pages of fenced programs while the fence stands.
+    async fn refuse_mapped_writes(&self) {
+        let is_fenced =
+            |open: &OpenFile| self.shared.fence.of_change((open.opener, open.cred.uid), None).has_lost();
+        let all = self.shared.files.all();
+        let dirty = all.iter().filter(|open| open.writable && open.kernel.may_be_dirty() && is_fenced(open));
+        let fetching = futures::future::try_join_all(dirty.map(|open| self.fetch_mapped_writes(open)));
+        if !matches!(runtime::timeout(PAGES_PATIENCE, fetching).await, Ok(Ok(_))) {
+            logs::warn!("pages that were changed under a lost lock may still be stored");
+        }
+    }
+
+    /// Notes a lock that is reported to its caller. `locks` are those of the file when it was granted.
+    pub(super) fn note_held(&self, open: &OpenFile, lock: Lock, locks: FileLocks) {
+        // flock(1) locks a descriptor of the shell, and ends.
+        let is_passed_on = lock.owner.kind == LockKind::Flock && open.opener != lock.pid;
+        let opener = is_passed_on.then(|| self.shared.fence.process_of(open.opener)).flatten();
+        let processes = opener.into_iter().chain([lock.pid]).filter(|process| *process != 0).collect();
+        self.shared.fence.hold(lock, locks, Holder { processes, uid: Some(open.cred.uid) });
+    }
+
+    /// Reports the locks that were lost since the last call.
+    pub(in crate::fs) fn report_lost_locks(&self) {
+        for (inode, Holder { processes, uid }, scope) in self.shared.fence.look() {
+            let pid = processes.first().copied();
+            let program = pid
+                .and_then(caller::process)
+                .map(|(_, name)| String::from_utf8_lossy(&name).trim().to_owned());
+            let further = match (scope, pid) {
+                (FenceScope::File, _) => "",
+                (FenceScope::Process, Some(_)) => ", and this process and its children can change no file",
+                (FenceScope::Process, None) => ", and this user can change no file",
+                (FenceScope::Mount, _) => ", and no file can be changed",
+            };
+            logs::error!(
+                path = self.shown_path(inode),
+                pid,
+                program,
+                uid,
+                "a lock is lost: on this mount its file can be neither read nor written{further}. \
+                 End the process, or make it unlock or close the file"
+            );
+        }
+    }
+
+    fn shown_path(&self, inode: InodeId) -> Option<String> {
+        self.shared.inodes.get(inode).map(|file| file.shown_path())
+    }
+}

@@ -1,0 +1,274 @@
+//! A mount falls silent for longer than its session lives, or is evicted.
+//!
+//! It gets back what nobody else has asked for. A program that has really lost a lock is fenced, and others
+//! go on (`docs/consistency.md`, "Sessions" and "Lost locks").
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use pohmelfs::wire::status::clients::{Clients, Locks, SessionStatus};
+use pohmelfs_kit::mounts::{Mount, possible};
+use pohmelfs_kit::{Cluster, Shape, until};
+
+use super::mappings::Mapping;
+
+/// A shell in a directory of a mount. It is no ancestor of the test, and runs one line at a time.
+struct Shell(Child, BufReader<ChildStdout>);
+
+impl Shell {
+    fn in_dir(dir: &Path) -> Self {
+        let mut child = Command::new("bash")
+            .current_dir(dir)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let out = BufReader::new(child.stdout.take().unwrap());
+        Self(child, out)
+    }
+
+    fn succeeds(&mut self, line: &str) -> bool {
+        writeln!(self.0.stdin.as_ref().unwrap(), "{{ {line}; }} >/dev/null; echo $?").unwrap();
+        let mut status = String::new();
+        self.1.read_line(&mut status).unwrap();
+        status.trim().parse::<u8>().unwrap() == 0
+    }
+
+    fn run(&mut self, line: &str) {
+        assert!(self.succeeds(line), "{line}");
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+    }
+}
+
+fn report<T: serde::de::DeserializeOwned>(cluster: &Cluster, words: &[&str]) -> T {
+    let told = cluster.command(&[words, &["--json"]].concat());
+    serde_json::from_slice(&told.stdout).unwrap_or_else(|_| panic!("{told:?}"))
+}
+
+fn sessions_of(cluster: &Cluster, mount: &Mount) -> Vec<SessionStatus> {
+    let mut all = report::<Clients>(cluster, &["clients"]).clients;
+    all.retain(|client| client.name.contains(&format!("{} on ", mount.dir.display())));
+    all
+}
+
+async fn until_state(cluster: &Cluster, mount: &Mount, state: &str) -> SessionStatus {
+    until(&format!("the mount to be {state}"), async || match &sessions_of(cluster, mount)[..] {
+        [only] if only.state == state => Ok(only.clone()),
+        other => Err(format!("{other:?}")),
+    })
+    .await
+}
+
+/// The mount lapses, and comes back after `meanwhile`.
+async fn outage(cluster: &Cluster, mount: &Mount, meanwhile: impl FnOnce()) {
+    mount.pause();
+    until_state(cluster, mount, "lapsed").await;
+    meanwhile();
+    mount.resume();
+    until_state(cluster, mount, "active").await;
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    let mut names = Vec::from_iter(
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()),
+    );
+    names.sort();
+    names
+}
+
+async fn cluster() -> Cluster {
+    let cluster = Cluster::of(Shape::default().with_short_sessions()).await;
+    cluster.at_newest_level().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_mount_keeps_all_that_nobody_asks_for() {
+    if !possible() {
+        return;
+    }
+    let cluster = cluster().await;
+    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    let (mut holder, mut other) = (Shell::in_dir(&a.dir), Shell::in_dir(&b.dir));
+    holder.run("mkdir d && exec 9>d/lock && flock 9");
+    let contents = vec![7; 300_000];
+    let removed = OpenOptions::new().create_new(true).read(true).write(true).open(a.path("removed")).unwrap();
+    removed.write_all_at(&contents, 0).and_then(|()| removed.sync_all()).unwrap();
+    fs::remove_file(a.path("removed")).unwrap();
+    File::open(&a.dir).unwrap().sync_all().unwrap();
+    let unsent = File::create(a.path("unsent")).unwrap();
+    unsent.write_all_at(&contents, 0).unwrap();
+    outage(&cluster, &a, || {
+        let (client, locks) =
+            (sessions_of(&cluster, &a).remove(0), report::<Locks>(&cluster, &["locks", "/d"]).locks);
+        assert_eq!(
+            (client.locked_count, client.removed_count, &*client.version),
+            (1, 1, env!("CARGO_PKG_VERSION"))
+        );
+        assert_eq!((locks.len(), &*locks[0].state, locks[0].path.as_deref()), (1, "lapsed", Some("/d/lock")));
+        other.run("cat unsent d/lock && chmod 600 unsent && sleep 1");
+    })
+    .await;
+    assert!(!other.succeeds("flock -n d/lock true"), "the lock is back");
+    holder.run("echo more >d/file && echo pid >&9");
+    let mut read = vec![0; contents.len()];
+    removed.write_all_at(b"x", 300_000).and_then(|()| removed.sync_all()).unwrap();
+    removed.read_exact_at(&mut read, 0).and_then(|()| unsent.sync_all()).unwrap();
+    assert!(read == contents && fs::read(b.path("unsent")).unwrap() == contents);
+    assert_eq!(names(&b.dir), ["d", "unsent"]);
+    assert_eq!(cluster.check().await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_lock_fences_its_file_and_whom_the_option_names() {
+    if !possible() {
+        return;
+    }
+    let cluster = cluster().await;
+    let b = Mount::start(&cluster, "b", &[]).await;
+    for (scope, holder_goes_on, others_go_on) in
+        [("process", false, true), ("file", true, true), ("mount", false, false)]
+    {
+        let a = Mount::start(&cluster, scope, &["-o", &format!("fence={scope}")]).await;
+        fs::create_dir(a.path(scope)).unwrap();
+        let [mut holder, mut bystander, mut rival] =
+            [&a, &a, &b].map(|mount| Shell::in_dir(&mount.path(scope)));
+        holder.run("echo old >data && echo text >lock && sync . && exec 9>>lock && flock 9");
+        outage(&cluster, &a, || rival.run("flock lock sh -c 'echo new >data'")).await;
+        for change in ["echo x >>mine", "sh -c 'mkdir child'", "touch data", "mv data moved && mv moved data"]
+        {
+            assert_eq!(holder.succeeds(change), holder_goes_on, "{scope}: {change}");
+        }
+        assert_eq!(bystander.succeeds("echo x >theirs"), others_go_on, "{scope}");
+        assert!(!bystander.succeeds("cat lock") && !bystander.succeeds("echo x >>lock"), "{scope}");
+        holder.run("grep -q new data");
+        let names_both =
+            |log: String| log.contains(&format!("pid={}", holder.0.id())) && log.contains("/lock");
+        until("the report", async || {
+            fs::read_to_string(&a.log).is_ok_and(names_both).then_some(()).ok_or_else(String::new)
+        })
+        .await;
+        holder.run("flock -u 9 && echo y >>mine && grep -q text lock");
+    }
+}
+
+/// The mount stops right after the changes, so some of them are still in its memory.
+#[tokio::test(flavor = "multi_thread")]
+async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
+    if !possible() {
+        return;
+    }
+    let cluster = cluster().await;
+    let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    fs::create_dir(a.path("d")).unwrap();
+    let [mut holder, mut bystander, mut rival] = [&a, &a, &b].map(|mount| Shell::in_dir(&mount.path("d")));
+    holder.run("exec 9>lock 8>guarded && flock 9");
+    bystander.run("for n in 1 2 3 4 5 6; do echo $n >>log; done; echo old >saved; sync .");
+    // No batch leaves while the servers are stopped.
+    let mut cluster = cluster;
+    cluster.nodes.iter_mut().for_each(|node| node.pause());
+    bystander.run("echo 7 >>log; echo 8 >>log; echo new >saved");
+    holder.run("echo late >&8; echo stale >journal");
+    a.pause();
+    cluster.nodes.iter_mut().for_each(|node| node.resume());
+    outage(&cluster, &a, || rival.run("flock lock true && echo rival >>log && chmod 600 saved")).await;
+    bystander.succeeds("sync .");
+    assert!(!holder.succeeds("sync guarded"));
+    let read = |name: &str| fs::read_to_string(b.path("d").join(name)).unwrap();
+    let mut lines = Vec::from_iter(read("log").lines().map(str::to_owned));
+    lines.sort();
+    assert_eq!(lines, ["1", "2", "3", "4", "5", "6", "7", "8", "rival"]);
+    assert_eq!(
+        (read("saved"), fs::metadata(b.path("d/saved")).unwrap().permissions().mode() & 0o777),
+        ("new\n".into(), 0o600)
+    );
+    let all = names(&b.path("d"));
+    let copy_of =
+        |name: &str| read(all.iter().find(|copy| copy.starts_with(&format!("{name}.conflict-"))).unwrap());
+    assert!(!all.contains(&"journal".into()) && read("guarded").is_empty(), "{all:?}");
+    assert_eq!(
+        (copy_of("journal"), copy_of("guarded"), all.len()),
+        ("stale\n".into(), "late\n".into(), 6),
+        "{all:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_evicted_mount_regains_nothing_and_waits_out_its_time() {
+    if !possible() {
+        return;
+    }
+    let cluster = Cluster::writing_through(3, 3).await;
+    cluster.at_newest_level().await;
+    let (a, b) =
+        (Mount::start(&cluster, "a", &["--timeout", "2"]).await, Mount::start(&cluster, "b", &[]).await);
+    let (mut holder, mut rival) = (Shell::in_dir(&a.dir), Shell::in_dir(&b.dir));
+    holder.run("exec 9>lock && flock 9");
+    rival.run("flock lock touch served &  true");
+    let locks = until("the waiter", async || {
+        let locks = report::<Locks>(&cluster, &["locks"]).locks;
+        if locks.len() == 2 { Ok(locks) } else { Err(format!("{locks:?}")) }
+    })
+    .await;
+    assert_eq!([&*locks[0].state, &*locks[1].state], ["held", "waiting"]);
+    let id = locks[0].client.to_string();
+    assert!(cluster.command(&["clients", "evict", &id, "--for", "1h"]).status.success());
+    assert!(sessions_of(&cluster, &a)[0].barred_until.is_some());
+    rival.run("wait && test -e served");
+    assert!(fs::create_dir(a.path("barred")).is_err());
+    assert!(cluster.command(&["clients", "evict", &id]).status.success());
+    until_state(&cluster, &a, "active").await;
+    until("the mount to work", async || fs::create_dir(a.path("back")).map_err(|e| e.to_string())).await;
+    assert!(!holder.succeeds("mkdir fenced"));
+    let unknown = cluster.command(&["clients", "evict", "999999"]);
+    assert!(String::from_utf8_lossy(&unknown.stderr).contains("no client has the ID"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_fsync_covers_other_mounts_and_old_pages_undo_no_truncate() {
+    if !possible() {
+        return;
+    }
+    let cluster = cluster().await;
+    let (mut a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
+    for (index, kept) in [0, 6, 70_001].into_iter().enumerate() {
+        let name = format!("mapped-{index}");
+        let file = OpenOptions::new().create_new(true).read(true).write(true).open(a.path(&name)).unwrap();
+        file.write_all_at(&[1; 81_920], 0).and_then(|()| file.sync_all()).unwrap();
+        let mapping = Mapping::new(&file, 81_920);
+        mapping.store(70_000, b"xy");
+        let other = OpenOptions::new().write(true).open(b.path(&name)).unwrap();
+        other.set_len(kept).and_then(|()| other.sync_all()).unwrap();
+        drop(mapping);
+        file.sync_all().unwrap();
+        assert_eq!(fs::read(b.path(&name)).unwrap().len() as u64, kept);
+    }
+    let syncer = File::create(b.path("shared")).unwrap();
+    let writer = OpenOptions::new().write(true).open(a.path("shared")).unwrap();
+    writer.write_all_at(&[2; 100_000], 0).and_then(|()| syncer.sync_all()).unwrap();
+    a.kill();
+    drop(writer);
+    assert!(fs::read(b.path("shared")).unwrap() == [2; 100_000]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_is_as_long_as_the_option_says_or_the_mount_fails() {
+    if !possible() {
+        return;
+    }
+    let cluster = cluster().await;
+    let a = Mount::start(&cluster, "a", &["-o", "session_ttl=3"]).await;
+    assert_eq!(sessions_of(&cluster, &a)[0].ttl_ms, 3000);
+    let dir = cluster.root().join("long");
+    fs::create_dir(&dir).unwrap();
+    let refused = cluster.command(&["mount", "-o", "session_ttl=5min", dir.to_str().unwrap()]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("timers.session_ttl_ms"), "{refused:?}");
+}
