@@ -120,10 +120,10 @@ pub struct Peer {
 pub struct MetaTimers {
     /// Time between two heartbeats of the leader. At most half of `election_ms_min`.
     pub heartbeat_ms: u64,
-    /// Shortest time that a follower waits for a leader before it stands for election.
+    /// Shortest time that a follower waits after a failed election before it stands again.
     pub election_ms_min: u64,
-    /// Longest time that a follower waits for a leader before it stands for election. Each wait is drawn at
-    /// random, so that two followers seldom stand at once.
+    /// How long the leader may be silent before a follower stands for election. Also the longest wait after a
+    /// failed election; that wait is drawn at random, so that two followers seldom stand at once.
     pub election_ms_max: u64,
     /// The maximum ttl that a client may request for a session: how long the session lives without a
     /// keep-alive.

@@ -44,9 +44,9 @@ fn a_leader_with_longer_timers_gives_no_lease_that_outlasts_those_of_its_followe
     Stage::new(1, [LONG, SHORT, SHORT]).assert_exact_after(|stage| stage.hosts[0].is_paused = true);
 }
 
-/// The last heartbeat is up to 50 ms older than the strike, and the shortest election timeout is 200 ms.
+/// The last heartbeat is up to 50 ms older than the strike.
 #[test]
-fn a_killed_leader_is_replaced_when_its_lease_ends_and_a_silent_one_gets_an_election_timeout_more() {
+fn a_killed_or_silent_leader_is_replaced_when_its_lease_ends() {
     for (seed, is_killed, restarts) in [(1, true, false), (2, true, true), (3, false, false)] {
         Stage::new(seed, [SHORT; META]).assert_exact_after(|stage| {
             if is_killed {
@@ -61,10 +61,44 @@ fn a_killed_leader_is_replaced_when_its_lease_ends_and_a_silent_one_gets_an_elec
             let began = stage.at;
             stage.leader();
             let pause = (stage.at - began).as_millis();
-            let expected = if is_killed { 350..530 } else { 530..1500 };
-            assert!(expected.contains(&pause), "seed {seed}: {pause} ms");
+            assert!((350..530).contains(&pause), "seed {seed}: {pause} ms");
         });
     }
+}
+
+/// A query goes first, so that the silent server has missed a probe before the update asks for one.
+#[test]
+fn a_client_waits_hardly_longer_for_silent_leaders_than_for_killed_ones() {
+    let [killed, silent] = [true, false].map(|is_killed| {
+        let mut stage = Stage::new(1, [SHORT; META]);
+        stage.set_round_trip(2);
+        let client = stage.client(0);
+        [0o701, 0o702, 0o703, 0o704, 0o705].map(|mode| {
+            for _ in 0..25 {
+                stage.set_mode(&client, 0o700);
+                stage.pass(100);
+            }
+            let (leader, began) = (stage.leader(), stage.at);
+            if is_killed {
+                stage.hosts[leader].kill();
+                stage.servers[&leader].lock().source = None;
+            } else {
+                stage.hosts[leader].is_paused = true;
+            }
+            stage.mode(&client);
+            stage.set_mode(&client, mode);
+            let pause = stage.at - began;
+            stage.pass(500);
+            if is_killed {
+                stage.hosts[leader].start();
+            }
+            stage.hosts[leader].is_paused = false;
+            pause
+        })
+    });
+    println!("pauses: killed {killed:?}, silent {silent:?}");
+    let usual = killed.iter().sum::<Duration>() / 5;
+    assert!(silent.iter().all(|pause| *pause <= usual * 5 / 4), "killed {killed:?}, silent {silent:?}");
 }
 
 /// Server 2 has not heard the leader for long, so only server 1 stands behind the leases. It restarts, with

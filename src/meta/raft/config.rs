@@ -23,7 +23,7 @@ use super::log::LogOptions;
 pub struct Timers {
     /// Time between two heartbeats of the leader.
     pub heartbeat: Duration,
-    /// Shortest silence after which a follower asks for votes.
+    /// Shortest time after which a follower asks for votes again, if an election has failed.
     pub election_min: Duration,
     /// Upper end of the range that begins at `election_min`. Also the *leader's lease*: for this long after
     /// they have heard from the leader, the followers vote for no other node.
@@ -36,10 +36,8 @@ pub struct Timers {
 }
 
 impl Default for Timers {
-    /// A follower first waits for the leader's lease to end (`election_max`), and then for its election
-    /// timeout. So a leader is replaced when a majority has not heard from it for at least 600 ms, or twelve
-    /// heartbeats; sooner if its process is gone (`early_campaign`). `docs/results.md` has the measured
-    /// pause.
+    /// A leader is replaced when a majority has not heard from it for its lease (`election_max`) and half a
+    /// heartbeat: 425 ms (`early_campaign`). `docs/results.md` has the measured pause.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),

@@ -18,9 +18,11 @@ use crate::wire::{Applied, RpcError};
 
 use super::servers::{MetaServer, MetaServers};
 
-/// How long a call waits before the servers are probed, and the pause between two probes. This is several
-/// times the delay of a busy disk.
-const LATE: Duration = Duration::from_millis(300);
+/// How long a call waits before the servers are probed. With the wait for the probe, this is less than a
+/// leader's lease, so the call has reached a follower when the followers elect another leader.
+const LATE: Duration = Duration::from_millis(150);
+/// The pause between two probes for one call.
+const PROBE_PAUSE: Duration = Duration::from_millis(300);
 
 /// Awaits `call`, a request to the server `asked`. Fails early if that server gives no sign of life.
 /// `suspected` is called when a server is newly found to be silent.
@@ -28,21 +30,45 @@ const LATE: Duration = Duration::from_millis(300);
 /// # Errors
 /// Those of `call`; [`RpcError::TimedOut`] if the server is silent. The request may then still have taken
 /// effect.
-pub(crate) async fn unless_silent<T>(
+pub(crate) fn unless_silent<T>(
     servers: &MetaServers,
     asked: &Arc<MetaServer>,
     suspected: impl Fn(),
     call: impl Future<Output = Result<T, RpcError>>,
-) -> Result<T, RpcError> {
-    let began = runtime::now();
-    let silence = async {
-        loop {
-            runtime::sleep(LATE + asked.lag()).await;
-            if is_silent(servers, asked, &suspected).await {
-                return;
+) -> impl Future<Output = Result<T, RpcError>> {
+    let silence = async move {
+        runtime::sleep(LATE + asked.lag()).await;
+        // In a box, or the probes would be part of every call, and be copied with it.
+        let probes = Box::pin(async {
+            while !is_silent(servers, asked, &suspected).await {
+                runtime::sleep(PROBE_PAUSE + asked.lag()).await;
             }
+        });
+        // Dropping a probe loses nothing.
+        tokio::select! {
+            biased;
+            () = probes => {}
+            () = asked.found_silent.notified() => {}
         }
     };
+    until_silence(asked, call, silence)
+}
+
+/// As [`unless_silent`], for a request whose answer waits for an event. A late answer is usual then, so the
+/// request causes no probes, and relies on those of other calls.
+pub(super) fn unless_found_silent<T>(
+    asked: &MetaServer,
+    call: impl Future<Output = Result<T, RpcError>>,
+) -> impl Future<Output = Result<T, RpcError>> {
+    until_silence(asked, call, asked.found_silent.notified())
+}
+
+async fn until_silence<T>(
+    asked: &MetaServer,
+    call: impl Future<Output = Result<T, RpcError>>,
+    silence: impl Future<Output = ()>,
+) -> Result<T, RpcError> {
+    let began = runtime::now();
     tokio::select! {
         // Prefer the answer: if this task was stalled, the answer and the timeout may both be ready.
         biased;
@@ -77,6 +103,7 @@ async fn is_silent(servers: &MetaServers, asked: &Arc<MetaServer>, suspected: &i
         if server.failed(&error) {
             suspected();
         }
+        server.found_silent.notify_waiters();
         found |= Arc::ptr_eq(server, asked);
     }
     found

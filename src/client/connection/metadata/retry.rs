@@ -13,7 +13,7 @@ use crate::types::{RetryClass, codec};
 use crate::wire::message::{META_REQUEST_LEN_MAX, MetaReply, kind};
 use crate::wire::{Applied, RpcError};
 
-use super::liveness::unless_silent;
+use super::liveness::{unless_found_silent, unless_silent};
 use super::servers::MetaServers;
 use crate::error::ClientError;
 
@@ -157,10 +157,8 @@ pub(crate) async fn exchange(
             Ok(meta) => {
                 watch.sending();
                 let answer = if watch.waits() {
-                    server
-                        .channel()
-                        .call_waiting(kind::META, meta, left.min(WAITING_TIMEOUT + server.lag()))
-                        .await
+                    let (channel, timeout) = (server.channel(), left.min(WAITING_TIMEOUT + server.lag()));
+                    unless_found_silent(&server, channel.call_waiting(kind::META, meta, timeout)).await
                 } else {
                     unless_silent(servers, &server, &suspected, server.call(meta, timeout, deadline)).await
                 };

@@ -9,7 +9,7 @@
 //! | For how long is no other node elected? | `leader_lease` |
 //! | A node that has just started neither votes nor campaigns. | `restart_delay` |
 //! | No election overtakes one whose votes wait for a slow disk. | `vote_sync` |
-//! | Followers of a leader whose process is gone campaign when its lease ends. | `early_campaign` |
+//! | Followers of a silent leader campaign when its lease ends. | `early_campaign` |
 //! | A leader without a majority stops its heartbeats. | `check_quorum` |
 //! | So does a leader whose entries do not arrive. | `commit_stall` |
 //! | A leader hands over on request, and when its own disk hangs. | `transfer`, `disk_stall` |
