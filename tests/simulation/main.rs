@@ -19,6 +19,7 @@ mod distant;
 mod faults;
 mod features;
 mod feed_stories;
+mod holding_stories;
 mod host;
 mod large_files;
 mod lease_stories;

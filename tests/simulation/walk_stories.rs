@@ -32,11 +32,11 @@ async fn read(client: &Client, file: InodeId) -> Vec<u8> {
     Reader::new(client.share(file).await.unwrap()).read(0, 4096).await.unwrap().concat()
 }
 
-async fn chmod(client: &Client, inode: InodeId, mode: u32) {
+pub async fn chmod(client: &Client, inode: InodeId, mode: u32) {
     client.setattr_at(inode, SetAttr { mode: Some(mode), ..SetAttr::default() }, false).await.unwrap();
 }
 
-async fn find(client: &Client, dir: InodeId, name: Name) -> Attr {
+pub async fn find(client: &Client, dir: InodeId, name: Name) -> Attr {
     client.child_with_ttl(dir, name).await.unwrap().0
 }
 
@@ -49,7 +49,7 @@ pub async fn fill(maker: &Client, parent: InodeId, text: &str, count: u32) -> In
 }
 
 /// A new client that caches and writes back.
-fn mount(stage: &mut Stage) -> Client {
+pub fn mount(stage: &mut Stage) -> Client {
     // The leases of the previous client end, and so does the pause after their recall.
     stage.pass(600);
     let client = stage.client(0);

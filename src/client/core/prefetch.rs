@@ -138,7 +138,8 @@ impl Core {
         // All clients pass through the entries of the root.
         let mut path = self.path_of(dir);
         path.retain(|above| *above != ROOT_INODE);
-        let Some(window) = self.miss(prefetcher, path) else { return Vec::new() };
+        let is_quick = self.delegations.misses_quickly();
+        let Some(window) = self.miss(prefetcher, path).filter(|_| is_quick) else { return Vec::new() };
         let _turn = prefetcher.turn.lock().await;
         let with_dirs = prefetcher.includes_dirs(&window, is_dir);
         let cost = |attr: &Attr, _| {

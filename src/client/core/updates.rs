@@ -82,6 +82,7 @@ impl Core {
             {
                 return Ok(reply);
             }
+            let began = runtime::now();
             self.send_within_quotas(
                 session,
                 cred,
@@ -89,7 +90,7 @@ impl Core {
                 Some(self.delegations.prolong(deadline)),
             )
             .await
-            .inspect(|reply| self.delegations.note_sent(reply))
+            .inspect(|reply| self.delegations.note_sent(reply, began.elapsed()))
         })
     }
 
@@ -186,7 +187,8 @@ impl Core {
         // Other writes count by their claim: their publish may not fit into the log.
         let counts = update.can_be_logged() && (appends || !matches!(update, Update::Publish(_)));
         let first = *inodes.first().filter(|_| counts)?;
-        let is_busy = self.delegations.weigh((appends || !names.is_empty()).then_some(first), &inodes)?;
+        let is_busy =
+            self.delegations.weigh((appends || !names.is_empty()).then_some(first), appends, &inodes)?;
         let neighbours = self.prefetch_delegations(update).await;
         if !is_busy && neighbours.is_empty() {
             return None;

@@ -4,9 +4,11 @@
 //! Holds: a call may be dropped at every await, because the sender task does all work with the cluster.
 
 use std::pin::pin;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::heuristics::Heuristics;
 use super::log::{BATCH_LEN_MAX, Log};
 use super::{Delegations, State, SyncMark};
 use crate::ClientError;
@@ -87,22 +89,27 @@ impl Delegations {
         self.state.write().release_for(update);
     }
 
-    /// Notes the reply to an update that was not logged.
-    pub(crate) fn note_sent(&self, reply: &UpdateReply) {
+    /// Notes the reply to an update that was not logged, and how long the cluster took for it.
+    pub(crate) fn note_sent(&self, reply: &UpdateReply, took: Duration) {
+        if !self.is_on() {
+            return;
+        }
+        let heuristics = &mut self.state.write().heuristics;
+        heuristics.sent(took);
         if let UpdateReply::Made { attr, .. } = reply
             && attr.kind == FileKind::Dir
-            && self.is_on()
         {
-            self.state.write().heuristics.made(attr.inode, runtime::now());
+            heuristics.made(attr.inode, runtime::now());
         }
     }
 
-    /// Counts an update that needs `inodes`, and that changes a name in `grown` or appends to it. True if
-    /// they are worth taking even alone; `None` if they must be left to other clients.
-    pub(crate) fn weigh(&self, grown: Option<InodeId>, inodes: &[InodeId]) -> Option<bool> {
+    /// Counts an update that needs `inodes`, and that appends to `grown`, or else changes a name in it. True
+    /// if they are worth taking even alone; `None` if they must be left to other clients.
+    pub(crate) fn weigh(&self, grown: Option<InodeId>, appends: bool, inodes: &[InodeId]) -> Option<bool> {
         let (state, now) = (&mut *self.state.write(), runtime::now());
         let is_busy = grown.is_some_and(|inode| {
-            state.heuristics.changes(inode, now) || state.holds(inode) || self.prefetcher.pays(now)
+            let count = if appends { Heuristics::appends } else { Heuristics::changes };
+            count(&mut state.heuristics, inode, now) || state.holds(inode) || self.prefetcher.pays(now)
         });
         inodes.iter().all(|inode| state.may_have(*inode)).then_some(is_busy)
     }
@@ -118,6 +125,13 @@ impl Delegations {
         let is_untried = self.is_untried(inode);
         let mut state = self.state.write();
         is_untried && state.may_have(dir) && state.heuristics.misses_first(inode, runtime::now())
+    }
+
+    /// Counts a miss. True if the program is quick enough to gain from entries that are taken ahead.
+    pub(crate) fn misses_quickly(&self) -> bool {
+        let now = runtime::now();
+        let is_quick = self.state.write().heuristics.misses_quickly(now);
+        is_quick || self.prefetcher.pays(now)
     }
 
     /// Those of `inodes` and `neighbours` that one request should take. `None` if one of `inodes` must be

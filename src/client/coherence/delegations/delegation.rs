@@ -16,8 +16,8 @@ use crate::connection::metadata::session::Session;
 use crate::namespace::DelegatedRecords;
 use crate::runtime::{self, Instant};
 use crate::types::{
-    Claim, Cred, Epoch, Extent, ExtentSource, FsResult, INLINE_LEN_MAX, InodeId, Logged, Name, Query,
-    QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
+    Claim, Cred, Epoch, Extent, ExtentSource, FileKind, FsResult, INLINE_LEN_MAX, InodeId, Logged, Name,
+    Query, QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
 };
 
 /// A delegation ends after this time without a change, so that nobody has to wait if an idle mount dies.
@@ -193,6 +193,12 @@ impl Delegation {
             extents.retain(|extent| extent.end() > *offset && extent.offset < offset.saturating_add(*len));
         }
         Some(answer)
+    }
+
+    /// `None` if the inode is not delegated.
+    pub(super) fn kind_of(&self, inode: InodeId) -> Option<FileKind> {
+        let query = self.records.has(inode).then(|| Query::Here { start: inode, names: Vec::new() })?;
+        Some(self.records.answer(&Cred::root(), &query)?.ok()?.attrs().pop()?.kind)
     }
 
     /// Notes that a kernel is about to get an answer. Returns how long the kernel may keep it.

@@ -1,7 +1,9 @@
 //! Guesses which inodes are worth taking: those that this client changes again and again, and that no other
 //! client has needed lately.
 //!
-//! Taking an inode has a cost: one command in the raft log, and one request for the inode's records.
+//! Taking an inode has a cost: one command in the raft log, and one request for the inode's records. And if
+//! the holder dies, the inode is blocked until the session ends, a directory with all paths through it. So
+//! the client holds a directory that it has not just made only while changes of it come quickly.
 //! Holds: only speed depends on this file, not correctness. The caller passes the current time to the methods
 //! as `now`.
 //! Not here: the inodes that are taken ahead of a program (`crate::prefetch`).
@@ -11,13 +13,26 @@ use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use crate::runtime::{Backoff, Instant};
-use crate::types::{InodeId, ROOT_INODE, Version};
+use crate::types::{FileKind, InodeId, ROOT_INODE, Version};
 
 /// When the client changes an inode several times in a row, it sends this many of the changes to the cluster
 /// one by one. At the next change, it takes the inode.
 const CHANGES_MIN: u32 = 3;
 /// Two changes count as "in a row" if the second follows the first within this time.
 const GAP_MAX: Duration = Duration::from_secs(1);
+/// A change comes "quickly" if it follows the last one within this time, plus that of [`UPDATES_PER_FILE`]
+/// updates. A slower program hardly waits for the cluster, so write-back would not speed it up.
+const QUICK_GAP: Duration = Duration::from_millis(100);
+/// How many updates a program may send for one file, between two changes of its directory.
+const UPDATES_PER_FILE: u32 = 6;
+/// An old directory stays while it has this many changes in the time of as many quick ones.
+const KEPT_CHANGES: u32 = 10;
+/// Replaces [`CHANGES_MIN`] for a directory that was taken in vain. An editor makes fewer to save a file.
+const WARY_CHANGES_MIN: u32 = 16;
+/// A directory counts as new for this long after the client has made it.
+const NEW_FOR: Duration = Duration::from_secs(10);
+/// Time between two searches for taken inodes that are not worth holding.
+const REVIEW_PERIOD: Duration = Duration::from_millis(250);
 /// Holding an inode was worth a recall if the client has logged this many changes of it, over this time.
 const WORTH_RECALL: (u32, Duration) = (8, Duration::from_millis(100));
 /// After such a recall, the client leaves the inode to others for this long: enough for one look.
@@ -43,17 +58,37 @@ struct Streak {
 }
 
 impl Streak {
-    fn add(&mut self, count: u32, now: Instant) -> u32 {
-        let before = if self.last.is_some_and(|last| now < last + GAP_MAX) { self.count } else { 0 };
+    fn add(&mut self, count: u32, gap_max: Duration, now: Instant) -> u32 {
+        let before = if self.last.is_some_and(|last| now < last + gap_max) { self.count } else { 0 };
         *self = Self { count: before.saturating_add(count), last: Some(now) };
         self.count
     }
 }
 
+/// A period in which a taken inode must prove that it is worth holding.
+#[derive(Clone, Copy, Debug)]
+struct Trial {
+    since: Instant,
+    change_count: u32,
+    /// True if the inode has passed an earlier trial.
+    has_paid: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Heuristics {
     changes: BTreeMap<InodeId, Streak>,
+    quick_changes: BTreeMap<InodeId, Streak>,
     misses: BTreeMap<InodeId, Streak>,
+    /// The misses of all inodes that came quickly.
+    quick_misses: Streak,
+    /// How long the latest updates took that were sent by themselves.
+    update_times: [Option<Duration>; 3],
+    /// When the client made a directory.
+    made: BTreeMap<InodeId, Instant>,
+    trials: BTreeMap<InodeId, Trial>,
+    next_review: Option<Instant>,
+    /// Directories that were taken after quick changes, and had hardly any more.
+    taken_in_vain: BTreeMap<InodeId, ()>,
     /// For delegated inodes: the number of logged changes, and the time of the first.
     logged: BTreeMap<InodeId, (u32, Instant)>,
     /// When an inode was given up, and for how long.
@@ -79,9 +114,78 @@ impl Heuristics {
         slot(&mut self.changes, inode).or_default()
     }
 
-    /// Counts a change of an inode. True if the inode is changed again and again.
-    pub(super) fn changes(&mut self, inode: InodeId, now: Instant) -> bool {
-        self.streak(inode).add(1, now) > CHANGES_MIN
+    /// See [`QUICK_GAP`]. The shortest update counts, because the others may have waited for a recall.
+    fn quick_gap(&self) -> Duration {
+        let update_time = self.update_times.into_iter().flatten().min().unwrap_or_default();
+        GAP_MAX.min(QUICK_GAP + update_time * UPDATES_PER_FILE)
+    }
+
+    fn is_new(&self, dir: InodeId, now: Instant) -> bool {
+        self.made.get(&dir).is_some_and(|at| now < *at + NEW_FOR)
+    }
+
+    /// Notes how long an update took that was sent by itself.
+    pub(super) fn sent(&mut self, took: Duration) {
+        self.update_times.rotate_right(1);
+        self.update_times[0] = Some(took);
+    }
+
+    /// Counts an append to a file. True if the file is worth taking.
+    pub(super) fn appends(&mut self, file: InodeId, now: Instant) -> bool {
+        self.streak(file).add(1, GAP_MAX, now) > CHANGES_MIN
+    }
+
+    /// Counts a change of a name. True if the directory is worth taking.
+    pub(super) fn changes(&mut self, dir: InodeId, now: Instant) -> bool {
+        let (is_repeated, gap) = (self.streak(dir).add(1, GAP_MAX, now) > CHANGES_MIN, self.quick_gap());
+        let needed = if self.taken_in_vain.contains_key(&dir) { WARY_CHANGES_MIN } else { CHANGES_MIN };
+        let is_quick = slot(&mut self.quick_changes, dir).or_default().add(1, gap, now) > needed;
+        is_quick || (is_repeated && self.is_new(dir, now))
+    }
+
+    /// Notes that an inode has joined the delegation.
+    pub(super) fn took(&mut self, inode: InodeId, now: Instant) {
+        if !self.is_new(inode, now) {
+            let trial = Trial { since: now, change_count: 0, has_paid: false };
+            *slot(&mut self.trials, inode).or_insert(trial) = trial;
+        }
+    }
+
+    /// The taken inodes that are not worth holding: old directories that change only now and then, and files
+    /// that have not changed at all. `kind_of` knows the inodes that are still delegated.
+    pub(super) fn review(
+        &mut self,
+        kind_of: impl Fn(InodeId) -> Option<FileKind>,
+        now: Instant,
+    ) -> Vec<InodeId> {
+        let (mut idle, period) = (Vec::new(), self.quick_gap() * KEPT_CHANGES);
+        if self.next_review.is_some_and(|next| now < next) {
+            return idle;
+        }
+        self.next_review = Some(now + REVIEW_PERIOD);
+        self.trials.retain(|inode, trial| {
+            if now < trial.since + period {
+                return true;
+            }
+            match kind_of(*inode) {
+                Some(FileKind::Dir) if trial.change_count >= KEPT_CHANGES => {
+                    *trial = Trial { since: now, change_count: 0, has_paid: true };
+                    self.taken_in_vain.remove(inode);
+                    return true;
+                }
+                Some(FileKind::Dir) => {
+                    let streak = self.quick_changes.remove(inode).unwrap_or_default();
+                    if !trial.has_paid && streak.count > CHANGES_MIN {
+                        slot(&mut self.taken_in_vain, *inode).or_default();
+                    }
+                    idle.push(*inode);
+                }
+                Some(_) if trial.change_count == 0 => idle.push(*inode),
+                Some(_) | None => {}
+            }
+            false
+        });
+        idle
     }
 
     /// True if the inode is changed again and again, and the client may have a delegation.
@@ -102,18 +206,28 @@ impl Heuristics {
 
     /// Notes a new directory, so that the client takes the directory at the first change in it.
     pub(super) fn made(&mut self, dir: InodeId, now: Instant) {
-        self.streak(dir).add(CHANGES_MIN, now);
+        self.streak(dir).add(CHANGES_MIN, GAP_MAX, now);
+        slot(&mut self.made, dir).or_insert(now);
     }
 
     /// Counts a change of an inode that is not delegated. True for the first in a row.
     pub(super) fn misses_first(&mut self, inode: InodeId, now: Instant) -> bool {
-        slot(&mut self.misses, inode).or_default().add(1, now) == 1
+        slot(&mut self.misses, inode).or_default().add(1, GAP_MAX, now) == 1
+    }
+
+    /// Counts a miss of any inode. True if the latest misses came quickly.
+    pub(super) fn misses_quickly(&mut self, now: Instant) -> bool {
+        let gap = self.quick_gap();
+        self.quick_misses.add(1, gap, now) > CHANGES_MIN
     }
 
     /// Counts a change of a delegated inode.
     pub(super) fn logged(&mut self, inode: InodeId, now: Instant) {
         let (count, _) = slot(&mut self.logged, inode).or_insert((0, now));
         *count = count.saturating_add(1);
+        if let Some(trial) = self.trials.get_mut(&inode) {
+            trial.change_count = trial.change_count.saturating_add(1);
+        }
     }
 
     /// Notes that another client needs a delegated inode. True if holding it was worth the recall.
@@ -188,6 +302,22 @@ impl Heuristics {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_old_directory_needs_changes_that_are_quick_for_the_link() {
+        let (ms, dir, start) = (Duration::from_millis, InodeId(7), crate::runtime::now());
+        for (update_ms, gap_ms, is_new, is_taken) in
+            [(2, 20, false, true), (2, 500, false, false), (2, 500, true, true), (100, 500, false, true)]
+        {
+            let mut heuristics = Heuristics::default();
+            [update_ms, 900].into_iter().for_each(|took| heuristics.sent(ms(took)));
+            if is_new {
+                heuristics.made(dir, start);
+            }
+            let taken = (0..9).any(|n| heuristics.changes(dir, start + ms(gap_ms * n)));
+            assert_eq!(taken, is_taken, "{update_ms} {gap_ms} {is_new}");
+        }
+    }
 
     #[test]
     fn a_look_costs_a_moment_and_a_rival_gets_more_and_more_time() {

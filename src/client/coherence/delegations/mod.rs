@@ -120,6 +120,15 @@ impl State {
         }
     }
 
+    /// Gives up the inodes that are not worth holding. While the log is late, few changes prove nothing.
+    fn release_idle(&mut self) {
+        let delegation = self.delegation.as_mut().filter(|delegation| delegation.is_usable());
+        let Some(delegation) = delegation.filter(|_| !self.log.is_overdue()) else { return };
+        for inode in self.heuristics.review(|inode| delegation.kind_of(inode), runtime::now()) {
+            delegation.release(inode, &mut self.log);
+        }
+    }
+
     /// Gives all inodes up.
     fn end(&mut self) {
         if let Some(delegation) = &mut self.delegation {

@@ -83,7 +83,7 @@ pub(crate) async fn serve(sender: Sender, stop: StopSignal) {
 
 impl Sender {
     /// Waits until a batch is due, or a call asks this task to take inodes. While waiting, ends the
-    /// delegation if its session is gone or [`Delegation::should_end`] says so.
+    /// delegation if its session is gone or [`Delegation::should_end`] says so, and releases idle inodes.
     async fn next_work(&self) {
         loop {
             let next_look = {
@@ -92,6 +92,10 @@ impl Sender {
                     delegation.session.is_gone() || delegation.should_end(self.connection.epoch())
                 }) {
                     state.end();
+                }
+                // A walk is about to reach the entries that were taken ahead.
+                if !self.delegations.prefetcher.pays(now) {
+                    state.release_idle();
                 }
                 if !state.take_requests.is_empty() || state.log.due().is_some_and(|due| due <= now) {
                     return;
@@ -409,7 +413,9 @@ impl Sender {
             self.connection.tokens.reserve(ids.clone());
             delegation.records.set_ids(ids);
         }
-        inodes.retain(|inode| !delegation.records.has(*inode));
+        for inode in inodes.extract_if(.., |inode| delegation.records.has(*inode)) {
+            state.heuristics.took(inode, delegation.busy);
+        }
         inodes.into_iter().for_each(|inode| state.release(inode));
         Ok(())
     }
