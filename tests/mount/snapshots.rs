@@ -34,7 +34,10 @@ async fn a_snapshot_has_all_that_had_returned_or_names_the_mount() {
     older.close().await;
     a.terminate().await;
     b.pause();
-    assert_eq!(client.create_snapshot("/", "in doubt").await.unwrap().silent.len(), 1);
+    assert_eq!(
+        client.create_snapshot("/", "beside a mount that holds nothing").await.unwrap().silent.len(),
+        0
+    );
     b.kill();
     for dir in ["/wal", "/delete"] {
         client.remove_tree(dir).await.unwrap();

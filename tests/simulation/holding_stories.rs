@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
+use futures::future::{BoxFuture, join_all};
+use pohmelfs::client::{Client, ClientOptions, OpenOptions};
 use pohmelfs::runtime;
+use pohmelfs::types::space::{Account, Limit};
 use pohmelfs::types::{InodeId, ROOT_INODE};
 
-use super::cluster::META;
+use super::cluster::{META, meta_addresses};
 use super::delegation_stories::{mkdir, name};
+use super::host::Host;
 use super::stage::{SHORT, Stage};
 use super::walk_stories::{chmod, fill, find, mount, write};
 
@@ -102,4 +106,73 @@ fn unpacking_into_an_old_directory_is_written_back_on_near_and_far_links() {
         println!("round trip {round_trip_ms} ms: {entries} log entries for {FILE_COUNT} files, {usage:?}");
         assert!(entries < FILE_COUNT / 8, "{entries} log entries, {usage:?}");
     }
+}
+
+/// Starts a mount on a host of its own, and stops that host after `work`.
+fn stop_after(stage: &mut Stage, work: impl FnOnce(Client) -> BoxFuture<'static, ()> + Send + 'static) {
+    let mut host = Host::new(&stage.network, "mount", Box::new(|_disk| Box::pin(std::future::pending())));
+    host.start();
+    let runtime = host.ask(async { tokio::runtime::Handle::current() }).unwrap();
+    stage.hosts.push(host);
+    let (done, is_done) = std::sync::mpsc::channel();
+    runtime.spawn(async move {
+        let mount =
+            Client::connect_with_key(&meta_addresses(), ClientOptions::default(), None).await.unwrap();
+        work(mount.clone()).await;
+        done.send(()).unwrap();
+        std::future::pending::<()>().await;
+    });
+    stage.until(|_| is_done.try_recv().ok());
+    stage.hosts.last_mut().unwrap().is_paused = true;
+}
+
+/// One mount has written and holds nothing, one has a delegation, and one a claim on a file with two names.
+/// They die together with the leader, so the next one knows only what the namespace says.
+#[test]
+fn snapshots_and_quotas_wait_only_for_dead_mounts_that_hold_something_there() {
+    let (mut stage, team) = with_old_files(2);
+    let admin = stage.client(1);
+    let (maker, mut limit) = (admin.clone(), Limit::default());
+    limit.bytes = Some(1 << 30);
+    stage.run(async move {
+        for dir in ["/held/below", "/claimed", "/linked"] {
+            maker.mkdir_all(dir, 0o755).await.unwrap();
+        }
+        maker.write("/claimed/file", "old").await.unwrap();
+        maker.link("/claimed/file", "/linked/file").await.unwrap();
+        maker.set_quota(Account::Dir(ROOT_INODE), Limit::default(), false).await.unwrap();
+    });
+    let write_to = |path: &'static str, closes: bool| {
+        move |mount: Client| -> BoxFuture<'static, ()> {
+            Box::pin(async move {
+                let file = mount.open(path, OpenOptions::writing()).await.unwrap();
+                file.write_coherently(mount.cred(), 0, "new".into()).await.unwrap();
+                if closes {
+                    file.close().await.map(drop).unwrap()
+                } else {
+                    std::mem::forget(file)
+                }
+                runtime::sleep(HALF_SECOND / 2).await;
+            })
+        }
+    };
+    stop_after(&mut stage, write_to("/team/0", true));
+    stop_after(&mut stage, write_to("/claimed/file", false));
+    stop_after(&mut stage, |mount| {
+        Box::pin(async move {
+            mount.start_write_back();
+            fill(&mount, mount.stat("/held/below").await.unwrap().inode, "new", 9).await;
+        })
+    });
+    stage.hosts[0].kill();
+    stage.leader();
+    stage.run(async move {
+        let began = runtime::now();
+        assert_eq!(admin.create_snapshot("/team", "s").await.unwrap().silent.len(), 0);
+        assert_eq!(admin.set_quota(Account::Dir(team), limit, false).await.unwrap().len(), 0);
+        assert!(began.elapsed() < HALF_SECOND * 2, "three flushes took {:?}", began.elapsed());
+        let snapshots = ["/held", "/claimed", "/linked", "/"].map(|dir| admin.create_snapshot(dir, "s"));
+        let named = join_all(snapshots).await.into_iter().map(|snapshot| snapshot.unwrap().silent.len());
+        assert_eq!(Vec::from_iter(named), [1, 1, 1, 2]);
+    });
 }

@@ -156,6 +156,7 @@ fn golden_meta_messages() {
             super::space::requests(),
             super::snapshots::requests(),
             super::feed::requests(),
+            super::snapshots::flushes_below(),
         ]
         .concat(),
     );

@@ -95,6 +95,10 @@ pub(super) fn requests() -> Vec<MetaRequest> {
         .collect()
 }
 
+pub(super) fn flushes_below() -> Vec<MetaRequest> {
+    vec![MetaRequest::FlushBelow(DIR, flush())]
+}
+
 pub(super) fn replies() -> Vec<MetaReply> {
     let name = Name::new("a").unwrap();
     let answers = [

@@ -22,6 +22,7 @@ mod extents;
 pub mod feed;
 #[cfg(test)]
 mod golden;
+mod holdings;
 mod inspect;
 mod locks;
 mod lookup;
@@ -63,6 +64,8 @@ pub use confinement::{Verdict, delegations_on_the_way, judge, told_by_answer, to
 pub use delegated::Basis;
 pub use delegated::{DelegatedRecords, delegated_records};
 pub use delegations::{DelegationFinder, checked_delegations, delegation_of, delegation_on, needed_by};
+#[doc(hidden)]
+pub use holdings::HoldingsSearch;
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
     level_in, map, orders, orphans, reclaim_queue, remembered, session_alive, sessions, superblock,

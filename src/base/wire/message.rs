@@ -225,6 +225,9 @@ pub enum MetaRequest {
     /// The changes below a watched directory; any server answers.
     #[doc(hidden)]
     Feed(crate::types::feed::FeedQuery),
+    /// Like `Flush`, but waits for a silent mount only if it holds something in or below this directory.
+    #[doc(hidden)]
+    FlushBelow(InodeId, crate::types::snapshots::Flush),
 }
 
 /// Maximum number of troubles in one report of a data server.

@@ -75,7 +75,7 @@ impl Need {
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
             MetaRequest::Claims(ClaimsRequest::End(_)) | MetaRequest::Abandon(_) => Self::Write,
             MetaRequest::Past { .. } | MetaRequest::Feed(_) => Self::Read,
-            MetaRequest::Flush(_) => Self::Write,
+            MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) => Self::Write,
             MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
             MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
             // The reply contains records, which may show files that a confined key must not see. So the key
@@ -222,6 +222,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Past { .. }
         | MetaRequest::Feed(_)
         | MetaRequest::Flush(_)
+        | MetaRequest::FlushBelow(..)
         | MetaRequest::Space { .. }
         | MetaRequest::Page(_)
         | MetaRequest::Check
@@ -263,6 +264,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         // A key that is bound to a directory may read the attributes of the directories above that directory.
         // So it may read their policies too.
         MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
+        MetaRequest::FlushBelow(dir, _) => Some(vec![(*dir, Use::Checked)]),
         MetaRequest::Peek(Peek::Ask(claim)) => Some(vec![(claim.inode, Use::Checked)]),
         // Every key may look at the root. The answer itself keeps to the key's bounds.
         MetaRequest::Past { .. } | MetaRequest::Flush(_) | MetaRequest::Feed(_) => {

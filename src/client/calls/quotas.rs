@@ -38,13 +38,14 @@ impl Client {
         force: bool,
     ) -> Result<Vec<String>, ClientError> {
         let old = self.counted_limit(account).await?;
+        let dir = if let Account::Dir(dir) = account { Some(dir) } else { None };
         let is_lower = |new: Option<u64>, old: Option<u64>| new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX);
         if is_lower(limit.bytes, old.bytes) || is_lower(limit.inodes, old.inodes) {
             // Writes that have returned must count as used, and must not be refused.
-            self.flush_mounts().await?;
+            self.flush_mounts(dir).await?;
         }
         self.update_space(SpaceUpdate::SetLimit { account, limit, force }).await?;
-        if limit == Limit::default() { Ok(Vec::new()) } else { self.flush_mounts().await }
+        if limit == Limit::default() { Ok(Vec::new()) } else { self.flush_mounts(dir).await }
     }
 
     /// As [`Client::set_quota`], but waits for no mount: for an unused directory, or for a higher limit.

@@ -46,7 +46,7 @@ impl Client {
         received: Option<(u128, Timestamp)>,
     ) -> Result<Snapshot, ClientError> {
         refuse(Snapshot::flaw_of_name(name))?;
-        let silent = self.flush_mounts().await?;
+        let silent = self.flush_mounts(Some(dir)).await?;
         let (id, received) = received.unzip();
         let id = id.unwrap_or_else(runtime::random_u128);
         let new = NewSnapshot { dir, name: name.to_owned(), id, received, silent };
@@ -56,14 +56,22 @@ impl Client {
         }
     }
 
-    /// Makes all mounts learn the quotas and store their changes. Names those that have not confirmed it.
-    pub(crate) async fn flush_mounts(&self) -> Result<Vec<String>, ClientError> {
+    /// Makes all mounts learn the quotas and store their changes. Names those that have not confirmed it,
+    /// except for silent ones that hold nothing below `dir`, or with `None` nothing at all.
+    pub(crate) async fn flush_mounts(&self, mut dir: Option<InodeId>) -> Result<Vec<String>, ClientError> {
         let mut flush = Flush { round: runtime::random_u64(), ..Flush::default() };
         while !flush.is_over() {
-            flush = match self.ask_uncached(MetaRequest::Flush(flush)).await? {
-                MetaReply::Flush(flush) => flush,
-                other => return Err(unexpected(&other)),
+            let request = match dir {
+                Some(dir) => MetaRequest::FlushBelow(dir, flush.clone()),
+                None => MetaRequest::Flush(flush.clone()),
             };
+            match self.ask_uncached(request).await {
+                Ok(MetaReply::Flush(next)) => flush = next,
+                Ok(other) => return Err(unexpected(&other)),
+                // If the key may not use the directory, the update that follows reports why.
+                Err(e) if dir.is_some() && (e.is_unknown_to_servers() || e.is_about_key()) => dir = None,
+                Err(e) => return Err(e),
+            }
         }
         Ok(flush.silent())
     }

@@ -101,6 +101,7 @@ impl Watch for Plain<'_> {
             MetaRequest::Query { query: Query::LockWaits { .. }, .. }
                 | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
                 | MetaRequest::Flush(_)
+                | MetaRequest::FlushBelow(..)
                 | MetaRequest::Feed(_)
                 | MetaRequest::Peek(Peek::Ask(_))
         )

@@ -18,20 +18,22 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard, oneshot};
 
 use super::overdue_recalls::OverdueRecalls;
+use super::silent_writers::SilentWriters;
 use crate::namespace::{self, Op};
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
 use crate::types::snapshots::Flush;
-use crate::types::{Claim, ClaimKind, InodeId, RangeClaim, SessionId, Update};
+use crate::types::{Claim, ClaimKind, InodeId, ROOT_INODE, RangeClaim, SessionId, Update};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::wire::claims::{ClaimsRequest, Peek, Written};
+use crate::wire::message::MetaReply;
 
 /// A recall is repeated after this time: it may have been lost, or the writer's session may have ended.
 const RECALL_PERIOD: Duration = Duration::from_millis(100);
@@ -53,6 +55,7 @@ pub(crate) struct Claims {
     ended: Notify,
     /// The latest answers to flushes. One that is dropped here only makes its client flush again.
     flushed: Mutex<VecDeque<Claim>>,
+    silent_writers: SilentWriters,
     /// For each file, a queue of the updates that wait for the file. The updates run in order of arrival. So
     /// a writer that claims the file again and again cannot keep the other updates waiting for ever.
     queues: Mutex<BTreeMap<InodeId, Weak<Queue<()>>>>,
@@ -88,6 +91,7 @@ impl Claims {
             signals,
             ended,
             flushed,
+            silent_writers: SilentWriters::default(),
             queues,
             starved,
             peeks,
@@ -161,8 +165,18 @@ impl Claims {
         runtime::timeout(ClaimsRequest::WAIT_MAX, told).await.ok()?.ok()
     }
 
-    /// Asks the writers to store their changes, and waits a moment for their answers.
-    pub(crate) async fn flush(&self, mut flush: Flush) -> Result<Flush, RpcError> {
+    /// [`Claims::flush`] for a client. Without a directory, the flush covers the whole namespace.
+    pub(crate) fn answer_flush(
+        &self,
+        flush: Flush,
+        dir: Option<InodeId>,
+    ) -> BoxFuture<'_, Result<MetaReply, RpcError>> {
+        Box::pin(async move { self.flush(flush, &[dir.unwrap_or(ROOT_INODE)]).await.map(MetaReply::Flush) })
+    }
+
+    /// Asks the writers to store their changes, and waits a moment for their answers. A writer that does not
+    /// fetch the question is awaited only if it holds something in or below `dirs`.
+    pub(crate) async fn flush(&self, mut flush: Flush, dirs: &[InodeId]) -> Result<Flush, RpcError> {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         self.linearizer.linearize(until).await?;
         let (mut writers, round) = (self.reader.read(|view, _| namespace::writers(view))?, flush.round);
@@ -177,6 +191,7 @@ impl Claims {
         }
         let all = BTreeSet::from_iter(flush.waiting.keys().map(|session| Claim::of_flush(*session, round)));
         let (_wanting, mut next_recall) = (Wanting(self, all), runtime::now());
+        let (mut searches, mut has_asked) = (self.silent_writers.resume(round, dirs), false);
         loop {
             let mut ended = pin!(self.ended.notified());
             ended.as_mut().enable();
@@ -191,13 +206,24 @@ impl Claims {
             flush.failed.extend(gone.filter(|_| flush.wait_count > 0));
             let now = runtime::now();
             if flush.waiting.is_empty() || now >= until {
+                if !flush.waiting.is_empty() {
+                    self.silent_writers.suspend(searches);
+                }
                 return Ok(Flush { wait_count: flush.wait_count.saturating_add(1), ..flush });
             }
             if now >= next_recall {
                 next_recall = now + RECALL_PERIOD;
+                if std::mem::replace(&mut has_asked, true) {
+                    let is_silent =
+                        |id: &SessionId| self.wanted.lock().contains(&Claim::of_flush(*id, round));
+                    searches
+                        .examine(&self.reader, flush.waiting.keys().copied().filter(is_silent).collect())?;
+                }
                 flush.waiting.keys().for_each(|session| self.tell(Claim::of_flush(*session, round)));
             }
-            if runtime::timeout_at(until.min(next_recall), ended).await.is_err() {
+            if let Some(idle) = self.silent_writers.step(&self.reader, &mut searches).await? {
+                flush.waiting.retain(|session, _| !idle.contains(session));
+            } else if runtime::timeout_at(until.min(next_recall), ended).await.is_err() {
                 writers = self.reader.read(|view, _| namespace::writers(view))?;
             }
         }

@@ -8,4 +8,5 @@ pub(crate) mod claims;
 pub(crate) mod delegations;
 pub(crate) mod leases;
 mod overdue_recalls;
+mod silent_writers;
 pub(crate) mod tenants;

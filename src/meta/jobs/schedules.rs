@@ -125,8 +125,9 @@ impl<'a> Schedules<'a> {
         }
         line.running();
         let mut flush = Flush { round: runtime::random_u64(), ..Flush::default() };
+        let dirs = Vec::from_iter(wanted.iter().map(|(dir, ..)| *dir));
         while !flush.is_over() {
-            flush = parts.claims.flush(flush).await?;
+            flush = parts.claims.flush(flush, &dirs).await?;
         }
         for (dir, period, due) in wanted {
             let name = format!(

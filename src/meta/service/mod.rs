@@ -328,6 +328,7 @@ impl Service {
             | MetaRequest::Peek(_)
             | MetaRequest::Claims(_)
             | MetaRequest::Flush(_)
+            | MetaRequest::FlushBelow(..)
             | MetaRequest::Owner(_)
             | MetaRequest::History(Sign { .. })
             | MetaRequest::Abandon(_)
@@ -497,7 +498,8 @@ impl Service {
         match request {
             MetaRequest::Peek(peek) => Ok(MetaReply::Peeked(self.claims.peek(peek).await)),
             MetaRequest::Claims(request) => Ok(MetaReply::Claims(self.claims.answer(request).await?)),
-            MetaRequest::Flush(flush) => Box::pin(self.claims.flush(flush)).await.map(MetaReply::Flush),
+            MetaRequest::Flush(flush) => self.claims.answer_flush(flush, None).await,
+            MetaRequest::FlushBelow(dir, flush) => self.claims.answer_flush(flush, Some(dir)).await,
             MetaRequest::KeepAlive(keep_alive) => self.keep_alive(leader, &keep_alive).await,
             MetaRequest::Register { spec, cluster } => {
                 self.data_servers.register(leader, spec, cluster).await
@@ -604,7 +606,7 @@ fn level_of(request: &MetaRequest) -> Level {
         }
         MetaRequest::Rights(request) if request.changes() => Level::RIGHTS,
         MetaRequest::Order(order) => Recovery::level_of(*order),
-        MetaRequest::Flush(_) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
+        MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
         MetaRequest::Feed(_) => Level::FEED,
         _ => Level::FIRST,
     }

@@ -54,18 +54,16 @@ pub fn claims_in_the_way(
 
 /// The record of a file that may have claims.
 fn claimed(view: &dyn View, inode: InodeId) -> Result<Option<Inode>, ViewError> {
-    // The version byte shows whether a record can hold a claim, so most records need not be decoded.
-    let record = view.get(&keys::inode(inode))?.filter(|r| {
-        matches!(
-            r.first().map(|v| v & !Inode::HINTED),
-            Some(
-                StoredInodeClaimed::VERSION
-                    | StoredInodeRangeClaimed::VERSION
-                    | StoredInodeDelegated::VERSION
-            )
-        )
-    });
+    let record = view.get(&keys::inode(inode))?.filter(|record| may_be_claimed(record));
     record.map(|record| Inode::decode(&record)).transpose()
+}
+
+/// The version byte shows whether a record can hold a claim or a delegation, so most need not be decoded.
+pub(in crate::namespace) fn may_be_claimed(record: &[u8]) -> bool {
+    matches!(
+        record.first().map(|v| v & !Inode::HINTED),
+        Some(StoredInodeClaimed::VERSION | StoredInodeRangeClaimed::VERSION | StoredInodeDelegated::VERSION)
+    )
 }
 
 /// The claims on the files whose attributes or contents are in `reply`.
