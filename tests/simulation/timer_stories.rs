@@ -144,3 +144,55 @@ fn a_longer_round_trip_is_a_trouble_that_names_the_timers_to_set() {
     assert!(trouble.what.contains("round trip") && trouble.what.contains("takes 22"), "{trouble:?}");
     assert!(trouble.hint.contains("heartbeat_ms = 250"), "{trouble:?}");
 }
+
+impl Stage {
+    fn newest_term(&mut self) -> u64 {
+        let leader = self.leader();
+        self.status(leader).unwrap().meta.unwrap().term
+    }
+
+    /// Stops the leader for `millis`, `count` times. Returns the number of elections.
+    fn stall_leaders(&mut self, count: usize, millis: u64) -> u64 {
+        let before = self.newest_term();
+        for _ in 0..count {
+            let leader = self.leader();
+            self.hosts[leader].is_paused = true;
+            self.pass(millis);
+            self.hosts[leader].is_paused = false;
+            self.pass(700);
+        }
+        self.newest_term() - before
+    }
+}
+
+#[test]
+fn leaders_that_keep_stalling_are_tolerated_until_all_is_calm_again() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    let elections =
+        [(4, 600), (5, 600), (1, 1000), (5, 2000)].map(|(count, ms)| stage.stall_leaders(count, ms));
+    assert!(matches!(elections, [1 | 2, 0, 0, 0]), "{elections:?}");
+    stage.pass(65_000);
+    assert_eq!(stage.stall_leaders(1, 600), 1);
+}
+
+/// Near misses have raised the tolerance of both followers to 3.2 s. Silence breaks a connection sooner.
+#[test]
+fn tolerant_followers_replace_a_killed_leader_at_once_and_a_silent_or_deaf_one_later() {
+    for (fault, expected) in [("killed", 350..530), ("silent", 2000..3400), ("deaf", 350..7000)] {
+        let mut stage = Stage::new(1, [SHORT; META]);
+        assert_eq!([320, 600, 1200].map(|millis| stage.stall_leaders(1, millis)), [0; 3]);
+        stage.assert_exact_after(|stage| {
+            match fault {
+                "killed" => stage.hosts[0].kill(),
+                "silent" => stage.hosts[0].is_paused = true,
+                _ => (1..META).for_each(|follower| stage.network.cut(follower, 0, true)),
+            }
+            let began = stage.at;
+            let leads =
+                |stage: &Stage, server| stage.status(server).unwrap().meta.unwrap().raft_state == "leader";
+            stage.until(|stage| (1..META).find(|server| leads(stage, *server)));
+            let pause = (stage.at - began).as_millis();
+            assert!(expected.contains(&pause), "{fault}: {pause} ms");
+        });
+    }
+}

@@ -85,8 +85,8 @@ type Metrics = openraft::RaftMetrics<TypeConfig>;
 type MetricsWatch = openraft::alias::WatchReceiverOf<TypeConfig, Metrics>;
 
 /// A leader stops saying that it leads when no majority has acknowledged it for this many times
-/// `election_max` (the leader's lease). Its followers elect another leader sooner: 1 to 2 times
-/// `election_max` after they last heard from it.
+/// `election_max` (the leader's lease). Its followers usually elect another leader sooner
+/// (`election/early_campaign`).
 const LEASES_UNHEARD: u32 = 3;
 
 /// Who leads, and since which term.
@@ -218,9 +218,14 @@ impl Consensus {
                         let lag = latest.1.filter(|_| !is_alone()).map_or(Duration::ZERO, |at| at.elapsed());
                         self.shared.network.check_quorum.note(now.current_term, lag);
                     }
-                } else if let Some((term, _)) = acknowledged.take() {
-                    self.shared.network.check_quorum.step_down(term);
+                } else if let Some((term, heard)) = acknowledged.take() {
+                    let Network { check_quorum, tolerance, .. } = &self.shared.network;
+                    if let Some(heard) = heard.filter(|_| !check_quorum.has_resigned(term)) {
+                        tolerance.replaced(heard.elapsed());
+                    }
+                    check_quorum.step_down(term);
                 }
+                self.shared.network.tolerance.enter(now.current_term);
                 (leader_of(&now), failure_of(&now), now.running_state.is_ok())
             };
             // When openraft panics, it closes the metrics channel without reporting an error. So create an

@@ -26,6 +26,7 @@ use super::super::Machine;
 use super::commit_notices::with_next_entries;
 use super::config::{Peers, Timers};
 use super::election::check_quorum::CheckQuorum;
+use super::election::tolerance::Tolerance;
 use super::election::vote_sync::VoteSync;
 use super::links::Links;
 use super::machine::{Snapshot, SnapshotFileRef};
@@ -84,6 +85,7 @@ pub(super) struct Network {
     pub(super) check_quorum: CheckQuorum,
     pub(super) links: Links,
     pub(super) vote_sync: VoteSync,
+    pub(super) tolerance: Tolerance,
     /// The highest commit index that this node has announced to a peer.
     pub(super) announced: Arc<AtomicU64>,
     /// The cluster whose peers this node connects to. Until `set_cluster` is called, it is the cluster named
@@ -103,6 +105,7 @@ impl Network {
             check_quorum: CheckQuorum::new(timers.election_max),
             links: Links::default(),
             vote_sync: VoteSync::default(),
+            tolerance: Tolerance::new(&timers),
             timers,
             disk,
             machine,
@@ -198,6 +201,7 @@ impl Network {
             machine: self.machine.clone(),
             snapshot_sends: self.snapshot_sends.clone(),
             vote_sync: self.vote_sync.clone(),
+            tolerance: self.tolerance.clone(),
         }
     }
 }
@@ -239,6 +243,7 @@ pub(super) struct Client {
     machine: Arc<dyn Machine>,
     snapshot_sends: SnapshotSends,
     vote_sync: VoteSync,
+    tolerance: Tolerance,
 }
 
 /// Tells openraft what to do after a failed exchange: try again at once, or after a pause.
@@ -379,6 +384,9 @@ impl RaftNetworkV2<TypeConfig> for Client {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         if !self.vote_sync.may_campaign(&self.timers) {
             return Err(silent("this server has just voted"));
+        }
+        if self.tolerance.opposes(NodeId(request.vote.leader_id.voted_for)) {
+            return Err(silent("this server still waits for its leader"));
         }
         // An old grant could depose a leader that was elected meanwhile.
         let deadline = self.timers.election_max + self.ask.round_trip();

@@ -15,9 +15,10 @@ use super::messages::{
     Appended, Candidacy, SnapshotBegin, SnapshotEnd, SnapshotTurn, kind, pack, unpack, unpack_append,
 };
 use super::types::{TypeConfig, Vote};
-use super::{Consensus, RaftOf};
+use super::{Consensus, Leader, RaftOf};
 use crate::net::Reply;
 use crate::runtime;
+use crate::types::NodeId;
 use crate::wire::RpcError;
 
 fn failed(error: impl ToString) -> RpcError {
@@ -76,7 +77,13 @@ impl Consensus {
             kind::PRE_VOTE if self.shared.network.vote_sync.is_voting(&self.shared.config.timers) => {
                 not_ready("it has just voted, and that election may still succeed")
             }
-            kind::PRE_VOTE => reply(&api(raft.pre_vote(self.candidacy(raft, &meta).await?).await)?),
+            kind::PRE_VOTE => {
+                let request = self.candidacy(raft, &meta).await?;
+                if self.shared.network.tolerance.opposes(NodeId(request.vote.leader_id.voted_for)) {
+                    return not_ready("its leaders have lately been late, and it still waits for this one");
+                }
+                reply(&api(raft.pre_vote(request).await)?)
+            }
             kind::TRANSFER => reply(&raft.handle_transfer_leader(unpack(&meta)?).await.map_err(failed)?),
             kind::SNAPSHOT_BEGIN => {
                 let begin: SnapshotBegin = unpack(&meta)?;
@@ -120,6 +127,8 @@ impl Consensus {
     ) -> Result<Reply, RpcError> {
         self.admit(request.vote).await?;
         self.shared.heard.note();
+        let id = request.vote.leader_id;
+        self.shared.network.tolerance.heard(Leader { node: NodeId(id.voted_for), term: id.term });
         // openraft waits only for the entries that the request names, so a slow disk delays no heartbeat.
         let response = Appended::of(api(raft.append_entries(request).await)?);
         let millis = u32::try_from(self.shared.config.timers.election_max.as_millis()).unwrap_or(u32::MAX);

@@ -3,7 +3,8 @@
 //! A leader that has lost its majority, but still reaches some followers, would keep them from electing
 //! another. So it falls silent for the time of an election, tries again for as long, and so on. openraft can
 //! do that itself, but counts from the sending of the last acknowledged heartbeat, so a slow majority would
-//! count as lost. Here the time counts from the last acknowledgement.
+//! count as lost. Here the time counts from the first heartbeat after the last acknowledgement, so a leader
+//! that has stood still speaks at once.
 //!
 //! `watch` notes the acknowledgements, `commit_stall` makes a leader resign, and `network` asks. Holds:
 //! silence never endangers a lease, which rests on acknowledgements alone (`leader_lease`).
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::tolerance::EXTRA_MAX;
 use crate::runtime::{self, Instant};
 
 /// The acknowledgements of this node's latest term as the leader. Clones share them.
@@ -27,6 +29,8 @@ struct Term {
     number: u64,
     /// When a majority last acknowledged something, or else when the term began.
     acknowledged: Instant,
+    /// When the first heartbeat after that was due.
+    asked: Option<Instant>,
     /// How long that acknowledgement took.
     lag: Duration,
     /// Until then, this node sends nothing as the leader.
@@ -44,7 +48,14 @@ impl CheckQuorum {
         let mut term = self.term.lock();
         let resigned_until = term.filter(|term| term.number == number).and_then(|term| term.resigned_until);
         let lag = lag.min(self.election_max * 2);
-        *term = Some(Term { number, acknowledged: runtime::now(), lag, resigned_until, is_over: false });
+        *term = Some(Term {
+            number,
+            acknowledged: runtime::now(),
+            asked: None,
+            lag,
+            resigned_until,
+            is_over: false,
+        });
     }
 
     fn of(&self, number: u64) -> Option<Term> {
@@ -58,10 +69,15 @@ impl CheckQuorum {
 
     /// True if the leader of this term may send a heartbeat now.
     pub(crate) fn may_send_heartbeat(&self, number: u64) -> bool {
-        let overdue = |term: Term| term.acknowledged.elapsed().checked_sub(self.election_max + term.lag);
+        let mut term = self.term.lock();
+        let Some(term) = term.as_mut().filter(|term| term.number == number) else { return true };
+        let waited = term.asked.get_or_insert_with(runtime::now).elapsed();
+        let Some(overdue) = waited.checked_sub(self.election_max + term.lag) else { return true };
         // A follower campaigns after the leader's lease and its own timeout, each at most `election_max`.
-        let election = (self.election_max * 2).as_nanos().max(1);
-        self.of(number).and_then(overdue).is_none_or(|overdue| overdue.as_nanos() / election % 2 == 1)
+        // Every second silence also outlasts the longest tolerance.
+        let (election, extra) = ((self.election_max * 2).as_nanos(), EXTRA_MAX.as_nanos());
+        let at = overdue.as_nanos() % (election * 4 + extra);
+        (election..election * 2).contains(&at) || at >= election * 3 + extra
     }
 
     /// Silences the leader of this term for `span`, so that the others elect another.
@@ -95,7 +111,9 @@ mod tests {
         let check_quorum = CheckQuorum::new(Duration::from_millis(400));
         for (lag, silent_from) in [(0, 400), (300, 700)] {
             check_quorum.note(3, Duration::from_millis(lag));
-            for (wait, may) in [(silent_from - 10, true), (20, false), (780, false), (20, true), (800, false)]
+            let first = [(900, true), (silent_from - 10, true), (20, false), (780, false), (20, true)];
+            for (wait, may) in
+                first.into_iter().chain([(800, false), (3500, false), (100, true), (800, false)])
             {
                 runtime::sleep(Duration::from_millis(wait)).await;
                 assert_eq!(

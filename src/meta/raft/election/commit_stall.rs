@@ -13,6 +13,7 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, ServerState};
 
+use super::tolerance::EXTRA_MAX;
 use crate::raft::{Consensus, Metrics};
 use crate::runtime::{self, AdaptiveTimeout, Instant};
 
@@ -81,7 +82,7 @@ impl Consensus {
                     "the followers answer this leader, but store nothing: it falls silent, so that they elect another"
                 );
                 let timers = &self.shared.config.timers;
-                network.check_quorum.resign(term, timers.append.max(timers.election_max * 6));
+                network.check_quorum.resign(term, timers.append.max(timers.election_max * 6 + EXTRA_MAX));
                 patience.ran_out();
                 stall = None;
             }

@@ -1,13 +1,15 @@
 //! Followers campaign as soon as the lease of a silent leader is over.
 //!
 //! openraft waits for the leader's lease and then for an election timeout, which only serves to keep the
-//! followers from splitting the vote. Here they take turns instead, in the order of their ids.
+//! followers from splitting the vote. Here they take turns instead, in the order of their ids. After
+//! needless elections they first wait for their `tolerance`, unless the connection has broken too.
 //!
 //! Started by `take_part`. Holds: no lease is cut short. The campaign begins with a pre-vote, which openraft
 //! neither asks for nor gives while the lease lasts. If it fails, the election timeouts apply.
 
 use std::time::Duration;
 
+use crate::net::Channel;
 use crate::raft::{Consensus, Leader};
 use crate::runtime;
 
@@ -15,13 +17,24 @@ impl Consensus {
     /// Runs as long as this node takes part in consensus.
     pub(crate) async fn campaign_early(self) {
         let (Ok(raft), timers) = (self.raft(), self.timers()) else { return };
-        let (mut has_campaigned, mut has_overslept) = (false, false);
+        let (tolerance, mut has_campaigned, mut has_overslept) =
+            (&self.shared.network.tolerance, false, false);
+        // The leader, and the number of the connection to it when it last spoke.
+        let mut spoke = None;
         loop {
             let mut pause = timers.election_min;
-            if let Some((leader, delay)) = self.followed() {
-                let (silence, turn) = (self.leader_silence(), timers.election_max + delay);
+            if let Some((leader, channel, delay)) = self.followed() {
+                let (silence, now) = (self.leader_silence(), Some((leader, channel.connection_count())));
+                if silence < timers.heartbeat * 2 || spoke.is_none_or(|(then, _)| then != leader) {
+                    spoke = now;
+                }
+                tolerance
+                    .set_gone(silence >= timers.election_max && (spoke != now || !channel.is_connected()));
+                let turn = tolerance.get() + delay;
                 if silence < turn {
-                    (pause, has_campaigned) = (turn - silence, false);
+                    // From the end of the lease on, look at the connection with every heartbeat.
+                    let look = timers.election_max.checked_sub(silence).filter(|left| !left.is_zero());
+                    (pause, has_campaigned) = (look.unwrap_or(timers.heartbeat).min(turn - silence), false);
                 } else if has_overslept {
                     // This node has stood still, so the leader's messages may be waiting in a socket.
                     pause = timers.heartbeat * 2;
@@ -39,13 +52,14 @@ impl Consensus {
         }
     }
 
-    /// On a voter that follows: its leader, and how long after the lease it is this node's turn.
-    fn followed(&self) -> Option<(Leader, Duration)> {
+    /// On a voter that follows: its leader, a channel to it, and how long this node lets others go first.
+    fn followed(&self) -> Option<(Leader, Channel, Duration)> {
         let (leader, voters, timers) = (self.leader()?, self.voters()?, self.timers());
         let others = voters.iter().filter(|node| **node != leader.node);
         let (rank, _) = (0_u32..).zip(others).find(|(_, node)| **node == self.node())?;
         let channel = self.shared.network.control_channel(leader.node, &self.address(leader.node)?);
         // The others may have heard the leader a moment later. A pre-vote and a vote take two round trips.
-        Some((leader, timers.heartbeat / 2 + (timers.heartbeat + channel.round_trip() * 2) * rank))
+        let delay = timers.heartbeat / 2 + (timers.heartbeat + channel.round_trip() * 2) * rank;
+        Some((leader, channel, delay))
     }
 }

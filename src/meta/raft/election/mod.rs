@@ -10,6 +10,7 @@
 //! | A node that has just started neither votes nor campaigns. | `restart_delay` |
 //! | No election overtakes one whose votes wait for a slow disk. | `vote_sync` |
 //! | Followers of a silent leader campaign when its lease ends. | `early_campaign` |
+//! | They wait longer after needless elections. | `tolerance` |
 //! | A leader without a majority stops its heartbeats. | `check_quorum` |
 //! | So does a leader whose entries do not arrive. | `commit_stall` |
 //! | A leader hands over on request, and when its own disk hangs. | `transfer`, `disk_stall` |
@@ -22,5 +23,6 @@ mod disk_stall;
 mod early_campaign;
 pub(super) mod leader_lease;
 pub(super) mod restart_delay;
+pub(super) mod tolerance;
 mod transfer;
 pub(super) mod vote_sync;
