@@ -1,4 +1,6 @@
-//! How long writers wait when the leader goes away, beside etcd with the same timers.
+//! How long writers wait when the leader goes away, beside an etcd that tolerates the same silence.
+
+use std::time::Duration;
 
 use pohmelfs_kit::etcd::{Etcd, Writers};
 use pohmelfs_kit::{Load, Shape};
@@ -13,12 +15,16 @@ const WRITERS: usize = 4;
 const CALLS: u64 = 50;
 /// Each row, and whether its leader is killed.
 const EVENTS: [(&str, bool); 2] = [("leader killed, ms", true), ("leader silent, ms", false)];
-/// Our default election timeouts. etcd demands five heartbeats in one, and draws it up to twice as long.
+/// Neither system replaces a leader that was silent for less than 400 ms, our default. etcd draws its timeout
+/// between the given one and twice that.
 const TIMERS: &str = "heartbeat_ms = 40\nelection_ms_min = 200\nelection_ms_max = 400\n";
-const ETCD_TIMERS: &[&str] = &["--heartbeat-interval=40", "--election-timeout=200", "--pre-vote"];
+const ETCD_TIMERS: &[&str] = &["--heartbeat-interval=40", "--election-timeout=400", "--pre-vote"];
+/// How much longer a leader stays away. If it came back at once, POHMELFS would take the election for
+/// needless, and tolerate more silence in the next round.
+const ABSENCE: Duration = Duration::from_secs(1);
 
 pub fn measure(plan: &Plan) -> Vec<Table> {
-    let method = format!("The longest call of {WRITERS} writers. Election timeouts are 200 to 400 ms.");
+    let method = format!("The longest call of {WRITERS} writers. Both tolerate 400 ms of silence.");
     let (mut table, events) = (Table::new(method).ratio("POHMELFS", "etcd"), EVENTS.repeat(plan.runs(7)));
     for build in plan.builds() {
         let shape = Shape { meta_timers: TIMERS.into(), ..Shape::default().meta_only() };
@@ -36,6 +42,7 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
             }
             wait(load.progress(CALLS));
             table.add(row, &build.column("POHMELFS"), 1e3 * load.longest().as_secs_f64());
+            std::thread::sleep(ABSENCE);
             if kills {
                 node.start()
             } else {
@@ -65,6 +72,7 @@ async fn measure_etcd(events: &[(&str, bool)], table: &mut Table) {
         }
         writers.progress(CALLS).await;
         table.add(row, "etcd", 1e3 * writers.longest().as_secs_f64());
+        tokio::time::sleep(ABSENCE).await;
         if kills {
             etcd.run(leader)
         } else {
