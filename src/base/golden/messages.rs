@@ -157,6 +157,7 @@ fn golden_meta_messages() {
             super::snapshots::requests(),
             super::feed::requests(),
             super::sessions::requests(),
+            super::snapshots::flushes_below(),
         ]
         .concat(),
     );

@@ -13,7 +13,7 @@ use super::super::store::view::corrupt;
 use super::super::txn::Step;
 use super::super::{Opener, Txn, ViewError, remembered};
 use super::records::{INFO, LAPSED, Lapsed, key};
-use super::{lapse, records};
+use super::{eviction, lapse};
 use crate::types::sessions::{Resume, Resumed};
 use crate::types::{FsError, InodeId, SessionId, codec};
 
