@@ -48,7 +48,7 @@ export POHMELFS_CLUSTER=127.0.0.1:7000
 pohmelfs init --hosts 127.0.0.1 --no-keys --meta-dir "$PWD" --data-dirs "$PWD" >/dev/null
 pohmelfs serve --config 127.0.0.1.toml &>servers.log &
 await pohmelfs status
-pohmelfs mount -o long_cookies,log=served.log served
+pohmelfs mount -o long_cookies,fence=file,log=served.log served
 pohmelfs mount -o separate,log=other.log other
 mkdir -m 777 other/dir
 

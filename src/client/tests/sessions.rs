@@ -119,7 +119,8 @@ async fn the_first_call_after_an_expiry_goes_on_in_a_new_session() {
     assert_eq!(contents(&client, "/f").await, "textmo");
 }
 
-/// An update is not repeated in the next session if its reply was lost: it may have taken effect.
+/// An update is not repeated in the next session if the cluster has forgotten its reply: it may have taken
+/// effect.
 #[tokio::test]
 async fn an_update_of_unknown_outcome_is_not_repeated_in_the_next_session() {
     let fake = Fake::start(1, 0).await;
@@ -131,9 +132,11 @@ async fn an_update_of_unknown_outcome_is_not_repeated_in_the_next_session() {
         if rolls == 1 {
             return Fault::Forgetful;
         }
-        let sessions = crate::namespace::sessions(&world.view()).unwrap();
-        let all = sessions.into_iter().map(|s| s.session).collect();
-        world.apply(crate::namespace::Op::ExpireSessions(all)).unwrap();
+        if rolls == 2 {
+            let sessions = crate::namespace::sessions(&world.view()).unwrap();
+            let all = sessions.into_iter().map(|s| s.session).collect();
+            world.apply(crate::namespace::Op::ExpireSessions(all)).unwrap();
+        }
         Fault::None
     }));
     let made = client.mkdir_at(crate::types::ROOT_INODE, name("d"), 0o755).await;

@@ -119,6 +119,10 @@ impl Attempts {
                     add("Snapshot (to force, hold or schedule)".into(), sample);
                     continue;
                 }
+                Update::Session(inner) if variant(inner) == "Evict" => {
+                    add("Session (to evict)".into(), sample);
+                    continue;
+                }
                 Update::Lock(lock) => {
                     add("Lock (shared, or flock)".into(), Update::Lock(Lock { write: false, ..*lock }));
                     (lock.write, lock.owner.kind) = (true, LockKind::Posix);
