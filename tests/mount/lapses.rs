@@ -90,6 +90,26 @@ async fn cluster() -> Cluster {
     cluster
 }
 
+/// Holds a removed file and unsent bytes until its input ends. The test cannot hold them itself: each program
+/// that it starts would close them, and so wait for the paused mount.
+const WRITER: &str = r#"
+import os, sys
+contents = bytes([7]) * 300_000
+removed = os.open("removed", os.O_CREAT | os.O_RDWR)
+os.write(removed, contents)
+os.fsync(removed)
+os.unlink("removed")
+os.fsync(os.open(".", os.O_RDONLY))
+unsent = os.open("unsent", os.O_CREAT | os.O_WRONLY)
+os.write(unsent, contents)
+print(flush=True)
+sys.stdin.read()
+os.write(removed, b"x")
+os.fsync(removed)
+os.fsync(unsent)
+assert os.pread(removed, 400_000, 0) == contents + b"x"
+"#;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_mount_keeps_all_that_nobody_asks_for() {
     if !possible() {
@@ -99,13 +119,10 @@ async fn a_silent_mount_keeps_all_that_nobody_asks_for() {
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     let (mut holder, mut other) = (Shell::in_dir(&a.dir), Shell::in_dir(&b.dir));
     holder.run("mkdir d && exec 9>d/lock && flock 9");
-    let contents = vec![7; 300_000];
-    let removed = OpenOptions::new().create_new(true).read(true).write(true).open(a.path("removed")).unwrap();
-    removed.write_all_at(&contents, 0).and_then(|()| removed.sync_all()).unwrap();
-    fs::remove_file(a.path("removed")).unwrap();
-    File::open(&a.dir).unwrap().sync_all().unwrap();
-    let unsent = File::create(a.path("unsent")).unwrap();
-    unsent.write_all_at(&contents, 0).unwrap();
+    let mut writer = Command::new("python3");
+    writer.args(["-c", WRITER]).current_dir(&a.dir).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut writer = writer.spawn().unwrap();
+    BufReader::new(writer.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
     outage(&cluster, &a, || {
         let (client, locks) =
             (sessions_of(&cluster, &a).remove(0), report::<Locks>(&cluster, &["locks", "/d"]).locks);
@@ -119,10 +136,8 @@ async fn a_silent_mount_keeps_all_that_nobody_asks_for() {
     .await;
     assert!(!other.succeeds("flock -n d/lock true"), "the lock is back");
     holder.run("echo more >d/file && echo pid >&9");
-    let mut read = vec![0; contents.len()];
-    removed.write_all_at(b"x", 300_000).and_then(|()| removed.sync_all()).unwrap();
-    removed.read_exact_at(&mut read, 0).and_then(|()| unsent.sync_all()).unwrap();
-    assert!(read == contents && fs::read(b.path("unsent")).unwrap() == contents);
+    assert!(writer.wait().unwrap().success());
+    assert!(fs::read(b.path("unsent")).unwrap() == [7; 300_000]);
     assert_eq!(names(&b.dir), ["d", "unsent"]);
     assert_eq!(cluster.check().await, [""; 0]);
 }
