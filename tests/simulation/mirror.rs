@@ -157,7 +157,8 @@ async fn follow(watch: &mut Watch, copy: &mut Tree, fence: &str, outcome: &mut O
             outcome.broken.push(format!("{change:?} does not fit the copy {copy:?}"));
             return false;
         }
-        // Two renames have raced, and a directory comes back from outside. The feed names none of its entries.
+        // Two renames have raced, and a directory comes back from outside. The feed names none of its
+        // entries.
         if (change.kind, change.file_kind, change.moved) == (ChangeKind::Created, FileKind::Dir, true) {
             return false;
         }

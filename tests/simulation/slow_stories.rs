@@ -92,6 +92,9 @@ fn voters_with_slow_disks_elect_a_leader() {
 fn a_disk_that_is_too_slow_is_named_until_it_is_quick_again() {
     let mut stage = Stage::new(1, [SHORT; META]);
     let client = stage.client(0);
+    // The client introduces itself first: a simulated disk would add that entry to a sync that has begun.
+    stage.update(&client, 0o700);
+    stage.pass(3000);
     stage.hosts[2].disk.set_latency(SECOND * 5..=SECOND * 5, 1);
     stage.update(&client, 0o701);
     stage.until(|stage| stage.names(2, "disk of metadata server"));
