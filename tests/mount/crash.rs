@@ -68,6 +68,7 @@ async fn what_was_synced_survives_the_mount() {
         assert!(bytes[..*len].iter().all(|x| *x == who), "{name}");
     }
     println!("{} synced files are whole", synced.len());
+    super::lapses::evict(&cluster, &a);
     let client = cluster.client().await;
     until("the orphan to be freed", async || {
         let count = client.statfs().await.map_err(|e| e.to_string())?.inode_count;

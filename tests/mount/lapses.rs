@@ -59,6 +59,14 @@ fn sessions_of(cluster: &Cluster, mount: &Mount) -> Vec<SessionStatus> {
     all
 }
 
+/// Evicts a dead mount, so that the removed files that it may have had open are freed.
+pub(super) fn evict(cluster: &Cluster, mount: &Mount) {
+    for session in sessions_of(cluster, mount) {
+        let told = cluster.command(&["clients", "evict", &session.id.to_string()]);
+        assert!(told.status.success(), "{told:?}");
+    }
+}
+
 async fn until_state(cluster: &Cluster, mount: &Mount, state: &str) -> SessionStatus {
     until(&format!("the mount to be {state}"), async || match &sessions_of(cluster, mount)[..] {
         [only] if only.state == state => Ok(only.clone()),

@@ -39,6 +39,7 @@ async fn a_snapshot_has_all_that_had_returned_or_names_the_mount() {
         0
     );
     b.kill();
+    super::lapses::evict(&cluster, &b);
     for dir in ["/wal", "/delete"] {
         client.remove_tree(dir).await.unwrap();
     }

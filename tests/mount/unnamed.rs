@@ -82,7 +82,7 @@ async fn a_file_without_a_name_is_linked_or_freed() {
         .await;
     };
     gone().await;
-    // If the mount dies, the file is freed with its session.
+    // If the mount dies, the file is freed when the mount is evicted.
     let mut held = unnamed(&a.dir, OFlags::empty()).unwrap();
     held.write_all(&vec![1; 300_000]).unwrap();
     held.sync_all().unwrap();
@@ -93,6 +93,7 @@ async fn a_file_without_a_name_is_linked_or_freed() {
     .await;
     a.kill();
     drop(held);
+    super::lapses::evict(&cluster, &a);
     gone().await;
     client.close().await;
     assert_eq!(cluster.check().await, Vec::<String>::new());
