@@ -163,6 +163,9 @@ impl Heuristics {
             return idle;
         }
         self.next_review = Some(now + REVIEW_PERIOD);
+        // While an old directory is busy, its entries may be needed in any order.
+        let is_running =
+            self.trials.values().any(|trial| trial.has_paid || trial.change_count >= KEPT_CHANGES);
         self.trials.retain(|inode, trial| {
             if now < trial.since + period {
                 return true;
@@ -180,6 +183,7 @@ impl Heuristics {
                     }
                     idle.push(*inode);
                 }
+                Some(_) if trial.change_count == 0 && is_running => return true,
                 Some(_) if trial.change_count == 0 => idle.push(*inode),
                 Some(_) | None => {}
             }
