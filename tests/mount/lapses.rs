@@ -192,7 +192,9 @@ async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
     let cluster = cluster().await;
     let (a, b) = (Mount::start(&cluster, "a", &[]).await, Mount::start(&cluster, "b", &[]).await);
     fs::create_dir(a.path("d")).unwrap();
-    let [mut holder, mut bystander, mut rival] = [&a, &a, &b].map(|mount| Shell::in_dir(&mount.path("d")));
+    // The rival enters the directory later, because that recalls it.
+    let [mut holder, mut bystander, mut rival] =
+        [&a.path("d"), &a.path("d"), &b.dir].map(|dir| Shell::in_dir(dir));
     holder.run("exec 9>lock 8>guarded && flock 9");
     bystander.run("for n in 1 2 3 4 5 6; do echo $n >>log; done; echo old >saved; sync .");
     // No batch leaves while the servers are stopped.
@@ -202,7 +204,8 @@ async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
     holder.run("echo late >&8; echo stale >journal");
     a.pause();
     cluster.nodes.iter_mut().for_each(|node| node.resume());
-    outage(&cluster, &a, || rival.run("flock lock true && echo rival >>log && chmod 600 saved")).await;
+    outage(&cluster, &a, || rival.run("cd d && flock lock true && echo rival >>log && chmod 600 saved"))
+        .await;
     bystander.succeeds("sync .");
     assert!(!holder.succeeds("sync guarded"));
     let read = |name: &str| fs::read_to_string(b.path("d").join(name)).unwrap();

@@ -356,16 +356,7 @@ fn tables() -> BTreeSet<u8> {
 
 /// The names of all records, as the sources define them.
 fn names() -> Vec<String> {
-    let sources = [
-        "store/records.rs",
-        "locks/mod.rs",
-        "locks/lapsed.rs",
-        "clients/records.rs",
-        "restore/mod.rs",
-        "routes.rs",
-    ]
-    .map(source)
-    .concat();
+    let sources = ["store/records.rs", "locks/mod.rs", "restore/mod.rs", "routes.rs"].map(source).concat();
     let lines = sources.lines().map(str::trim).filter(|line| line.ends_with("\";"));
     lines.filter_map(|line| Some(line.split_once(" = \"")?.1.trim_end_matches("\";").to_owned())).collect()
 }
