@@ -200,8 +200,9 @@ async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
     // No batch leaves while the servers are stopped.
     let mut cluster = cluster;
     cluster.nodes.iter_mut().for_each(|node| node.pause());
-    bystander.run("echo 7 >>log; echo 8 >>log; echo new >saved");
+    bystander.run("echo new >saved");
     holder.run("echo late >&8; echo stale >journal");
+    bystander.run("echo 7 >>log");
     a.pause();
     cluster.nodes.iter_mut().for_each(|node| node.resume());
     outage(&cluster, &a, || rival.run("cd d && flock lock true && echo rival >>log && chmod 600 saved"))
@@ -211,7 +212,7 @@ async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
     let read = |name: &str| fs::read_to_string(b.path("d").join(name)).unwrap();
     let mut lines = Vec::from_iter(read("log").lines().map(str::to_owned));
     lines.sort();
-    assert_eq!(lines, ["1", "2", "3", "4", "5", "6", "7", "8", "rival"]);
+    assert_eq!(lines, ["1", "2", "3", "4", "5", "6", "7", "rival"]);
     assert_eq!(
         (read("saved"), fs::metadata(b.path("d/saved")).unwrap().permissions().mode() & 0o777),
         ("new\n".into(), 0o600)
