@@ -98,7 +98,8 @@ async fn files_can_be_browsed(browser: &mut Browser) {
 
 async fn clients_and_workers_are_listed(browser: &mut Browser) {
     browser.click("Clients").await;
-    browser.has_column("main", "client", &[ODD]).await;
+    browser.has_column("#sessions", "client", &[ODD]).await;
+    browser.has_column("main", "client", &[ODD, ODD]).await;
     browser.shows("td[data-column^=written]", "MiB").await;
     browser.click("Work").await;
     browser.shows("#missing", "No replica is known to be missing").await;
