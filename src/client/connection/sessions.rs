@@ -167,7 +167,7 @@ impl Connection {
     pub(crate) fn introduction(&self, earlier: Vec<SessionId>, unanswered: Vec<RequestId>) -> Update {
         let client = ClientInfo {
             host: shortened(&rustix::system::uname().nodename().to_string_lossy()),
-            pid: std::process::id(),
+            pid: runtime::process_id(),
             version: Program::this().version,
             key_name: self.servers.key.as_ref().map(|key| shortened(&key.info().name)).unwrap_or_default(),
             keeps_files: self.keeps_files.load(Ordering::Relaxed),

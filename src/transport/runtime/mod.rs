@@ -47,3 +47,14 @@ pub use task::{STOP_TIMEOUT, StopSignal, Task, Tasks, blocking, spawn, yield_now
 pub use time::{
     Elapsed, Instant, Interval, SeenTime, interval, now, sleep, sleep_until, timeout, timeout_at, wall_clock,
 };
+
+/// The id of this process. It is fixed in a simulation, whose runs must repeat.
+#[doc(hidden)]
+#[must_use]
+pub fn process_id() -> u32 {
+    #[cfg(feature = "simulation")]
+    if simulated::is_simulated() {
+        return 1;
+    }
+    std::process::id()
+}
