@@ -5,7 +5,7 @@
 //! reservation is used twice. Until [`Frozen::leave`], the first client can go on.
 //! Not here: unpublished writes, which the caller stores first; leases, which expire.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -13,11 +13,12 @@ use serde::{Deserialize, Serialize};
 use super::connection::metadata::closes::Creating;
 use super::connection::metadata::session::{HandedSession, Making, Session};
 use super::connection::unexpected;
-use super::core::losses::LostWrites;
-pub use super::file::lost_writes::{HandedTold, Losses};
+pub use super::file::lost_writes::HandedTold;
+pub use super::losses::handed::Losses;
+use super::losses::handed::{HandedRecord, Untold};
 use super::{CLOSE_TIMEOUT, Client, ClientError};
 use crate::runtime;
-use crate::types::{Cred, Token, Update};
+use crate::types::{Cred, InodeId, Token, Update};
 use crate::wire::Applied;
 use crate::wire::message::{KeepAlive, MetaReply, MetaRequest};
 
@@ -31,8 +32,8 @@ pub struct HandedClient {
     #[serde(rename = "loans")]
     reservations: (u64, BTreeSet<u64>),
     tokens: Vec<Token>,
-    #[serde(default, skip_serializing_if = "LostWrites::is_empty")]
-    lost_writes: LostWrites,
+    #[serde(default, skip_serializing_if = "HandedRecord::is_empty")]
+    lost_writes: HandedRecord,
 }
 
 /// While this value exists, no update of the session is in flight, and none begins.
@@ -52,7 +53,7 @@ impl Frozen {
             last_delegation: core.delegations.last_ended_delegation()?,
             reservations: core.reservations.handed(),
             tokens: core.connection.tokens.all(),
-            lost_writes: core.lost_writes.lock().clone(),
+            lost_writes: core.losses.read().handed(),
         })
     }
 
@@ -124,13 +125,23 @@ impl Client {
         core.claims.continue_after(handed.last_claim);
         core.delegations.continue_after(handed.last_delegation);
         core.connection.tokens.keep(handed.tokens);
-        core.lost_writes.lock().clone_from(&handed.lost_writes);
+        core.losses.write().inherit(handed.lost_writes);
         Ok(Inherited {
             _holds_all: session.making(),
             _writes_all: writes_all,
             session,
             reservations: handed.reservations,
         })
+    }
+
+    /// The files whose lost bytes no sync has reported.
+    pub fn unreported_losses(&self) -> BTreeMap<InodeId, Untold> {
+        self.core.losses.read().handed_files()
+    }
+
+    /// Takes over [`Client::unreported_losses`]. Call this before files are opened.
+    pub fn inherit_unreported_losses(&self, files: BTreeMap<InodeId, Untold>) {
+        self.core.losses.write().inherit_files(files);
     }
 
     /// Continues the session. The other client must have left it.

@@ -35,6 +35,7 @@ pub mod fencing;
 mod file;
 #[doc(hidden)]
 pub mod handover;
+mod losses;
 mod names;
 mod options;
 mod prefetch;
@@ -69,7 +70,7 @@ pub use self::calls::watch::{Change, ChangedName, Watch, WatchItem};
 pub use self::coherence::claims::ClaimUse;
 #[doc(hidden)]
 pub use self::coherence::delegations::Unstored;
-pub use self::coherence::delegations::{SyncMark, WriteBackUse};
+pub use self::coherence::delegations::WriteBackUse;
 pub use self::coherence::leases::RecordUse;
 #[doc(hidden)]
 pub use self::coherence::leases::kernel::Kernel;
@@ -87,7 +88,9 @@ pub use self::file::reader::Reader;
 #[doc(hidden)]
 pub use self::file::replace::Replaced;
 pub use self::file::truncate_in_steps::SHORTEN_MIN;
-pub use self::file::{File, Told, Untold};
+pub use self::file::{File, Told};
+pub use self::losses::SyncMark;
+pub use self::losses::handed::Untold;
 pub use self::names::by_inode::ExtentPage;
 pub use self::names::by_path::{Resolved, Spot};
 pub use self::names::directories::{DirStream, RemovedTree};

@@ -2,13 +2,13 @@
 //!
 //! Not here: the mode itself (`delegations`).
 
-use crate::coherence::delegations::{SyncMark, Unstored, WriteBackUse};
+use crate::coherence::delegations::{Unstored, WriteBackUse};
 use crate::connection::unexpected;
 use crate::types::InodeId;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::needs::Need;
 use crate::wire::owners::{OwnerReply, OwnerRequest};
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, SyncMark};
 
 impl Client {
     /// Turns the write-back mode on, for all clones. Changes in directories that only this client uses then
@@ -45,12 +45,11 @@ impl Client {
         }
     }
 
-    /// A mark of how many losses of written-back changes there were so far. [`Client::sync_changes`] reports
-    /// the losses that come after this mark.
+    /// The mark of a new descriptor: [`Client::sync_changes`] reports the losses that come after it.
     #[doc(hidden)]
     #[must_use]
     pub fn sync_mark(&self) -> SyncMark {
-        self.core.delegations.sync_mark()
+        SyncMark::at(self.core.losses.read().last())
     }
 
     /// Makes all completed changes durable, except for unflushed writes to open files. `inode` is the file or
@@ -64,7 +63,15 @@ impl Client {
     /// - Changes of `inode` were lost earlier, and no sync of `inode` has reported that yet.
     #[doc(hidden)]
     pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
-        self.core.delegations.sync(&self.core.connection, inode, mark).await
+        self.core.delegations.sync(&self.core.connection).await?;
+        self.core.losses.write().report(inode, mark)
+    }
+
+    /// As [`Client::sync_changes`] for a directory, which also reports a loss whose directories are unknown.
+    #[doc(hidden)]
+    pub async fn sync_directory(&self, dir: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
+        self.core.delegations.sync(&self.core.connection).await?;
+        self.core.losses.write().report_below(dir, mark)
     }
 
     /// True if the inode is delegated to this client, which so may change it without asking the cluster.
@@ -93,17 +100,7 @@ impl Client {
     #[doc(hidden)]
     #[must_use]
     pub fn lost_count(&self) -> u64 {
-        let of_files = self.core.lost_writes.lock().count();
-        of_files + self.write_back_use().lost
-    }
-
-    /// Call this for the sync of a directory. `None` stands for the top directory of a mount.
-    ///
-    /// # Errors
-    /// Once after written bytes of a file below the directory were lost.
-    #[doc(hidden)]
-    pub fn tell_lost_writes(&self, dir: Option<InodeId>) -> Result<(), ClientError> {
-        self.core.lost_writes.lock().tell(dir)
+        self.core.losses.read().count()
     }
 
     /// `deadline`, or a later time if the log is overdue but advances. Any call may have to wait for the log.

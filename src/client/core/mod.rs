@@ -6,7 +6,6 @@
 //! allocate and copy their large futures.
 //! Not here: what the calls mean (`names`, `file`).
 
-pub(super) mod losses;
 mod prefetch;
 mod queries;
 pub(super) mod quotas;
@@ -15,7 +14,7 @@ mod updates;
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::RwLock;
 use tokio::sync::mpsc;
 
 use super::blocks::data_servers::DataServers;
@@ -29,6 +28,7 @@ use super::coherence::updates::pending::PendingUpdate;
 use super::connection::Connection;
 use super::connection::metadata::servers::MetaServers;
 use super::error::ClientError;
+use super::losses::LossRecord;
 use super::options::ClientOptions;
 use super::reservations::Reservations;
 use crate::runtime::{Handle, Instant};
@@ -37,7 +37,6 @@ use crate::types::{InodeId, Policy};
 /// The parts that all clones of a client share. Each uses only parts that come after it.
 pub(super) struct Core {
     pub(super) prefetchers: prefetch::Prefetchers,
-    pub(super) lost_writes: Mutex<losses::LostWrites>,
     pub(super) reservations: Reservations,
     pub(super) delegations: Arc<Delegations>,
     pub(super) claims: Arc<Claims>,
@@ -45,6 +44,7 @@ pub(super) struct Core {
     pub(super) records: Arc<RecordCache>,
     pub(super) transfers: Arc<Transfers>,
     pub(super) connection: Arc<Connection>,
+    pub(super) losses: Arc<RwLock<LossRecord>>,
 }
 
 impl Core {
@@ -58,11 +58,12 @@ impl Core {
         let data = Arc::new(DataServers::new(options.label.clone(), key, tokens, Handle::current()));
         let records = Arc::<RecordCache>::default();
         let connection = Arc::new(Connection::new(servers, options, vec![data.clone(), records.clone()]));
+        let delegations = Arc::<Delegations>::default();
         Self {
             prefetchers: prefetch::Prefetchers::default(),
-            lost_writes: Mutex::default(),
             reservations: Reservations::default(),
-            delegations: Arc::default(),
+            losses: delegations.losses.clone(),
+            delegations,
             claims: Arc::default(),
             updates: Arc::new(Updates { connection: connection.clone(), records: records.clone(), settle }),
             records,

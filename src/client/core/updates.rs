@@ -59,7 +59,7 @@ impl Core {
         self.connection.check_open()?;
         session.require_live()?;
         crate::fencing::check()?;
-        if self.delegations.has_no_loss()
+        if !self.losses.read().has_incomplete()
             && let Some(result) = self.log_now(session, cred, &update)
         {
             return Ok(result?);
@@ -77,9 +77,10 @@ impl Core {
         deadline: Instant,
     ) -> Boxed<'a, Result<UpdateReply, ClientError>> {
         Box::pin(async move {
-            if self.delegations.is_on()
-                && let Some(reply) =
-                    Box::pin(self.update_as_holder(session, cred, &update, Some(deadline))).await?
+            if !self.delegations.is_on() {
+                self.tell_loss(&update).await?;
+            } else if let Some(reply) =
+                Box::pin(self.update_as_holder(session, cred, &update, Some(deadline))).await?
             {
                 return Ok(reply);
             }
@@ -149,18 +150,17 @@ impl Core {
         self.tell_loss(update).await.map(|()| None)
     }
 
-    /// Reports an earlier loss of written-back changes by returning an error. Only a rename or a link of an
-    /// incomplete file can fail in this way.
+    /// Fails a rename or a link of a file that lacks lost changes, once.
     async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
-        let has_incomplete = self.delegations.has_incomplete();
+        let has_incomplete = self.losses.read().has_incomplete();
         let named = match update {
             Update::Link(link) => Some(link.inode),
             Update::Rename(rename) | Update::RenameWithWhiteout(rename) if has_incomplete => {
-                self.inode_behind(rename.from_parent, rename.from_name.clone()).await?
+                Box::pin(self.inode_behind(rename.from_parent, rename.from_name.clone())).await?
             }
-            _ => return Ok(()),
+            _ => None,
         };
-        self.delegations.tell_change(named)
+        named.map_or(Ok(()), |inode| self.losses.write().check_rename(inode))
     }
 
     /// The inode with this name. `None` if the lookup is refused: the update that uses the name then reports

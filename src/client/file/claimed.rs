@@ -110,11 +110,11 @@ impl File {
         } else if !self.core().claims.is_cluster_new() {
             return Ok(());
         }
-        let (loss_count, session) = (self.loss_count(), self.session().id());
+        let (last_loss, session) = (self.last_loss(), self.session().id());
         self.flush_locked(&mut state).await?;
-        // A flush returns `Ok` even if bytes were lost, so check the count of losses. After a loss this write
+        // A flush returns `Ok` even if bytes were lost, so check the record. After a loss this write
         // must fail, because no reader will see its bytes.
-        if self.loss_count() > loss_count {
+        if self.last_loss() > last_loss {
             return Err(ClientError::SessionExpired { session, applied: Applied::Maybe });
         }
         Ok(())
@@ -300,8 +300,8 @@ impl Claimant for Inner {
         let file = File(self, None, None);
         Box::pin(async move {
             let mut state = file.0.state.lock().await;
-            let loss_count = file.loss_count();
-            file.flush_locked(&mut state).await.is_ok() && file.loss_count() == loss_count
+            let last_loss = file.last_loss();
+            file.flush_locked(&mut state).await.is_ok() && file.last_loss() == last_loss
         })
     }
 

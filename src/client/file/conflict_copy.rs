@@ -1,4 +1,4 @@
-//! Saves the writes that must not reach their file after an outage, in a new file beside it.
+//! Saves the writes that must not reach their file after an outage, in a new file.
 //!
 //! `next_session` calls this before it drops them. The kernel of the mount knows where the file is.
 //! Holds: the copy gets its name only when it is whole, and only the writer can read it.
@@ -8,24 +8,17 @@ use futures::future::BoxFuture;
 use super::File;
 use super::extents::Source;
 use super::unpublished::State;
-use crate::coherence::delegations::resend::conflicts::conflict_name;
-use crate::coherence::delegations::unstored::{DEPTH_MAX, path_from};
-use crate::types::{Cred, InodeId, Name};
+use crate::coherence::delegations::unstored::{path_from, places};
+use crate::losses::conflict_copies::{PARTIAL_ADVICE, RootCalls, conflict_name, lost_and_found};
+use crate::types::{Attr, Cred, InodeId, Name, Query, Update};
 use crate::{ClientError, OpenOptions};
 
 impl File {
-    /// The directory and the name of this file, and then of each directory above it, as far as they are
-    /// known.
-    pub(super) fn places(&self) -> Vec<(InodeId, Name)> {
-        let place = |inode| self.core().records.kernel_place(inode);
-        std::iter::successors(place(self.inode()), |(dir, _)| place(*dir)).take(DEPTH_MAX).collect()
-    }
-
     /// The path of this file for a message. Asks no server.
     #[doc(hidden)]
     #[must_use]
     pub fn shown_path(&self) -> String {
-        let places = self.places();
+        let places = places(&self.core().records, self.inode());
         let below = Vec::from_iter(places.iter().rev().map(|(_, name)| format!("/{name}")));
         path_from(places.last().map_or(self.inode(), |(top, _)| *top), &below.concat())
     }
@@ -37,15 +30,23 @@ impl File {
         let name =
             conflict_name(&name, &format!(".conflict-{}-{}.partial", self.session().id().0, self.inode().0))?;
         let path = self.shown_path();
-        match self.copy_writes(state, dir, name.clone()).await {
-            Ok(()) => logs::error!(
-                path,
-                saved_as = %name,
-                "the saved file has only the bytes that were not stored yet, and zeros before and between them: \
-                 do not put it in the place of the other"
-            ),
+        // No kernel has checked that the writer may create files there, so the cluster must.
+        let writer =
+            Cred { groups: Vec::new(), ..state.writer.as_ref().unwrap_or_else(|| self.cred()).clone() };
+        let mut saved = self.copy_writes(state, &writer, dir, name.clone()).await.map(|()| name.to_string());
+        let tokens = &self.core().connection.tokens;
+        // A key that is bound to users cannot make a directory of root.
+        if saved.as_ref().is_err_and(|error| !error.is_outage())
+            && tokens.gets_records()
+            && let Some(dir) = lost_and_found(self, tokens.path(), &writer).await?
+        {
+            let copied = self.copy_writes(state, &writer, dir.inode, name.clone()).await;
+            saved = copied.map(|()| format!("lost+found/{}/{name}", writer.uid));
+        }
+        match saved {
+            Ok(saved_as) => logs::error!(path, %saved_as, "{PARTIAL_ADVICE}"),
             Err(error) if error.is_outage() => return Err(error),
-            Err(error) => logs::error!(path, %error, "cannot save unpublished bytes beside their file"),
+            Err(error) => logs::error!(path, %error, "cannot save unpublished bytes in a conflict copy"),
         }
         Ok(())
     }
@@ -54,13 +55,11 @@ impl File {
     fn copy_writes(
         &self,
         state: &State,
+        writer: &Cred,
         dir: InodeId,
         name: Name,
     ) -> BoxFuture<'static, Result<(), ClientError>> {
-        // No kernel has checked that the writer may create files here, so the cluster must.
-        let writer =
-            Cred { groups: Vec::new(), ..state.writer.as_ref().unwrap_or_else(|| self.cred()).clone() };
-        let (client, (_, pieces)) = (self.0.client.with_cred(writer), state.layers(0, u64::MAX));
+        let (client, (_, pieces)) = (self.0.client.with_cred(writer.clone()), state.layers(0, u64::MAX));
         Box::pin(async move {
             let copy = client
                 .tmpfile_open_at(dir, OpenOptions { mode: 0o600, ..OpenOptions::writing() })
@@ -73,5 +72,23 @@ impl File {
             copy.flush().await?;
             client.link_at(copy.inode(), dir, name).await.map(drop)
         })
+    }
+}
+
+fn unless_refused<T>(result: Result<T, ClientError>) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(error) if !error.is_outage() => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+impl RootCalls for File {
+    async fn find(&self, parent: InodeId, name: Name) -> Result<Option<Attr>, ClientError> {
+        let reply = unless_refused(self.core().query(&Cred::root(), Query::Lookup { parent, name }).await)?;
+        Ok(reply.and_then(|reply| reply.attrs().pop().cloned()))
+    }
+
+    async fn attempt(&self, update: Update) -> Result<(), ClientError> {
+        unless_refused(self.core().update(&Cred::root(), update).await).map(drop)
     }
 }

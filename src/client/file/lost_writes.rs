@@ -4,13 +4,16 @@
 //! of another client (`next_session`), long after `write(2)` has returned.
 //! Holds: each opener gets the error once, from its own `fsync`. A close returns the error too, but does not
 //! count as a report. The close may come from a child process that inherited the descriptor and ignores the
-//! result. A loss that has not been reported to any opener is also reported to later openers, because
-//! databases write through one descriptor and sync through another. (The page cache of Linux does the same.)
+//! result.
+//! Not here: the record of losses, which the write-back log shares (`losses`).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use serde::{Deserialize, Serialize};
 
+use crate::coherence::delegations::unstored::places;
+use crate::losses::handed::Losses;
+use crate::losses::{Cause, Loss, SyncMark};
 use crate::runtime::Failures;
 use crate::types::{FsError, SessionId};
 use crate::wire::Applied;
@@ -19,61 +22,18 @@ use super::super::ClientError;
 use super::File;
 use super::unpublished::State;
 
-/// How often bytes of a file or locks on it were lost, and the session of the last loss.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Losses {
-    count: u64,
-    /// How many losses of bytes were reported to at least one opener.
-    told: u64,
-    locks: u64,
-    last: Option<SessionId>,
-    /// The errno of the last loss of bytes, if they were refused.
-    #[serde(default)]
-    refusal: Option<i32>,
-    /// How many of the last losses were refusals. They stop no later change: a truncate may make room.
-    #[serde(default)]
-    refused: u64,
-}
-
-impl Losses {
-    /// Records a loss of bytes.
-    fn add(&mut self, session: SessionId) {
-        self.count += 1;
-        (self.refusal, self.refused) = (None, 0);
-        self.last = Some(session);
-    }
-
-    /// Records a loss of bytes. `is_told` is true if an opener knows of the problem already: an earlier
-    /// attempt to store these bytes failed, and the opener got that error.
-    fn add_told(&mut self, session: SessionId, is_told: bool) {
-        let all_told = self.told == self.count;
-        self.add(session);
-        if is_told && all_told {
-            self.told = self.count;
-        }
-    }
-
-    /// Records a loss of locks.
-    pub(super) fn add_locks(&mut self, session: SessionId) {
-        self.locks += 1;
-        self.last = Some(session);
-    }
-}
-
 /// See [`Told::accepted`].
 const NO_CHANGE: u64 = u64::MAX;
 
-/// How many losses were reported to one opener.
+/// One opener's cursors in the record of losses.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct Told {
-    count: AtomicU64,
-    /// How many losses happened before this opener opened the file. The opener's close does not report them.
+    mark: SyncMark,
+    /// The last loss before the open. The opener's close does not report it.
     before: u64,
-    /// How many losses had happened at the opener's first change; [`NO_CHANGE`] before that change.
+    /// The last loss before the opener's first change; [`NO_CHANGE`] before that change.
     accepted: AtomicU64,
-    /// How many losses of written-back changes this opener already knows about.
-    mark: super::super::SyncMark,
 }
 
 /// A [`Told`] on its way to another process.
@@ -84,17 +44,14 @@ pub struct HandedTold {
 }
 
 impl Told {
-    /// What [`File::inherit_told`] needs.
-    #[doc(hidden)]
-    pub fn handed(&self) -> HandedTold {
-        HandedTold { count: self.count.load(Ordering::Relaxed), before: self.before }
+    const fn new(mark: SyncMark, before: u64) -> Self {
+        Self { mark, before, accepted: AtomicU64::new(NO_CHANGE) }
     }
 
     /// Returns an independent copy. A loss that is reported through the copy stays unreported for the
     /// original.
     pub(super) fn copy(&self) -> Self {
         Self {
-            count: AtomicU64::new(self.count.load(Ordering::Relaxed)),
             before: self.before,
             accepted: AtomicU64::new(self.accepted.load(Ordering::Relaxed)),
             mark: self.mark.clone(),
@@ -102,28 +59,32 @@ impl Told {
     }
 }
 
-/// A loss that was not reported to any opener, with its session.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Untold(SessionId);
-
 impl File {
     /// All losses so far, for [`File::inherit_losses`] in another process.
     #[doc(hidden)]
     pub fn losses(&self) -> Losses {
-        self.0.losses.lock().clone()
+        let (locks, session) = (self.locks_lost(), self.session().id());
+        self.core().losses.read().handed_open(self.inode(), locks, session)
     }
 
     /// Continues the count of another process.
     #[doc(hidden)]
-    pub fn inherit_losses(&self, losses: Losses) {
-        *self.0.losses.lock() = losses;
+    pub fn inherit_losses(&self, losses: &Losses) {
+        *self.0.lost_locks.lock() = losses.last.map(|session| (losses.locks, session));
+        self.core().losses.write().inherit_open(self.inode(), losses);
+    }
+
+    /// What [`File::inherit_told`] needs. The other process counts on from this file's last loss.
+    #[doc(hidden)]
+    pub fn hand_over_told(&self, told: &Told) -> HandedTold {
+        let last = self.last_loss();
+        HandedTold { count: told.mark.number().min(last), before: told.before.min(last) }
     }
 
     /// Like [`File::told`], for an opener that another process has served.
     #[doc(hidden)]
     pub fn inherit_told(&self, handed: HandedTold) -> Told {
-        self.new_told(handed.count, handed.before)
+        Told::new(SyncMark::at(handed.count), handed.before)
     }
 
     /// How often locks on this file were lost with a session. A lock holder compares this number with the
@@ -132,7 +93,12 @@ impl File {
     #[doc(hidden)]
     #[must_use]
     pub fn locks_lost(&self) -> u64 {
-        self.0.losses.lock().locks
+        self.0.lost_locks.lock().map_or(0, |(count, _)| count)
+    }
+
+    pub(super) fn note_lost_locks(&self, session: SessionId) {
+        let lost = &mut *self.0.lost_locks.lock();
+        *lost = Some((lost.map_or(1, |(count, _)| count + 1), session));
     }
 
     /// Returns a clone of this file for a caller that holds a lock. `lost` is the value that
@@ -150,8 +116,8 @@ impl File {
     #[must_use]
     pub fn aware_of(self, told: &Told) -> Self {
         // An opener that has not written yet has lost nothing of its own.
-        told.accepted.fetch_min(self.loss_count(), Ordering::Relaxed);
-        let known = told.count.load(Ordering::Relaxed).max(told.accepted.load(Ordering::Relaxed));
+        told.accepted.fetch_min(self.core().losses.read().last(), Ordering::Relaxed);
+        let known = told.mark.number().max(told.accepted.load(Ordering::Relaxed));
         Self(self.0, self.1, Some(known))
     }
 
@@ -163,21 +129,18 @@ impl File {
 
     /// Fails if the caller relied on a lock or on bytes that are lost.
     pub(super) fn check_losses(&self) -> Result<(), ClientError> {
-        if self.1.is_none() && self.2.is_none() {
-            return Ok(());
+        if let Some(known) = self.1
+            && let Some((count, session)) = *self.0.lost_locks.lock()
+            && count != known
+        {
+            return Err(ClientError::SessionExpired { session, applied: Applied::No });
         }
-        let losses = self.0.losses.lock();
-        let is_behind = self.1.is_some_and(|known| losses.locks != known)
-            || self.2.is_some_and(|known| losses.count.saturating_sub(losses.refused) > known);
-        match losses.last {
-            Some(session) if is_behind => Err(ClientError::SessionExpired { session, applied: Applied::No }),
-            _ => Ok(()),
-        }
+        self.2.map_or(Ok(()), |known| self.core().losses.read().check_write(self.inode(), known))
     }
 
-    /// How often bytes of this file were lost.
-    pub(super) fn loss_count(&self) -> u64 {
-        self.0.losses.lock().count
+    /// A number that grows with each loss of this file.
+    pub(super) fn last_loss(&self) -> u64 {
+        self.core().losses.read().last_of(self.inode())
     }
 
     /// Drops the unpublished bytes as lost, so that the openers, syncs and the unmount get an error.
@@ -192,14 +155,16 @@ impl File {
                 reason,
                 "unpublished bytes are lost"
             );
-            self.0.losses.lock().add(session);
-            self.count_loss();
+            let cause = Cause::Unpublished(session);
+            self.record(Loss { cause, leaves_gap: true, bars_rename: !state.is_freed, is_reported: false });
         }
     }
 
-    fn count_loss(&self) {
-        let dirs = Vec::from_iter(self.places().into_iter().map(|(dir, _)| dir));
-        self.core().lost_writes.lock().add(dirs);
+    fn record(&self, loss: Loss) {
+        let dirs = Vec::from_iter(places(&self.core().records, self.inode()).into_iter().map(|(dir, _)| dir));
+        let losses = &mut *self.core().losses.write();
+        losses.add_below(&dirs, 1);
+        losses.add(self.inode(), loss);
     }
 
     /// Records that `len` bytes were refused with `errno`, and that their writer cannot be told: they come
@@ -212,28 +177,22 @@ impl File {
         if let Some(failures) = FAILURES.failed(&error) {
             logs::error!(inode, path = self.shown_path(), len, %error, failures, "bytes written through a mapping are lost");
         }
-        let session = self.session().id();
+        // A refusal stops no later change, because a truncate may make room.
+        let loss = Loss { cause: Cause::Refused(errno), ..Loss::default() };
         // A lack of space concerns this file's openers, not every program that syncs a directory.
-        if errno != FsError::Quota.errno() && errno != FsError::NoSpace.errno() {
-            self.count_loss();
+        if errno == FsError::Quota.errno() || errno == FsError::NoSpace.errno() {
+            self.core().losses.write().add(self.inode(), loss);
+        } else {
+            self.record(loss);
         }
-        let mut losses = self.0.losses.lock();
-        let refused = losses.refused + 1;
-        losses.add(session);
-        (losses.refusal, losses.refused) = (Some(errno), refused);
     }
 
     /// The record of reported losses for a new opener. The opener keeps it and passes it to each flush.
     #[doc(hidden)]
     #[must_use]
     pub fn told(&self) -> Told {
-        let losses = self.0.losses.lock();
-        self.new_told(losses.told, losses.count)
-    }
-
-    fn new_told(&self, count: u64, before: u64) -> Told {
-        let (count, accepted) = (AtomicU64::new(count), AtomicU64::new(NO_CHANGE));
-        Told { count, before, accepted, mark: self.0.client.sync_mark() }
+        let losses = self.core().losses.read();
+        Told::new(losses.mark_for(self.inode()), losses.last())
     }
 
     /// Like [`File::sync`]. Also reports lost bytes, once to each opener. An opener also learns of a loss
@@ -243,7 +202,8 @@ impl File {
     /// Those of [`File::flush`]; [`ClientError::SessionExpired`] for lost bytes.
     #[doc(hidden)]
     pub async fn flush_and_report(&self, told: &Told) -> Result<(), ClientError> {
-        self.flush_and_tell(told, true).await?;
+        // If the flush itself fails, an earlier loss stays unreported, and a later call reports it.
+        self.flush().await.inspect_err(|_| self.0.overlay.lock().was_told())?;
         self.0.client.sync_changes(self.inode(), &told.mark).await
     }
 
@@ -254,8 +214,8 @@ impl File {
     /// Those of [`File::flush_and_report`].
     #[doc(hidden)]
     pub async fn flush_and_remind(&self, told: &Told) -> Result<(), ClientError> {
-        self.flush_and_tell(told, false).await?;
-        self.core().delegations.remind_of_loss(self.inode(), &told.mark)
+        self.flush().await?;
+        self.core().losses.read().check(self.inode(), told.mark.number().max(told.before))
     }
 
     /// Notes that the last opener has closed the file before all writes were published.
@@ -299,29 +259,14 @@ impl File {
                     state.pending.drain(..outstanding.pending_count);
                 }
             }
-            let is_untold = self.overlay().is_untold();
+            let is_reported = !self.overlay().is_untold();
             if self.forget(&mut state) > 0 && is_loss {
-                self.0.losses.lock().add_told(self.session().id(), !is_untold);
-                self.count_loss();
+                let cause = Cause::Unpublished(self.session().id());
+                self.record(Loss { cause, leaves_gap: true, bars_rename: false, is_reported });
             }
             blocks
         };
         self.give_back(blocks).await;
-    }
-
-    /// The latest loss, unless it was reported to an opener. When the file is closed for the last time, the
-    /// caller keeps this value, and passes it to [`File::remember`] at the next open.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn untold(&self) -> Option<Untold> {
-        let losses = self.0.losses.lock();
-        losses.last.filter(|_| losses.count > losses.told).map(Untold)
-    }
-
-    /// Records on a newly opened file a loss that was not reported earlier.
-    #[doc(hidden)]
-    pub fn remember(&self, untold: Untold) {
-        self.0.losses.lock().add(untold.0);
     }
 
     /// Drops everything that was written but not published, and returns how many bytes that was.
@@ -330,30 +275,6 @@ impl File {
         self.count(state);
         self.published(state);
         lost
-    }
-
-    async fn flush_and_tell(&self, told: &Told, counts: bool) -> Result<(), ClientError> {
-        // If the flush itself fails, return that error. An earlier loss of bytes stays unreported, and a
-        // later call reports it.
-        if let Err(error) = self.flush().await {
-            if counts {
-                self.0.overlay.lock().was_told();
-            }
-            return Err(error);
-        }
-        let mut losses = self.0.losses.lock();
-        let known = told.count.load(Ordering::Relaxed).max(if counts { 0 } else { told.before });
-        match losses.last {
-            Some(session) if losses.count > known => {
-                if counts {
-                    losses.told = losses.count;
-                    told.count.store(losses.count, Ordering::Relaxed);
-                }
-                let refusal = losses.refusal.map(|errno| std::io::Error::from_raw_os_error(errno).into());
-                Err(refusal.unwrap_or(ClientError::SessionExpired { session, applied: Applied::No }))
-            }
-            _ => Ok(()),
-        }
     }
 }
 

@@ -77,8 +77,7 @@ use super::options::OpenOptions;
 use super::{Client, ClientError};
 
 use self::claimed_ranges::ClaimedRanges;
-use self::lost_writes::Losses;
-pub use self::lost_writes::{Told, Untold};
+pub use self::lost_writes::Told;
 use self::overlay::Overlay;
 use self::own_changes::OwnChanges;
 use self::unpublished::{Outstanding, Pending, PendingState, State};
@@ -119,10 +118,11 @@ struct Inner {
     overlay: Lock<Overlay>,
     /// The ranges of the latest claim.
     claimed_ranges: Lock<ClaimedRanges>,
-    losses: Lock<Losses>,
+    /// How often locks on the file were lost, and the last session that lost some.
+    lost_locks: Lock<Option<(u64, crate::types::SessionId)>>,
     sync_mark: super::SyncMark,
     /// Records how many losses of written-back changes had happened before the file was opened.
-    opened_mark: super::SyncMark,
+    lost_before: u64,
     own_changes: Lock<Option<OwnChanges>>,
     /// How many updates were sent. Changes only while `state` is locked.
     sent_count: AtomicU64,
@@ -218,9 +218,9 @@ impl Client {
             state: Mutex::new(state),
             overlay: Lock::new(Overlay::default()),
             claimed_ranges: Lock::new(ClaimedRanges::new(0, RangeClaim::WHOLE)),
-            losses: Lock::default(),
+            lost_locks: Lock::default(),
             sync_mark: self.sync_mark(),
-            opened_mark: self.sync_mark(),
+            lost_before: self.core.delegations.lost_count(),
             own_changes: Lock::default(),
             sent_count: AtomicU64::new(0),
         };

@@ -68,7 +68,7 @@ impl File {
             self.lose(state, old.id(), reason);
         }
         if had_locks {
-            self.0.losses.lock().add_locks(old.id());
+            self.note_lost_locks(old.id());
         }
         state.in_doubt = 0;
         state.leave_session(&core.transfers.failed);
@@ -177,7 +177,7 @@ mod tests {
 
     use super::*;
     use crate::testing::{Fake, Fault};
-    use crate::types::{InodeId, Name, ROOT_INODE};
+    use crate::types::{InodeId, Name, ROOT_INODE, RenameMode};
     use crate::{Client, ClientOptions, Kernel, OpenOptions};
 
     const LEN: usize = 200_000;
@@ -249,9 +249,9 @@ mod tests {
         let write_on = async || file.clone().aware_of(&told).write_at(5, "more".into()).await;
         write_on().await.unwrap_err();
         assert_eq!((client.read("/f").await.unwrap(), client.lost_count()), (b"other".into(), 1));
-        for dir in [Some(InodeId(99)), None] {
-            client.tell_lost_writes(dir).unwrap_err();
-            client.tell_lost_writes(dir).unwrap();
+        for dir in [InodeId(99), ROOT_INODE] {
+            client.sync_directory(dir, &client.sync_mark()).await.unwrap_err();
+            client.sync_directory(dir, &client.sync_mark()).await.unwrap();
         }
         file.flush_and_report(&told).await.unwrap_err();
         write_on().await.unwrap();
@@ -281,9 +281,9 @@ mod tests {
         assert!(client.read("/f").await.unwrap() == vec![7; LEN]);
     }
 
-    /// A kernel that knows every file as `/f`.
+    /// A kernel that knows every file as `f` in one directory.
     #[derive(Debug)]
-    struct OneName;
+    struct OneName(InodeId);
 
     impl Kernel for OneName {
         fn give_up(&self, _: Option<InodeId>) {}
@@ -295,7 +295,7 @@ mod tests {
         }
 
         fn place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
-            (inode != ROOT_INODE).then(|| (ROOT_INODE, Name::new("f").unwrap()))
+            (inode != self.0).then(|| (self.0, Name::new("f").unwrap()))
         }
     }
 
@@ -303,7 +303,7 @@ mod tests {
     async fn writes_in_conflict_are_saved_beside_the_file_and_reported_by_its_directory() {
         let fake = Fake::start(1, 3).await;
         let (client, file) = written(&fake).await;
-        client.attach_kernel(std::sync::Arc::new(OneName));
+        client.attach_kernel(std::sync::Arc::new(OneName(ROOT_INODE)));
         let copy = format!("/f.conflict-{}-{}.partial", file.session().id().0, file.inode().0);
         end_sessions(&fake);
         fake.client().await.write("/f", b"other").await.unwrap();
@@ -311,8 +311,23 @@ mod tests {
         assert_eq!(client.read(file.shown_path()).await.unwrap(), b"other");
         assert!(client.read(&copy).await.unwrap() == vec![7; LEN]);
         assert_eq!(client.stat(&copy).await.unwrap().mode & 0o777, 0o600);
-        let syncs =
-            [InodeId(99), ROOT_INODE, ROOT_INODE].map(|dir| client.tell_lost_writes(Some(dir)).is_ok());
-        assert_eq!(syncs, [true, false, true]);
+        for (dir, is_ok) in [(InodeId(99), true), (ROOT_INODE, false), (ROOT_INODE, true)] {
+            assert_eq!(client.sync_directory(dir, &client.sync_mark()).await.is_ok(), is_ok);
+        }
+    }
+
+    #[tokio::test]
+    async fn writes_whose_directory_is_gone_are_saved_in_lost_and_found_and_their_file_is_not_renamed() {
+        let fake = Fake::start(1, 3).await;
+        let (client, file) = written(&fake).await;
+        client.attach_kernel(std::sync::Arc::new(OneName(InodeId(99))));
+        let (uid, session) = (file.cred().uid, file.session().id().0);
+        end_sessions(&fake);
+        fake.client().await.write("/f", b"other").await.unwrap();
+        file.flush().await.unwrap();
+        let copy = format!("/lost+found/{uid}/f.conflict-{session}-{}.partial", file.inode().0);
+        assert!(client.read(&copy).await.unwrap() == vec![7; LEN]);
+        client.rename("/f", "/g", RenameMode::Replace).await.unwrap_err();
+        client.rename("/f", "/g", RenameMode::Replace).await.unwrap();
     }
 }

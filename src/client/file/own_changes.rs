@@ -54,7 +54,7 @@ impl File {
         // If this client has lost changes that it made in write-back mode, versions prove nothing. The
         // cluster never saw the lost changes, so it uses their version numbers again, possibly for changes of
         // other clients.
-        !self.core().delegations.has_lost_since(&self.0.opened_mark)
+        self.core().delegations.lost_count() == self.0.lost_before
             && (since == now || self.0.own_changes.lock().is_some_and(|own| own.covers(since, now)))
     }
 }

@@ -40,11 +40,11 @@ impl File {
         // Keep the time in the state: if the caller is dropped at an await, the next flush of these bytes
         // still sets it.
         state.mtime = Some(mtime);
-        let loss_count = self.loss_count();
+        let last_loss = self.last_loss();
         self.flush_locked(&mut state).await?;
         state.mtime = None;
         drop(state);
-        if self.loss_count() > loss_count {
+        if self.last_loss() > last_loss {
             return Ok(None);
         }
         self.attr().await.map(Some)

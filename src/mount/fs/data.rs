@@ -97,7 +97,7 @@ impl MountFs {
                 Box::pin(self.correct_size(caller.pid, file.inode())).await;
             }
             if flags & (flag::DATA_SYNC | flag::DIRECT) != 0 {
-                open.file.sync().await.map_err(|e| errno(&e))?;
+                open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
             }
             return Ok(Answer::Written(len));
         }

@@ -55,7 +55,7 @@ struct HandedFile {
 fn handed_file(open: &OpenFile) -> HandedFile {
     HandedFile {
         inode: open.file.inode(),
-        told: open.told.handed(),
+        told: open.file.hand_over_told(&open.told),
         cred: open.cred.clone(),
         readable: open.readable,
         writable: open.writable,
@@ -98,7 +98,7 @@ impl MountFs {
         let writers = files.all().into_iter().filter(|open| open.writable && open.file.is_being_written());
         Some(HandedFs {
             nodes: kernel.handed(),
-            inodes: inodes.handed(),
+            inodes: inodes.handed(self.client()),
             files: files.handed(|open| Some(handed_file(open)))?,
             dirs: dirs.handed(OpenDir::handed)?,
             owners: owners.handed(),

@@ -176,12 +176,7 @@ struct Slot {
 #[derive(Debug, Default)]
 pub(super) struct OpenInodes {
     slots: Mutex<HashMap<InodeId, Slot>>,
-    /// For closed files, the losses of written bytes that were not reported to any program.
-    untold: Mutex<BTreeMap<InodeId, Untold>>,
 }
-
-/// Maximum number of closed files whose losses are remembered: more than any program will check.
-const UNTOLD_MAX: usize = 4096;
 
 impl OpenInodes {
     /// The file of an inode, for a new opener.
@@ -206,23 +201,8 @@ impl OpenInodes {
             endings: Arc::default(),
             kernel: Arc::default(),
         });
-        if slot.opens == 0
-            && let Some(untold) = self.untold.lock().remove(&slot.file.inode())
-        {
-            slot.file.remember(untold);
-        }
         slot.opens += 1;
         slot.file.clone()
-    }
-
-    /// Remembers that a closed file has lost written bytes, so that the next opener can be told.
-    fn closed(&self, file: &File) {
-        let Some(loss) = file.untold() else { return };
-        let mut untold = self.untold.lock();
-        if untold.len() >= UNTOLD_MAX {
-            untold.pop_first();
-        }
-        untold.insert(file.inode(), loss);
     }
 
     /// Removes an opener. Returns the file if this was the last opener and some writes are unpublished: the
@@ -240,10 +220,8 @@ impl OpenInodes {
             return Some(slot.file.clone());
         }
         // If a flush after a close is still running, `forget_if_closed` removes the slot later.
-        if slot.releases == 0
-            && let Some(slot) = inodes.remove(&inode)
-        {
-            self.closed(&slot.file);
+        if slot.releases == 0 {
+            inodes.remove(&inode);
         }
         None
     }
@@ -274,11 +252,8 @@ impl OpenInodes {
             return Some(slot.file.clone());
         }
         slot.releases = slot.releases.saturating_sub(1);
-        if slot.opens == 0
-            && slot.releases == 0
-            && let Some(slot) = inodes.remove(&inode)
-        {
-            self.closed(&slot.file);
+        if slot.opens == 0 && slot.releases == 0 {
+            inodes.remove(&inode);
         }
         None
     }
@@ -365,7 +340,8 @@ impl OpenInodes {
         self.slots.lock().values().any(|slot| slot.releases > 0 || !slot.endings.are_over())
     }
 
-    pub(super) fn handed(&self) -> HandedInodes {
+    pub(super) fn handed(&self, client: &Client) -> HandedInodes {
+        let mut untold = client.unreported_losses();
         let slots = self.slots.lock();
         let open = slots.iter().map(|(inode, slot)| {
             let Slot { opens, written, owner, .. } = *slot;
@@ -378,18 +354,19 @@ impl OpenInodes {
                 pages: slot.kernel.handed(),
             }
         });
-        HandedInodes { open: open.collect(), untold: self.untold.lock().clone() }
+        untold.retain(|inode, _| !slots.contains_key(inode));
+        HandedInodes { open: open.collect(), untold }
     }
 
     pub(super) async fn inherit(&self, client: &Client, handed: HandedInodes) -> Result<(), ClientError> {
+        client.inherit_unreported_losses(handed.untold);
         for HandedInode { inode, opens, written, owner, losses, pages } in handed.open {
-            self.open(client, inode).await?.inherit_losses(losses);
+            self.open(client, inode).await?.inherit_losses(&losses);
             if let Some(slot) = self.slots.lock().get_mut(&inode) {
                 (slot.opens, slot.written, slot.owner) = (opens, written, owner);
                 slot.kernel.inherit(pages);
             }
         }
-        *self.untold.lock() = handed.untold;
         Ok(())
     }
 }

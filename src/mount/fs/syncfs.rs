@@ -121,19 +121,17 @@ impl MountFs {
                 StoreError::Pages(errno) => errno,
             }
         })?;
-        let told = client.tell_lost_writes(None);
-        if client.write_back_use().lost > 0 {
+        if client.lost_count() > 0 {
             client.sync_changes(ROOT_INODE, &mark).await.map_err(|e| errno(&e))?;
         }
-        told.map(|()| Answer::Done).map_err(|e| errno(&e))
+        Ok(Answer::Done)
     }
 
     /// The fsync of a directory: stores the log and what closed files have left behind, and reports losses.
     pub(super) async fn sync_closed(&self, dir: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         let client = &self.shared.client;
         flush_all(self.shared.inodes.left_behind()).await?;
-        let synced = client.sync_changes(dir, mark).await;
-        synced.and_then(|()| client.tell_lost_writes((dir != self.shared.options.root).then_some(dir)))
+        client.sync_directory(if dir == self.shared.options.root { ROOT_INODE } else { dir }, mark).await
     }
 
     /// Stores what the mount has received. Files come first, because their flushes may add to the log.

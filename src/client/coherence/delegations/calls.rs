@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::heuristics::Heuristics;
 use super::log::{BATCH_LEN_MAX, Log};
-use super::{Delegations, State, SyncMark};
+use super::{Delegations, State};
 use crate::ClientError;
 use crate::connection::link::Uplink;
 use crate::connection::metadata::session::Session;
@@ -163,18 +163,9 @@ impl Delegations {
         taken
     }
 
-    /// See [`Client::sync_changes`](crate::Client::sync_changes).
-    pub(crate) async fn sync(
-        &self,
-        connection: &Connection,
-        inode: InodeId,
-        mark: &SyncMark,
-    ) -> Result<(), ClientError> {
-        if !self.is_on() {
-            return Ok(());
-        }
-        self.flush_log(Some(connection.deadline())).await?;
-        self.state.write().losses.tell_sync(inode, mark)
+    /// As [`Delegations::flush_log`], within the time of one call.
+    pub(crate) async fn sync(&self, connection: &Connection) -> Result<(), ClientError> {
+        if self.is_on() { self.flush_log(Some(connection.deadline())).await } else { Ok(()) }
     }
 
     /// Returns when the log takes another change.
@@ -243,30 +234,6 @@ impl Delegations {
             }
             deadline = Some(self.prolong(deadline)).filter(|later| *later > deadline)?;
         }
-    }
-
-    pub(crate) fn sync_mark(&self) -> SyncMark {
-        self.state.read().losses.mark()
-    }
-
-    /// True if a file may lack lost writes, and no call has reported that yet.
-    pub(crate) fn has_incomplete(&self) -> bool {
-        self.state.read().losses.has_incomplete()
-    }
-
-    /// Call this before an update gives a new name to the inode `named`. Fails once if it is incomplete.
-    pub(crate) fn tell_change(&self, named: Option<InodeId>) -> Result<(), ClientError> {
-        self.state.write().losses.tell_change(named)
-    }
-
-    /// Fails if changes of `inode` were lost since `mark`.
-    pub(crate) fn remind_of_loss(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
-        self.state.read().losses.tell_close(inode, mark)
-    }
-
-    /// True if any changes were lost since `mark`.
-    pub(crate) fn has_lost_since(&self, mark: &SyncMark) -> bool {
-        self.state.read().losses.is_any_since(mark)
     }
 
     /// Writes everything back and ends the delegation. If steps remain, the sender reports them as lost.

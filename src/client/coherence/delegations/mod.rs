@@ -10,14 +10,13 @@
 //! while the session is certainly alive. The client removes an inode from its delegated records before it
 //! logs the release of that inode. The log outlives its session. (Decision 0031.)
 //!
-//! Reading order: `packed_files`, `log`, `delegation`, `heuristics`, `lost_log`, this file, `calls`,
+//! Reading order: `packed_files`, `log`, `delegation`, `heuristics`, this file, `calls`,
 //! `piggyback_create`, `sender`, `resend`.
 
 mod calls;
 mod delegation;
 mod heuristics;
 mod log;
-mod lost_log;
 mod packed_files;
 mod piggyback_create;
 pub(crate) mod resend;
@@ -25,6 +24,7 @@ pub(crate) mod sender;
 pub(crate) mod unstored;
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
@@ -33,9 +33,8 @@ use tokio::sync::{Notify, oneshot};
 use self::delegation::Delegation;
 use self::heuristics::Heuristics;
 use self::log::Log;
-use self::lost_log::Losses;
-pub use self::lost_log::SyncMark;
 pub use self::unstored::Unstored;
+use crate::losses::{Loss, LossRecord};
 use crate::prefetch::Prefetcher;
 use crate::runtime;
 use crate::types::{Claim, InodeId, Logged, Update};
@@ -73,6 +72,8 @@ pub struct WriteBackUse {
 pub(crate) struct Delegations {
     is_on: AtomicBool,
     state: RwLock<State>,
+    /// Shared with open files. It is locked after `state`.
+    pub(crate) losses: Arc<RwLock<LossRecord>>,
     /// Decides which inodes are taken ahead.
     pub(crate) prefetcher: Prefetcher,
     /// Wakes the sender.
@@ -95,7 +96,6 @@ struct State {
     /// Calls that wait for the log do not time out before this. See [`Delegations::prolong`].
     patient_until: Option<runtime::Instant>,
     heuristics: Heuristics,
-    losses: Losses,
     /// The inodes that waiting calls have asked the sender task to take. A call wakes up when the
     /// `oneshot::Sender` of its entry is dropped.
     take_requests: VecDeque<(Vec<InodeId>, oneshot::Sender<()>)>,
@@ -136,15 +136,20 @@ impl State {
         }
     }
 
-    /// Drops the delegation and its log, because the cluster does not accept the log any more.
-    fn lose(&mut self, reason: &dyn std::fmt::Display) {
+    /// Drops the delegation and its log, because the cluster does not accept the log any more. `dirs` are
+    /// the directories above the changes.
+    fn lose(&mut self, losses: &mut LossRecord, dirs: &[InodeId], reason: &dyn std::fmt::Display) {
         let changes = self.log.change_count();
         if changes > 0 {
             logs::error!(changes, %reason, "changes that were not written back may be lost");
             self.counts.lost += changes;
-            let bases = || self.log.entries().map(|entry| &entry.basis);
-            let subjects = bases().filter_map(|basis| basis.expected.subject).map(|(inode, _)| inode);
-            self.losses.add(bases().flat_map(|basis| basis.inodes().chain([basis.home])), subjects);
+            for basis in self.log.entries().map(|entry| &entry.basis) {
+                basis.inodes().for_each(|inode| losses.add(inode, Loss::default()));
+                if let Some((inode, _)) = basis.expected.subject {
+                    losses.add(inode, Loss { leaves_gap: true, bars_rename: true, ..Loss::default() });
+                }
+            }
+            losses.add_below(dirs, changes);
         }
         self.drop_delegation();
     }
@@ -190,9 +195,9 @@ impl Delegations {
         self.state.read().log.is_empty()
     }
 
-    /// True if the write-back mode is on, and the next update does not have to report a loss of changes.
-    pub(crate) fn has_no_loss(&self) -> bool {
-        self.is_on() && !self.has_incomplete()
+    /// See [`WriteBackUse::lost`].
+    pub(crate) fn lost_count(&self) -> u64 {
+        self.state.read().counts.lost
     }
 
     /// See [`State::is_unprotected`].
@@ -302,7 +307,6 @@ impl Delegations {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
     use std::time::Duration;
 
     use super::*;
@@ -318,7 +322,7 @@ mod tests {
         for number in [1, 2] {
             let mut state = delegations.state.write();
             state.delegation = Some(Delegation::new(session.clone(), number));
-            state.lose(&"refused");
+            state.lose(&mut LossRecord::default(), &[], &"refused");
         }
         let is_done = |number| delegations.recall(Claim::of_grant(session.id(), number, InodeId(9)), number);
         assert_eq!([1, 2, 3].map(is_done), [false, false, true]);

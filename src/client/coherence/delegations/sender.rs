@@ -132,7 +132,8 @@ impl Sender {
                 logs::error!(path, "a change was not written back: check this path");
             }
         }
-        self.delegations.state.write().lose(reason);
+        let dirs = self.delegations.unstored_dirs(&self.records);
+        self.delegations.state.write().lose(&mut self.delegations.losses.write(), &dirs, reason);
         self.delegations.progress.notify_waiters();
     }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use super::super::leases::RecordCache;
 use super::Delegations;
-use crate::types::{InodeId, ROOT_INODE};
+use crate::types::{InodeId, Name, ROOT_INODE};
 
 /// Maximum number of names in a reported path. Names from different moments may form a circle.
 pub(crate) const DEPTH_MAX: usize = 64;
@@ -28,7 +28,20 @@ pub(crate) fn path_from(top: InodeId, below: &str) -> String {
     if top == ROOT_INODE { below.to_owned() } else { format!("<inode {top}>{below}") }
 }
 
+/// The directory and the name of `inode`, and then of each directory above it, as far as a kernel knows them.
+pub(crate) fn places(records: &RecordCache, inode: InodeId) -> Vec<(InodeId, Name)> {
+    let place = |inode| records.kernel_place(inode);
+    std::iter::successors(place(inode), |(dir, _)| place(*dir)).take(DEPTH_MAX).collect()
+}
+
 impl Delegations {
+    /// The known directories above the changes in the log.
+    pub(super) fn unstored_dirs(&self, records: &RecordCache) -> Vec<InodeId> {
+        let homes = BTreeSet::from_iter(self.state.read().log.entries().map(|entry| entry.basis.home));
+        let above = homes.iter().flat_map(|home| places(records, *home)).map(|(dir, _)| dir);
+        above.chain(homes.iter().copied()).collect()
+    }
+
     /// See [`Client::unstored_paths`](crate::Client::unstored_paths).
     pub(crate) fn unstored_paths(&self, records: &RecordCache, max: usize) -> Vec<String> {
         let cached = records.names();

@@ -10,19 +10,16 @@
 //! A fenced change always conflicts. Others do only if they overlap the other client's work (`overlap`).
 //! Holds: the work of the other client stays as it is.
 
-use bytes::Bytes;
-
 use super::super::unstored::{DEPTH_MAX, path_from};
 use super::Resender;
 use super::change::Place;
 use crate::ClientError;
+use crate::losses::Loss;
+use crate::losses::conflict_copies::{PARTIAL_ADVICE, RootCalls, conflict_name, lost_and_found, make};
 use crate::namespace::Touched;
 use crate::types::{
-    Attr, Cookie, Cred, FileKind, FsError, InodeId, MakeNode, NAME_LEN_MAX, Name, Query, QueryReply,
-    ROOT_INODE, RenameMode, SetAttr, SetAttrs, Update, UpdateReply,
+    Attr, Cookie, Cred, FileKind, FsError, InodeId, Name, Query, QueryReply, RenameMode, Update, UpdateReply,
 };
-
-const LOST_AND_FOUND: &str = "lost+found";
 
 impl Resender<'_> {
     /// Gives the first change another place for the next round, or takes it out of the log.
@@ -58,24 +55,19 @@ impl Resender<'_> {
             Some((dir, name)) => (self.redirects.id(*dir), name.clone()),
             None => self.place_of_subject().await?,
         };
-        let path = self.path(&place).await?;
-        let advice = if logged.is_some() {
-            "compare the two files"
-        } else {
-            "the saved file has only the bytes that were not stored yet, and zeros before and between them: \
-             do not put it in the place of the other"
-        };
+        let (path, dirs) = self.path(&place).await?;
+        let advice = if logged.is_some() { "compare the two files" } else { PARTIAL_ADVICE };
         let cause = if is_fenced {
             "a change was made under a lock that is lost, or before an eviction"
         } else {
             "a change conflicts with one that another client made during an outage"
         };
         if can_be_saved && let Some(other) = self.redirect(&place, logged).await? {
-            self.report(place.0);
+            self.report(&dirs);
             logs::error!(path, saved_as = other, "{cause}: {advice}");
         } else if matches!(update, Update::Make(_) | Update::Publish(_)) {
             logs::error!(path, "a file could not be stored after an outage: write it again");
-            self.report(place.0);
+            self.report(&dirs);
             self.spare_old_files();
             self.leave_out();
         } else {
@@ -84,7 +76,7 @@ impl Resender<'_> {
                 change = verb(&update),
                 "{cause}, and is left out: repeat it if it is still wanted"
             );
-            self.report(place.0);
+            self.report(&dirs);
             self.leave_out();
         }
         Ok(())
@@ -102,14 +94,16 @@ impl Resender<'_> {
         self.finish(1);
     }
 
-    /// Makes the next syncs of the first change's inodes, and of their directory, fail.
-    fn report(&self, dir: InodeId) {
-        let (state, basis) = (&mut *self.delegations.state.write(), &self.changes[0].basis);
-        state.counts.lost += 1;
-        let id = |inode| self.redirects.id(inode);
-        state
-            .losses
-            .add(basis.inodes().map(id).chain([dir]), basis.expected.subject.map(|(inode, _)| id(inode)));
+    /// Records the loss of the first change, which lies below `dirs`.
+    fn report(&self, dirs: &[InodeId]) {
+        self.delegations.state.write().counts.lost += 1;
+        let (losses, change) = (&mut *self.delegations.losses.write(), &self.changes[0]);
+        change.basis.inodes().for_each(|inode| losses.add(self.redirects.id(inode), Loss::default()));
+        if let Some((inode, _)) = change.basis.expected.subject {
+            let leaves_gap = matches!(&change.update, Update::Publish(publish) if !publish.append);
+            losses.add(self.redirects.id(inode), Loss { leaves_gap, bars_rename: true, ..Loss::default() });
+        }
+        losses.add_below(dirs, 1);
     }
 
     /// Leads the first change to a name beside `place`, or else in `/lost+found`, and returns that path.
@@ -123,7 +117,7 @@ impl Resender<'_> {
             let change = &self.changes[0];
             let dir = match change.redirects {
                 0 => self.attr(Query::GetAttr { inode: place.0 }).await?.filter(|dir| dir.nlink > 0),
-                1 => self.lost_and_found(&change.cred).await?,
+                1 => lost_and_found(self, self.connection.tokens.path(), &change.cred).await?,
                 _ => return Ok(None),
             };
             let mut found = None;
@@ -131,7 +125,7 @@ impl Resender<'_> {
                 let part = if logged.is_some() { "" } else { ".partial" };
                 let suffix = format!(".conflict-{}-{}{part}", self.session.id().0, change.position);
                 let other = (dir.inode, conflict_name(&place.1, &suffix)?);
-                let path = self.path(&other).await?;
+                let (path, _) = self.path(&other).await?;
                 // No kernel has checked that the writer may create files here, so the cluster must.
                 let writer = Cred { groups: Vec::new(), ..change.cred.clone() };
                 if let Some(logged) = &logged {
@@ -155,53 +149,13 @@ impl Resender<'_> {
         }
     }
 
-    /// The user's directory in `/lost+found`, which only that user can enter. `None` if others have taken the
-    /// names.
-    async fn lost_and_found(&self, user: &Cred) -> Result<Option<Attr>, ClientError> {
-        let root = Cred::root();
-        let mut home = ROOT_INODE;
-        for name in self.connection.tokens.path().unwrap_or("/").split('/').filter(|name| !name.is_empty()) {
-            let Some(dir) = self.lookup(&(home, Name::new(name)?)).await? else { return Ok(None) };
-            home = dir.inode;
-        }
-        let top = (home, Name::new(LOST_AND_FOUND)?);
-        self.make(&root, top.clone(), FileKind::Dir, 0o755).await?;
-        let Some(top) = self.lookup(&top).await?.filter(|top| top.uid == 0) else { return Ok(None) };
-        let own = (top.inode, Name::new(user.uid.to_string())?);
-        self.make(&root, own.clone(), FileKind::Dir, 0o700).await?;
-        let own = self
-            .lookup(&own)
-            .await?
-            .filter(|own| own.kind == FileKind::Dir && [0, user.uid].contains(&own.uid));
-        if let Some(own) = own.as_ref().filter(|own| own.uid != user.uid) {
-            let set = SetAttr { uid: Some(user.uid), gid: Some(user.gid), ..SetAttr::default() };
-            self.update(&root, Update::SetAttrs(SetAttrs { inode: own.inode, set, by_handle: false }))
-                .await?;
-        }
-        Ok(own)
-    }
-
     /// A full quota at the first place leads on to `/lost+found`. There the change waits for room.
-    async fn make_copy(&self, writer: &Cred, place: Place) -> Result<Option<Attr>, ClientError> {
-        match self.make(writer, place, FileKind::File, 0o600).await {
+    async fn make_copy(&self, writer: &Cred, (dir, name): Place) -> Result<Option<Attr>, ClientError> {
+        match self.update(writer, make(dir, name, FileKind::File, 0o600)).await {
+            Ok(Some(UpdateReply::Made { attr, .. })) => Ok(Some(attr)),
             Err(ClientError::Fs(FsError::Quota)) if self.changes[0].redirects == 0 => Ok(None),
-            other => other,
+            other => other.map(|_| None),
         }
-    }
-
-    async fn make(
-        &self,
-        cred: &Cred,
-        (parent, name): Place,
-        kind: FileKind,
-        mode: u32,
-    ) -> Result<Option<Attr>, ClientError> {
-        let make =
-            MakeNode { parent, name, kind, mode, umask: 0, rdev: 0, content: Bytes::new(), exclusive: true };
-        Ok(match self.update(cred, Update::Make(make)).await? {
-            Some(UpdateReply::Made { attr, .. }) => Some(attr),
-            _ => None,
-        })
     }
 
     /// The name of the inode that the first change names by its id, or else a name made from that id.
@@ -227,24 +181,29 @@ impl Resender<'_> {
         }
     }
 
-    async fn path(&self, place: &Place) -> Result<String, ClientError> {
+    /// The path of a place, and the directories on that path.
+    async fn path(&self, place: &Place) -> Result<(String, Vec<InodeId>), ClientError> {
+        let mut dirs = vec![place.0];
         let (mut dir, mut below) = (place.0, format!("/{}", place.1));
         for _ in 0..DEPTH_MAX {
             let parent = self.attr(Query::Parent { inode: dir }).await?.map(|parent| parent.inode);
             let Some(parent) = parent.filter(|parent| *parent != dir) else { break };
+            dirs.push(parent);
             let Some(name) = self.name_in(parent, dir).await? else { break };
             (dir, below) = (parent, format!("/{name}{below}"));
         }
-        Ok(path_from(dir, &below))
+        Ok((path_from(dir, &below), dirs))
     }
 }
 
-/// The suffix comes last, so that patterns such as `*.conf` do not match the copy.
-pub(crate) fn conflict_name(name: &Name, suffix: &str) -> Result<Name, ClientError> {
-    let name = name.as_bytes();
-    let len = name.len().min(NAME_LEN_MAX - suffix.len());
-    let len = str::from_utf8(name).map_or(len, |text| text.floor_char_boundary(len));
-    Ok(Name::new([&name[..len], suffix.as_bytes()].concat())?)
+impl RootCalls for Resender<'_> {
+    async fn find(&self, dir: InodeId, name: Name) -> Result<Option<Attr>, ClientError> {
+        self.lookup(&(dir, name)).await
+    }
+
+    async fn attempt(&self, update: Update) -> Result<(), ClientError> {
+        self.update(&Cred::root(), update).await.map(drop)
+    }
 }
 
 const fn verb(update: &Update) -> &'static str {

@@ -10,7 +10,7 @@
 //! log until it is durable or reported, so calls wait for it as for any other step. (Decision 0031.)
 
 mod change;
-pub(crate) mod conflicts;
+mod conflicts;
 mod contents;
 mod overlap;
 mod unknown_outcome;
