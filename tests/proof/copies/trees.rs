@@ -51,6 +51,12 @@ fn round(dice: &mut StdRng, flags: &str) -> String {
                 chmod u+w "${{dir%/*}}"; rm -f "$dir"
             fi
         done
+        # rsync makes a file writable before it removes it, which would change its other hard links.
+        (cd rsync; find . -type f -links +1) | while read -r file; do
+            if [ -n "$(find ./tree -path "$file")" ]; then
+                chmod u+w "rsync/${{file%/*}}"; rm -f "rsync/$file"
+            fi
+        done
         rsync -aH --ignore-times tree rsync
         fs put -r {flags} tree /
         fs get -r {flags} /tree back
