@@ -202,7 +202,8 @@ async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
     cluster.nodes.iter_mut().for_each(|node| node.pause());
     bystander.run("echo new >saved");
     holder.run("echo late >&8; echo stale >journal");
-    bystander.run("echo 7 >>log");
+    // No append may wait here, although the kernel places it by a size from an earlier open.
+    bystander.run("echo 7 >>log; echo 8 >>log; echo 9 >>log");
     a.pause();
     cluster.nodes.iter_mut().for_each(|node| node.resume());
     outage(&cluster, &a, || rival.run("cd d && flock lock true && echo rival >>log && chmod 600 saved"))
@@ -212,7 +213,7 @@ async fn unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost() {
     let read = |name: &str| fs::read_to_string(b.path("d").join(name)).unwrap();
     let mut lines = Vec::from_iter(read("log").lines().map(str::to_owned));
     lines.sort();
-    assert_eq!(lines, ["1", "2", "3", "4", "5", "6", "7", "rival"]);
+    assert_eq!(lines, ["1", "2", "3", "4", "5", "6", "7", "8", "9", "rival"]);
     assert_eq!(
         (read("saved"), fs::metadata(b.path("d/saved")).unwrap().permissions().mode() & 0o777),
         ("new\n".into(), 0o600)

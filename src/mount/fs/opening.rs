@@ -253,6 +253,7 @@ impl MountFs {
         let inode = open.file.inode();
         if open.writable {
             open.file.closed_by_writer();
+            self.shared.kernel.closed(inode, &open.kernel);
         }
         if open.kernel.has_pages() {
             self.note_close(handle, &open);

@@ -224,9 +224,16 @@ impl KernelCache {
         self.state.lock().nodes.rights(self.number(inode)).map(|[_, uid, gid]| Owner::noted(inode, uid, gid))
     }
 
-    /// The size in the last answer about a file.
-    pub(super) fn size(&self, inode: InodeId) -> Option<u64> {
-        self.state.lock().nodes.last_attr(self.number(inode)).map(|attr| attr.size)
+    /// Gives a file that is being opened the sizes that the kernel may have from before.
+    fn opened(&self, inode: InodeId, file: &KernelInode) {
+        let sizes = self.state.lock().nodes.sizes(self.number(inode));
+        sizes.into_iter().flatten().for_each(|size| file.sizes.add(size));
+    }
+
+    /// Keeps the size of a file for its next open: the kernel may append then without asking for it.
+    pub(super) fn closed(&self, inode: InodeId, file: &KernelInode) {
+        let size = file.sizes.all().pop_first();
+        self.state.lock().nodes.closed(self.number(inode), size);
     }
 
     /// The answer to a lookup that has failed because the cluster is away: the node that the kernel has, with

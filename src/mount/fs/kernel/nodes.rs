@@ -66,6 +66,9 @@ struct Node {
 struct More {
     /// Kind, size and change time in the last answer.
     last: Option<(FileKind, u64, Timestamp)>,
+    /// The size to which writes have raised the kernel's since that answer, as of the last close.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    closed_size: Option<u64>,
     /// True if the kernel has never asked for an access list, so that it caches none.
     lacks_lists: bool,
     /// How often the directory is open.
@@ -262,6 +265,18 @@ impl Nodes {
         self.all_of(number).max_by_key(|(_, node)| node.shown).map(|(_, node)| node.rights)
     }
 
+    /// The sizes that the kernel may have for a file that is not open.
+    pub(super) fn sizes(&self, id: u64) -> [Option<u64>; 2] {
+        let more = self.nodes.get(&key(id)).map(|node| node.more).unwrap_or_default();
+        [more.last.map(|(_, size, _)| size), more.closed_size]
+    }
+
+    pub(super) fn closed(&mut self, id: u64, size: Option<u64>) {
+        if let Some(node) = self.nodes.get_mut(&key(id)) {
+            node.more.closed_size = size;
+        }
+    }
+
     /// The attributes of a node, as far as they are remembered.
     pub(super) fn last_attr(&self, id: u64) -> Option<Attr> {
         let Node { rights: [mode, uid, gid], more, .. } = *self.nodes.get(&key(id))?;
@@ -318,6 +333,7 @@ impl Nodes {
         node.is_cached = may_cache || (node.is_cached && request.at < node.shown + STARVED_MAX);
         node.shown = request.at;
         node.more.last = Some((attr.kind, attr.size, attr.ctime));
+        node.more.closed_size = None;
         may_cache
     }
 

@@ -94,7 +94,7 @@ impl MountFs {
         kernel.opened(file.version(), readable && writable);
         self.note_opener(inode, &kernel, readable);
         kernel.truncate_guard.opened(file.version());
-        cache.size(inode).into_iter().for_each(|size| kernel.sizes.add(size));
+        cache.opened(inode, &kernel);
         kernel
     }
 
