@@ -100,6 +100,7 @@ fn as_json(part: &Located) -> serde_json::Value {
             value["checksum"] = block.checksum.to_string().into();
             value["group"] = block.group.0.into();
             value["class"] = block.group.class().to_string().into();
+            value["tier"] = block.group.class().tier().to_string().into();
             let replica = |r: &crate::client::Replica| json!({"node": r.node.0, "name": r.name, "address": r.address.0, "state": format!("{:?}", r.state)});
             value["replicas"] = replicas.iter().map(replica).collect();
         }

@@ -17,6 +17,7 @@ use indicatif::HumanBytes;
 use super::wrap::wrap;
 use super::{Failure, Global, text};
 use crate::net::{Channel, ChannelOptions, Key};
+use crate::types::Tier;
 use crate::types::{NodeAddress, Timestamp, codec};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::status::{
@@ -193,6 +194,11 @@ fn render(status: &ClusterStatus, width: Option<u16>) -> String {
     if let Some(note) = &status.level_note {
         let _ = writeln!(out, "  note: {note}");
     }
+    for tier in &status.tiers {
+        let (free, total) = (HumanBytes(tier.free), HumanBytes(tier.total));
+        let _ =
+            writeln!(out, "{} tier: {free} of {total} free on {} data servers", tier.tier, tier.server_count);
+    }
     for note in &status.notes {
         let _ = writeln!(out, "  note: {note}");
     }
@@ -360,7 +366,7 @@ fn data_table(status: &ClusterStatus, width: Option<u16>) -> String {
         ["http", "program", "domain", "node", "total", "reads/s", "writes/s", "blocks", "lacks", "free"];
     let rows = status.data.iter().map(|d| {
         vec![
-            Cell::new(&d.name),
+            Cell::new(if d.tier == Tier::Fast { format!("{} (fast)", d.name) } else { d.name.clone() }),
             number(d.node),
             colored(&d.state, d.state == "up", width.is_some()),
             Cell::new(&d.address),

@@ -11,7 +11,7 @@ use super::{
     ConfigError, check_address, check_advertised, check_given_out, check_listen, check_name, check_node,
     check_range, check_rate, http_address,
 };
-use crate::types::{DomainLabel, NodeAddress, NodeId};
+use crate::types::{DomainLabel, NodeAddress, NodeId, Tier};
 
 /// Configuration of a data server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -69,6 +69,10 @@ pub struct DataConfig {
     /// server, so that it is a domain of its own.
     #[serde(default)]
     pub domain: String,
+    /// `fast` reserves this server for directories with `policy set --tier fast`. Data servers on one machine
+    /// need the same `domain`.
+    #[serde(default)]
+    pub tier: Tier,
     /// True: directories that this server used before and that are missing now are lost for good, and new
     /// ones may take their places. Set it for one start only. False: an empty directory counts as the mount
     /// point of a disk that is not mounted.
@@ -175,6 +179,7 @@ impl DataConfig {
             mode: DirectoryMode::Spread,
             mirror_count: 0,
             domain: "data-1".to_owned(),
+            tier: Tier::Standard,
             forget_missing: false,
             reserve_bytes: Self::default_reserve_bytes(),
             timers: DataTimers::default(),

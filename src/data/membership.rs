@@ -121,7 +121,7 @@ async fn register(core: &Core) -> Result<(), Problem> {
         // belonging to no cluster.
         core.forget_peers();
     }
-    match core.meta.register(&spec, cluster, &core.store.formerly()).await? {
+    match core.meta.register(&spec, core.config.tier, cluster, &core.store.formerly()).await? {
         (MetaReply::Registered { cluster: theirs, map }, with) => {
             if cluster.is_some_and(|ours| ours != theirs) {
                 logs::warn!(from = ?cluster, to = %theirs, "this server's cluster was restored from a dump; switching to the restored cluster");

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 
 use crate::net::{Channel, ChannelOptions, Key};
 use crate::runtime::{self, AdaptiveTimeout};
-use crate::types::{ClusterId, ClusterMap, Level, NodeAddress, NodeId, NodeSpec, RetryClass, codec};
+use crate::types::{ClusterId, ClusterMap, Level, NodeAddress, NodeId, NodeSpec, RetryClass, Tier, codec};
 use crate::wire::history::HistoryRequest;
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
@@ -161,10 +161,14 @@ impl MetaChannels {
     pub(super) async fn register(
         &self,
         spec: &NodeSpec,
+        tier: Tier,
         cluster: Option<ClusterId>,
         formerly: &[ClusterId],
     ) -> Result<(MetaReply, NodeAddress), RpcError> {
-        let request = |cluster| MetaRequest::Register { spec: spec.clone(), cluster };
+        let request = |cluster| match tier {
+            Tier::Standard => MetaRequest::Register { spec: spec.clone(), cluster },
+            Tier::Fast => MetaRequest::RegisterFast { spec: spec.clone(), cluster },
+        };
         let Failed { error, strangers } = match self.growing_round(&request(cluster)).await {
             Ok(answer) => return Ok(answer),
             Err(failed) => failed,

@@ -19,7 +19,8 @@ use super::updates::proposer::Proposer;
 use crate::namespace::{self, BackupStep, BlockUse, Op, View, ViewError};
 use crate::runtime::{self, Instant};
 use crate::types::{
-    BlockId, BlockRef, ClusterId, ClusterMap, FsError, Level, NodeId, NodeReport, NodeSpec, Unreferenced,
+    BlockId, BlockRef, ClusterId, ClusterMap, FsError, Level, NodeId, NodeReport, NodeSpec, Tier, TierStep,
+    Unreferenced,
 };
 use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBLES_MAX, Trouble};
 use crate::wire::recovery::Home;
@@ -94,6 +95,7 @@ impl DataServers {
         leader: &Leader,
         spec: NodeSpec,
         cluster: Option<ClusterId>,
+        tier: Tier,
     ) -> Result<MetaReply, RpcError> {
         let map = self.reader.map()?;
         if let Some(theirs) = cluster
@@ -124,6 +126,12 @@ impl DataServers {
                 },
                 runtime::now(),
             );
+            let fast = self.reader.read(|view, _| namespace::tiers::fast_servers(view))?;
+            if Tier::fast_if(fast.contains(&spec.node)) != tier
+                && let Err(e) = self.proposer.submit(Op::Tiers(TierStep::Server(spec.node, tier))).await?
+            {
+                return Ok(MetaReply::Refused(e));
+            }
         }
         if !(unchanged && known.is_some_and(|k| k.state.takes_blocks())) {
             logs::info!(node = %spec.name, id = %spec.node, address = %spec.address, "data server registers");

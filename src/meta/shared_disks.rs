@@ -78,7 +78,7 @@ impl SharedDisks {
         if self.sharers().is_empty() {
             return Ok(());
         }
-        let mut nodes = namespace::data_nodes(view)?;
+        let mut nodes = namespace::tiers::standard_nodes(view)?;
         self.divide(&mut nodes);
         (totals.total, totals.free) = namespace::room_for_files(nodes, layout);
         Ok(())

@@ -429,6 +429,7 @@ fn data_program(i: usize, host: HostId, shared: Shared) -> Program {
         mode: Default::default(),
         mirror_count: 0,
         domain: String::new(),
+        tier: super::tiers::tier_of(i),
         reserve_bytes: 1 << 20,
         ..DataConfig::example()
     };

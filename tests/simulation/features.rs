@@ -63,6 +63,8 @@ pub enum Feature {
     Mirror,
     /// Clients update a file under locks, and lose them with their sessions (`lockers`).
     Lockers,
+    /// Fast data servers join and lose power, and files move between the tiers (`tiers`).
+    Tiers,
 }
 
 use Feature::*;
@@ -93,13 +95,14 @@ const CHANCES: &[(Feature, f64)] = &[
     (LargeFiles, 0.4),
     (Mirror, 0.5),
     (Lockers, 0.4),
+    (Tiers, 0.2),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
 /// beside them. They need [`Delegations`].
 const UNRECORDED: [Feature; 5] = [Quotas, Snapshots, Objects, Copies, Mirror];
 /// These need a format level that the older server does not know.
-const NEWER: [Feature; 6] = [Newcomers, Keys, Delegations, Rewrites, Moves, Sharers];
+const NEWER: [Feature; 7] = [Tiers, Newcomers, Keys, Delegations, Rewrites, Moves, Sharers];
 
 #[derive(Clone, Debug, Default)]
 pub struct Features(BTreeSet<Feature>);

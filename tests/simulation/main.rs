@@ -46,6 +46,7 @@ mod stage;
 mod sublease_stories;
 mod sublessees;
 mod tenant_stories;
+mod tiers;
 mod timer_stories;
 mod walk_stories;
 mod writer_stories;

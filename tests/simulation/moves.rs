@@ -27,6 +27,8 @@ pub enum Event {
     /// The data server with this index (counted from 0) starts for the first time.
     Join(usize),
     Lose(HostId),
+    /// See [`super::tiers::cut_power`].
+    CutFast(u64),
     Order(Order),
 }
 
@@ -58,6 +60,7 @@ pub fn plan(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> 
 pub fn strike(cluster: &mut Cluster, event: Event) {
     match event {
         Event::Join(index) => cluster.add_data(index),
+        Event::CutFast(draw) => super::tiers::cut_power(cluster, draw),
         Event::Lose(host) => cluster.lose(host),
         Event::Order(order) => {
             // Ignore the result: the files must stay intact whether or not the order is accepted.

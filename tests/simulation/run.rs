@@ -93,6 +93,10 @@ impl Plan {
             let moves = moves::plan(seed, faults::rotten(&disturbances), from, to).into_iter();
             disturbances.push(moves.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect());
         }
+        if features.has(Tiers) {
+            let events = super::tiers::plan(seed, from, to).into_iter();
+            disturbances.push(events.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect());
+        }
         disturbances.extend(features.has(Delegations).then(|| delegations::stop_one(seed, from, to)));
         disturbances.extend(features.has(SilentSublessee).then(|| faults::silent_sublessee(seed, from, to)));
         let mut hosts = Vec::from_iter((META + DATA..).take(clients as usize));
@@ -446,6 +450,7 @@ impl Running {
         let work = work.clone();
         begin_if!(plan.has(LargeFiles), "large files", move || large_files::run(work.clone(), FAULTS_UNTIL));
         let (servers, span) = (meta_addresses, FAULTS_UNTIL);
+        begin_if!(plan.has(Tiers), "tiers", move || super::tiers::change_tiers(span));
         begin_if!(plan.has(Quotas), "tenants", move || tenants::run(servers(), "/tenants".into(), span));
         begin_if!(plan.has(Snapshots), "snapshots", move || snapshots::run(
             servers(),

@@ -157,6 +157,7 @@ fn golden_meta_messages() {
             super::snapshots::requests(),
             super::feed::requests(),
             super::sessions::requests(),
+            super::tiers::requests(spec()),
             super::snapshots::flushes_below(),
         ]
         .concat(),
@@ -221,6 +222,7 @@ fn golden_meta_messages() {
             super::space::replies(),
             super::snapshots::replies(),
             super::feed::replies(),
+            vec![super::tiers::reply()],
         ]
         .concat(),
     );

@@ -34,6 +34,8 @@ pub(crate) mod sessions;
 pub(crate) mod snapshots;
 #[cfg(test)]
 pub(crate) mod space;
+#[cfg(test)]
+pub(crate) mod tiers;
 
 use std::collections::BTreeMap;
 use std::fmt::{Debug, Write};

@@ -377,6 +377,7 @@ pub(super) fn ops() -> Vec<Op> {
     ];
     all.extend(backup.map(Op::Backup));
     all.extend(super::sessions::steps().map(Op::Sessions));
+    all.extend(super::tiers::steps().map(Op::Tiers));
     all
 }
 

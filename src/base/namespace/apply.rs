@@ -94,6 +94,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
             }
             Ok(UpdateReply::Done)
         }
+        Op::Tiers(step) => super::tiers::step(txn, *step),
         Op::Sessions(step) => clients::step(txn, at, step),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),

@@ -106,6 +106,9 @@ pub enum Op {
     /// A session lapses, or loses what it has kept.
     #[doc(hidden)]
     Sessions(SessionStep),
+    /// Sets the tier of a data server or of a directory.
+    #[doc(hidden)]
+    Tiers(crate::types::TierStep),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -159,6 +162,7 @@ impl Op {
             Self::RaiseLevel(level) => (*level, 0),
             Self::Restore(RestoreStep::Part { records, .. }) => (Level(2), records.len()),
             Self::Restore(RestoreStep::Begin { .. } | RestoreStep::End { .. }) => (Level(2), 0),
+            Self::Tiers(_) => (Level::TIERS, 0),
             Self::Upkeep(_) => (Level::UPKEEP, 0),
             Self::EndClaims(claims) => (Level::CLAIMS, size_of_val(claims.as_slice())),
             Self::Rights(_) => (Level::RIGHTS, 0),

@@ -104,6 +104,8 @@ fn samples() -> Vec<Sample> {
         of("group", &Route::Group(GroupId(1))),
         of("", &golden::recovery::orders()),
         of("", &golden::policies::policy()),
+        of("", &golden::tiers::RULE),
+        of("", &super::tiers::FastServers([crate::types::NodeId(101)].into())),
         of("", &golden::policies::BLOCK),
         of("", &super::ops::rewrite::CloneCount(300)),
         of("", &dumps),
@@ -331,6 +333,7 @@ const TABLES: &[(u8, &str)] = &[
     (keys::CLIENTS, "lapsed session"),
     (keys::LINEAGE[0], "lineage"),
     (keys::POLICY, "policy"),
+    (keys::FAST_SERVERS[0], "fast servers"),
     (keys::REWRITES, "retained block"),
     (keys::ROUTE, "route (parts)"),
     (keys::ORDERS[0], "orders"),
@@ -420,6 +423,7 @@ fn golden_keys() {
         ("access key", keys::access_key("n")),
         ("lineage", keys::LINEAGE.to_vec()),
         ("policy", keys::policy(InodeId(20)).to_vec()),
+        ("fast servers", keys::FAST_SERVERS.to_vec()),
         ("retained block", keys::retained(Timestamp(21), id)),
         ("route", keys::route(GroupId(18)).to_vec()),
         ("orders", keys::ORDERS.to_vec()),
@@ -434,6 +438,7 @@ fn golden_keys() {
     assert_eq!(tags, tables(), "each table has a frozen key");
     let more = [
         ("dumps", keys::DUMPS.to_vec()),
+        ("tier", keys::tier(InodeId(20))),
         ("clone count", keys::clone_count(InodeId(4096 + 22))),
         ("time of a retained block", keys::retained_at(id)),
         ("backups", keys::BACKUPS.to_vec()),

@@ -49,6 +49,8 @@ mod sorted;
 pub mod space;
 mod store;
 mod tenancy;
+#[doc(hidden)]
+pub mod tiers;
 mod touched;
 mod trash_usage;
 mod txn;
@@ -84,7 +86,7 @@ pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
 pub use partial::{
     Cacheable, Footprint, Lacking, Partial, lacks_inode, leave_out_delegated, leave_out_groups, subjects,
 };
-pub use policies::policy_of;
+pub use policies::{policy_of, tiered_policy_of};
 pub use query::query;
 #[doc(hidden)]
 pub use query::room_for_files;

@@ -17,7 +17,9 @@ use super::store::keys;
 use super::store::records::{Inode, Record, Superblock, read, records};
 use super::store::view::{corrupt, scan};
 use super::{View, ViewError};
-use crate::types::{Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass};
+use crate::types::{
+    Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass, StoragePolicy, StoragePolicyOf,
+};
 
 /// The `parent` of a file whose directory is not known.
 pub(super) const NO_DIR: InodeId = InodeId(0);
@@ -31,26 +33,35 @@ records! { Policy = "policy"; }
 /// # Errors
 /// When the view cannot be read.
 pub fn policy_of(view: &dyn View, id: InodeId) -> Result<PolicyOf, ViewError> {
+    tiered_policy_of(view, id).map(StoragePolicyOf::without_tiers)
+}
+
+/// As [`policy_of`], with the tier.
+#[doc(hidden)]
+pub fn tiered_policy_of(view: &dyn View, id: InodeId) -> Result<StoragePolicyOf, ViewError> {
     let mut policies = Policies::new(view)?;
     let inherited = match inode_of(view, id)? {
-        _ if id == ROOT_INODE => Policy::default(),
+        _ if id == ROOT_INODE => StoragePolicy::default(),
         Some(inode) => policies.of_dir(inode.parent)?.unwrap_or(policies.root),
         None => policies.root,
     };
-    Ok(PolicyOf { own: own(view, id)?, inherited, is_uniform: policies.is_uniform })
+    Ok(StoragePolicyOf { own: own(view, id)?, inherited, is_uniform: policies.is_uniform })
 }
 
-pub(super) fn own(view: &dyn View, dir: InodeId) -> Result<Policy, ViewError> {
-    Ok(read(view, &keys::policy(dir))?.unwrap_or_default())
+pub(super) fn own(view: &dyn View, dir: InodeId) -> Result<StoragePolicy, ViewError> {
+    Ok(StoragePolicy {
+        policy: read(view, &keys::policy(dir))?.unwrap_or_default(),
+        tier: read(view, &keys::tier(dir))?,
+    })
 }
 
 /// The policy that applies in `dir`. `parent_of` gives a directory's parent and the directory's own policy.
 /// Returns `None` if the chain of parents does not reach the root.
 pub(super) fn walk_up(
     mut dir: InodeId,
-    mut parent_of: impl FnMut(InodeId) -> Result<Option<(InodeId, Policy)>, ViewError>,
-) -> Result<Option<Policy>, ViewError> {
-    let mut policy = Policy::default();
+    mut parent_of: impl FnMut(InodeId) -> Result<Option<(InodeId, StoragePolicy)>, ViewError>,
+) -> Result<Option<StoragePolicy>, ViewError> {
+    let mut policy = StoragePolicy::default();
     for _ in 0..DEPTH_MAX {
         let Some((parent, own)) = parent_of(dir)? else { return Ok(None) };
         policy = policy.or(own);
@@ -83,14 +94,14 @@ pub(super) struct Policies<'v> {
     pub(super) cluster: Layout,
     /// No directory but the root has a policy.
     pub(super) is_uniform: bool,
-    root: Policy,
-    known: BTreeMap<InodeId, Option<Policy>>,
+    root: StoragePolicy,
+    known: BTreeMap<InodeId, Option<StoragePolicy>>,
 }
 
 impl<'v> Policies<'v> {
     pub(super) fn new(view: &'v dyn View) -> Result<Self, ViewError> {
         let mut is_uniform = true;
-        scan(view, &keys::all_policies().behind(&keys::policy(ROOT_INODE)), |_, _| {
+        scan(view, &keys::all_policies().behind(&keys::tier(ROOT_INODE)), |_, _| {
             is_uniform = false;
             Ok(ControlFlow::Break(()))
         })?;
@@ -99,7 +110,7 @@ impl<'v> Policies<'v> {
     }
 
     /// The policy that applies in `dir`; none if that depends on a directory that is missing.
-    pub(super) fn of_dir(&mut self, dir: InodeId) -> Result<Option<Policy>, ViewError> {
+    pub(super) fn of_dir(&mut self, dir: InodeId) -> Result<Option<StoragePolicy>, ViewError> {
         if self.is_uniform {
             return Ok(Some(self.root));
         }

@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use super::dentry::HashRule;
 use super::locks::{self, Table};
 use super::lookup::{dentries, hash_rule, named, step, superblock, usable, usable_dir};
-use super::ops::{nodes, xattr};
+use super::ops::xattr;
 use super::routes::Routes;
 use super::store::keys;
 use super::store::records::{Healthy, Inode, read};
@@ -238,7 +238,7 @@ fn read_dir(view: &dyn View, id: InodeId, after: Cookie, limit: u32, with_attrs:
 
 fn totals(view: &dyn View) -> Step<FsTotals> {
     let superblock = superblock(view)?;
-    let (total, free) = room_for_files(nodes::data_nodes(view)?, superblock.layout);
+    let (total, free) = room_for_files(super::tiers::standard_nodes(view)?, superblock.layout);
     Ok(FsTotals {
         total,
         free,

@@ -454,6 +454,7 @@ impl<'v> Txn<'v> {
     pub(super) fn remove_inode(&mut self, id: InodeId) -> Result<(), ViewError> {
         if self.any_inode(id)?.is_some_and(Inode::is_dir) {
             self.records.delete(&keys::policy(id))?;
+            self.records.delete(&keys::tier(id))?;
             self.records.delete(&keys::sorted(id, b""))?;
         }
         *self.changing(id)? = None;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{
-    ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, Orders, Storage, StorageClass, fitting,
+    ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, Orders, Storage, StorageClass, Tier, fitting,
 };
 
 /// The fullness of a server without free space.
@@ -59,6 +59,8 @@ pub struct Facts {
     pub orders: Orders,
     /// The servers that can be given groups: they are up, and report their progress.
     pub takers: BTreeMap<NodeId, Space>,
+    /// The servers of the fast tier.
+    pub fast: BTreeSet<NodeId>,
     /// Servers that have been away for too long.
     pub lost: BTreeSet<NodeId>,
     /// Stayers that have lacked blocks of a group for too long, because they have no room.
@@ -81,36 +83,43 @@ impl Facts {
         if self.lost.contains(&node) || self.cramped.contains(&(group, node)) {
             return Some(Job::Repair);
         }
-        self.orders.drains.contains_key(&node).then_some(Job::Drain)
+        (self.orders.drains.contains_key(&node) || !self.may_keep(group, node)).then_some(Job::Drain)
     }
 
     /// The groups that need a repair, a drain or a rebalance, each with its most urgent job.
     #[must_use]
     pub fn jobs<'m>(&self, map: &'m ClusterMap) -> Vec<(&'m Group, Job)> {
-        let available = by_domain(map, self.takers.keys());
+        let standard = by_domain(map, self.takers_of(Tier::Standard).map(|(node, _)| node));
+        let all = by_domain(map, self.takers.keys());
         let job = |group: &Group| {
             let (class, width) = (group.group.class(), map.width(group.group.class()));
             // A group with too few members needs a repair, with one exception: the group is empty, its class
             // is not the default, and the cluster has too few servers for that class.
-            let may_be_short = class != StorageClass::DEFAULT
-                && self.takers.len() < width
-                && self.size(group.group).len == 0;
-            if group.members.len() < width && !may_be_short {
+            let may_be_short = || {
+                class != StorageClass::DEFAULT
+                    && self.width_max(map, class.tier()) < width
+                    && self.size(group.group).len == 0
+            };
+            if group.members.len() < width && !may_be_short() {
                 return Some(Job::Repair);
             }
-            let is_untidy =
-                group.members.len() > width || is_lopsided(&by_domain(map, &group.members), &available);
+            let available = if class.tier() == Tier::Fast { &all } else { &standard };
+            let is_untidy = group.members.len() > width
+                || is_lopsided(&by_domain(map, &group.members), available)
+                || self.slow_member(map, group).is_some();
             let evicts = group.members.iter().filter_map(|node| self.evicts(group.group, *node)).min();
             evicts.or(is_untidy.then_some(Job::Rebalance))
         };
         map.groups.values().filter_map(|group| Some((group, job(group)?))).collect()
     }
 
-    /// True if the servers are filled so unevenly that moves may help. Does not need `sizes`.
+    /// True if the servers of a tier are filled so unevenly that moves may help. Does not need `sizes`.
     #[must_use]
     pub fn is_uneven(&self) -> bool {
-        let all = || self.takers.values().map(|space| space.fullness(space.stored));
-        all().max().zip(all().min()).is_some_and(|(most, least)| most - least > GAP_MAX)
+        Tier::ALL.into_iter().any(|tier| {
+            let all = || self.takers_of(tier).map(|(_, space)| space.fullness(space.stored));
+            all().max().zip(all().min()).is_some_and(|(most, least)| most - least > GAP_MAX)
+        })
     }
 
     /// The total bytes of all blocks of `class`, counting one replica or one shard of each block.
@@ -119,10 +128,11 @@ impl Facts {
         self.sizes.range(class.group_ids()).map(|(_, size)| size.len).sum()
     }
 
-    /// How many bytes of blocks fit on the `takers` if each block has `replica_count` replicas.
+    /// How many bytes of blocks of `tier` fit on the `takers` if each block has `replica_count` replicas.
     #[must_use]
-    pub fn room(&self, replica_count: u8) -> u64 {
-        let places = self.takers.values().map(|space| Storage { room: space.usable(), each_max: 1 });
+    pub fn room(&self, tier: Tier, replica_count: u8) -> u64 {
+        let takers = self.takers.iter().filter(|(node, _)| self.tier(**node) <= tier);
+        let places = takers.map(|(_, space)| Storage { room: space.usable(), each_max: 1 });
         fitting(&places.collect::<Vec<_>>(), replica_count.into())
     }
 }

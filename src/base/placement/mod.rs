@@ -13,6 +13,7 @@ mod facts;
 mod form;
 mod moves;
 mod older_clients;
+mod tiers;
 
 #[doc(hidden)]
 pub use choose::choose_by_load;
@@ -23,6 +24,8 @@ pub use facts::{Facts, Size, Space, domain_count};
 pub use form::{form_groups, form_groups_in};
 pub use moves::{Plan, call_back, newcomers, plan, thin_out};
 pub use older_clients::hide_classes;
+#[doc(hidden)]
+pub use tiers::wanted_classes;
 
 #[doc(hidden)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{FULL, Facts, GAP_MAX, Size, domain_count};
 use crate::types::{
-    BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, RecoveryStep, StorageClass,
+    BLOCK_LEN_MAX, ClusterMap, DomainLabel, Group, GroupId, Job, NodeId, RecoveryStep, StorageClass, Tier,
 };
 
 /// A plan has at most this many moves, so that its command stays small.
@@ -55,7 +55,8 @@ pub struct Plan {
 #[must_use]
 pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     let mut planner = Planner::new(map, facts);
-    planner.plan.uneven_len = planner.uneven_len();
+    planner.plan.uneven_len =
+        Tier::ALL.map(|tier| planner.uneven_len(tier)).into_iter().fold(0, u64::saturating_add);
     let mut jobs = facts.jobs(map);
     jobs.sort_by_cached_key(|(group, job)| {
         let running = map.members(group.group).filter(|m| m.state.answers()).count();
@@ -68,7 +69,7 @@ pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     }
     let is_idle = planner.plan.moves.is_empty() && planner.plan.splits.is_empty();
     if is_idle && !facts.orders.paused.contains(&Job::Rebalance) {
-        planner.rebalance();
+        Tier::ALL.into_iter().for_each(|tier| planner.rebalance(tier));
     }
     planner.plan
 }
@@ -233,7 +234,9 @@ impl<'a> Planner<'a> {
         let crowded = stayers.iter().filter(|n| self.is_at_rest(group) && neighbours(**n) > 0);
         let crowded = crowded
             .max_by_key(|n| (neighbours(**n), self.fullness(**n, 0)))
-            .map(|n| (Job::Rebalance, Some(*n)));
+            .copied()
+            .or_else(|| self.facts.slow_member(self.map, group).filter(|_| self.is_at_rest(group)))
+            .map(|n| (Job::Rebalance, Some(n)));
         let all = is_short.then_some((Job::Repair, None)).into_iter().chain(evicted).chain(crowded);
         all.filter(|(job, _)| !self.facts.orders.paused.contains(job)).min()
     }
@@ -258,7 +261,7 @@ impl<'a> Planner<'a> {
         let members: Vec<NodeId> = group.members.iter().copied().filter(stays).collect();
         let shrinks = class != StorageClass::DEFAULT
             && self.facts.size(group.group).len == 0
-            && self.facts.takers.len() < self.map.width(class)
+            && self.facts.width_max(self.map, class.tier()) < self.map.width(class)
             && (1..group.members.len()).contains(&members.len());
         if shrinks {
             self.plan.moves.push(Group { group: group.group, members });
@@ -269,7 +272,11 @@ impl<'a> Planner<'a> {
     /// The servers that may take the place of `old` in `group`.
     fn candidates(&self, group: &Group, job: Job, old: Option<NodeId>) -> Vec<NodeId> {
         // A replica in a shared domain is better than none, so only a rebalance insists on another domain.
+        // A fast group always does: the two tiers of a machine are two servers.
         let is_in_good_domain = |node: &NodeId| {
+            if group.group.class().tier() == Tier::Fast {
+                return self.neighbours(group, *node, old) == 0;
+            }
             job != Job::Rebalance
                 || old.is_some_and(|from| {
                     self.neighbours(group, *node, old) < self.neighbours(group, from, old)
@@ -283,6 +290,12 @@ impl<'a> Planner<'a> {
         nodes.retain(|node| !group.members.contains(node) && group.members.len() < Group::MEMBERS_MAX);
         let leavers = group.members[self.map.stayers(group).len()..].iter().copied();
         nodes.extend(leavers.filter(|node| self.facts.takers.contains_key(node) && is_in_good_domain(node)));
+        // A rebalance that separates no domains is there to reach the fast tier.
+        let needs_fast =
+            job == Job::Rebalance && old.is_some_and(|from| self.neighbours(group, from, old) == 0);
+        nodes.retain(|node| {
+            self.facts.may_keep(group.group, *node) && (!needs_fast || self.facts.fast.contains(node))
+        });
         nodes
     }
 
@@ -311,7 +324,8 @@ impl<'a> Planner<'a> {
             // to spare. A later rebalance may then have to move the same bytes again, to the emptier server.
             // Only a repair is urgent enough to be worth that cost.
             let is_spare = job == Job::Repair && !is_busy(node) && fullness <= SPARE_FULLNESS_MAX;
-            (shares, !is_leaver(node), Some(node) != successor, !is_spare, fullness, self.kept(node), node)
+            let place = (shares, Reverse(self.facts.tier(node)));
+            (place, !is_leaver(node), Some(node) != successor, !is_spare, fullness, self.kept(node), node)
         });
         match best {
             Some(new) if is_busy(new) => self.waiting_count += 1,
@@ -356,8 +370,8 @@ impl<'a> Planner<'a> {
         self.plan.moves.push(with_stayer(self.map, group, new, old));
     }
 
-    fn uneven_len(&self) -> u64 {
-        let takers = self.facts.takers.iter();
+    fn uneven_len(&self, tier: Tier) -> u64 {
+        let takers = self.facts.takers_of(tier);
         let used = takers.map(|(node, space)| {
             let kept = u128::from(self.kept(*node));
             (u128::from(space.total - space.usable()) + kept, u128::from(space.total), kept)
@@ -369,15 +383,15 @@ impl<'a> Planner<'a> {
         u64::try_from(above.sum::<u128>()).unwrap_or(u64::MAX)
     }
 
-    /// Moves groups from the fullest servers to the emptiest ones.
-    fn rebalance(&mut self) {
+    /// Moves groups from the fullest servers of a tier to the emptiest ones.
+    fn rebalance(&mut self, tier: Tier) {
         let mut movable: BTreeMap<NodeId, Vec<&Group>> = BTreeMap::new();
         for group in self.map.groups.values() {
             if self.facts.size(group.group).len > 0 && self.is_at_rest(group) {
                 group.members.iter().for_each(|node| movable.entry(*node).or_default().push(group));
             }
         }
-        let mut targets = self.emptiest_first();
+        let mut targets = self.emptiest_first(tier);
         // Stop after a split. The next plan will know the sizes of the parts, and can move them before it
         // splits another group.
         while !self.is_complete() && self.plan.splits.is_empty() {
@@ -408,7 +422,7 @@ impl<'a> Planner<'a> {
             }
             if !self.split(group, step) {
                 self.assign(group, to, Some(from));
-                targets = self.emptiest_first();
+                targets = self.emptiest_first(tier);
             }
         }
     }
@@ -419,8 +433,8 @@ impl<'a> Planner<'a> {
         self.neighbours(group, to, Some(from)) <= self.neighbours(group, from, Some(from))
     }
 
-    fn emptiest_first(&self) -> Vec<NodeId> {
-        let mut nodes: Vec<NodeId> = self.facts.takers.keys().copied().collect();
+    fn emptiest_first(&self, tier: Tier) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.facts.takers_of(tier).map(|(node, _)| *node).collect();
         nodes.sort_by_cached_key(|node| self.fullness(*node, 0));
         nodes
     }
@@ -443,6 +457,7 @@ impl<'a> Planner<'a> {
             let moved = len(group).min(step);
             !self.planned.contains(&group.group)
                 && !group.members.contains(&to)
+                && self.facts.may_keep(group.group, to)
                 && self.has_room(to, moved)
                 && self.fullness(to, moved).saturating_add(margin) <= self.fullness(from, 0)
                 && self.keeps_apart(group, from, to)

@@ -4,6 +4,7 @@
 //!
 //! ```text
 //! 0x00  the cluster's default      0x0N  N replicas      0xKM  K data shards and M parity shards
+//! 0x08 + N  N replicas on the fast tier
 //! ```
 //!
 //! Holds: a group never changes its class, and the parts of a split group have the class of that group.
@@ -13,10 +14,11 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::GroupId;
+use super::{GroupId, Tier};
 
 /// Bits of a group's id that number the groups of one class.
 const NUMBER_BITS: u32 = 24;
+const FAST: u8 = 8;
 const POSSIBLE: &str = "write `default`, 1 to 5 for replicas, or K+M for erasure coding with 2 to 8 data shards and \
                         1 to 4 parity shards, such as 4+2";
 
@@ -45,6 +47,19 @@ impl StorageClass {
         if matches!(count, 1..=5) { Some(Self(count)) } else { None }
     }
 
+    /// As [`Self::replicas`], on the fast tier.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn fast(count: u8) -> Option<Self> {
+        if Self::replicas(count).is_some() { Some(Self(FAST | count)) } else { None }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn tier(self) -> Tier {
+        Tier::fast_if(self.0 & FAST != 0)
+    }
+
     /// An erasure code. None unless there are 2 to 8 data shards and 1 to 4 parity shards. A group then has
     /// at most 12 stayers, so its limit of 16 members leaves room for four leavers.
     #[must_use]
@@ -64,7 +79,7 @@ impl StorageClass {
     /// The number of servers that keep a block; none for the default class.
     #[must_use]
     pub const fn width(self) -> Option<u8> {
-        if self.0 == 0 { None } else { Some((self.0 >> 4) + (self.0 & 15)) }
+        if self.0 == 0 { None } else { Some((self.0 >> 4) + (self.0 & 7)) }
     }
 
     /// The number of servers that a read of a block needs.
@@ -94,7 +109,8 @@ impl TryFrom<u8> for StorageClass {
 
     fn try_from(byte: u8) -> Result<Self, Self::Error> {
         let default = (byte == 0).then_some(Self::DEFAULT);
-        default.or(Self::replicas(byte)).or(Self::coded(byte >> 4, byte & 15)).ok_or("unknown storage class")
+        let replicas = Self::replicas(byte).or(Self::fast(byte ^ FAST));
+        default.or(replicas).or(Self::coded(byte >> 4, byte & 15)).ok_or("unknown storage class")
     }
 }
 
@@ -108,6 +124,7 @@ impl fmt::Display for StorageClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.code(), self.0) {
             (Some(code), _) => write!(f, "{}+{}", code.data_count, code.parity_count),
+            (None, byte) if self.tier() == Tier::Fast => write!(f, "{}, fast", Self(byte ^ FAST)),
             (None, 0) => f.write_str("default"),
             (None, 1) => f.write_str("1 replica"),
             (None, count) => write!(f, "{count} replicas"),
@@ -126,6 +143,9 @@ impl std::str::FromStr for StorageClass {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.trim().to_ascii_lowercase();
+        if let Some(replicas) = text.strip_suffix(", fast").filter(|rest| !rest.contains(',')) {
+            return Self::fast(replicas.parse::<Self>()?.0).ok_or(POSSIBLE);
+        }
         let number = |text: &str| text.trim().parse::<u8>().map_err(|_| POSSIBLE);
         let class = match text.split_once('+') {
             Some((data, parity)) => Self::coded(number(data)?, number(parity)?),
@@ -143,7 +163,7 @@ mod tests {
     #[test]
     fn a_class_is_read_from_its_name_and_from_the_ids_of_its_groups() {
         let all: Vec<StorageClass> = (0..=u8::MAX).filter_map(|byte| byte.try_into().ok()).collect();
-        assert_eq!(all.len(), 1 + 5 + 7 * 4);
+        assert_eq!(all.len(), 1 + 2 * 5 + 7 * 4);
         for class in all {
             assert_eq!(format!(" {class}\r\n").to_uppercase().parse(), Ok(class));
             assert_eq!((class.group_ids().start().class(), class.group_ids().end().class()), (class, class));

@@ -82,6 +82,9 @@ impl Level {
     /// From this level on, directories can be watched.
     #[doc(hidden)]
     pub const FEED: Self = Self(5);
+    /// From this level on, data servers and directories have tiers.
+    #[doc(hidden)]
+    pub const TIERS: Self = Self(6);
     /// From this level on, a silent session lapses: its client may take its locks, replies and open files
     /// into its next session. Operators may evict clients.
     #[doc(hidden)]

@@ -42,6 +42,8 @@ mod shard;
 pub mod snapshots;
 pub mod space;
 mod state_hash;
+#[doc(hidden)]
+mod tier;
 mod time;
 mod token;
 mod update;
@@ -94,6 +96,8 @@ pub use resend::{Expected, Resent};
 #[doc(hidden)]
 pub use shard::RUN_LEN;
 pub use state_hash::{StateHash, Tally};
+#[doc(hidden)]
+pub use tier::{StoragePolicy, StoragePolicyOf, Tier, TierOrder, TierRule, TierStep};
 pub use time::Timestamp;
 pub use token::{RightsStep, Scope, Signing, SigningKey, Token};
 pub use update::{

@@ -228,6 +228,15 @@ pub enum MetaRequest {
     /// Like `Flush`, but waits for a silent mount only if it holds something in or below this directory.
     #[doc(hidden)]
     FlushBelow(InodeId, crate::types::snapshots::Flush),
+    /// Like `Policy`, with the tier.
+    #[doc(hidden)]
+    TieredPolicy(InodeId),
+    /// Answered like `Order`.
+    #[doc(hidden)]
+    SetTier(crate::types::TierOrder),
+    /// Like `Register`, for a data server of the fast tier.
+    #[doc(hidden)]
+    RegisterFast { spec: NodeSpec, cluster: Option<ClusterId> },
 }
 
 /// Maximum number of troubles in one report of a data server.
@@ -557,6 +566,8 @@ pub enum MetaReply {
     /// The encoded reply to an update or a keep-alive, with watched files whose close the session owes.
     #[doc(hidden)]
     Unclosed { files: Vec<InodeId>, reply: bytes::Bytes },
+    #[doc(hidden)]
+    TieredPolicy(crate::types::StoragePolicyOf),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

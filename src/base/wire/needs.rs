@@ -70,6 +70,7 @@ impl Need {
             | MetaRequest::Accepted
             | MetaRequest::FilesFree
             | MetaRequest::Policy(_)
+            | MetaRequest::TieredPolicy(_)
             | MetaRequest::Peek(_)
             | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
@@ -95,8 +96,10 @@ impl Need {
             | MetaRequest::Backup(_)
             | MetaRequest::Restore(_)
             | MetaRequest::Order(_)
+            | MetaRequest::SetTier(_)
             | MetaRequest::Rights(RightsRequest::Revoke(_) | RightsRequest::Replace(_)) => Self::Admin,
             MetaRequest::Register { .. }
+            | MetaRequest::RegisterFast { .. }
             | MetaRequest::Heartbeat(_)
             | MetaRequest::ReclaimList { .. }
             | MetaRequest::Reclaimed { .. }
@@ -218,6 +221,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Accepted
         | MetaRequest::FilesFree
         | MetaRequest::Policy(_)
+        | MetaRequest::TieredPolicy(_)
         | MetaRequest::Show(_)
         | MetaRequest::Past { .. }
         | MetaRequest::Feed(_)
@@ -233,7 +237,9 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Backup(_)
         | MetaRequest::Restore(_)
         | MetaRequest::Order(_)
+        | MetaRequest::SetTier(_)
         | MetaRequest::Register { .. }
+        | MetaRequest::RegisterFast { .. }
         | MetaRequest::Heartbeat(_)
         | MetaRequest::ReclaimList { .. }
         | MetaRequest::Reclaimed { .. }
@@ -263,7 +269,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         MetaRequest::Space { query, .. } => query.uses(),
         // A key that is bound to a directory may read the attributes of the directories above that directory.
         // So it may read their policies too.
-        MetaRequest::Policy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
+        MetaRequest::Policy(inode) | MetaRequest::TieredPolicy(inode) => Some(vec![(*inode, Use::Walk(&[]))]),
         MetaRequest::FlushBelow(dir, _) => Some(vec![(*dir, Use::Checked)]),
         MetaRequest::Peek(Peek::Ask(claim)) => Some(vec![(claim.inode, Use::Checked)]),
         // Every key may look at the root. The answer itself keeps to the key's bounds.

@@ -34,7 +34,7 @@ pub use reports::{
 pub use source::{StatusError, StatusSource, report_in, report_reply};
 #[doc(hidden)]
 pub use space::Disks;
-pub use space::SpaceStatus;
+pub use space::{SpaceStatus, TierStatus};
 
 /// The role of a server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -472,6 +472,8 @@ pub struct ClusterStatus {
     pub warning: Option<String>,
     /// Data servers in order of their ids.
     pub data: Vec<DataNodeStatus>,
+    /// The room of each tier; empty without fast servers.
+    pub tiers: Vec<TierStatus>,
     /// Numbers of groups.
     pub groups: GroupTotals,
     /// Sums over the filesystem.
@@ -561,6 +563,8 @@ pub struct DataNodeStatus {
     pub http: String,
     /// Its failure domain.
     pub domain: String,
+    /// Its tier.
+    pub tier: crate::types::Tier,
     /// `up`, `suspect`, `down`, `draining`, `removed`.
     pub state: String,
     /// When `state` last changed, in nanoseconds since 1970.

@@ -182,9 +182,14 @@ impl Operator {
     /// # Errors
     /// If the command cannot find out whether the order took effect, or if the cluster is too old for orders.
     pub async fn order(&mut self, order: Order) -> Result<Ordered, Failure> {
+        self.until_judged(&MetaRequest::Order(order)).await
+    }
+
+    /// As [`Self::order`], for any request that is answered like an order.
+    pub(super) async fn until_judged(&mut self, request: &MetaRequest) -> Result<Ordered, Failure> {
         let began = runtime::now();
         loop {
-            match self.send(&MetaRequest::Order(order)).await? {
+            match self.send(request).await? {
                 MetaReply::Ordered(Ordered::Later) if began.elapsed() < COUNT_MAX => {
                     runtime::sleep(PAUSE).await
                 }

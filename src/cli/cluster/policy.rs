@@ -19,8 +19,9 @@ use crate::config::units;
 use crate::placement::{Exposure, exposure};
 use crate::types::{
     CodingTime, Erasure, FileKind, FilesOrder, InodeId, Layout, Level, Policy, PolicyOf, ROOT_INODE,
-    StorageClass,
+    StorageClass, StoragePolicy, StoragePolicyOf, Tier, TierOrder, TierRule,
 };
+use crate::wire::message::MetaRequest;
 use crate::wire::recovery::{Order, Ordered};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -58,6 +59,7 @@ Examples:
 Examples:
   pohmelfs policy set --replicas 3 --write-rule 2
   pohmelfs policy set /images --block-size 1MiB
+  pohmelfs policy set /projects --tier fast --cold-after 14d
   pohmelfs policy set /archive --erasure 4+2 --cold-after 30d
   pohmelfs policy set /backups --erasure 4+2 --code-on-write")]
     Set {
@@ -96,7 +98,11 @@ struct Values {
     /// Store cold files as K data shards and M parity shards, such as 4+2; or `off`
     #[arg(long, value_name = "K+M", value_parser = erasure)]
     erasure: Option<Erasure>,
-    /// A file is cold this long after its last modification, such as 12h [default: as before, or 7d]
+    /// Keep files on the `fast` data servers, or on the `standard` ones
+    #[arg(long, value_name = "TIER", value_parser = tier)]
+    tier: Option<Tier>,
+    /// A file is cold this long after its last modification, such as 12h. It is then coded [default: as
+    /// before, or 7d], or with --tier fast leaves that tier [default: never]
     #[arg(long, value_name = "TIME", value_parser = cold_after)]
     cold_after: Option<u64>,
     /// Code files while they are written, so that they never have replicas; --cold-after ends this
@@ -118,6 +124,9 @@ struct Names {
     /// Inherit the erasure code, and when files are coded
     #[arg(long)]
     erasure: bool,
+    /// Inherit the tier
+    #[arg(long)]
+    tier: bool,
 }
 
 fn replicas() -> clap::builder::RangedI64ValueParser<u8> {
@@ -136,6 +145,11 @@ fn erasure(word: &str) -> Result<Erasure, &'static str> {
         _ if ["off", "none"].iter().any(|off| word.trim().eq_ignore_ascii_case(off)) => Ok(Erasure::Off),
         _ => Err("give K+M with 2 to 8 data shards and 1 to 4 parity shards, such as 4+2; or `off`"),
     }
+}
+
+fn tier(word: &str) -> Result<Tier, &'static str> {
+    let is_meant = |tier: &Tier| word.trim().eq_ignore_ascii_case(&tier.to_string());
+    Tier::ALL.into_iter().find(is_meant).ok_or("give `fast` or `standard`")
 }
 
 fn cold_after(word: &str) -> Result<u64, &'static str> {
@@ -157,7 +171,7 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
     let (PolicyCommand::Get { path } | PolicyCommand::Set { path, .. } | PolicyCommand::Unset { path, .. }) =
         &args.command;
     let attr = client.stat(path).await?;
-    let old = client.policy(attr.inode).await?;
+    let old = client.tiered_policy(attr.inode).await?;
     let new = match args.command {
         PolicyCommand::Get { .. } => None,
         _ if attr.kind != FileKind::Dir => return Err(no_directory(path)),
@@ -172,17 +186,18 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
         PolicyCommand::Unset { names, .. } => Some(without(old.own, names)),
     };
     if let Some(new) = new {
-        let ordered = change(&mut Operator::of(global)?, attr.inode, old.own, new).await?;
+        let ordered =
+            change_all(&mut Operator::of(global)?, attr.inode, client.map().layout, old, new).await?;
         let told = tell(&ordered, &effect(new.or(old.inherited)), args.json);
         if told.is_err() || matches!(ordered, Ordered::Refused(_)) {
             return told;
         }
     }
-    let (map, policy) = (client.refresh_map().await?, client.policy(attr.inode).await?);
+    let (map, policy) = (client.refresh_map().await?, client.tiered_policy(attr.inode).await?);
     if !(args.json && new.is_some()) {
         print(&render(policy, map.layout, args.json))?;
     }
-    if let Some(Erasure::On { class, .. }) = policy.effective().erasure
+    if let Some(Erasure::On { class, .. }) = policy.effective().policy.erasure
         && let Some(Exposure { what, hint }) = exposure(&map, class)
     {
         text::complain(&format!("warning: {what}; {hint}"));
@@ -191,8 +206,11 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
 }
 
 /// What a new policy does to the files that exist, and when.
-fn effect(policy: Policy) -> String {
-    let coding = match policy.coding() {
+fn effect(of: StoragePolicy) -> String {
+    let coding = match of.policy.coding() {
+        _ if matches!(of.tier, Some(TierRule::Fast { .. })) => {
+            "new files go to the fast tier, and existing ones follow".to_owned()
+        }
         Some((_, CodingTime::OnWrite)) => {
             "new files are coded while they are written, and existing ones".to_owned()
         }
@@ -209,7 +227,29 @@ fn no_directory(path: &Path) -> Failure {
     Failure::usage(format!("{} is not a directory: a file has the policy of its directory", path.display()))
 }
 
-fn with(old: PolicyOf, values: Values) -> Result<Policy, Failure> {
+fn with(old: StoragePolicyOf, mut values: Values) -> Result<StoragePolicy, Failure> {
+    let before = old.effective();
+    // Alone, `--cold-after` is for the erasure code if there is one.
+    let is_only_fast = matches!(before.tier, Some(TierRule::Fast { .. })) && before.policy.coding().is_none();
+    let is_implied = is_only_fast && values.cold_after.is_some() && values.erasure.is_none();
+    let tier = match values.tier.or(is_implied.then_some(Tier::Fast)) {
+        Some(Tier::Fast) if values.code_on_write => {
+            return Err(Failure::usage(
+                "files on the fast tier are not coded: use --cold-after in place of --code-on-write",
+            ));
+        }
+        Some(Tier::Fast) => {
+            let cold_ms = values.cold_after;
+            values.cold_after = cold_ms.filter(|_| matches!(values.erasure, Some(Erasure::On { .. })));
+            Some(TierRule::Fast { cold_ms })
+        }
+        Some(Tier::Standard) => Some(TierRule::Standard),
+        None => old.own.tier,
+    };
+    Ok(StoragePolicy { policy: with_redundancy(old.without_tiers(), values)?, tier })
+}
+
+fn with_redundancy(old: PolicyOf, values: Values) -> Result<Policy, Failure> {
     let before = old.effective();
     let when =
         values.cold_after.map(CodingTime::AfterMs).or(values.code_on_write.then_some(CodingTime::OnWrite));
@@ -228,24 +268,63 @@ fn with(old: PolicyOf, values: Values) -> Result<Policy, Failure> {
     Ok(Policy { replica_count, durable_min, block_len, erasure }.or(old.own))
 }
 
-fn without(own: Policy, names: Names) -> Policy {
+fn without(StoragePolicy { policy: own, tier }: StoragePolicy, names: Names) -> StoragePolicy {
     let keeps = |is_named: bool| !is_named && names != Names::default();
-    Policy {
+    let policy = Policy {
         replica_count: own.replica_count.filter(|_| keeps(names.replicas)),
         durable_min: own.durable_min.filter(|_| keeps(names.write_rule)),
         block_len: own.block_len.filter(|_| keeps(names.block_size)),
         erasure: own.erasure.filter(|_| keeps(names.erasure)),
+    };
+    StoragePolicy { policy, tier: tier.filter(|_| keeps(names.tier)) }
+}
+
+/// Changes the tier, and then the other values. If these are refused, the tier is taken back.
+async fn change_all(
+    operator: &mut Operator,
+    dir: InodeId,
+    cluster: Layout,
+    old: StoragePolicyOf,
+    new: StoragePolicy,
+) -> Result<Ordered, Failure> {
+    let class = new
+        .or(old.inherited)
+        .fast_class(cluster)
+        .filter(|class| Some(*class) != old.effective().fast_class(cluster));
+    if new.tier == old.own.tier && class.is_none() {
+        return change(operator, dir, old.own.policy, new.policy).await;
     }
+    if operator.look().await?.level < Level::TIERS.0 {
+        return Ok(needs_level("--tier", Level::TIERS));
+    }
+    let set = |rule, class| MetaRequest::SetTier(TierOrder { dir, rule, class });
+    let first = operator.until_judged(&set(new.tier, class)).await?;
+    if !matches!(first, Ordered::Done | Ordered::Already) {
+        return Ok(first);
+    }
+    Ok(match change(operator, dir, old.own.policy, new.policy).await? {
+        Ordered::Already => first,
+        Ordered::Refused(reason) => {
+            Ordered::Refused(match operator.until_judged(&set(old.own.tier, None)).await? {
+                Ordered::Done | Ordered::Already => reason,
+                _ => format!("{reason}. The tier was changed"),
+            })
+        }
+        second => second,
+    })
+}
+
+fn needs_level(flag: &str, level: Level) -> Ordered {
+    Ordered::Refused(format!(
+        "{flag} needs format level {level}: install this program on all servers, then run \
+         `pohmelfs cluster upgrade`"
+    ))
 }
 
 async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy) -> Result<Ordered, Failure> {
     // A server of an older program would take the setting for a time.
     if new.code_on_write().is_some() && operator.look().await?.level < Level::CODED_WRITES.0 {
-        return Ok(Ordered::Refused(format!(
-            "--code-on-write needs format level {}: install this program on all servers, then run \
-             `pohmelfs cluster upgrade`",
-            Level::CODED_WRITES
-        )));
+        return Ok(needs_level("--code-on-write", Level::CODED_WRITES));
     }
     let order = |old, new| Order::Files(FilesOrder::Policy { dir, old, new });
     let Policy { replica_count, durable_min, .. } = new;
@@ -270,7 +349,9 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     }
 }
 
-fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
+fn render(of: StoragePolicyOf, cluster: Layout, json: bool) -> String {
+    let (policy, demotion_ms) = (of.without_tiers(), of.effective().demotion_ms());
+    let tier = Tier::fast_if(of.effective().fast_class(cluster).is_some());
     let Layout { replica_count, durable_min, block_len } = policy.effective().layout(cluster);
     let (erasure, cold_ms, in_words) = match policy.effective().coding() {
         None => (None, None, "off".to_owned()),
@@ -279,17 +360,28 @@ fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
             (Some(class), Some(ms), format!("{class} after {}", time(ms)))
         }
     };
-    let given = |p: Policy| {
-        [p.replica_count.is_some(), p.durable_min.is_some(), p.block_len.is_some(), p.erasure.is_some()]
+    let given = |StoragePolicy { policy: p, tier }| {
+        [
+            p.replica_count.is_some(),
+            p.durable_min.is_some(),
+            p.block_len.is_some(),
+            p.erasure.is_some(),
+            tier.is_some(),
+        ]
     };
-    let from = [0, 1, 2, 3].map(|index| match (given(policy.own)[index], given(policy.inherited)[index]) {
+    let from = [0, 1, 2, 3, 4].map(|index| match (given(of.own)[index], given(of.inherited)[index]) {
         (true, _) => "own",
         (_, true) => "inherited",
         _ => "cluster",
     });
     if json {
-        let from =
-            json!({ "replicas": from[0], "write_rule": from[1], "block_size": from[2], "erasure": from[3] });
+        let from = json!({
+            "replicas": from[0],
+            "write_rule": from[1],
+            "block_size": from[2],
+            "erasure": from[3],
+            "tier": from[4],
+        });
         let all = json!({
             "replicas": replica_count,
             "write_rule": durable_min,
@@ -297,6 +389,8 @@ fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
             "erasure": erasure.map(|class| class.to_string()),
             "cold_after_ms": cold_ms,
             "code_on_write": policy.effective().code_on_write().is_some(),
+            "tier": tier,
+            "tier_cold_after_ms": demotion_ms,
             "from": from,
         });
         return all.to_string() + "\n";
@@ -306,6 +400,7 @@ fn render(policy: PolicyOf, cluster: Layout, json: bool) -> String {
         ("write rule", durable_min.to_string()),
         ("block size", text::size(block_len.into(), false)),
         ("erasure", in_words),
+        ("tier", demotion_ms.map_or_else(|| tier.to_string(), |ms| format!("{tier} for {}", time(ms)))),
     ];
     lines.iter().zip(from).map(|((name, value), from)| format!("{name:<11} {value:<15} {from}\n")).collect()
 }

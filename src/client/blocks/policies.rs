@@ -15,7 +15,10 @@ use super::super::connection::unexpected;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, Erasure, INLINE_LEN_MAX, InodeId, Policy, PolicyOf, StorageClass};
+use crate::types::{
+    BlockRef, Erasure, INLINE_LEN_MAX, InodeId, Policy, PolicyOf, StorageClass, StoragePolicy,
+    StoragePolicyOf,
+};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 
@@ -24,8 +27,8 @@ use crate::wire::message::{MetaReply, MetaRequest};
 const REFRESH_MAX: Duration = Duration::from_secs(1);
 /// The pause between two attempts while too few servers are up to meet the write rule.
 const AGAIN_PAUSE: Duration = Duration::from_millis(100);
-/// After this time a block that could not be coded gets replicas, unless its shards are still moving.
-const CODING_MAX: Duration = Duration::from_secs(5);
+/// After this time a coded or fast block gets standard replicas, unless its bytes are still moving.
+const FIRST_CHOICE_MAX: Duration = Duration::from_secs(5);
 
 impl Transfers {
     pub(crate) async fn ask_policy(
@@ -39,12 +42,25 @@ impl Transfers {
         }
     }
 
+    pub(crate) async fn ask_tiered_policy(
+        &self,
+        inode: InodeId,
+        deadline: Instant,
+    ) -> Result<StoragePolicyOf, ClientError> {
+        match self.connection.request(&MetaRequest::TieredPolicy(inode), deadline).await {
+            Ok(MetaReply::TieredPolicy(policy)) => Ok(policy),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) if error.is_unknown_to_servers() => Ok(self.ask_policy(inode, deadline).await?.into()),
+            Err(error) => Err(error),
+        }
+    }
+
     fn refresh_max(&self) -> Duration {
         REFRESH_MAX + self.connection.servers.lag()
     }
 
     /// The policy for new blocks of a file, or of a new file in a directory. The cluster must know `inode`.
-    pub(crate) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
+    pub(crate) async fn policy_of(&self, inode: InodeId) -> Result<StoragePolicy, ClientError> {
         let epoch = self.connection.newest_epoch();
         let known = self.policies.get(inode, epoch);
         let deadline = match known {
@@ -52,11 +68,11 @@ impl Transfers {
             Some(_) => self.connection.deadline().min(runtime::now() + self.refresh_max()),
             None => self.connection.deadline(),
         };
-        let policy = match Box::pin(self.ask_policy(inode, deadline)).await {
+        let policy = match Box::pin(self.ask_tiered_policy(inode, deadline)).await {
             Ok(policy) => policy,
             // The server runs a program too old to know policies, so the cluster has none.
             Err(ClientError::Rpc { last, .. }) if matches!(*last, RpcError::Refused { .. }) => {
-                PolicyOf { is_uniform: true, ..PolicyOf::default() }
+                StoragePolicyOf { is_uniform: true, ..StoragePolicyOf::default() }
             }
             Err(error) => return known.map(|(policy, _)| policy).ok_or(error),
         };
@@ -74,25 +90,29 @@ impl Transfers {
         // If the policy is unavailable, any length will do: the upload needs the policy too, and will report
         // the error.
         let policy = runtime::timeout(2 * self.refresh_max(), self.policy_of(inode)).await;
-        self.block_len(policy.ok().and_then(Result::ok).unwrap_or_default())
+        self.block_len(policy.ok().and_then(Result::ok).unwrap_or_default().policy)
     }
 
-    /// [`Transfers::upload`] under `policy`. If no group of the policy's class takes the block, the upload
-    /// tries the default class with the same write rule. A block that cannot be coded gets replicas.
+    /// [`Transfers::upload`] under a policy. If no group of the policy's class takes the block, the upload
+    /// tries the default class with the same write rule. A block that cannot be coded gets replicas, and one
+    /// that cannot get all its replicas on the fast tier spills over.
     pub(crate) fn upload_under<'a>(
         &'a self,
-        policy: Policy,
+        of: StoragePolicy,
         session: &'a Session,
         bytes: Bytes,
         ids: &'a BlockIds,
     ) -> BoxFuture<'a, Result<BlockRef, ClientError>> {
         Box::pin(async move {
-            if let Some(class) = policy.code_on_write().filter(|_| bytes.len() as u64 >= Erasure::LEN_MIN) {
-                let deadline = runtime::now() + CODING_MAX.min(self.connection.options.call_timeout / 2);
-                match self.upload_in(session, bytes.clone(), ids, class, None, deadline).await {
+            let policy = of.policy;
+            let coded = policy.code_on_write().filter(|_| bytes.len() as u64 >= Erasure::LEN_MIN);
+            if let Some(class) = of.fast_class(self.connection.map().layout).or(coded) {
+                let deadline =
+                    runtime::now() + FIRST_CHOICE_MAX.min(self.connection.options.call_timeout / 2);
+                match self.upload_in(session, bytes.clone(), ids, class, class.width(), deadline).await {
                     Ok(block) => return Ok(block),
-                    // If the cause is not in the coded groups, the next upload fails with it too.
-                    Err(error) => logs::debug!(%error, "a block cannot be coded now: it gets replicas"),
+                    // If the cause is not in these groups, the next upload fails with it too.
+                    Err(error) => logs::debug!(%error, %class, "a block gets standard replicas for now"),
                 }
             }
             let deadline = self.connection.deadline();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::runtime::{self, Instant};
-use crate::types::{Epoch, InodeId, Policy, PolicyOf};
+use crate::types::{Epoch, InodeId, StoragePolicy, StoragePolicyOf};
 
 /// How long the policy of one inode is valid. The time is short because a file may be moved to another
 /// directory while it is written.
@@ -24,13 +24,13 @@ pub(crate) struct PolicyCache {
 #[derive(Default)]
 struct Policies {
     /// The policy of all files, if they all have the same policy.
-    uniform: Option<(Epoch, Policy)>,
-    single: BTreeMap<InodeId, (Epoch, Instant, Policy)>,
+    uniform: Option<(Epoch, StoragePolicy)>,
+    single: BTreeMap<InodeId, (Epoch, Instant, StoragePolicy)>,
 }
 
 impl PolicyCache {
     /// The last known policy of `inode`, and whether it still holds under `epoch`.
-    pub(super) fn get(&self, inode: InodeId, epoch: Epoch) -> Option<(Policy, bool)> {
+    pub(super) fn get(&self, inode: InodeId, epoch: Epoch) -> Option<(StoragePolicy, bool)> {
         let known = self.known.lock();
         let single =
             || known.single.get(&inode).map(|(of, at, policy)| (*policy, *of == epoch && at.elapsed() < TTL));
@@ -39,7 +39,7 @@ impl PolicyCache {
 
     /// Stores the answer `policy` for `inode`. `epoch` is the newest epoch that the client knew before it
     /// asked.
-    pub(super) fn learn(&self, inode: InodeId, epoch: Epoch, policy: PolicyOf) {
+    pub(super) fn learn(&self, inode: InodeId, epoch: Epoch, policy: StoragePolicyOf) {
         let mut known = self.known.lock();
         known.uniform = policy.is_uniform.then_some((epoch, policy.effective()));
         if known.single.len() >= KEPT_MAX {

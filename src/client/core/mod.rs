@@ -32,7 +32,7 @@ use super::losses::LossRecord;
 use super::options::ClientOptions;
 use super::reservations::Reservations;
 use crate::runtime::{Handle, Instant};
-use crate::types::{InodeId, Policy};
+use crate::types::{InodeId, StoragePolicy};
 
 /// The parts that all clones of a client share. Each uses only parts that come after it.
 pub(super) struct Core {
@@ -89,7 +89,7 @@ impl Core {
     }
 
     /// As [`Transfers::policy_of`], also for a delegated inode that the cluster does not know yet.
-    pub(super) async fn policy_of(&self, inode: InodeId) -> Result<Policy, ClientError> {
+    pub(super) async fn policy_of(&self, inode: InodeId) -> Result<StoragePolicy, ClientError> {
         self.transfers.policy_of(self.delegations.policy_source(inode)).await
     }
 }

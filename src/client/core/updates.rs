@@ -212,6 +212,9 @@ impl Core {
         // If the policy cannot be fetched, the file uploads its own block. That upload asks for the policy
         // again, and reports the error.
         let policy = self.policy_of(inode).await;
-        policy.is_ok_and(|policy| policy.replica_count.is_none() && policy.durable_min.is_none())
+        let cluster = self.connection.map().layout;
+        policy.is_ok_and(|of| {
+            of.policy.replica_count.or(of.policy.durable_min).is_none() && of.fast_class(cluster).is_none()
+        })
     }
 }

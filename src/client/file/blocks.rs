@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::namespace::rewrite::Rewrite;
 use crate::runtime::{self, Task};
-use crate::types::{BlockRef, InodeId, Layout, Policy, PolicyOf};
+use crate::types::{BlockRef, InodeId, Layout, Policy, PolicyOf, StoragePolicyOf};
 
 use super::super::blocks::budget::{self, Counted, Permit};
 use super::super::blocks::upload::BlockIds;
@@ -134,7 +134,13 @@ impl Client {
     /// # Errors
     /// When no server answers.
     pub async fn layout(&self, inode: InodeId) -> Result<Layout, ClientError> {
-        Ok(self.core.policy_of(inode).await?.layout(self.map().layout))
+        Ok(self.core.policy_of(inode).await?.policy.layout(self.map().layout))
+    }
+
+    /// As [`Client::policy`], with the tier.
+    #[doc(hidden)]
+    pub async fn tiered_policy(&self, inode: InodeId) -> Result<StoragePolicyOf, ClientError> {
+        self.core.transfers.ask_tiered_policy(inode, self.core.deadline()).await
     }
 
     /// The policy of a file or directory.

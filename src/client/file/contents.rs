@@ -127,7 +127,7 @@ impl Client {
         let core = &self.core;
         let session = contents.session.insert(core.connection.session(core.deadline()).await?).clone();
         let policy = core.policy_of(place).await?;
-        let block_len = core.transfers.block_len(policy).max(head.len());
+        let block_len = core.transfers.block_len(policy.policy).max(head.len());
         // The uploads are awaited in any order: if the oldest upload is slow, waiting for it would leave the
         // servers idle.
         let mut running = FuturesUnordered::new();

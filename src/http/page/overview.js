@@ -52,6 +52,7 @@ function showServers({ meta, data }) {
     ["address", "mono", (d) => d.address],
     ["HTTP", "mono", pageOf],
     ["domain", "", (d) => d.domain],
+    ...(data.some((d) => d.tier === "fast") ? [["tier", "", (d) => d.tier]] : []),
     ["space", "", (d) => bar(d.total - d.free, d.total, `${bytes(d.free)} free`)],
     ["blocks", "n", (d) => (d.compared === null ? UNKNOWN : number(d.block_count))],
     ["in flight", "n", now(number, "in_flight")],

@@ -79,7 +79,7 @@ impl SpaceKeeper {
         let want = if seen.trash.inodes > 0 {
             let (layout, level) = (self.reader.map()?.layout, self.reader.level()?);
             // The map's figures of free space are as old as its epoch.
-            let nodes = self.reader.read(|view, _| namespace::data_nodes(view))?;
+            let nodes = self.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
             let used = self.reader.read(|view, _| namespace::superblock(view))?.map_or(0, |all| all.used);
             shortage.want(now, &seen.trash, Disks::of(nodes, layout, used, is_full), level >= Level::ACCOUNTS)
         } else {

@@ -99,7 +99,7 @@ impl LapsedTable {
 /// Data servers that are away count with their last figures: the outage that has cut a client off may have
 /// cut them off too.
 fn is_space_short(view: &dyn View) -> Result<bool, ViewError> {
-    let mut nodes = namespace::data_nodes(view)?;
+    let mut nodes = namespace::tiers::standard_nodes(view)?;
     nodes.retain(|node| !matches!(node.state, NodeState::Draining | NodeState::Removed));
     nodes.iter_mut().for_each(|node| node.state = NodeState::Up);
     let (total, free) = namespace::room_for_files(nodes, namespace::map(view)?.layout);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::namespace::{self, View, ViewError};
 use crate::placement;
-use crate::types::{ClusterMap, Group};
+use crate::types::{ClusterMap, Group, StorageClass};
 
 #[derive(Default)]
 pub(super) struct MapTable {
@@ -26,7 +26,9 @@ impl MapTable {
             return Ok(map.clone());
         }
         let map = Arc::new(namespace::map(view)?);
-        self.known = epoch.map(|_| (map.clone(), placement::form_groups(&map)));
+        let fast = namespace::tiers::fast_servers(view)?;
+        let lacking = placement::form_groups_in(&map, StorageClass::DEFAULT, |node| !fast.contains(&node));
+        self.known = epoch.map(|_| (map.clone(), lacking));
         Ok(map)
     }
 

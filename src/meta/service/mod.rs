@@ -56,7 +56,10 @@ use super::updates::proposer::Proposer;
 use crate::namespace::{self, View, ViewError};
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Instant};
-use crate::types::{ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Query, codec};
+use crate::types::{
+    ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Query, StoragePolicyOf, Tier,
+    codec,
+};
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
 use crate::wire::message::{ChangeRequest, Introduction, MetaReply, MetaRequest, PeerRequest, kind};
@@ -308,11 +311,16 @@ impl Service {
             MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
             MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
             MetaRequest::Past { cred, query } => Box::pin(self.past(caller, &cred, &query, deadline)).await,
-            MetaRequest::Policy(inode) => self.policy(inode, deadline).await,
+            MetaRequest::Policy(id) => {
+                Ok(MetaReply::Policy(self.policy(id, deadline).await?.without_tiers()))
+            }
+            MetaRequest::TieredPolicy(id) => self.policy(id, deadline).await.map(MetaReply::TieredPolicy),
             MetaRequest::Feed(query) => Box::pin(self.feed(caller, query, deadline)).await,
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
             | MetaRequest::Register { .. }
+            | MetaRequest::RegisterFast { .. }
+            | MetaRequest::SetTier(_)
             | MetaRequest::Heartbeat(_)
             | MetaRequest::Members(_)
             | MetaRequest::Restore(_)
@@ -349,9 +357,9 @@ impl Service {
         }
     }
 
-    async fn policy(&self, inode: InodeId, deadline: Instant) -> Result<MetaReply, RpcError> {
+    async fn policy(&self, inode: InodeId, deadline: Instant) -> Result<StoragePolicyOf, RpcError> {
         self.linearize(deadline).await?;
-        self.read(|view, _| namespace::policy_of(view, inode)).map(MetaReply::Policy)
+        self.read(|view, _| namespace::tiered_policy_of(view, inode))
     }
 
     fn accepted(&self) -> Result<MetaReply, RpcError> {
@@ -504,7 +512,13 @@ impl Service {
                 self.take_tested_locks(lock).await
             }
             MetaRequest::Register { spec, cluster } => {
-                self.data_servers.register(leader, spec, cluster).await
+                self.data_servers.register(leader, spec, cluster, Tier::Standard).await
+            }
+            MetaRequest::RegisterFast { spec, cluster } => {
+                self.data_servers.register(leader, spec, cluster, Tier::Fast).await
+            }
+            MetaRequest::SetTier(order) => {
+                Ok(MetaReply::Ordered(Box::pin(self.recovery()?.set_tier(order)).await?))
             }
             MetaRequest::Heartbeat(report) => self.data_servers.heartbeat(leader, report),
             MetaRequest::Reclaimed { node, blocks } => {
@@ -587,6 +601,7 @@ fn level_of(request: &MetaRequest) -> Level {
         MetaRequest::Order(order) => Recovery::level_of(*order),
         MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
         MetaRequest::Feed(_) => Level::FEED,
+        MetaRequest::RegisterFast { .. } | MetaRequest::SetTier(_) => Level::TIERS,
         _ => Level::FIRST,
     }
 }

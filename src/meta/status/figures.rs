@@ -37,6 +37,7 @@ pub(super) fn data_line(
         name: server.name.clone(),
         address: server.address.0.clone(),
         http: server.http.0.clone(),
+        tier: crate::types::Tier::default(),
         domain: server.domain.0.clone(),
         state: word(&server.state),
         since: server.since.0,

@@ -18,6 +18,7 @@ mod readiness;
 mod redundancy;
 mod reports;
 mod survey;
+mod tiers;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -428,7 +429,8 @@ impl MetaStatusSource {
         reasons.sort_by_key(|reason| std::cmp::Reverse(reason.health));
         let (level_possible, level_note) = levels_of(own_meta.level, &meta);
         let grace = if superblock.is_some_and(|s| s.restoring.is_none()) { self.grace(&data) } else { None };
-        ClusterStatus {
+        let mut status = ClusterStatus {
+            tiers: Vec::new(),
             cluster: own.cluster.unwrap_or_default(),
             health: reasons.iter().map(|r| r.health).max().unwrap_or(Health::Ok),
             reasons,
@@ -456,7 +458,9 @@ impl MetaStatusSource {
             grace,
             notes,
             upkeep,
-        }
+        };
+        tiers::add(&mut status, &map, &parts.state.read(namespace::tiers::fast_servers).unwrap_or_default());
+        status
     }
 
     /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides

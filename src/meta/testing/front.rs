@@ -43,8 +43,8 @@ fn update_of(request: &MetaRequest) -> Option<&Update> {
 
 /// True for requests that the release of the first level cannot decode.
 fn is_unknown_at_first(request: &MetaRequest) -> bool {
-    use MetaRequest::{Abandon, Change, Claims, Past, Policy, Records, Space, Watch};
-    matches!(request, Records(_) | Watch { .. } | Change(_) | Claims(_) | Policy(_))
+    use MetaRequest::{Abandon, Change, Claims, Past, Policy, Records, Space, TieredPolicy, Watch};
+    matches!(request, Records(_) | Watch { .. } | Change(_) | Claims(_) | Policy(_) | TieredPolicy(_))
         || matches!(request, Abandon(_) | Past { .. } | Space { .. })
         || update_of(request).is_some_and(|update| update.level() > Level::FIRST)
 }

@@ -11,6 +11,7 @@ mod images;
 mod older;
 mod policies;
 mod repair;
+mod tiers;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -25,7 +25,7 @@ async fn start(meta: usize, data: usize) -> (Cluster, Client) {
     (cluster, client)
 }
 
-async fn write(client: &Client, path: &str) {
+pub(super) async fn write(client: &Client, path: &str) {
     write_file(client, path, content_of("", LEN).into()).await.unwrap();
 }
 
@@ -37,7 +37,7 @@ async fn blocks(client: &Client, path: &str) -> Vec<BlockRef> {
 
 /// Waits until the file has `count` blocks, all of `class`. Meanwhile, every read must return the right
 /// bytes.
-async fn becomes(client: &Client, path: &str, class: &str, count: usize) {
+pub(super) async fn becomes(client: &Client, path: &str, class: &str, count: usize) {
     until(&format!("{path} to be {count} blocks of {class}"), async || {
         let found: Vec<_> = blocks(client, path).await.iter().map(|block| block.group.class()).collect();
         assert!(read_all(client, path).await.unwrap() == content_of("", LEN), "{path} differs");

@@ -61,7 +61,9 @@ impl Attempts {
                 MetaRequest::Update(_) | MetaRequest::Query { .. } => continue,
                 MetaRequest::Claims(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Rights(inner) => name = format!("{name}::{}", variant(inner)),
-                MetaRequest::Register { spec, .. } => (spec.address, spec.http) = (own.clone(), own.clone()),
+                MetaRequest::Register { spec, .. } | MetaRequest::RegisterFast { spec, .. } => {
+                    (spec.address, spec.http) = (own.clone(), own.clone())
+                }
                 MetaRequest::Records(_) => {
                     all.add("metadata", "Records (leased)".into(), kind::LEASED, &request)
                 }

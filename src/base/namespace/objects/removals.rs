@@ -16,7 +16,7 @@ use super::super::txn::{Step, Stop};
 use super::super::{Txn, View, ViewError, access, acl, object_notes, ops, policies, snapshots, space};
 use super::conditions::expected;
 use crate::types::objects::{Clearing, EMPTIED, Expect, IMPLIED, Note, UMASK, flags_in};
-use crate::types::{Cred, FsError, InodeId, Level, Policy, Unlink};
+use crate::types::{Cred, FsError, InodeId, Level, StoragePolicy, Unlink};
 
 pub(super) fn remove(
     txn: &mut Txn<'_>,
@@ -118,7 +118,7 @@ pub(super) fn clear(txn: &mut Txn<'_>, caller: &Caller<'_>, name: &Unlink, clear
 /// True if a directory has a quota, a rule of the trash, a policy or a schedule.
 fn is_protected(view: &dyn View, dir: InodeId) -> Result<bool, ViewError> {
     Ok(space::is_governed(view, dir)?
-        || policies::own(view, dir)? != Policy::default()
+        || policies::own(view, dir)? != StoragePolicy::default()
         || snapshots::is_scheduled(view, dir)?)
 }
 

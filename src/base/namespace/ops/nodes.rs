@@ -63,7 +63,7 @@ pub(crate) fn healthy_groups(view: &dyn View) -> Result<Vec<GroupId>, ViewError>
 
 /// Raises the epoch after a change of the map. Also stores the list of healthy groups, from which a lookup
 /// proposes a group for a file without blocks.
-pub(super) fn map_changed(txn: &mut Txn<'_>) -> Result<(), ViewError> {
+pub(crate) fn map_changed(txn: &mut Txn<'_>) -> Result<(), ViewError> {
     let superblock = txn.founded()?;
     superblock.epoch = superblock.epoch.next();
     let healthy = healthy_groups(&txn.records)?;

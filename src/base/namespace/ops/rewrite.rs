@@ -46,7 +46,7 @@ pub(crate) fn rewrite(txn: &mut Txn<'_>, at: Timestamp, step: &RewriteStep) -> S
 fn set_policy(txn: &mut Txn<'_>, dir: InodeId, old: Policy, new: Policy) -> Step<()> {
     txn.dir(dir)?;
     new.check().map_err(|_| FsError::Invalid)?;
-    if policies::own(&txn.records, dir)? != old {
+    if policies::own(&txn.records, dir)?.policy != old {
         return Err(FsError::Busy.into());
     }
     if new == Policy::default() {
@@ -174,7 +174,7 @@ fn adopt(txn: &mut Txn<'_>, dir: InodeId, cookie: Cookie) -> Result<(), ViewErro
             let own = policies::own(&txn.records, dir)?;
             Ok(txn.any_inode(dir)?.map(|inode| (inode.parent, own)))
         });
-        policy.map(|policy| policy.map(|policy| policies::safety(policy, cluster)))
+        policy.map(|policy| policy.map(|of| policies::safety(of.policy, cluster)))
     };
     if safety(dir)? > safety(followed)? {
         txn.with_inode(entry.inode, |file| file.parent = dir)?;

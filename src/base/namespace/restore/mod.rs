@@ -36,7 +36,7 @@ use super::{View, ViewError, extents, snapshots};
 use crate::types::objects::AccessKey;
 use crate::types::{
     BlockRef, ClusterId, DataNode, Group, InodeId, Level, LogIndex, Orders, Policy, ROOT_INODE, StateHash,
-    Timestamp,
+    TierRule, Timestamp,
 };
 
 /// Maximum number of restores that a cluster remembers. A data server that was away during more restores than
@@ -244,6 +244,8 @@ impl Fate {
             Some(tag) if snapshots::TAGS.contains(&tag) => {
                 snapshots::validate(key, value).map(|()| Self::Kept)
             }
+            Some(keys::POLICY) if key.len() == 10 => TierRule::decode(value).map(|_| Self::Kept),
+            _ if key == keys::FAST_SERVERS => super::tiers::FastServers::decode(value).map(|_| Self::Kept),
             Some(keys::POLICY) => one().and_then(|_| Policy::decode(value)).map(|_| Self::Kept),
             _ if key == keys::DUMPS => Dumps::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::CLONE_COUNTS) => CloneCount::decode(value).map(|_| Self::Kept),

@@ -78,9 +78,10 @@ impl FileScan {
         let Some(file) = inode_of(view, inode)?.filter(has_data) else { return Ok(Looked::Nothing) };
         let mut policies = Policies::new(view)?;
         let Some(policy) = policies.of_dir(file.parent)? else { return Ok(Looked::Unadopted) };
+        let fast_width = if policy.tier.is_some() { super::super::tiers::fast_width(view)? } else { 0 };
         Ok(Looked::File(Self {
             inode,
-            target: Target::of(&file, policy, policies.cluster, now),
+            target: Target::of(&file, policy, policies.cluster, fast_width, now),
             clone_count: clone_count(view, inode)?,
             blocks: BTreeMap::new(),
             counted: Some(0),

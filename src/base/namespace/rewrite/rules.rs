@@ -6,7 +6,8 @@
 use super::super::policies::losses_max;
 use super::super::store::records::Inode;
 use crate::types::{
-    BlockRef, CodingTime, Erasure, Extent, ExtentSource, Layout, Policy, StorageClass, Timestamp,
+    BlockRef, CodingTime, Erasure, Extent, ExtentSource, Layout, Policy, StorageClass, StoragePolicy,
+    Timestamp,
 };
 
 /// Folding must save at least this many extents.
@@ -39,16 +40,36 @@ pub(super) struct Target {
     /// A second class whose blocks need no rewrite. A write makes a cold file warm again, and that must not
     /// convert the file's coded blocks back to replicas.
     also: StorageClass,
+    /// The fast class, while the file belongs there. Its blocks stay even if that tier takes no more.
+    fast: Option<StorageClass>,
     pub(super) block_len: u32,
     /// An operator has chosen the length of blocks.
     is_len_chosen: bool,
-    /// When the file will be coded; none if it is cold already, or is never coded.
+    /// When the file will be coded or leave the fast tier, if that is still to come.
     pub(super) cold_at: Option<Timestamp>,
     pub(super) cluster: Layout,
 }
 
 impl Target {
-    pub(super) fn of(file: &Inode, policy: Policy, cluster: Layout, now: Timestamp) -> Self {
+    /// The fast tier has room for `fast_width` replicas. A file that belongs there is not coded.
+    pub(super) fn of(
+        file: &Inode,
+        of: StoragePolicy,
+        cluster: Layout,
+        fast_width: usize,
+        now: Timestamp,
+    ) -> Self {
+        let standard = Self::standard(file, of.policy, cluster, now);
+        let cold_at = of.demotion_ms().map(|ms| file.mtime.min(file.ctime).plus_millis(ms));
+        let Some(fast) = of.fast_class(cluster).filter(|_| cold_at.is_none_or(|at| now < at)) else {
+            return standard;
+        };
+        let fits = fast.width().is_some_and(|width| usize::from(width) <= fast_width);
+        let (class, also) = if fits { (fast, fast) } else { (of.policy.class(), standard.also) };
+        Self { class, also, fast: Some(fast), cold_at, ..standard }
+    }
+
+    fn standard(file: &Inode, policy: Policy, cluster: Layout, now: Timestamp) -> Self {
         let (class, also, cold_at) = match policy.coding().filter(|_| file.used >= Erasure::LEN_MIN) {
             Some((coded, CodingTime::OnWrite)) => (coded, coded, None),
             Some((coded, CodingTime::AfterMs(cold_ms))) => {
@@ -60,7 +81,15 @@ impl Target {
             None => (policy.class(), policy.class(), None),
         };
         let block_len = policy.layout(cluster).block_len;
-        Self { class, also, block_len, is_len_chosen: policy.block_len.is_some(), cold_at, cluster }
+        Self {
+            class,
+            also,
+            fast: None,
+            block_len,
+            is_len_chosen: policy.block_len.is_some(),
+            cold_at,
+            cluster,
+        }
     }
 
     /// Ranks this target against others. The class that survives more lost servers ranks higher; in a tie,
@@ -73,6 +102,7 @@ impl Target {
             losses(self.also),
             self.also.code().is_none(),
             self.class.code().is_none(),
+            self.fast,
             self.class,
         )
     }
@@ -87,7 +117,7 @@ impl Target {
     /// The reason to rewrite a block of which `live` bytes are in use. The length of the block is not checked
     /// here.
     pub(super) fn flaw(&self, block: &BlockRef, live: u64) -> Option<Reason> {
-        if ![self.class, self.also].contains(&block.group.class()) {
+        if ![Some(self.class), Some(self.also), self.fast].contains(&Some(block.group.class())) {
             return Some(Reason::Class);
         }
         (live * 4 < u64::from(block.len) * 3).then_some(Reason::Dead)

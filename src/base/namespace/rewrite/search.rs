@@ -137,7 +137,7 @@ pub fn adoptions(view: &dyn View, after: Dentry) -> Result<(Option<RewriteStep>,
         Ok(if page.len() < PAGE { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
     })?;
     let cluster = policies.cluster;
-    let mut safety = |dir| policies.of_dir(dir).map(|policy| policy.map(|policy| safety(policy, cluster)));
+    let mut safety = |dir| policies.of_dir(dir).map(|policy| policy.map(|of| safety(of.policy, cluster)));
     let mut adopting = Vec::new();
     for (dentry, entry) in &page {
         let Some(entry) = entry.as_ref().filter(|entry| entry.kind == FileKind::File) else { continue };

@@ -20,12 +20,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::super::store::keys::{self, Range};
-use super::super::store::records::{Record, read};
+use super::super::store::records::{Record, decode, encode, read};
 use super::super::store::view::{corrupt, page};
 use super::super::{View, ViewError, extents};
 use crate::types::snapshots::{Period, Schedule, Snapshot};
 use crate::types::space::Limit;
-use crate::types::{BlockRef, ExtentSource, InodeId, Policy, SessionId};
+use crate::types::{BlockRef, ExtentSource, InodeId, Policy, SessionId, TierRule};
 
 pub(crate) const TAGS: RangeInclusive<u8> = STATE..=SCHEDULE;
 pub(super) const STATE: u8 = 0x23;
@@ -180,6 +180,24 @@ pub(super) struct Settings {
     pub(super) keep_ms: Option<u64>,
     pub(super) policy: Policy,
     pub(super) periods: Vec<Period>,
+    /// If there is one, the record has version 2, and this follows the other fields.
+    #[serde(skip)]
+    pub(super) tier: Option<TierRule>,
+}
+
+impl Record for Settings {
+    const NAME: &'static str = "settings of a removed directory";
+
+    fn encode(&self) -> Bytes {
+        self.tier.map_or_else(|| encode(1, self), |tier| encode(2, &(self, tier)))
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, ViewError> {
+        if bytes.first() != Some(&2) {
+            return decode(1, Self::NAME, bytes);
+        }
+        decode(2, Self::NAME, bytes).map(|(others, tier)| Self { tier: Some(tier), ..others })
+    }
 }
 
 macro_rules! named {
@@ -196,7 +214,6 @@ named! {
     List = "removed list";
     Schedule = "schedule";
     Rebuilds = "rebuilds";
-    Settings = "settings of a removed directory";
 }
 
 pub(super) fn wrong(key: &[u8]) -> ViewError {

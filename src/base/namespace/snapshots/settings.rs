@@ -22,10 +22,10 @@ const DEPTH_MAX: usize = 4096;
 
 /// What is set on a directory itself.
 pub(super) fn of(view: &dyn View, dir: InodeId) -> Result<Settings, ViewError> {
-    let ((limit, keep_ms), policy) = (space::settings_of(view, dir)?, policies::own(view, dir)?);
+    let ((limit, keep_ms), own) = (space::settings_of(view, dir)?, policies::own(view, dir)?);
     let schedule = read::<Schedule>(view, &keys::one(SCHEDULE, dir.0))?;
     let periods = schedule.into_iter().flat_map(|schedule| schedule.periods).map(|(period, _)| period);
-    Ok(Settings { limit, keep_ms, policy, periods: periods.collect() })
+    Ok(Settings { limit, keep_ms, policy: own.policy, tier: own.tier, periods: periods.collect() })
 }
 
 /// The value to save for a directory that a command has removed, if it had settings.

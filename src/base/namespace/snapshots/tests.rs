@@ -384,6 +384,7 @@ fn golden_snapshots() {
     let inode = Inode { hint: Some(0x0102), ..Inode::new(FileKind::File, Timestamp(T0)) };
     let rebuild = Rebuild { dir: list.dir, session: SessionId(4), uid: 5, is_disturbed: true };
     let settings = Settings {
+        tier: None,
         limit: space::Limit::new(Some(1), Some(2)),
         keep_ms: Some(3),
         policy: Policy { replica_count: Some(4), ..Policy::default() },

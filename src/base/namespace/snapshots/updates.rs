@@ -17,7 +17,7 @@ use super::{old_records, rebuilds, settings, walk};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};
 use crate::types::space::{Account, SpaceUpdate};
 use crate::types::{
-    FilesOrder, FsError, InodeId, Level, LockKind, LockRange, RewriteStep, Timestamp, UpdateReply,
+    FilesOrder, FsError, InodeId, Level, LockKind, LockRange, RewriteStep, TierStep, Timestamp, UpdateReply,
 };
 
 /// Leaders commit the running time once a minute, so it is behind by less than this.
@@ -209,6 +209,9 @@ fn inherit(txn: &mut Txn<'_>, caller: &Caller<'_>, dir: InodeId, old: &Settings)
     if own.policy == unset.policy && old.policy != unset.policy {
         let order = FilesOrder::Policy { dir, old: own.policy, new: old.policy };
         rewrite::rewrite(txn, caller.at, &RewriteStep::Order(order))?;
+    }
+    if own.tier.is_none() && old.tier.is_some() {
+        super::super::tiers::step(txn, TierStep::Directory(dir, old.tier))?;
     }
     // Only an admin may remove the snapshots that an ended schedule has left, and a new one would prune them.
     if own.periods.is_empty()

@@ -28,6 +28,7 @@
 //! 18 serial:8                       revoked key
 //! 19 session:8                      delegation of a session that holds inodes
 //! 1b inode:8                        policy of a directory
+//! 1b inode:8 01                     its tier
 //! 1c 00                             when the last dumps began
 //! 1c 01 inode%4096:2                number of clones from or into the files that share this key
 //! 1c 02 time:8 session:8 index:8    block that was rewritten, and is retained for a dump
@@ -44,6 +45,7 @@
 //! 39 name                           access key of S3
 //! 3c                                marks and unclosed files (`feed`)
 //! 3d                                clients, lapsed sessions and their locks, evictions (`clients`)
+//! 47                                data servers of the fast tier
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -211,6 +213,12 @@ pub(in crate::namespace) const BACKUPS: &[u8; 2] = &[REWRITES, 4];
 pub(in crate::namespace) fn policy(dir: InodeId) -> [u8; 9] {
     one(POLICY, dir.0)
 }
+
+pub(in crate::namespace) fn tier(dir: InodeId) -> Vec<u8> {
+    [&policy(dir)[..], &[1]].concat()
+}
+
+pub(in crate::namespace) const FAST_SERVERS: &[u8] = &[71];
 
 pub(in crate::namespace) fn all_policies() -> Range {
     Range::prefix(&[POLICY])

@@ -47,14 +47,18 @@ pub(in crate::namespace) fn read<T: Record>(view: &dyn View, key: &[u8]) -> Resu
     view.get(key)?.map(|bytes| T::decode(&bytes)).transpose()
 }
 
-fn encode<T: Serialize>(version: u8, record: &T) -> Bytes {
+pub(in crate::namespace) fn encode<T: Serialize>(version: u8, record: &T) -> Bytes {
     let mut out = Vec::with_capacity(96);
     out.push(version);
     codec::encode_into(record, &mut out).expect("a record of ours is far below the codec's limit");
     Bytes::from(out)
 }
 
-fn decode<T: DeserializeOwned>(known: u8, name: &str, bytes: &[u8]) -> Result<T, ViewError> {
+pub(in crate::namespace) fn decode<T: DeserializeOwned>(
+    known: u8,
+    name: &str,
+    bytes: &[u8],
+) -> Result<T, ViewError> {
     let bad = |reason: String| ViewError { reason: format!("{name} record: {reason}") };
     match bytes.split_first() {
         Some((&version, rest)) if version == known => codec::decode(rest).map_err(|e| bad(e.to_string())),

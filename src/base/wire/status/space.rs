@@ -31,3 +31,17 @@ pub struct Disks {
     /// The size of each in bytes, by a name that is the same for all servers that use it.
     pub disks: std::collections::BTreeMap<String, u64>,
 }
+
+/// The data servers of one tier.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct TierStatus {
+    /// The tier.
+    pub tier: crate::types::Tier,
+    /// Its servers, also those that are down.
+    pub server_count: u64,
+    /// Bytes on the disks of those that answer. Each replica counts.
+    pub total: u64,
+    /// The free part of `total`.
+    pub free: u64,
+}

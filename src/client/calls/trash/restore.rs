@@ -16,7 +16,7 @@ use super::{Listing, Removed, RestoreOptions, RestoredTrash};
 use crate::connection::unexpected;
 use crate::error::At;
 use crate::types::space::{Account, Limit, SpaceAnswer, SpaceQuery, SpaceUpdate, Trashed};
-use crate::types::{Attr, FileKind, FsError, InodeId, Name, Policy, SetAttr, UpdateReply};
+use crate::types::{Attr, FileKind, FsError, InodeId, Name, SetAttr, StoragePolicy, UpdateReply};
 use crate::{Client, ClientError};
 
 /// How many items are restored at a time. They share commits.
@@ -139,10 +139,14 @@ impl Client {
         let had_quota = matches!(room, SpaceAnswer::Room(room) if room.bytes.or(room.inodes).is_some());
         let (schedules, mut found) = (self.snapshot_schedules().await?, Vec::new());
         for dir in [old, new] {
-            let policy = self.core.transfers.ask_policy(dir, self.core.deadline()).await?.own;
+            let policy = self.core.transfers.ask_tiered_policy(dir, self.core.deadline()).await?.own;
             let keep = self.ask_space(SpaceQuery::Keep(dir)).await?;
             let keep_ms = if let SpaceAnswer::Keep { keep_ms, .. } = keep { keep_ms } else { 0 };
-            found.push((policy != Policy::default(), schedules.iter().any(|one| one.dir == dir), keep_ms));
+            found.push((
+                policy != StoragePolicy::default(),
+                schedules.iter().any(|one| one.dir == dir),
+                keep_ms,
+            ));
         }
         let lacks_quota = had_quota && self.quota(Account::Dir(new)).await?.limit == Limit::default();
         let (had, has) = (found[0], found[1]);

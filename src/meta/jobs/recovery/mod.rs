@@ -235,8 +235,10 @@ impl Recovery {
         };
         // The groups of the default class are not formed here but in the module `leader`, because data
         // servers of older releases may join them.
-        let classes = map.classes().into_iter().filter(|class| knows_all && *class != StorageClass::DEFAULT);
-        let formed: Vec<_> = classes.flat_map(|class| orders::new_groups(&map, &facts, class)).collect();
+        let classes = placement::wanted_classes(&map)
+            .into_iter()
+            .filter(|class| knows_all && *class != StorageClass::DEFAULT);
+        let formed: Vec<_> = classes.flat_map(|class| facts.new_groups(&map, class)).collect();
         let took = began.elapsed();
         if let Some(node) = drained {
             if self.commit(RecoveryStep::Remove { epoch: map.epoch, node }).await? {
@@ -290,7 +292,9 @@ impl Recovery {
     fn facts(&self) -> Result<(Arc<ClusterMap>, Facts), RpcError> {
         let (map, orders) = self.state()?;
         let facts = self.table.lock().observe(&map, orders, runtime::now(), runtime::wall_clock());
-        Ok((map, facts))
+        // A later change of a tier raises the epoch, which voids the steps that rest on these facts.
+        let fast = self.reader.read(|view, _| namespace::tiers::fast_servers(view))?;
+        Ok((map, Facts { fast, ..facts }))
     }
 
     /// The last census, if it is still good.

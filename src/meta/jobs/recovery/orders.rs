@@ -9,7 +9,7 @@ use super::census::Census;
 use crate::placement::{self, Facts};
 use crate::types::snapshots::Snapshot;
 use crate::types::{
-    ClusterMap, DataNode, Drain, Group, Layout, NodeId, NodeState, Orders, RecoveryStep, StorageClass,
+    ClusterMap, DataNode, Drain, Group, Layout, NodeId, NodeState, Orders, RecoveryStep, StorageClass, Tier,
 };
 use crate::wire::recovery::Order;
 
@@ -98,16 +98,17 @@ pub(super) fn keepers(mut snapshots: Vec<Snapshot>, trash_len: u64) -> String {
     format!(". Removed and overwritten bytes still count in {}", keepers.join(", "))
 }
 
-/// The groups that `class` lacks. Only servers that send reports may join these groups. A server that sends
-/// no reports runs an older program, which does not know storage classes.
-pub(super) fn new_groups(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Vec<Group> {
-    placement::form_groups_in(map, class, |node| facts.takers.contains_key(&node))
-}
-
 fn add_class(map: &ClusterMap, facts: &Facts, class: StorageClass) -> Verdict {
     let Some(width) = class.width() else { return Ok(None) };
+    let count = facts.fast_domain_count(map);
+    if class.tier() == Tier::Fast && count < width.into() {
+        return Err(format!(
+            "{width} replicas on the fast tier need fast data servers that are up in {width} failure domains, but \
+             they are in {count}. Add fast disks on more machines, or choose fewer replicas"
+        ));
+    }
     require_servers(map, facts, class, width)?;
-    let groups = new_groups(map, facts, class);
+    let groups = facts.new_groups(map, class);
     Ok((!groups.is_empty()).then_some((Vec::new(), RecoveryStep::Regroup { epoch: map.epoch, groups })))
 }
 
@@ -137,13 +138,18 @@ fn copies(class: StorageClass, width: u8) -> String {
 }
 
 fn require_servers(map: &ClusterMap, facts: &Facts, class: StorageClass, width: u8) -> Result<(), String> {
-    let count = facts.takers.len();
+    let count = facts.width_max(map, class.tier());
     if count >= width.into() {
         return Ok(());
     }
     let all = map.data.values().filter(|server| server.state != NodeState::Removed).count();
+    let which = match class.tier() {
+        Tier::Fast => " in different failure domains",
+        Tier::Standard if facts.fast.is_empty() => "",
+        Tier::Standard => " of the standard tier",
+    };
     Err(format!(
-        "{} need {width} data servers that are up, run this release and are not drained, but there are \
+        "{} need {width} data servers{which} that are up, run this release and are not drained, but there are \
          {count} (of {all}). Add a data server, or choose fewer replicas or shards with `pohmelfs policy set`",
         copies(class, width)
     ))
@@ -165,17 +171,21 @@ fn require_room(map: &ClusterMap, facts: &Facts, replica_count: u8) -> Result<()
             HumanBytes(len - room)
         ))
     };
-    let mut stored = 0_u64;
+    let (mut stored, mut standard) = (0_u64, 0_u64);
     for class in map.classes() {
         let (width, len) = (class.width().unwrap_or(replica_count), facts.total_len(class));
         if len > 0 || class == StorageClass::DEFAULT {
             require_servers(map, facts, class, width)?;
-            let [len, room] = [len, facts.room(width)].map(|len| len.saturating_mul(class.needed() as u64));
+            let [len, room] =
+                [len, facts.room(class.tier(), width)].map(|len| len.saturating_mul(class.needed() as u64));
             fits(&format!("the files with {}", copies(class, width)), len, room)?;
         }
-        stored = stored.saturating_add(len.saturating_mul(width.into()));
+        let len = len.saturating_mul(width.into());
+        stored = stored.saturating_add(len);
+        standard = standard.saturating_add(if class.tier() == Tier::Standard { len } else { 0 });
     }
-    fits("all replicas and shards", stored, facts.room(1))
+    fits("all replicas and shards", stored, facts.room(Tier::Fast, 1))?;
+    fits("the replicas and shards of the standard tier", standard, facts.room(Tier::Standard, 1))
 }
 
 fn policy(map: &ClusterMap, facts: &Facts, replica_count: Option<u8>, durable_min: Option<u8>) -> Verdict {

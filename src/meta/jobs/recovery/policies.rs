@@ -12,7 +12,7 @@ use crate::namespace::{self, Op};
 use crate::runtime;
 use crate::types::{
     Cookie, Cred, Erasure, FileKind, FilesOrder, FsError, INLINE_LEN_MAX, InodeId, Level, Policy, Query,
-    QueryReply, ROOT_INODE, RewriteStep,
+    QueryReply, ROOT_INODE, RewriteStep, TierOrder, TierStep,
 };
 use crate::wire::RpcError;
 use crate::wire::recovery::{Order, Ordered};
@@ -42,7 +42,27 @@ impl Recovery {
         {
             return Ok(answer);
         }
-        Ok(match self.proposer.submit(Op::Rewrite(RewriteStep::Order(order))).await? {
+        self.commit_policy(Op::Rewrite(RewriteStep::Order(order))).await
+    }
+
+    /// Commits the tier of a directory, or returns the reason for refusing it.
+    pub(crate) async fn set_tier(
+        &self,
+        TierOrder { dir, rule, class }: TierOrder,
+    ) -> Result<Ordered, RpcError> {
+        if let Some(class) = class
+            && let answer @ (Ordered::Later | Ordered::Refused(_)) = self.order(Order::Class(class)).await?
+        {
+            return Ok(answer);
+        }
+        if self.reader.read(|view, _| namespace::tiered_policy_of(view, dir))?.own.tier == rule {
+            return Ok(Ordered::Already);
+        }
+        self.commit_policy(Op::Tiers(TierStep::Directory(dir, rule))).await
+    }
+
+    async fn commit_policy(&self, order: Op) -> Result<Ordered, RpcError> {
+        Ok(match self.proposer.submit(order.clone()).await? {
             Ok(_) => {
                 logs::info!(?order, "an operator's order is committed");
                 Ordered::Done

@@ -29,7 +29,7 @@ pub(super) struct Inputs {
 
 impl Inputs {
     pub(super) fn of(map: &ClusterMap, facts: &Facts, table: &Table, retains: bool, now: Instant) -> Self {
-        let Facts { orders, takers, lost, cramped, copying, sizes: _ } = facts;
+        let Facts { orders, takers, lost, cramped, copying, sizes: _, fast: _ } = facts;
         Self {
             epoch: map.epoch,
             orders: orders.clone(),

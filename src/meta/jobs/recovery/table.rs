@@ -193,6 +193,7 @@ impl Table {
                 .collect(),
             copying: copying.map(|group| group.group).collect(),
             sizes: BTreeMap::new(),
+            fast: BTreeSet::new(),
         }
     }
 

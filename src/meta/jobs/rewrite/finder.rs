@@ -11,7 +11,7 @@ use super::coordinator::Coordinator;
 use super::scan_queue::ScanQueue;
 use crate::config::resources;
 use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Rewrite, SharedBlocks};
-use crate::namespace::{View, ViewError};
+use crate::namespace::{View, ViewError, tiers};
 use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::types::{BlockId, Cookie, InodeId, RewriteStep};
@@ -99,6 +99,8 @@ pub(super) struct Finder {
     shared: VecDeque<Rewrite>,
     /// References to shared blocks that are less safe than their policy says, and that wait for a crawl.
     exposed_count: u64,
+    /// How many replicas fit on the fast tier, and how many the cluster keeps. Both decide where files belong.
+    fast_tier: (usize, u8),
     /// Time spent reading since the last pause. The next field, `busy`, is the total time spent reading.
     slice: Duration,
     busy: Duration,
@@ -119,6 +121,7 @@ impl Finder {
             turn: InodeId(0),
             shared: VecDeque::new(),
             exposed_count: 0,
+            fast_tier: (0, 0),
             slice: Duration::ZERO,
             busy: Duration::ZERO,
         }
@@ -151,6 +154,12 @@ impl Finder {
     pub(super) async fn search(&mut self, changed: Changed) -> Result<(), RpcError> {
         let now = runtime::now();
         changed.files.iter().for_each(|file| self.scan_queue.note_change(*file, now));
+        let fast_tier = (self.read(tiers::fast_width).await?, self.reader.map()?.layout.replica_count);
+        if std::mem::replace(&mut self.fast_tier, fast_tier) != fast_tier
+            && self.reader.map()?.has_fast_groups()
+        {
+            self.scan_queue.want_crawl(now);
+        }
         let mut is_in_doubt = changed.has_new_policy || changed.is_incomplete;
         for (from, to) in changed.moves {
             is_in_doubt = is_in_doubt || !self.read(|view| rewrite::have_same_policy(view, from, to)).await?;

@@ -33,7 +33,7 @@ use crate::client::{Client, ClientOptions};
 use crate::namespace;
 use crate::namespace::rewrite::{Changed, Rewrite};
 use crate::runtime::{self, Instant, StopSignal, Task};
-use crate::types::{Epoch, InodeId, Job, Level, LogIndex, MetaNode, Policy, ROOT_INODE, StorageClass};
+use crate::types::{Epoch, InodeId, Job, Level, LogIndex, MetaNode, ROOT_INODE, StorageClass, StoragePolicy};
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
 use crate::work_division::RewriteRequest;
@@ -177,9 +177,9 @@ impl Rewriter {
             return Ok(false);
         }
         let (epoch, orders, root) = self.tools.reader.read(|view, epoch| {
-            Ok((epoch, namespace::orders(view)?, namespace::policy_of(view, ROOT_INODE)?))
+            Ok((epoch, namespace::orders(view)?, namespace::tiered_policy_of(view, ROOT_INODE)?))
         })?;
-        let has_policies = !root.is_uniform || root.own != Policy::default();
+        let has_policies = !root.is_uniform || root.own != StoragePolicy::default();
         let changed = self.tools.state.changed().as_mut().map(|changed| {
             let has_policies = has_policies || changed.has_new_policy;
             std::mem::replace(changed, Changed { has_policies, ..Changed::default() })

@@ -1,0 +1,160 @@
+//! Which data servers may keep the groups of each tier.
+//!
+//! Holds: only fast groups get fast servers, and a fast group never gets two servers of one failure domain.
+//! If no fast server can repair or take over a fast group, a standard one does, until a fast one has room.
+
+use std::collections::BTreeSet;
+
+use super::facts::{Facts, Space, domain_count};
+use super::form::form_groups_in;
+use crate::types::{ClusterMap, Group, GroupId, NodeId, StorageClass, Tier};
+
+impl Facts {
+    /// The tier of a data server.
+    #[must_use]
+    pub fn tier(&self, node: NodeId) -> Tier {
+        Tier::fast_if(self.fast.contains(&node))
+    }
+
+    /// The [`Facts::takers`] of one tier.
+    pub fn takers_of(&self, tier: Tier) -> impl Iterator<Item = (&NodeId, &Space)> + Clone {
+        self.takers.iter().filter(move |(node, _)| self.tier(**node) == tier)
+    }
+
+    /// False if the server's tier is not for the group.
+    #[must_use]
+    pub fn may_keep(&self, group: GroupId, node: NodeId) -> bool {
+        self.tier(node) <= group.class().tier()
+    }
+
+    /// The most stayers that a group of `tier` can get.
+    #[must_use]
+    pub fn width_max(&self, map: &ClusterMap, tier: Tier) -> usize {
+        match tier {
+            Tier::Standard => self.takers_of(tier).count(),
+            Tier::Fast => domain_count(map, self.takers.keys()),
+        }
+    }
+
+    /// The number of failure domains with a fast server that can be given groups.
+    #[must_use]
+    pub fn fast_domain_count(&self, map: &ClusterMap) -> usize {
+        domain_count(map, self.takers_of(Tier::Fast).map(|(node, _)| node))
+    }
+
+    /// The groups that `class` lacks. Only servers that send reports may join them: the others run an older
+    /// program, which does not know storage classes.
+    #[must_use]
+    pub fn new_groups(&self, map: &ClusterMap, class: StorageClass) -> Vec<Group> {
+        if class.tier() == Tier::Fast && self.fast_domain_count(map) < map.width(class) {
+            return Vec::new();
+        }
+        form_groups_in(map, class, |node| self.takers.contains_key(&node) && self.tier(node) == class.tier())
+    }
+
+    /// A standard server in a fast group whose place a fast server could take, if it has room.
+    pub(super) fn slow_member(&self, map: &ClusterMap, group: &Group) -> Option<NodeId> {
+        let stayers = map.stayers(group);
+        let has_successor = |old: &NodeId| {
+            let others = || stayers.iter().filter(|node| *node != old);
+            let mut fast = self.takers_of(Tier::Fast);
+            fast.any(|(new, _)| domain_count(map, others().chain([new])) > domain_count(map, others()))
+        };
+        stayers
+            .iter()
+            .copied()
+            .filter(|node| self.tier(*node) < group.group.class().tier())
+            .find(has_successor)
+    }
+}
+
+/// The classes that should have groups. A directory may inherit its tier from one place and its number of
+/// replicas from another, so once the fast tier is used, each number gets a fast class.
+#[must_use]
+pub fn wanted_classes(map: &ClusterMap) -> BTreeSet<StorageClass> {
+    let classes = map.classes();
+    let replicated = classes.iter().filter(|class| map.has_fast_groups() && class.code().is_none());
+    let fast =
+        replicated.filter_map(|class| StorageClass::fast(class.width().unwrap_or(map.layout.replica_count)));
+    fast.chain(classes.iter().copied()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::testing::map_of;
+    use super::super::{Size, plan};
+    use super::*;
+
+    const FAST: StorageClass = StorageClass::fast(3).unwrap();
+    const ROOMY: Space = Space { total: 1 << 40, free: 1 << 40, stored: 0 };
+
+    /// Fast servers from 101 on, and then standard ones. Each group has a block.
+    fn cluster(fast: &str, standard: &str) -> (ClusterMap, Facts) {
+        let mut map = map_of(&Vec::from_iter(fast.split(' ').chain(standard.split(' '))));
+        let mut facts = Facts {
+            takers: map.data.keys().map(|node| (*node, ROOMY)).collect(),
+            fast: map.data.keys().copied().take(fast.split(' ').count()).collect(),
+            ..Facts::default()
+        };
+        for group in [StorageClass::DEFAULT, FAST].map(|class| facts.new_groups(&map, class)).concat() {
+            facts.sizes.insert(group.group, Size { block_count: 1, len: 1 << 20 });
+            map.groups.insert(group.group, group);
+        }
+        (map, facts)
+    }
+
+    fn lose(facts: &mut Facts, node: u64) {
+        facts.takers.remove(&NodeId(node));
+        facts.lost.insert(NodeId(node));
+    }
+
+    /// Carries out all moves, and returns the members of the groups of `class`.
+    fn settle(map: &mut ClusterMap, facts: &Facts, class: StorageClass) -> BTreeSet<u64> {
+        for _ in 0..10 {
+            for mut group in plan(map, facts).moves {
+                group.members.truncate(3);
+                map.groups.insert(group.group, group);
+            }
+        }
+        assert_eq!(plan(map, facts).moves, []);
+        map.groups_of(class).flat_map(|group| &group.members).map(|node| node.0).collect()
+    }
+
+    #[test]
+    fn fast_replicas_never_share_a_machine() {
+        assert!(!cluster("a a b", "a b c").0.has_fast_groups());
+        let (mut map, mut facts) = cluster("a b c", "a b c");
+        [103, 106].into_iter().for_each(|node| lose(&mut facts, node));
+        assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 103].into());
+    }
+
+    #[test]
+    fn a_standard_server_repairs_a_fast_group_until_a_fast_one_has_room() {
+        let (mut map, mut facts) = cluster("a b c", "a b c");
+        lose(&mut facts, 103);
+        assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 106].into());
+        assert_eq!(facts.jobs(&map), []);
+        facts.lost.clear();
+        facts.takers.insert(NodeId(103), Space { free: 0, ..ROOMY });
+        assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 106].into());
+        facts.takers.insert(NodeId(103), ROOMY);
+        assert_eq!(settle(&mut map, &facts, FAST), [101, 102, 103].into());
+    }
+
+    #[test]
+    fn neither_a_rebalance_nor_a_repair_brings_standard_blocks_to_a_fast_server() {
+        let (mut map, mut facts) = cluster("d e f", "a b c");
+        (104..=106).for_each(|node| facts.takers.extend([(NodeId(node), Space { free: 1 << 30, ..ROOMY })]));
+        assert!(!facts.is_uneven());
+        assert_eq!(settle(&mut map, &facts, StorageClass::DEFAULT), [104, 105, 106].into());
+        lose(&mut facts, 106);
+        assert_eq!(settle(&mut map, &facts, StorageClass::DEFAULT), [104, 105, 106].into());
+    }
+
+    #[test]
+    fn a_server_that_becomes_fast_hands_its_blocks_over() {
+        let (mut map, mut facts) = cluster("a", "a b c d");
+        facts.fast.insert(NodeId(105));
+        assert_eq!(settle(&mut map, &facts, StorageClass::DEFAULT), [102, 103, 104].into());
+    }
+}

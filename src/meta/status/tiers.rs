@@ -1,0 +1,60 @@
+//! What the status says about tiers: their room, and files that are not where their policy wants them.
+
+use std::collections::BTreeSet;
+
+use crate::placement::{Demand, choose_in};
+use crate::types::{ClusterMap, NodeId, NodeState, Tier};
+use crate::wire::status::{ClusterStatus, Health, HealthReason, TierStatus};
+
+/// Adds the tiers to a status that is otherwise complete.
+pub(super) fn add(status: &mut ClusterStatus, map: &ClusterMap, fast: &BTreeSet<NodeId>) {
+    let tier_of = |node| Tier::fast_if(fast.contains(&node));
+    status.data.iter_mut().for_each(|server| server.tier = tier_of(server.node));
+    let sum = |tier| {
+        let servers = map.data.values().filter(|s| s.state != NodeState::Removed && tier_of(s.node) == tier);
+        let up = || status.data.iter().filter(|server| server.tier == tier && server.answers());
+        TierStatus {
+            tier,
+            server_count: servers.count() as u64,
+            total: up().map(|server| server.total).fold(0, u64::saturating_add),
+            free: up().map(|server| server.free).fold(0, u64::saturating_add),
+        }
+    };
+    let [standard, of_fast] = Tier::ALL.map(sum);
+    if of_fast.server_count == 0 {
+        return;
+    }
+    status.tiers = vec![standard, of_fast];
+    if standard.server_count < map.layout.replica_count.into() {
+        let (wanted, count) = (map.layout.replica_count, standard.server_count);
+        status.reasons.push(HealthReason {
+            health: Health::Degraded,
+            what: format!("{wanted} replicas need {wanted} standard data servers, but there are {count}"),
+            hint: "add data servers, or take `tier` out of the configuration of fast ones".into(),
+        });
+        status.health = status.health.max(Health::Degraded);
+    }
+    status.reasons.extend(spills(map, fast).map(|what| HealthReason {
+        health: Health::Ok,
+        what,
+        hint: "add or bring back fast disks, or let cold files leave them: `pohmelfs policy set DIR --tier fast \
+               --cold-after 7d`"
+            .into(),
+    }));
+    status.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.health));
+}
+
+fn spills(map: &ClusterMap, fast: &BTreeSet<NodeId>) -> Option<String> {
+    let classes = || map.classes().into_iter().filter(|class| class.tier() == Tier::Fast);
+    let takes = |len| {
+        classes()
+            .all(|class| choose_in(map, Demand { class, write_rule: class.width() }, len, 0, &[]).is_some())
+    };
+    if !takes(map.layout.block_len.into()) {
+        let cause = if takes(0) { "is full" } else { "lacks servers" };
+        return Some(format!("the fast tier {cause}: new blocks spill over to standard servers"));
+    }
+    let groups = classes().flat_map(|class| map.groups_of(class));
+    let count = groups.filter(|group| !map.stayers(group).iter().all(|node| fast.contains(node))).count();
+    (count > 0).then(|| format!("{count} groups of the fast tier keep replicas on standard servers"))
+}
