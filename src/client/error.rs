@@ -201,6 +201,13 @@ impl ClientError {
         }
     }
 
+    /// True if the servers or a quota are full.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_lack_of_room(&self) -> bool {
+        matches!(self.fs(), Some(FsError::NoSpace | FsError::Quota))
+    }
+
     /// True if the servers refuse this client's key, or if the key lacks the right to make the call.
     #[must_use]
     pub fn is_about_key(&self) -> bool {

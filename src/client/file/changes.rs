@@ -1,12 +1,35 @@
 //! Changes to an open file other than writes: its size, attributes and ranges. Also seeking.
 //!
-//! Holds: each change takes effect after all earlier writes and before all later ones.
+//! Holds: each change takes effect after all earlier writes and before all later ones. Only writes that lack
+//! room may be passed, by a change that gives the same contents in either order.
 
-use crate::types::{Attr, Cred, FallocateMode, FsError, RangeChange, SetAttr, SetAttrs, Update, UpdateReply};
+use crate::types::{
+    Attr, Cred, FallocateMode, FsError, RangeChange, SetAttr, SetAttrs, SetTime, Update, UpdateReply,
+};
 
 use super::super::ClientError;
 use super::by_inode::SeekFor;
+use super::unpublished::State;
 use super::{File, attr_of};
+
+/// The setuid and setgid bits.
+const SET_IDS: u32 = 0o6000;
+
+/// True if `update` need not wait for the unpublished writes. Their publish would undo a chosen mtime. And
+/// setuid is meant for the new contents, so the old ones must not get it.
+fn may_pass(update: &Update, state: &State) -> bool {
+    match update {
+        Update::SetAttrs(SetAttrs { set, .. }) => {
+            set.size.is_some()
+                || !(matches!(set.mtime, Some(SetTime::At(_)))
+                    || set.mode.is_some_and(|mode| mode & SET_IDS != 0))
+        }
+        Update::Range(RangeChange { offset, len, mode: FallocateMode::Punch, .. }) => {
+            state.layers(*offset, offset.saturating_add(*len)).1.is_empty()
+        }
+        _ => false,
+    }
+}
 
 impl File {
     /// Flushes, then sets the size.
@@ -60,19 +83,14 @@ impl File {
             Update::SetAttrs(SetAttrs { set: SetAttr { size, .. }, .. }) => *size,
             _ => None,
         };
-        let flushed = self.flush_locked(&mut state).await;
-        // A truncate frees space, so it must work on a full cluster. A truncate therefore goes ahead even if
-        // the flush failed for lack of space. The bytes that the truncate cuts off need not be stored first.
-        let kept_from = cut_to.filter(
-            |_| matches!(&flushed, Err(e) if matches!(e.fs(), Some(FsError::NoSpace | FsError::Quota))),
-        );
-        if kept_from.is_none() {
-            flushed?;
-        }
+        let passes = match self.flush_locked(&mut state).await {
+            Err(error) if error.is_lack_of_room() && may_pass(&update, &state) => true,
+            flushed => flushed.map(|()| false)?,
+        };
         let writer = state.writer.replace(cred.clone());
         let changed = self.send_alive(&mut state, update).await.and_then(attr_of);
-        state.writer = if kept_from.is_some() { writer } else { None };
-        if let (Some(size), Ok(_)) = (kept_from, &changed) {
+        state.writer = if passes { writer } else { None };
+        if let (Some(size), Ok(_)) = (cut_to.filter(|_| passes), &changed) {
             let cut = state.cut(size);
             self.count(&mut state);
             self.0.overlay.lock().cut(state.end(), state.written_len());
@@ -133,7 +151,15 @@ impl File {
     /// Those of [`File::seek`].
     #[doc(hidden)]
     pub async fn seek_in(&self, offset: u64, what: SeekFor, unit_len: u64) -> Result<u64, ClientError> {
-        self.flush().await?;
-        self.0.client.seek_in(self.inode(), offset, what, unit_len.max(1)).await
+        match self.flush().await {
+            Ok(()) => self.0.client.seek_in(self.inode(), offset, what, unit_len.max(1)).await,
+            // The file must stay readable, and `lseek(2)` may report any hole as data.
+            Err(error) if error.is_lack_of_room() => match (self.attr().await?.size, what) {
+                (size, _) if offset >= size => Err(FsError::NoSuchRange.into()),
+                (_, SeekFor::Data) => Ok(offset),
+                (size, SeekFor::Hole) => Ok(size),
+            },
+            Err(error) => Err(error),
+        }
     }
 }

@@ -10,7 +10,9 @@ use bytes::Bytes;
 
 use crate::fencing::LockSet;
 use crate::runtime::{self, Instant, Task};
-use crate::types::{Attr, BlockRef, Cred, Extent, ExtentSource, Timestamp, UpdateReply, Version};
+use crate::types::{
+    Attr, BlockRef, Cred, Extent, ExtentSource, INLINE_LEN_MAX, Timestamp, UpdateReply, Version,
+};
 
 use super::super::ClientError;
 use super::super::blocks::budget::{Counted, Tally};
@@ -146,6 +148,7 @@ impl State {
         let cut = self.pending.iter().filter(|pending| pending.parts.is_empty());
         let blocks = cut.filter_map(Pending::block).collect();
         self.pending.retain(|pending| !pending.parts.is_empty());
+        self.pending.iter_mut().for_each(Pending::inline_if_short);
         blocks
     }
 
@@ -245,6 +248,21 @@ impl Pending {
     /// The number of file bytes in this pending part.
     fn written_len(&self) -> u64 {
         self.parts.iter().map(|&(_, _, len)| u64::from(len)).sum()
+    }
+
+    /// Lets the few bytes that are left of a failed block travel inside the publish, where they need no room
+    /// on data servers.
+    fn inline_if_short(&mut self) {
+        let PendingState::Failed(failed) = &self.state else { return };
+        if self.written_len() > INLINE_LEN_MAX as u64 {
+            return;
+        }
+        let (mut left, mut at) = (Vec::new(), 0);
+        for (_, from, len) in &mut self.parts {
+            left.extend_from_slice(&failed.bytes()[*from as usize..][..*len as usize]);
+            (*from, at) = (at, at + *len);
+        }
+        (self.state, self.copy) = (PendingState::Inline(left.into()), None);
     }
 
     /// The block, if it is durable.

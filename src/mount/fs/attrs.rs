@@ -320,7 +320,10 @@ impl MountFs {
         // after the new capabilities are set. Whether it removes setgid depends on the mode, which an access
         // list changes.
         if let Some(file) = self.unpublished(inode).filter(|_| name == CAPABILITY || name == ACCESS_LIST) {
-            file.flush().await.map_err(|e| errno(&e))?;
+            match file.flush().await {
+                Err(error) if error.is_lack_of_room() && name == ACCESS_LIST => {}
+                flushed => flushed.map_err(|e| errno(&e))?,
+            }
         }
         let mut by = self.for_xattr(&caller, inode, &name);
         let set = loop {

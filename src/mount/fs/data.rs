@@ -92,6 +92,7 @@ impl MountFs {
         // The kernel does not know which process changed a mapped page.
         let cred = if from_cache { open.cred.clone() } else { writer(&open, &caller) };
         self.shared.inodes.wrote(open.file.inode());
+        open.has_written.store(true, std::sync::atomic::Ordering::Relaxed);
         if flags & flag::APPEND != 0 && !from_cache {
             if file.append_as(&cred, data).await.map_err(|e| errno(&e))? < offset {
                 Box::pin(self.correct_size(caller.pid, file.inode())).await;

@@ -140,6 +140,7 @@ impl MountFs {
             reader,
             cred,
             opener: opener.unwrap_or_default(),
+            has_written: writable.into(),
             readable,
             writable,
             is_cached,

@@ -106,6 +106,8 @@ pub(super) struct OpenFile {
     pub(super) cred: Cred,
     /// The thread that opened the file; 0 if the mount cannot see it.
     pub(super) opener: u32,
+    /// A write was made through this opener.
+    pub(super) has_written: std::sync::atomic::AtomicBool,
     /// Opened for reading.
     pub(super) readable: bool,
     /// Opened for writing.

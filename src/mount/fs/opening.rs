@@ -76,6 +76,7 @@ impl Opening<'_> {
             file,
             cred,
             opener,
+            has_written: false.into(),
             readable: is_readable(flags),
             writable: is_writable(flags),
             is_cached,
@@ -342,6 +343,9 @@ impl MountFs {
             Some(_) => open.file.flush().await,
             None => Ok(()),
         };
+        // The kernel writes the pages of a mapping through any opener.
+        let has_written =
+            open.has_written.load(Ordering::Relaxed) || (open.writable && open.kernel.has_pages());
         if let Some((number, owner)) = owner {
             let unlock = Unlock { inode: open.file.inode(), owner, range: LockRange::WHOLE };
             match &flushed {
@@ -357,7 +361,11 @@ impl MountFs {
                 Err(_) => self.unlock_later(open, unlock, Some(number)).await,
             }
         }
-        flushed.map(|()| Answer::Done).map_err(|e| errno(&e))
+        match flushed {
+            // The bytes that lack room are those of other openers, whose own close reports them.
+            Err(error) if error.is_lack_of_room() && !has_written => Ok(Answer::Done),
+            flushed => flushed.map(|()| Answer::Done).map_err(|e| errno(&e)),
+        }
     }
 
     pub(super) async fn fsync(&self, handle: u64) -> Result<Answer, Errno> {

@@ -1,6 +1,8 @@
 //! Operations of a mount over a cluster in memory: cases that the kernel does not send, and orders of events
 //! that a test cannot make the kernel produce.
 
+mod full_disks;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
