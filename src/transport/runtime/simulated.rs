@@ -13,11 +13,13 @@ use std::cell::{Cell, RefCell};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
+use super::Instant;
 use crate::types::Timestamp;
 
 thread_local! {
     static DICE: RefCell<Option<StdRng>> = const { RefCell::new(None) };
     static WALL_CLOCK: Cell<Option<Timestamp>> = const { Cell::new(None) };
+    static BLOCKED: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
 /// Makes this thread a simulated one, whose random numbers come from `seed`.
@@ -40,6 +42,15 @@ pub fn set_wall_clock(at: Timestamp) {
 /// and this crate is optimised where the tests are not.
 pub fn run_for(runtime: &tokio::runtime::Runtime, span: std::time::Duration) {
     runtime.block_on(async { tokio::time::sleep(span).await });
+}
+
+/// Makes the running call of [`super::blocking`] return no earlier than `until`, as a modelled disk would.
+pub fn block_until(until: Instant) {
+    BLOCKED.set(BLOCKED.get().max(Some(until)));
+}
+
+pub(super) fn take_blocked() -> Option<Instant> {
+    BLOCKED.take()
 }
 
 pub(super) fn wall_clock() -> Option<Timestamp> {

@@ -236,7 +236,13 @@ pub async fn blocking<T: Send + 'static>(name: &'static str, f: impl FnOnce() ->
     #[cfg(feature = "simulation")]
     if super::simulated::is_simulated() {
         super::sleep(BLOCKING_TIME * u32::try_from(super::random_below(8)).unwrap_or(0)).await;
-        return f();
+        // A wait that was asked for outside such a call may be by the clock of another host.
+        super::simulated::take_blocked();
+        let value = f();
+        if let Some(until) = super::simulated::take_blocked() {
+            super::sleep_until(until).await;
+        }
+        return value;
     }
     let job: Box<dyn FnOnce() -> T + Send> = Box::new(move || {
         let value = f();
