@@ -158,13 +158,18 @@ fn an_interrupted_wait_leaves_no_lock_behind() {
 #[test]
 fn a_holder_that_sleeps_before_its_write_cannot_write() {
     let mut story = Story::new(4);
-    let hold = story.ann(async |ann| exclusive(&ann).await);
+    let mut hold = story.ann(async |ann| exclusive(&ann).await);
     story.bob_updates();
     story.ann(async |ann| {
         // She hears of the end of her session first.
         runtime::sleep(Duration::from_secs(5)).await;
         assert!(!ann.write(&hold).await);
-        assert!(!ann.write(&hold).await, "a second try fails too");
+        // The counter comes first, and its fence would hide the guard of the locked file.
+        let counter = hold.read.pop_last();
+        for attempt in 0..2 {
+            assert!(!ann.write(&hold).await, "attempt {attempt} at the locked file");
+        }
+        hold.read.extend(counter);
         ann.unlock(hold).await;
     });
     story.judge();

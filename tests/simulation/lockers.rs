@@ -79,7 +79,7 @@ pub struct Hold {
     /// When the unlock began; `None` if the lock was lost before.
     until: Option<u64>,
     /// The version of each record that was read.
-    read: BTreeMap<usize, u64>,
+    pub read: BTreeMap<usize, u64>,
     /// True if the holder was told that its writes are durable.
     is_acknowledged: bool,
 }
