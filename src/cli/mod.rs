@@ -24,6 +24,7 @@ mod cluster;
 mod connect;
 mod control;
 mod csi;
+mod disk;
 pub(crate) mod dump;
 mod fs;
 mod health;
@@ -149,7 +150,7 @@ Examples:
   pohmelfs data --config /etc/pohmelfs/data-1.toml
   pohmelfs data --config data-1.toml --check
   pohmelfs data --config data-1.toml --set directories=/disk1/pohmelfs,/disk2/pohmelfs")]
-    Data(ServeArgs),
+    Data(serve::DataArgs),
     /// Serve the files over S3
     S3(s3::S3Args),
     /// Show the state of the whole cluster: health, servers, groups, space
@@ -162,6 +163,8 @@ Examples:
     Locks(clients::LocksArgs),
     /// Add, drain, replace and remove servers while the cluster runs, and choose the leader
     Cluster(cluster::ClusterArgs),
+    /// Add, replace or remove a disk of this machine
+    Disk(disk::DiskArgs),
     /// Show or change how files are stored: replicas, erasure coding
     Policy(cluster::PolicyArgs),
     /// Show the background work and its errors: repair, scrub, trash; pause, resume or limit it
@@ -360,6 +363,7 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
         Command::Clients(args) => tool(&global, clients::run(&global, &args)),
         Command::Locks(args) => tool(&global, clients::locks(&global, &args)),
         Command::Cluster(args) => tool(&global, cluster::run(&global, &args)),
+        Command::Disk(args) => tool(&global, disk::run(&args)),
         Command::Policy(args) => tool(&global, cluster::policy(&global, &args)),
         Command::Workers(args) => tool(&global, cluster::workers(&global, &args)),
         Command::Mount(args) => mount::run(&global, &args),

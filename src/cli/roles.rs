@@ -71,6 +71,7 @@ impl Role for MetaServer {
 /// Starts a data server. An error says what happened and what to do.
 pub(super) fn start_data(
     mut config: DataConfig,
+    file: PathBuf,
     founding: Founding,
     key: Option<Key>,
 ) -> BoxFuture<'static, Result<Box<dyn Role>, String>> {
@@ -89,7 +90,8 @@ pub(super) fn start_data(
         // This path leads to the running program even after its file was replaced by a newer one.
         let program = PathBuf::from("/proc/self/exe");
         let server = DataServer::start_kept(program, config, key).await.map_err(|e| e.to_string())?;
-        Ok(Box::new(server) as Box<dyn Role>)
+        let file = std::path::absolute(&file).unwrap_or(file);
+        Ok(Box::new(server.with_config_file(file)) as Box<dyn Role>)
     }
     .boxed()
 }

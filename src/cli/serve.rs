@@ -60,11 +60,28 @@ pub(super) fn meta(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failur
     serve_as!(ServerRole::Meta, start, config, global, args)
 }
 
-pub(super) fn data(global: &Global, args: &ServeArgs) -> Result<ExitCode, Failure> {
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct DataArgs {
+    #[command(flatten)]
+    args: ServeArgs,
+    /// Run the data server of the machine's fast disks
+    #[arg(long)]
+    fast: bool,
+}
+
+pub(super) fn data(global: &Global, DataArgs { args, fast }: &DataArgs) -> Result<ExitCode, Failure> {
     start_log(global)?;
-    let config = config::load_data(&source(args)).map_err(Failure::usage)?;
+    let (first, second) = config::fast::load_both(&source(args)).map_err(Failure::usage)?;
+    if second.is_some() {
+        config::resources::share_with_data_server(*fast);
+    }
+    let config = match second {
+        _ if !fast => first,
+        Some(second) => second.map_err(Failure::usage)?,
+        None => return Err(Failure::usage(format!("{} has no part [fast]", args.config.display()))),
+    };
     let founding = config::Founding::load(&source(args)).map_err(Failure::usage)?;
-    let start = move |config, key| roles::start_data(config, founding, key);
+    let start = move |config, key| roles::start_data(config, args.config.clone(), founding, key);
     serve_as!(ServerRole::Data, start, config, global, args)
 }
 
@@ -206,6 +223,10 @@ impl StatusSource for Switch {
 
     fn cluster(&self) -> BoxFuture<'_, Result<ClusterStatus, StatusError>> {
         self.role.get().map_or_else(|| self.not_yet(), |role| role.cluster())
+    }
+
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        self.role.get().map_or_else(Vec::new, |role| role.counters())
     }
 
     fn page(&self, topic: crate::wire::PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {

@@ -56,7 +56,7 @@ pub struct DataConfig {
     /// HOST:PORT of the metadata servers to register with. A name is resolved at every connect and need not
     /// resolve at the start.
     pub meta_servers: Vec<String>,
-    /// Where this server keeps blocks: 1 to 16 directories, on this machine or mounted from another.
+    /// Where this server keeps blocks: 1 to 120 directories, on this machine or mounted from another.
     #[schema(value_type = Vec<String>)]
     pub directories: Vec<PathBuf>,
     /// How this server uses several directories.
@@ -78,8 +78,8 @@ pub struct DataConfig {
     /// point of a disk that is not mounted.
     #[serde(default)]
     pub forget_missing: bool,
-    /// The number of bytes that must stay free on the filesystem of each directory. New blocks do not use
-    /// this space.
+    /// The number of bytes that writers must leave free on the filesystem of each directory. Rewrites that
+    /// free space may borrow half of it, up to 32 MiB.
     #[serde(default = "DataConfig::default_reserve_bytes")]
     pub reserve_bytes: u64,
     /// Timers of this server.
@@ -155,6 +155,10 @@ impl DataLimits {
 }
 
 impl DataConfig {
+    /// The most directories of one server: more than the largest enclosures have bays.
+    #[doc(hidden)]
+    pub const DIRECTORIES_MAX: usize = 120;
+
     const fn default_reserve_bytes() -> u64 {
         256 << 20
     }
@@ -282,9 +286,10 @@ impl DataConfig {
     }
 
     fn check_directories(&self, found: &mut Mistakes) {
-        if self.directories.is_empty() || self.directories.len() > 16 {
+        if self.directories.is_empty() || self.directories.len() > Self::DIRECTORIES_MAX {
             let value = format!("{} entries", self.directories.len());
-            found.add(ConfigError::value("directories", value, "a list of 1 to 16 directories"));
+            let allowed = format!("a list of 1 to {} directories", Self::DIRECTORIES_MAX);
+            found.add(ConfigError::value("directories", value, allowed));
         }
         let mut seen: BTreeSet<PathBuf> = BTreeSet::new();
         for directory in &self.directories {

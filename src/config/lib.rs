@@ -10,6 +10,11 @@
 use pohmelfs_base::{types, wire};
 
 mod data;
+#[doc(hidden)]
+pub mod draft;
+mod edit;
+#[doc(hidden)]
+pub mod fast;
 mod founding;
 mod keys;
 mod load;
@@ -22,12 +27,15 @@ mod read;
 #[doc(hidden)]
 pub mod resources;
 mod s3;
+mod shared;
 #[doc(hidden)]
 pub mod units;
 mod values;
 mod write;
 
 pub use data::{DataConfig, DataLimits, DataTimers, DirectoryMode};
+#[doc(hidden)]
+pub use edit::with_directory;
 #[doc(hidden)]
 pub use founding::Founding;
 pub use keys::{Key, Kind};

@@ -11,9 +11,9 @@ use serde_json::json;
 
 use super::load::{Source, load};
 use super::mistakes::{ConfigError, Mistakes};
-use super::parts::{File, Part};
+use super::parts::{FAST, File, Part};
 use super::write::{self, Detail};
-use super::{DataConfig, MetaConfig};
+use super::{DataConfig, MetaConfig, fast};
 use crate::types::NodeAddress;
 
 /// Where a machine has its configuration, unless a command names another file.
@@ -57,13 +57,25 @@ impl Machine {
     /// # Errors
     /// The error has a line for each mistake.
     pub fn load(source: &Source) -> Result<Self, ConfigError> {
-        let file = File::read(source.file.as_deref())?;
+        Self::load_with_fast(source).map(|(machine, _)| machine)
+    }
+
+    /// As [`Machine::load`], and also returns the data server of the part `[fast]`.
+    ///
+    /// # Errors
+    /// The error has a line for each mistake.
+    #[doc(hidden)]
+    pub fn load_with_fast(source: &Source) -> Result<(Self, Option<DataConfig>), ConfigError> {
+        Self::of(source, &File::read(source.file.as_deref())?)
+    }
+
+    pub(super) fn of(source: &Source, file: &File) -> Result<(Self, Option<DataConfig>), ConfigError> {
         let meta = file
             .has(Part::Meta)
-            .then(|| load(source, &file, Part::Meta, &MetaConfig::example(), MetaConfig::check));
+            .then(|| load(source, file, Part::Meta, &MetaConfig::example(), MetaConfig::check));
         let data = file
             .has(Part::Data)
-            .then(|| load(source, &file, Part::Data, &DataConfig::example(), DataConfig::check));
+            .then(|| load(source, file, Part::Data, &DataConfig::example(), DataConfig::check));
         if meta.is_none() && data.is_none() {
             return Err(ConfigError::Read(format!(
                 "{} has neither [meta] nor [data], in small letters: `pohmelfs config example` prints a file with both",
@@ -75,34 +87,65 @@ impl Machine {
             meta: meta.and_then(|meta| found.note(meta)),
             data: data.and_then(|data| found.note(data)),
         };
-        found.note(super::founding::Founding::of(&file));
+        found.note(super::founding::Founding::of(file));
         machine.check_shared(&mut found);
-        found.result().map(|()| machine)
+        // The mistakes of `[data]` would show again in `[fast]`.
+        found.result()?;
+        let (fast, mut found) = (fast::load(source, file, machine.data.as_ref())?, Mistakes::default());
+        if let Some(fast) = &fast {
+            machine.check_beside(FAST, fast, &mut found);
+        }
+        found.result().map(|()| (machine, fast))
     }
 
     /// Adds a mistake to `found` for each id, name, port or directory that both servers would use.
     pub(super) fn check_shared(&self, found: &mut Mistakes) {
-        let (Some(meta), Some(data)) = (&self.meta, &self.data) else { return };
+        if let Some(data) = &self.data {
+            Self { meta: self.meta.clone(), data: None }.check_beside(Part::Data.name(), data, found);
+        }
+    }
+
+    /// The same for a further data server, which the table `part` configures.
+    fn check_beside(&self, part: &str, data: &DataConfig, found: &mut Mistakes) {
         let mut refuse = |key: &str, value: &dyn std::fmt::Display, allowed: &str| {
-            found.add(ConfigError::value(format!("[data] {key}"), value, allowed));
+            found.add(ConfigError::value(format!("[{part}] {key}"), value, allowed));
         };
-        if data.node == meta.node || meta.peers.iter().any(|peer| peer.node == data.node) {
+        if self
+            .meta
+            .iter()
+            .any(|meta| data.node == meta.node || meta.peers.iter().any(|peer| peer.node == data.node))
+        {
             refuse("node", &data.node, "an id that no metadata server has");
         }
-        if data.name == meta.name {
-            refuse("name", &data.name, "another name than that of [meta]");
+        if self.data.iter().any(|first| first.node == data.node) {
+            refuse("node", &data.node, "another id than that of [data]");
         }
-        for (key, address) in [("listen", &data.listen), ("http_listen", &data.http_listen)] {
-            if collide(address, &meta.listen) || collide(address, &meta.http_listen) {
-                refuse(key, address, "a port that [meta] does not use");
+        for server in self.servers() {
+            let other = server.part.name();
+            if data.name == server.name {
+                refuse("name", &data.name, &format!("another name than that of [{other}]"));
+            }
+            for (key, address) in [("listen", &data.listen), ("http_listen", &data.http_listen)] {
+                if collide(address, &server.listen) || collide(address, &server.http_listen) {
+                    refuse(key, address, &format!("a port that [{other}] does not use"));
+                }
+            }
+            for own in &data.directories {
+                if let Some(theirs) =
+                    server.directories.iter().find(|d| own.starts_with(d) || d.starts_with(own))
+                {
+                    let allowed = format!("apart from the directory of [{other}] ({})", theirs.display());
+                    refuse("directories", &own.display(), &allowed);
+                }
             }
         }
-        for directory in &data.directories {
-            if directory.starts_with(&meta.directory) || meta.directory.starts_with(directory) {
-                let allowed = format!("apart from the directory of [meta] ({})", meta.directory.display());
-                refuse("directories", &directory.display(), &allowed);
-            }
-        }
+    }
+
+    /// Its servers, and after them the data server `fast`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn servers_with(&self, fast: Option<&DataConfig>) -> Vec<Server> {
+        self.servers().chain(Self { meta: None, data: fast.cloned() }.servers()).collect()
     }
 
     /// Its servers, the metadata server first.

@@ -78,8 +78,8 @@ pub struct MetaConfig {
     #[serde(default = "MetaConfig::default_durable_min")]
     pub durable_min: u8,
     /// True: mounts write back, unless they have `-o nowriteback`. A crash of a mount then loses up to a
-    /// second of changes that no fsync has covered. Give all metadata servers the same value: a mount asks
-    /// the leader when it starts. `pohmelfs init` writes true.
+    /// second of changes that no fsync has covered. The value of most voters holds for the cluster; a mount
+    /// asks for it when it starts. `pohmelfs init` writes true.
     #[serde(default)]
     pub write_back: bool,
     /// Timers of this server.

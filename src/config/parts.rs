@@ -67,12 +67,14 @@ impl Part {
 
 /// The name of the part that configures an S3 gateway.
 pub(super) const S3: &str = "s3";
+/// The name of the part that configures a second data server, for fast disks.
+pub(super) const FAST: &str = "fast";
 
 /// A configuration file.
 #[derive(Debug, Default)]
 pub(super) struct File {
     pub(super) name: String,
-    top: toml::Table,
+    pub(super) top: toml::Table,
 }
 
 impl File {
@@ -131,7 +133,7 @@ impl File {
 
     /// An error for each key that is outside both parts.
     pub(super) fn strays(&self) -> impl Iterator<Item = ConfigError> {
-        let parts = [Part::Meta.name(), Part::Data.name(), S3];
+        let parts = [Part::Meta.name(), Part::Data.name(), S3, FAST];
         self.top.iter().filter(|_| self.has_parts()).filter_map(move |(name, value)| {
             let advice = match keys::nearest_of(&name.to_lowercase(), parts.into_iter()) {
                 _ if name == FOUNDING && value.is_table() => return None,
@@ -153,6 +155,7 @@ impl File {
         let other = part.other();
         let is_for_other =
             self.part(other).is_some() && (within(other).is_some() || (knows(other) && !knows(part)));
-        within(part).or((!is_for_other && !matches!(path.split_once('.'), Some((S3, _)))).then_some(path))
+        within(part)
+            .or((!is_for_other && !matches!(path.split_once('.'), Some((S3 | FAST, _)))).then_some(path))
     }
 }

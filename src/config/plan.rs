@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 
 use super::machine::Machine;
 use super::mistakes::{ConfigError, Mistakes};
-use super::{DataConfig, MetaConfig, Peer};
+use super::{DataConfig, MetaConfig, Peer, fast};
+use crate::types::machines::ServerKind;
+use crate::types::{NodeAddress, NodeId};
 
 /// The directory in which servers store their state, unless a plan says otherwise.
 pub const STATE_DIRECTORY: &str = "/var/lib/pohmelfs";
@@ -19,8 +21,6 @@ const PORT: u16 = 7000;
 const META_HTTP: u16 = 10;
 const DATA: u16 = 20;
 const DATA_HTTP: u16 = 50;
-/// Node ids up to this one are reserved for metadata servers.
-const META_NODE_MAX: u64 = 100;
 
 /// A machine, and the first of its ports: `HOST` or `HOST:PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,6 +92,38 @@ impl Host {
         if name.contains(':') { format!("[{name}]:{port}") } else { format!("{name}:{port}") }
     }
 
+    /// Where the server of this kind is reached.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn address_of(&self, kind: ServerKind) -> NodeAddress {
+        NodeAddress(self.address(if kind == ServerKind::Meta { 0 } else { DATA }))
+    }
+
+    /// The host whose server of this kind is at `address`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of(kind: ServerKind, address: &NodeAddress) -> Option<Self> {
+        let port: u16 = address.0.rsplit_once(':')?.1.parse().ok()?;
+        let first = port.checked_sub(if kind == ServerKind::Meta { 0 } else { DATA })?;
+        format!("{}:{first}", address.0.rsplit_once(':')?.0).parse().ok()
+    }
+
+    /// True if one of the servers of this host has `address`, by the usual ports.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has(&self, address: &str) -> bool {
+        [0, DATA, DATA + fast::PORT_STEP]
+            .iter()
+            .any(|distance| self.address(*distance).eq_ignore_ascii_case(address))
+    }
+
+    /// True if no other machine can reach this host.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.listen_ip().is_loopback()
+    }
+
     /// The IP address to listen on. A machine that is given by name, except `localhost`, listens on all its
     /// addresses, because the name may resolve differently on that machine.
     fn listen_ip(&self) -> IpAddr {
@@ -132,14 +164,15 @@ impl Plan {
         let voter_count = if self.hosts.len() < 3 { 1 } else { 3 };
         let peer = |(node, host): (u64, &Host)| Peer {
             node,
-            name: format!("meta-{node}"),
+            name: ServerKind::Meta.name(NodeId(node)),
             address: host.address(0),
             http: host.address(META_HTTP),
         };
         let peers: Vec<Peer> = (1..=voter_count).zip(&self.hosts).map(peer).collect();
         let machine = |(number, host): (u64, &Host)| {
             let meta = peers.iter().find(|peer| peer.node == number).map(|own| self.meta(own, host, &peers));
-            let data = self.data(number, host, &peers);
+            let node = NodeId(ServerKind::Data.ids().start + number - 1);
+            let data = self.data(node, ServerKind::Data.name(node), host, &peers);
             let mut found = Mistakes::default();
             data.check(&mut found);
             let machine = Machine { meta, data: Some(data) };
@@ -154,12 +187,11 @@ impl Plan {
         if self.hosts.is_empty() {
             found.add(ConfigError::value("hosts", "[]", "at least one machine"));
         }
-        let is_local = |host: &Host| host.listen_ip().is_loopback();
         for (index, host) in self.hosts.iter().enumerate() {
             if self.hosts[..index].contains(host) {
                 found.add(ConfigError::value("host", &host.name, "listed only once"));
             }
-            if is_local(host) && !self.hosts.iter().all(is_local) {
+            if host.is_local() && !self.hosts.iter().all(Host::is_local) {
                 found.add(ConfigError::value(
                     "host",
                     &host.name,
@@ -201,10 +233,27 @@ impl Plan {
         }
     }
 
-    fn data(&self, number: u64, host: &Host, peers: &[Peer]) -> DataConfig {
-        let name = format!("data-{number}");
+    /// A metadata server on `host` that waits to be added to the cluster of `peers`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn joining_meta(&self, node: NodeId, name: String, host: &Host, peers: &[Peer]) -> MetaConfig {
+        let own = Peer { node: node.0, name, address: host.address(0), http: String::new() };
+        let MetaConfig { replicas, durable_min, .. } = MetaConfig::example();
+        MetaConfig {
+            join: true,
+            advertise: host.address(0),
+            replicas,
+            durable_min,
+            ..self.meta(&own, host, peers)
+        }
+    }
+
+    /// A data server on `host`, in the cluster of `peers`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn data(&self, node: NodeId, name: String, host: &Host, peers: &[Peer]) -> DataConfig {
         DataConfig {
-            node: META_NODE_MAX + number,
+            node: node.0,
             listen: host.listen(DATA),
             advertise: host.address(DATA),
             http_listen: host.listen(DATA_HTTP),

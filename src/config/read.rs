@@ -33,17 +33,27 @@ const REPLACED: &[(&[char], &str, &str)] = &[
 /// # Errors
 /// The error names the file and the line, and says what is wrong there.
 pub(super) fn table(file: &Path) -> Result<toml::Table, ConfigError> {
+    parse(&text(file)?, file)
+}
+
+/// The text of `file`.
+pub(super) fn text(file: &Path) -> Result<String, ConfigError> {
     let name = file.display();
     let bytes = std::fs::read(file)
         .map_err(|e| ConfigError::Read(format!("cannot read the configuration {name}: {e}")))?;
-    let text = decode(&bytes).map_err(|why| ConfigError::Read(format!("{name}: {why}")))?;
+    decode(&bytes).map_err(|why| ConfigError::Read(format!("{name}: {why}")))
+}
+
+/// The tables and values in the `text` of `file`.
+pub(super) fn parse(text: &str, file: &Path) -> Result<toml::Table, ConfigError> {
+    let name = file.display();
     text.parse().map_err(|first: toml::de::Error| {
-        let (_, all) = toml::de::DeTable::parse_recoverable(&text);
+        let (_, all) = toml::de::DeTable::parse_recoverable(text);
         let mut lines = BTreeMap::new();
         for error in std::iter::once(&first).chain(all.iter().take(ERRORS_MAX)) {
             let begin = text.floor_char_boundary(error.span().map_or(0, |span| span.start));
             let line = 1 + text[..begin].matches('\n').count();
-            let why = || replaced(&text, begin).unwrap_or_else(|| not_toml(&text, line, error.message()));
+            let why = || replaced(text, begin).unwrap_or_else(|| not_toml(text, line, error.message()));
             lines.entry(line).or_insert_with(|| format!("{name}: {}", why()));
         }
         ConfigError::Read(lines.into_values().collect::<Vec<_>>().join("\n"))

@@ -4,15 +4,25 @@
 
 use std::path::Path;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// With this much memory, tables have their full size.
 const ROOMY: u64 = 2 << 30;
+
+/// How many quarters of the memory this process may count as its own.
+static QUARTERS: AtomicU64 = AtomicU64::new(4);
 
 /// The memory of this process in bytes, as of the first call. A machine that hides it counts as `ROOMY`.
 #[must_use]
 pub fn memory() -> u64 {
     static MEMORY: OnceLock<u64> = OnceLock::new();
-    *MEMORY.get_or_init(|| memory_below("/".as_ref()).unwrap_or(ROOMY))
+    *MEMORY.get_or_init(|| memory_below("/".as_ref()).unwrap_or(ROOMY)) / 4 * QUARTERS.load(Relaxed)
+}
+
+/// Makes this process one of the two data servers of a machine. That of the fast disks counts a quarter of
+/// the memory as its own, and the other one the rest: memory goes by blocks, and fast disks are smaller.
+pub fn share_with_data_server(is_fast: bool) {
+    QUARTERS.store(if is_fast { 1 } else { 3 }, Relaxed);
 }
 
 /// `most` bytes, but no more than the memory divided by `part`.

@@ -23,7 +23,7 @@ use crate::net::{Channel, ChannelOptions, Server};
 use crate::runtime::{self, Instant};
 use crate::types::{
     BlockId, BlockRef, ClusterMap, DataNode, Epoch, Group, Job, LogIndex, NodeAddress, NodeId, NodeState,
-    Orders,
+    Orders, Timestamp,
 };
 use crate::wire::message::{Kept, Trouble};
 use crate::wire::recovery::Comparison;
@@ -31,10 +31,21 @@ use crate::wire::{Class, Hello, Role, RpcError};
 
 /// Number of store calls that the background workers may make at a time, in addition to the calls for
 /// requests.
-const WORKERS: usize = 32;
+const WORKERS: usize = 96;
 /// At most this many threads run store calls at a time. That is half of the threads that the runtime has for
 /// blocking calls.
 const THREADS_MAX: usize = 256;
+
+/// Calls of background work on one disk at a time: the disk does not idle, and a client waits for few.
+const CALLS_PER_DISK: usize = 2;
+/// Transfers of one job at a time, for each disk. A transfer waits for another disk and the network too.
+const TRANSFERS_PER_DISK: usize = 3;
+/// Their bounds for a server. Each takes up to 4 MiB of memory, and a connection carries 64 requests.
+const TRANSFERS_MIN: usize = 4;
+const TRANSFERS_MAX: usize = 48;
+/// Each transfer beyond the first ones needs this many bytes a second of the rate limit. So a low limit also
+/// keeps bursts short.
+const TRANSFER_RATE: u64 = 16 << 20;
 
 /// At most this many coded blocks are put together from their shards at a time: each takes up to about 20 MiB
 /// of memory.
@@ -51,6 +62,12 @@ pub const REMOVED: &str = "this data server was removed from the cluster, and it
 #[derive(Debug)]
 pub(super) struct Core {
     pub config: DataConfig,
+    /// The file of `config`, for the commands in advice.
+    pub config_file: std::sync::OnceLock<std::path::PathBuf>,
+    /// True if an operator has said that the empty directories are new disks, not unmounted ones.
+    pub has_new_disks: AtomicBool,
+    /// Tells `directories` that the store may have a further directory.
+    pub directory_added: Notify,
     pub node: NodeId,
     /// Address at which other processes reach this server.
     pub address: NodeAddress,
@@ -79,10 +96,14 @@ pub(super) struct Core {
     pub marked: Mutex<BTreeSet<BlockId>>,
     /// Number of puts that other processes have sent and that the store is carrying out now.
     pub puts: AtomicU64,
-    /// Maximum number of bytes per second to fetch, as the leader last said.
+    /// Maximum number of bytes per second for each job: an operator's limit, or what the disks allow.
     pub rate_max: AtomicU64,
-    /// The moment when all fetches so far would end if they ran exactly at the rate limit.
-    pub fetches_due: Mutex<Instant>,
+    /// Limits the calls of background work on each directory.
+    disk_turns: Mutex<BTreeMap<Option<usize>, Arc<Semaphore>>>,
+    /// The number of running fetches from each server.
+    pub sources: Mutex<BTreeMap<NodeId, usize>>,
+    /// When the next block of each directory is overdue for the scrub.
+    pub scrub_deadlines: Mutex<BTreeMap<usize, Timestamp>>,
     pub throttle: Throttle,
     pub reclaimed: AtomicU64,
     /// How many blocks and bytes this server keeps only because of the grace period after a restore, as
@@ -132,19 +153,21 @@ pub(super) struct Standing {
     pub state: Option<NodeState>,
     /// Why the server is not registered, or why its last heartbeat failed.
     pub problem: Option<String>,
+    /// When the cluster last answered a registration or a heartbeat.
+    pub answered_at: Option<Instant>,
 }
 
 impl Standing {
     /// Notes that the metadata server `with` accepted the registration.
     pub(super) fn registered(&mut self, with: NodeAddress) {
         self.registered_with = Some(with);
-        self.problem = None;
+        (self.problem, self.answered_at) = (None, Some(runtime::now()));
     }
 
     /// Notes the `state` that a heartbeat was answered with, and returns the previous state. If `state` is
     /// `None`, the cluster does not know this server, and the server has to register again.
     pub(super) fn heard(&mut self, state: Option<NodeState>) -> Option<NodeState> {
-        self.problem = None;
+        (self.problem, self.answered_at) = (None, Some(runtime::now()));
         if state.is_none() {
             self.registered_with = None;
         }
@@ -219,6 +242,9 @@ impl Core {
             node: store.node(),
             guard: Guard::new(server.key().cloned()),
             chunks: Chunks::new(requests / 2, address.clone()),
+            config_file: std::sync::OnceLock::new(),
+            has_new_disks: config.forget_missing.into(),
+            directory_added: Notify::new(),
             config,
             address,
             store,
@@ -238,7 +264,9 @@ impl Core {
             marked: Mutex::default(),
             puts: AtomicU64::new(0),
             rate_max: AtomicU64::new(Orders::default().rate_max),
-            fetches_due: Mutex::new(at),
+            disk_turns: Mutex::default(),
+            sources: Mutex::default(),
+            scrub_deadlines: Mutex::default(),
             throttle: Throttle::default(),
             reclaimed: AtomicU64::new(0),
             kept: Mutex::new(None),
@@ -280,6 +308,41 @@ impl Core {
             f(&store)
         })
         .await
+    }
+
+    /// As [`Core::with_store`], for background work on a directory. `None` is for blocks that are not stored.
+    pub(super) async fn on_disk<T: Send + 'static>(
+        &self,
+        directory: Option<usize>,
+        name: &'static str,
+        f: impl FnOnce(&BlockStore) -> T + Send + 'static,
+    ) -> T {
+        let turns = self
+            .disk_turns
+            .lock()
+            .entry(directory)
+            .or_insert_with(|| Semaphore::new(CALLS_PER_DISK).into())
+            .clone();
+        let turn = turns.acquire_owned().await;
+        self.with_store(name, move |store| {
+            let _turn = turn;
+            f(store)
+        })
+        .await
+    }
+
+    /// How many blocks the working directories can write at a time; at least one.
+    pub(super) fn disk_count(&self) -> usize {
+        let is_mirror = matches!(self.config.mode, crate::config::DirectoryMode::Mirror);
+        let copy_count = if is_mirror { self.config.mirror_count.max(1) } else { 1 };
+        (self.store.working_directories().count() / usize::from(copy_count)).max(1)
+    }
+
+    /// How many transfers a job runs at a time.
+    pub(super) fn transfers_max(&self) -> usize {
+        let by_rate = usize::try_from(self.rate_max.load(Relaxed) / TRANSFER_RATE).unwrap_or(usize::MAX);
+        let by_memory = crate::config::resources::fit(TRANSFERS_MAX);
+        (TRANSFERS_PER_DISK * self.disk_count()).min(by_rate).min(by_memory).max(TRANSFERS_MIN)
     }
 
     /// The newest cluster map that this server knows.

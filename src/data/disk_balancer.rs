@@ -1,22 +1,29 @@
 //! The job `shift`, which moves blocks between the directories of this server. This module also carries out
 //! an operator's orders for a directory, such as a drain.
 //!
-//! Holds: the worker moves one block at a time, at the rate that the leader allows for fetches. Not here:
-//! which copies move, and how (`store/disk_balancer`).
+//! Holds: moves that share no directory run at the same time, together at the rate limit, and give way to
+//! clients. Not here: which copies move, and how (`store/disk_balancer`).
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use futures::future::join_all;
+
+use super::client_load::give_way;
+use super::compare::PAGE;
 use super::core::Core;
-use super::store::{BlockStore, DiskMove, StoreError};
-use super::worker::Woken;
+use super::runner::{self, Job};
+use super::store::{BlockStore, DiskMove, StoreError, StoredBlock};
+use super::worker::{Woken, Worker};
 use crate::runtime::{self, Backoff, StopSignal};
 use crate::wire::RpcError;
 use crate::wire::recovery::{DirectoryDrain, DirectoryOrder};
 
-/// The worker lists this many stored blocks at a time.
-const PAGE: usize = 1024;
+/// Blocks that leave one directory at a time: while one is read, the others are written and read back.
+const MOVES_MAX: usize = 3;
 /// Pause between two passes: enough for the directories to report their space. It grows while no block moves.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(64));
 
@@ -56,69 +63,98 @@ pub(super) async fn order(
 
 /// Runs this task until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
-    let mut pause = PAUSE.min;
     core.disk_balancer.say("waits");
-    while core.disk_balancer.rest(pause, &stop).await != Woken::Stop {
-        let work = async {
-            let mut moved = 0;
-            let plans = core.with_store("plan-moves", BlockStore::plan_moves).await;
-            core.disk_balancer.begin();
-            for plan in plans {
-                if moved == 0 || plan.to.is_none() {
-                    moved += pass(&core, plan).await;
-                }
+    runner::run(core, stop, Shift { pause: PAUSE.min }).await;
+}
+
+struct Shift {
+    pause: Duration,
+}
+
+impl Job for Shift {
+    const REST: Duration = PAUSE.min;
+
+    fn worker(core: &Core) -> &Worker {
+        &core.disk_balancer
+    }
+
+    /// A block that is being moved when the server stops still finishes its move.
+    async fn pass(&mut self, core: &Core, _: Woken) -> Result<Duration, RpcError> {
+        let mut plans = core.with_store("plan-moves", BlockStore::plan_moves).await;
+        let mut moved = 0;
+        core.disk_balancer.begin();
+        // With mirrors, the first plans may move nothing: their targets may have a copy of every block.
+        while moved == 0 && !plans.is_empty() {
+            let wave = take_disjoint(&mut plans);
+            let count = |plan: &DiskMove| {
+                let (count, len) = core.store.held_in(plan.from);
+                count.min(plan.len / (len / count.max(1)).max(1))
+            };
+            core.disk_balancer.set_left(wave.iter().map(count).sum());
+            let is_drain = wave.iter().any(|plan| plan.to.is_none());
+            core.disk_balancer.say(if is_drain { "drains a directory" } else { "evens out the directories" });
+            moved = join_all(wave.into_iter().map(|plan| carry_out(core, plan))).await.into_iter().sum();
+            if moved == 0 && !is_drain && !core.disk_balancer.is_paused() {
+                core.disk_balancer.set_left(0);
             }
-            moved
-        };
-        // A stop drops `work`, but a block that is being moved at that moment still finishes its move.
-        let Some(moved) = stop.until(work).await else { return };
-        pause = if moved > 0 { PAUSE.min } else { PAUSE.after(pause) };
+        }
+        self.pause = if moved > 0 { PAUSE.min } else { PAUSE.after(self.pause) };
+        Ok(self.pause)
     }
 }
 
+/// Takes the first plans that share no directory.
+fn take_disjoint(plans: &mut Vec<DiskMove>) -> Vec<DiskMove> {
+    let mut used = BTreeSet::new();
+    let is_free = |plan: &mut DiskMove| {
+        let own = BTreeSet::from_iter(plan.to.into_iter().chain([plan.from]));
+        let is_free = used.is_disjoint(&own);
+        used.extend(own.into_iter().filter(|_| is_free));
+        is_free
+    };
+    plans.extract_if(.., is_free).collect()
+}
+
 /// Moves blocks out of one directory as `plan` says, and returns the number of bytes that have moved.
-async fn pass(core: &Core, plan: DiskMove) -> u64 {
-    let worker = &core.disk_balancer;
-    let (count, len) = core.store.held_in(plan.from);
-    worker.found(count.min(plan.len / (len / count.max(1)).max(1)));
-    worker.say(if plan.to.is_some() { "evens out the directories" } else { "drains a directory" });
-    let (mut after, mut moved) = (None, 0);
-    'pages: loop {
-        let page = core.store.list(after, PAGE);
-        let Some(last) = page.last() else { break };
-        after = Some(last.id);
-        for block in page.into_iter().filter(|block| core.store.is_to_move(block.id, plan)) {
-            if worker.is_paused() {
-                return moved;
+async fn carry_out(core: &Core, plan: DiskMove) -> u64 {
+    let (worker, moved, has_failed) = (&core.disk_balancer, &AtomicU64::new(0), &AtomicBool::new(false));
+    let move_one = |StoredBlock { id, len, .. }| async move {
+        let moving = core.with_store("disk-balancer", move |store| store.move_copy(id, plan));
+        let paid = runtime::sleep_until(worker.book(core.time_for(len)));
+        match futures::join!(give_way(core, true, (&[], len), moving), paid).0 {
+            Ok(()) => {
+                moved.fetch_add(len.into(), Relaxed);
+                worker.done(len);
             }
-            if moved + u64::from(block.len) > plan.len {
-                break 'pages;
-            }
-            let moving = core.with_store("disk-balancer", move |store| store.move_copy(block.id, plan));
-            match futures::join!(moving, runtime::sleep(core.time_for(block.len))).0 {
-                Ok(()) => {
-                    moved += u64::from(block.len);
-                    worker.done(block.len);
-                }
-                Err(error) => {
-                    worker.failed(format_args!("block={} step=shift reason={error}", block.id));
-                    if !matches!(error, StoreError::BlockCorrupt { .. }) {
-                        return moved;
-                    }
-                    core.catch_up.call();
+            Err(error) => {
+                worker.failed(format_args!("block={id} step=shift reason={error}"));
+                match error {
+                    StoreError::BlockCorrupt { .. } => core.catch_up.call(),
+                    _ => has_failed.store(true, Relaxed),
                 }
             }
         }
-        runtime::yield_now().await;
-    }
-    if plan.to.is_some() && moved == 0 {
-        // No block could move. That can happen with mirrors: the target directory may already have a copy of
-        // every block of the source. Reset the progress, so that the status shows no work left.
-        worker.begin();
+    };
+    // `room` is `None` once the plan is used up.
+    let (mut after, mut room) = (None, Some(plan.len));
+    while room.is_some() {
+        let page = core.with_store("list", move |store| store.list_in(plan.from, after, PAGE)).await;
+        let Some(last) = page.last() else { break };
+        after = Some(last.id);
+        let mut page = page.into_iter();
+        let next = || {
+            let block = page.find(|block| core.store.is_to_move(block.id, plan))?;
+            room = room?.checked_sub(block.len.into()).filter(|_| !has_failed.load(Relaxed));
+            room.map(|_| move_one(block))
+        };
+        runner::each(worker, || MOVES_MAX, next).await;
+        if worker.is_paused() || has_failed.load(Relaxed) {
+            return moved.load(Relaxed);
+        }
     }
     match core.with_store("retire", move |store| store.retire(plan.from)).await {
         Ok(()) => worker.say("waits"),
         Err(error) => worker.failed(error),
     }
-    moved
+    moved.load(Relaxed)
 }

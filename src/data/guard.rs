@@ -134,8 +134,11 @@ fn judge(trust: &Trust, key: &KeyInfo, request: &DataRequest, token: Option<&Tok
         DataRequest::Stat { .. }
         | DataRequest::Verify { .. }
         | DataRequest::List { .. }
+        | DataRequest::Disk { .. }
         | DataRequest::Directory { .. }
         | DataRequest::GetChunk { .. }
+        | DataRequest::Compose(_)
+        | DataRequest::PutComposed { .. }
         | DataRequest::AcceptState
         | DataRequest::Status => None,
     };

@@ -1,7 +1,7 @@
 //! The worker that gives up replicas which belong to other servers now.
 //!
 //! ```text
-//! list the stored blocks -> ask where they belong -> mark -> each stayer reads its replica -> delete
+//! compare summaries -> ask where blocks belong -> mark -> each stayer reads its replica -> delete
 //! ```
 //!
 //! Holds: if a block is in use and should have N replicas, this server deletes its replica only after N other
@@ -25,11 +25,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
+use parking_lot::Mutex;
 
+use super::client_load::give_way;
+use super::compare::{self, PAGE, PAGE_TIMEOUT, Wanted};
 use super::core::Core;
 use super::meta_servers::unexpected;
+use super::runner::{self, Job};
 use super::store::StoredBlock;
-use super::worker::Woken;
+use super::worker::{Woken, Worker};
 use super::{reclaim, search};
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockId, BlockRef, ClusterId, DataNode, GroupId, NodeId};
@@ -37,65 +41,112 @@ use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 use crate::wire::recovery::Home;
 
-/// One question to a metadata server names at most `PAGE` blocks, and times out after `PAGE_TIMEOUT`.
-const PAGE: usize = 1024;
-const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// One request asks a stayer to verify at most this many blocks. So the stayer reads at most 32 MiB for it.
 const BATCH: usize = 8;
-/// Time between two passes, unless the worker is woken earlier.
-const PERIOD: Duration = Duration::from_secs(600);
+/// A batch counts as this many transfers, because a stayer reads it on several disks at once.
+const BATCH_TRANSFERS: usize = 2;
 /// Time between two passes after an error, or while stayers still lack blocks that this server wants to
 /// delete.
 const RETRY_PERIOD: Duration = Duration::from_secs(20);
 
 /// Runs this task until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
-    let worker = &core.hand_over;
-    let mut pause = PERIOD;
-    while worker.rest(pause, &stop).await != Woken::Stop {
-        if core.standing.lock().registered_with.is_none() || !worker.may_begin() || core.went_back() {
-            continue;
-        }
-        // An interrupted pass leaves blocks in `core.marked`. That is intended: their deletion may still
-        // be running, so no other server may rely on them.
-        let Some(outcome) = stop.until(pass(&core)).await else { return };
-        pause = match outcome {
+    runner::run(core, stop, HandOver).await;
+}
+
+struct HandOver;
+
+impl Job for HandOver {
+    const RETRY: Duration = RETRY_PERIOD;
+
+    fn worker(core: &Core) -> &Worker {
+        &core.hand_over
+    }
+
+    fn is_ready(core: &Core) -> bool {
+        runner::may_delete(core, &core.hand_over)
+    }
+
+    /// An interrupted pass leaves blocks in `core.marked`. That is intended: their deletion may still be
+    /// running, so no other server may rely on them.
+    async fn pass(&mut self, core: &Core, _: Woken) -> Result<Duration, RpcError> {
+        let worker = &core.hand_over;
+        match pass(core).await {
             Ok(left) => {
                 worker.say(format!("waits; {left} blocks stay until their new servers have them"));
-                if left > 0 { RETRY_PERIOD } else { PERIOD }
+                Ok(if left > 0 { runner::retry(worker, RETRY_PERIOD) } else { runner::period(worker) })
             }
             Err(RpcError::Refused { .. }) => {
                 worker.say("waits for metadata servers with a newer program");
-                PERIOD
+                Ok(runner::PERIOD)
             }
-            Err(error) => {
-                worker.failed(error);
-                RETRY_PERIOD
-            }
-        };
+            Err(error) => Err(error),
+        }
     }
 }
 
-/// Looks at every stored block, and hands over those that belong elsewhere. Returns the number of blocks that
-/// this server should delete but could not delete yet.
+/// Hands over the stored blocks that belong elsewhere. Returns the number of blocks that this server should
+/// delete but could not delete yet.
 pub(super) async fn pass(core: &Core) -> Result<u64, RpcError> {
-    let mut pass = Pass { core, cluster: core.store.cluster(), silent: BTreeSet::new() };
-    let map = core.map();
-    let is_leaving = core.is_closed(&map) && !map.grouped().contains(&core.node);
-    let (mut after, mut has_read_queue) = (None, false);
-    core.hand_over.begin();
-    loop {
-        let page = core.store.list(after, PAGE);
-        let Some(last) = page.last().filter(|_| !core.hand_over.is_paused()) else {
-            return Ok(core.hand_over.progress().left_count);
-        };
-        after = Some(last.id);
+    let (worker, map) = (&core.hand_over, core.map());
+    let mut pass = Pass {
+        core,
+        cluster: core.store.cluster(),
+        is_leaving: core.is_closed(&map) && !map.grouped().contains(&core.node),
+        has_read_queue: false,
+        found: 0,
+        by_stayers: BTreeMap::new(),
+        silent: Mutex::default(),
+    };
+    worker.begin();
+    let differences = compare::differences(core, worker, Wanted::Surplus).await?;
+    let counted: u64 = differences.iter().map(|difference| difference.surplus_count).sum();
+    let left_of = |all: u64| all.saturating_sub(worker.progress().done_count);
+    for page in compare::pages(&core.store, differences) {
+        if worker.is_paused() {
+            break;
+        }
+        pass.sort(page).await?;
+        if pass.found > 0 {
+            worker.set_left(left_of(counted.max(pass.found)));
+        }
+        if pass.by_stayers.values().map(Vec::len).sum::<usize>() >= PAGE {
+            pass.give_up_all().await?;
+        }
+    }
+    pass.give_up_all().await?;
+    if !worker.is_paused() {
+        worker.set_left(left_of(pass.found));
+    }
+    Ok(left_of(pass.found))
+}
+
+struct Pass<'c> {
+    core: &'c Core,
+    /// This server's cluster when the pass began. If the server switches to a restored cluster, the pass
+    /// deletes no more blocks.
+    cluster: Option<ClusterId>,
+    /// True if this server is being emptied, and is in no group any more.
+    is_leaving: bool,
+    has_read_queue: bool,
+    /// The number of blocks so far that have to go.
+    found: u64,
+    /// The blocks that are next to go.
+    by_stayers: BTreeMap<Vec<NodeId>, Vec<BlockRef>>,
+    /// Servers that failed to answer during this pass. The pass does not ask them again to verify replicas.
+    silent: Mutex<BTreeSet<NodeId>>,
+}
+
+impl Pass<'_> {
+    /// Asks where the blocks of `page` belong. Notes those of other servers, and quarantines garbage.
+    async fn sort(&mut self, page: Vec<StoredBlock>) -> Result<(), RpcError> {
+        let Self { core, is_leaving, ref mut by_stayers, .. } = *self;
+        core.hand_over.listed(page.len());
         let ask = MetaRequest::Homes { node: core.node, blocks: page.iter().map(|block| block.id).collect() };
         let homes = match core.meta.ask_within(&ask, PAGE_TIMEOUT).await?.0 {
             MetaReply::Homes(homes) if homes.len() == page.len() => homes,
             other => return Err(unexpected(&other)),
         };
-        let mut by_stayers: BTreeMap<Vec<NodeId>, Vec<BlockRef>> = BTreeMap::new();
         let (mut unused, mut displaced) = (Vec::new(), Vec::new());
         for (StoredBlock { id, len, checksum }, home) in page.into_iter().zip(homes) {
             match home {
@@ -104,11 +155,11 @@ pub(super) async fn pass(core: &Core) -> Result<u64, RpcError> {
                     displaced.push(id)
                 }
                 Home::Elsewhere { block, stayers } => {
-                    core.hand_over.found(1);
+                    self.found += 1;
                     by_stayers.entry(stayers).or_default().push(block);
                 }
                 Home::Pending if is_leaving && !core.hand_over.is_paused() => {
-                    core.hand_over.found(1);
+                    self.found += 1;
                     // The group id is a placeholder: data servers do not need it to read and verify a block.
                     let block = BlockRef { id, group: GroupId::default(), len, checksum };
                     match lodge(core, block).await {
@@ -118,42 +169,50 @@ pub(super) async fn pass(core: &Core) -> Result<u64, RpcError> {
                         }
                     }
                 }
-                Home::Nowhere if core.reclaim.is_paused() => core.hand_over.found(is_leaving.into()),
+                Home::Nowhere if core.reclaim.is_paused() => self.found += u64::from(is_leaving),
                 Home::Nowhere => unused.push(id),
                 Home::Here | Home::Pending => {}
             }
         }
-        reclaim::quarantine(core, pass.cluster, displaced).await?;
-        if !unused.is_empty() && !std::mem::replace(&mut has_read_queue, true) {
+        reclaim::quarantine(core, self.cluster, displaced).await?;
+        if !unused.is_empty() && !std::mem::replace(&mut self.has_read_queue, true) {
             reclaim::queue(core).await?;
         }
-        let (gone, _) = reclaim::remove_unused(core, pass.cluster, &unused).await?;
-        core.hand_over.found((unused.len() - gone.len()) as u64);
-        for (stayers, blocks) in by_stayers {
-            for batch in blocks.chunks(BATCH).take_while(|_| !core.hand_over.is_paused()) {
-                pass.give_up(batch, &stayers).await?;
-            }
-        }
+        let (gone, _) = reclaim::remove_unused(core, self.cluster, &unused).await?;
+        self.found += (unused.len() - gone.len()) as u64;
+        Ok(())
     }
-}
 
-struct Pass<'c> {
-    core: &'c Core,
-    /// This server's cluster when the pass began. If the server switches to a restored cluster, the pass
-    /// deletes no more blocks.
-    cluster: Option<ClusterId>,
-    /// Servers that failed to answer during this pass. The pass does not ask them again to verify replicas.
-    silent: BTreeSet<NodeId>,
-}
+    /// Gives up the noted blocks, several batches at a time. The stayers take turns, so that all read.
+    async fn give_up_all(&mut self) -> Result<(), RpcError> {
+        let mut batches = Vec::new();
+        for (stayers, blocks) in std::mem::take(&mut self.by_stayers) {
+            batches.extend(
+                blocks.chunks(BATCH).enumerate().map(|(turn, batch)| (turn, batch.to_vec(), stayers.clone())),
+            );
+        }
+        batches.sort_by_key(|(turn, ..)| std::cmp::Reverse(*turn));
+        let (this, outcome) = (&*self, &Mutex::new(Ok(())));
+        let next = || {
+            let (_, batch, stayers) = batches.pop().filter(|_| outcome.lock().is_ok())?;
+            Some(async move {
+                if let Err(error) = this.give_up(&batch, &stayers).await {
+                    *outcome.lock() = Err(error);
+                }
+            })
+        };
+        runner::each(&this.core.hand_over, || this.core.transfers_max() / BATCH_TRANSFERS, next).await;
+        outcome.lock().clone()
+    }
 
-impl Pass<'_> {
     /// Deletes those of `blocks` that are good on all `stayers`.
-    async fn give_up(&mut self, blocks: &[BlockRef], stayers: &[NodeId]) -> Result<(), RpcError> {
+    async fn give_up(&self, blocks: &[BlockRef], stayers: &[NodeId]) -> Result<(), RpcError> {
         let core = self.core;
         let map = core.map();
-        let answers = |server: &&DataNode| server.state.answers() && !self.silent.contains(&server.node);
-        let servers: Option<Vec<&DataNode>> =
-            stayers.iter().map(|node| map.data.get(node).filter(answers)).collect();
+        let answers =
+            |server: &&DataNode| server.state.answers() && !self.silent.lock().contains(&server.node);
+        let servers: Option<Vec<DataNode>> =
+            stayers.iter().map(|node| map.data.get(node).filter(answers).cloned()).collect();
         let Some(servers) = servers.filter(|servers| !servers.is_empty()) else { return Ok(()) };
         core.hand_over.say("gives up blocks that belong elsewhere");
         core.marked.lock().extend(blocks.iter().map(|block| block.id));
@@ -167,22 +226,28 @@ impl Pass<'_> {
             if proven.is_empty() {
                 break;
             }
-            let asked = join_all(servers.iter().map(|server| good_on(core, server, &proven, deep))).await;
+            let asking = join_all(servers.iter().map(|server| good_on(core, server, &proven, deep)));
+            let asking = async { Ok::<_, std::convert::Infallible>(asking.await) };
+            let Ok(asked) = if deep {
+                give_way(core, true, (&servers, proven[0].len), asking).await
+            } else {
+                asking.await
+            };
             for (server, good) in servers.iter().zip(asked) {
                 if let Err(error) = &good {
                     core.hand_over.failed(format_args!("replica={} step=verify reason={error}", server.name));
-                    self.silent.insert(server.node);
+                    self.silent.lock().insert(server.node);
                 }
                 proven.retain(|block| good.as_ref().is_ok_and(|good| good.contains(&block.id)));
             }
         }
         let deleted =
             reclaim::delete(core, self.cluster, proven.iter().map(|block| block.id).collect()).await;
-        core.marked.lock().clear();
+        core.marked.lock().retain(|id| blocks.iter().all(|block| block.id != *id));
         deleted?;
         for block in proven {
             core.hand_over.done(block.len);
-            runtime::sleep(core.time_for(block.len)).await;
+            runtime::sleep_until(core.hand_over.book(core.time_for(block.len))).await;
         }
         Ok(())
     }
@@ -196,7 +261,10 @@ async fn good_on(
     deep: bool,
 ) -> Result<Vec<BlockId>, RpcError> {
     let request = DataRequest::Verify { blocks: blocks.to_vec(), deep };
-    match search::call(core, server, &request, Bytes::new(), core.timeout()).await?.0 {
+    match search::until_admitted(|| search::call(core, server, &request, Bytes::new(), core.timeout()))
+        .await?
+        .0
+    {
         DataReply::Verified(states) if states.len() == blocks.len() => {
             let good = blocks.iter().zip(states).filter(|(_, state)| *state == ReplicaState::Good);
             Ok(good.map(|(block, _)| block.id).collect())

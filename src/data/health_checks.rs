@@ -8,6 +8,7 @@
 //! Not here: how troubles affect the health of the cluster (`meta/status/health`).
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +16,13 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::core::{Core, Whole};
-use super::history_check;
-use super::store::{DirectoryState, DirectoryUsage};
+use super::meta_servers::MetaChannels;
+use super::store::DirectoryUsage;
+use super::{disk_troubles, history_check};
 use crate::runtime::{self, StopSignal};
 use crate::types::{BlockId, ClusterMap, DataNode, NodeId, NodeState, SessionId, codec};
 use crate::wire::RpcError;
-use crate::wire::message::{DataRequest, MetaReply, MetaRequest, Trouble, kind};
+use crate::wire::message::{DataRequest, MetaReply, MetaRequest, TROUBLES_MAX, Trouble, kind};
 
 /// Time between two checks of the directories.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -31,6 +33,8 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Calls to a server, or passes of catch-up, are reported after this many failures in a row. A server that
 /// merely restarts is back before that.
 const FAILURES_MIN: u32 = 2;
+/// The default of `timers.down_ms`. An election takes far less.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 
 /// Looks for troubles and reports them to the leader, until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
@@ -54,7 +58,8 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 *core.uncallable.lock() = call_others(&core, &mut failures).await;
             }
             let usage = core.with_store("usage", |store| store.usage()).await;
-            let now = failing(&core, &usage);
+            let mut now = failing(&core, &usage);
+            now.truncate(TROUBLES_MAX);
             // Troubles are repeated, because a new leader would not know them.
             if !is_cleared || !now.is_empty() {
                 is_cleared = false;
@@ -78,9 +83,10 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
 
 /// What is wrong now, given the state of the directories.
 pub(super) fn failing(core: &Core, usage: &[DirectoryUsage]) -> Vec<Trouble> {
-    let mut troubles: Vec<Trouble> =
-        usage.iter().filter_map(|u| of_directory(&core.config.name, u)).collect();
-    troubles.extend(history_check::trouble(core));
+    // Only the first troubles may fit into a report, and this one decides the health of the cluster.
+    let mut troubles = Vec::from_iter(history_check::trouble(core));
+    troubles.extend(disk_troubles::of_store(core, usage));
+    troubles.extend(super::scrub::trouble(core));
     let leftover_count = core.store.leftover_count();
     if leftover_count > 0 {
         troubles.push(Trouble {
@@ -97,7 +103,7 @@ fn of_catch_up(server: &str, whole: &Whole) -> Option<Trouble> {
     if whole.futile_count >= FAILURES_MIN && whole.lacks_room {
         return Some(Trouble {
             what: format!("data server {server} has no room for {} blocks that it lacks", whole.lacking),
-            hint: "free some space, or add a disk: the server then fetches them".into(),
+            hint: "free some space, or add a disk with `pohmelfs disk add` on its host: the server then fetches them".into(),
         });
     }
     (whole.futile_count >= FAILURES_MIN).then(|| Trouble {
@@ -108,30 +114,33 @@ fn of_catch_up(server: &str, whole: &Whole) -> Option<Trouble> {
     })
 }
 
-fn of_directory(server: &str, usage: &DirectoryUsage) -> Option<Trouble> {
-    const REPAIR: &str = "repair the disk or mount it again: the server then uses the directory again. If the disk is lost for good, put an empty \
-                        directory in its place and start the server once with --set forget_missing=true";
-    let (how, hint) = match usage.state {
-        DirectoryState::Healthy => return None,
-        DirectoryState::Silent => (
-            "does not answer",
-            "check its disk, or the program that serves its mount: its blocks are read from other servers, and it is used again as soon as \
-             it answers",
+/// A trouble if the heartbeats of this server have had no answer for so long that the cluster counts it as
+/// down, unless the metadata servers are down themselves.
+pub(super) fn of_contact(core: &Core) -> Option<Trouble> {
+    let standing = core.standing.lock();
+    let silence = standing.answered_at?.elapsed();
+    (silence > CUT_OFF_AFTER + Duration::from_millis(core.config.timers.heartbeat_ms)).then(|| Trouble {
+        what: format!(
+            "no metadata server has answered data server {} for {} s{}",
+            core.config.name,
+            silence.as_secs(),
+            standing.problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default()
         ),
-        DirectoryState::ReadOnly => (
-            "is read-only",
-            "its blocks are still read. Repair the disk and mount it writable, or move the blocks away with \
-             `pohmelfs cluster drain`",
-        ),
-        DirectoryState::Failed => ("has failed", REPAIR),
-        DirectoryState::Missing => ("is missing", REPAIR),
-    };
-    let what = format!("directory {} of data server {server} {how}", usage.path);
-    let reason = usage.error.as_ref().filter(|_| usage.state != DirectoryState::Silent);
-    Some(Trouble {
-        what: reason.map_or_else(|| what.clone(), |reason| format!("{what} ({reason})")),
-        hint: hint.to_owned(),
+        hint: "check the network of its machine, and that a majority of the metadata servers runs".into(),
     })
+}
+
+/// Keeps telling the leader that this server is starting, so that it is not given up meanwhile.
+pub(super) async fn announce_start(meta: &MetaChannels, node: NodeId, name: &str) -> Infallible {
+    let what = format!("data server {name} is starting");
+    let troubles = vec![Trouble { what, hint: "wait: it reads its directories".into() }];
+    let request = MetaRequest::Troubles { node, troubles };
+    loop {
+        runtime::sleep(PERIOD).await;
+        if let Err(error) = meta.ask(&request).await {
+            logs::debug!(%error, "cannot tell the leader that this server is starting");
+        }
+    }
 }
 
 /// The data servers that this server calls: those that are up and share a group with it. If there are none,
@@ -184,29 +193,4 @@ async fn is_called(core: &Core, node: &DataNode) -> bool {
             | RpcError::WrongNode { .. }
             | RpcError::WrongCluster { .. })
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_trouble_names_the_directory_and_its_state() {
-        let usage = |state, error: Option<&str>| DirectoryUsage {
-            path: "/disk2".into(),
-            state,
-            error: error.map(str::to_owned),
-            total: 0,
-            free: 0,
-            block_count: 0,
-            block_bytes: 0,
-        };
-        assert_eq!(of_directory("data-1", &usage(DirectoryState::Healthy, None)), None);
-        let what = |state, error| of_directory("data-1", &usage(state, error)).unwrap().what;
-        assert_eq!(
-            what(DirectoryState::Failed, Some("write: no luck")),
-            "directory /disk2 of data server data-1 has failed (write: no luck)"
-        );
-        assert!(what(DirectoryState::Silent, Some("quiet")).ends_with("data-1 does not answer"));
-    }
 }

@@ -3,10 +3,11 @@
 //! [`DataServer`] is started by `cli` and by tests. Its modules:
 //!
 //! - Blocks: `store` is the block store, synchronous code over a disk; `service` answers requests; `search`
-//!   reads from other data servers; `shards` reads coded blocks; `chunks` holds blocks while they arrive.
-//! - Background work: the workers `reclaim`, `catch_up`, `hand_over`, `scrub` and `disk_balancer`;
-//!   `directories` watches each directory; `skipped_replicas` makes the replicas that writers left out;
-//!   `recovery_throttle` lets clients go first.
+//!   reads from other data servers; `shards` reads coded blocks; `chunks` holds blocks while they arrive;
+//!   `compose` makes new blocks for the rewriter.
+//! - Background work: `runner` runs the jobs `reclaim`, `catch_up`, `hand_over`, `scrub` and `disk_balancer`;
+//!   `compare` finds their work; `directories` watches each directory; `skipped_replicas` makes the replicas
+//!   that writers left out; `client_load` and `recovery_throttle` let clients go first.
 //! - Messages to the metadata servers: `membership` keeps the server registered and sends its heartbeats;
 //!   `health_checks` says what is wrong; `report` says how far the workers have come; `history_check` notices
 //!   metadata that went back.
@@ -24,9 +25,15 @@ use pohmelfs_transport::{net, runtime};
 
 mod catch_up;
 mod chunks;
+mod client_load;
+mod compare;
+mod compose;
 mod core;
 mod directories;
 mod disk_balancer;
+mod disk_troubles;
+mod fetch;
+mod fetch_queue;
 mod guard;
 mod hand_over;
 mod health_checks;
@@ -38,6 +45,7 @@ mod reclaim;
 mod recovery_throttle;
 mod replacement_id;
 mod report;
+mod runner;
 mod scrub;
 mod search;
 mod server;

@@ -7,9 +7,11 @@
 //! Not here: how the cluster reacts to a heartbeat.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use super::core::{Core, REMOVED, Standing};
+use super::disk_troubles::Adviser;
 use super::meta_servers::unexpected;
 use super::store::StoreError;
 use super::{history_check, new_store_check};
@@ -42,11 +44,20 @@ enum Problem {
     )]
     Replaced { node: NodeId, address: NodeAddress },
     #[error(
+        "the id {node} belongs to the data server at {address}: this one waits until that one is down, and not in maintenance"
+    )]
+    Held { node: NodeId, address: NodeAddress },
+    #[error(
+        "the id {node} belongs to the running data server at {address}. To add this machine, move its configuration away, and \
+         use `pohmelfs init` with --join. To take the place of that server, stop it, and start this one again"
+    )]
+    Taken { node: NodeId, address: NodeAddress },
+    #[error(
         "the directories of this server are empty, and no server that answers has any of the blocks that belong in them: most likely a disk is \
          not mounted. Mount it and start again; or start the other data servers; or, if the disk is lost for good and no server has its \
-         blocks, start once with --set forget_missing=true"
+         blocks, {0}"
     )]
-    Unmounted,
+    Unmounted(String),
     #[error("{REMOVED}")]
     Removed,
 }
@@ -68,7 +79,7 @@ pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
                 }
                 period
             }
-            Err(problem @ Problem::Replaced { .. }) => {
+            Err(problem @ (Problem::Replaced { .. } | Problem::Taken { .. })) => {
                 logs::error!(reason = %problem, "another data server has taken the id of this one");
                 *core.standing.lock() =
                     Standing { problem: Some(problem.to_string()), ..Standing::default() };
@@ -112,10 +123,11 @@ async fn register(core: &Core) -> Result<(), Problem> {
         capacity,
     };
     let cluster = core.store.cluster();
-    if cluster.is_none() && !core.config.forget_missing {
+    if cluster.is_none() && !core.has_new_disks.load(Relaxed) {
         fetch_map(core, Epoch(0)).await?;
         if !new_store_check::is_new(core).await? {
-            return Err(Problem::Unmounted);
+            let first = core.store.configured().into_iter().next().unwrap_or_default();
+            return Err(Problem::Unmounted(Adviser::of(core).run("replace", &first.to_string_lossy())));
         }
         // Close the connections to other data servers: on those connections, this server introduced itself as
         // belonging to no cluster.
@@ -150,9 +162,25 @@ async fn register(core: &Core) -> Result<(), Problem> {
         }
         (MetaReply::Refused(error), _) => {
             fetch_map(core, core.map().epoch).await?;
-            Err(if core.is_removed() { Problem::Removed } else { Problem::Refused(error) })
+            Err(refusal(core, error))
         }
         (other, _) => Err(unexpected(&other).into()),
+    }
+}
+
+/// What a refused registration means, by the newest map.
+fn refusal(core: &Core, error: FsError) -> Problem {
+    let (map, node) = (core.map(), core.node);
+    let holder =
+        map.data.get(&node).filter(|own| own.address != core.address && own.name == core.config.name);
+    match (holder.map(|holder| holder.address.clone()), error) {
+        _ if core.is_removed() => Problem::Removed,
+        (Some(address), FsError::Busy) => Problem::Held { node, address },
+        (Some(address), FsError::NodeConflict) if core.store.cluster().is_none() => {
+            Problem::Taken { node, address }
+        }
+        (Some(address), FsError::NodeConflict) => Problem::Replaced { node, address },
+        (_, error) => Problem::Refused(error),
     }
 }
 
@@ -171,7 +199,8 @@ async fn take_back(core: &Core) {
         let is_answered = fetch_map(core, core.map().epoch).await.is_ok();
         let is_down = core.map().data.get(&core.node).is_some_and(|own| own.state == NodeState::Down);
         // If the registration fails, check the other server again: it may be back by then.
-        if is_answered && is_down && register(core).await.is_ok() {
+        // A server that was never a member stays out: the other one may only be rebooting.
+        if is_answered && is_down && core.store.cluster().is_some() && register(core).await.is_ok() {
             return;
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! queue:  ask for the reclaim queue of our groups          -> delete the blocks stored here -> report them
-//! sweep:  list all stored blocks, ask what becomes of them -> quarantine the garbage
+//! sweep:  ask about stored blocks whose summaries differ   -> quarantine the garbage
 //! recent: the same for blocks that were received, and are not known to be published
 //! ```
 //!
@@ -25,119 +25,156 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use super::compare::{self, PAGE, Wanted};
 use super::core::Core;
 use super::history_check;
 use super::meta_servers::unexpected;
+use super::runner::{self, Job};
 use super::store::{BlockStore, StoreError};
-use super::worker::Woken;
+use super::worker::{Woken, Worker};
 use crate::runtime::{self, Backoff, Instant, StopSignal};
 use crate::types::{BlockId, ClusterId, Unreferenced};
 use crate::wire::RpcError;
 use crate::wire::message::{BlockFate, Grace, Kept, MetaReply, MetaRequest};
 
-/// Number of blocks in one question to a metadata server. A request could carry several times as many, but a
-/// small question is answered quickly.
-const PAGE: usize = 1024;
-/// The worker pauses after deleting this many blocks. Deleting many files without a pause would slow down the
-/// creation of new files in the same folders.
-const UNLINK_BATCH: usize = 64;
-/// Pause between two batches of deletions.
-const UNLINK_PAUSE: Duration = Duration::from_millis(2);
+/// Other work has its turn on a disk after this many deletions.
+const UNLINK_BATCH: usize = 16;
+/// The rest of the queue is counted first once a page has this many blocks to delete.
+const COUNTED_MIN: u64 = 64;
 /// Time between two looks at the reclaim queue. The worker looks sooner if the answer to a heartbeat says
 /// that the queue has blocks.
 const QUEUE_PERIOD: Duration = Duration::from_secs(30);
 /// Least time between two looks at the reclaim queue. It grows while heartbeats say that the queue has blocks
 /// and passes delete nothing: the blocks may all wait for another server to delete its replicas.
 const QUIET: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
-/// Time between two sweeps. It can be long: a sweep seldom finds garbage, and garbage costs only space.
-const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 
 /// The blocks that are gone after a removal, and how many of them were stored here.
 type Gone = (Vec<BlockId>, u64);
 
 /// Runs this task until the server stops.
 pub(super) async fn run(core: Arc<Core>, stop: StopSignal) {
-    let worker = &core.reclaim;
-    let mut next_sweep: Option<Instant> = None;
-    let mut swept = None;
-    let (mut pause, mut quiet) = (QUEUE_PERIOD, QUIET.min);
-    loop {
-        let rested = runtime::now();
-        if worker.rest(pause, &stop).await == Woken::Stop {
-            return;
-        }
-        if core.standing.lock().registered_with.is_none() || !worker.may_begin() || core.went_back() {
-            pause = QUEUE_PERIOD;
-            continue;
-        }
-        if core.sweep_due.swap(false, Relaxed) {
-            next_sweep = None;
-        }
+    let job = Reclaim { swept: None, quiet: QUIET.min, quiet_until: runtime::now() };
+    runner::run(core, stop, job).await;
+}
+
+struct Reclaim {
+    /// The cluster of the last sweep, and when the next is due.
+    swept: Option<(Option<ClusterId>, Instant)>,
+    quiet: Duration,
+    quiet_until: Instant,
+}
+
+impl Job for Reclaim {
+    const REST: Duration = QUEUE_PERIOD;
+
+    fn worker(core: &Core) -> &Worker {
+        &core.reclaim
+    }
+
+    fn is_ready(core: &Core) -> bool {
+        runner::may_delete(core, &core.reclaim)
+    }
+
+    /// An interrupted pass may have deleted blocks without reporting them. These blocks stay in the queue, so
+    /// the next pass finds that they are gone, and reports them.
+    async fn pass(&mut self, core: &Core, _: Woken) -> Result<Duration, RpcError> {
         let began = runtime::now();
-        let work = async {
-            let mut deleted = queue(&core).await? + recent(&core).await?;
-            // If the last sweep kept blocks for the grace period after a restore, ask in every pass whether
-            // that period is over; if so, sweep at once. The question also repeats the count of kept blocks
-            // to the leader, because a new leader would not know it.
-            let keeps = core.kept.lock().is_some();
-            let is_over = keeps && grace(&core).await?.is_none();
-            let cluster = core.store.cluster();
-            if is_over || swept != cluster || next_sweep.is_none_or(|at| began >= at) {
-                deleted += sweep(&core).await?;
-                swept = cluster;
-                next_sweep = (!worker.is_paused()).then(|| runtime::now() + SWEEP_PERIOD);
-            }
-            if core.store.quarantined_count() > 0 {
-                history_check::confirm(&core).await?;
-                let (now, clock) = (runtime::now(), runtime::wall_clock());
-                core.with_store("expire", move |store| store.expire_quarantined(now, clock)).await;
-            }
-            Ok::<u64, RpcError>(deleted)
-        };
-        // An interrupted pass may have deleted blocks without reporting them. These blocks stay in the
-        // queue, so the next pass finds that they are gone, and reports them.
-        let Some(outcome) = stop.until(work).await else { return };
-        quiet = match outcome {
-            Ok(deleted) => {
-                let kept = core.kept.lock().map_or_else(String::new, |kept| {
-                    format!("; keeps {} blocks for the grace period after a restore", kept.block_count)
-                });
-                worker.say(format!(
-                    "waits; deleted {deleted} blocks in the last pass, {} since the start{kept}; {} are quarantined",
-                    core.reclaimed.load(Relaxed),
-                    core.store.quarantined_count()
-                ));
-                let is_futile = deleted == 0 && began < rested + QUIET.min;
-                if is_futile { QUIET.after(quiet) } else { QUIET.min }
-            }
-            Err(error) => {
-                worker.failed(&error);
-                QUIET.min
-            }
-        };
-        let Some(()) = stop.until(runtime::sleep(quiet)).await else { return };
-        pause = QUEUE_PERIOD.saturating_sub(quiet);
+        if began < self.quiet_until {
+            return Ok(self.quiet_until - began);
+        }
+        let outcome = self.delete(core).await;
+        core.reclaim.set_left(0);
+        let is_futile = outcome == Ok(0) && began < self.quiet_until + QUIET.min;
+        self.quiet = if is_futile { QUIET.after(self.quiet) } else { QUIET.min };
+        self.quiet_until = runtime::now() + self.quiet;
+        let deleted = outcome?;
+        let kept = core.kept.lock().map_or_else(String::new, |kept| {
+            format!("; keeps {} blocks for the grace period after a restore", kept.block_count)
+        });
+        core.reclaim.say(format!(
+            "waits; deleted {deleted} blocks in the last pass, {} since the start{kept}; {} are quarantined",
+            core.reclaimed.load(Relaxed),
+            core.store.quarantined_count()
+        ));
+        Ok(QUEUE_PERIOD)
+    }
+}
+
+impl Reclaim {
+    async fn delete(&mut self, core: &Core) -> Result<u64, RpcError> {
+        if core.sweep_due.swap(false, Relaxed) {
+            self.swept = None;
+        }
+        core.reclaim.begin();
+        let mut deleted = queue(core).await? + recent(core).await?;
+        // If the last sweep kept blocks for the grace period after a restore, ask in every pass whether that
+        // period is over; if so, sweep at once. The question also repeats the count of kept blocks to the
+        // leader, because a new leader would not know it.
+        let keeps = core.kept.lock().is_some();
+        let is_over = keeps && grace(core).await?.is_none();
+        let cluster = core.store.cluster();
+        if is_over || self.swept.is_none_or(|(swept, due)| swept != cluster || runtime::now() >= due) {
+            deleted += sweep(core).await?;
+            let due = runtime::now() + runner::period(&core.reclaim);
+            self.swept = (!core.reclaim.is_paused()).then_some((cluster, due));
+        }
+        if core.store.quarantined_count() > 0 {
+            history_check::confirm(core).await?;
+            let (now, clock) = (runtime::now(), runtime::wall_clock());
+            core.with_store("expire", move |store| store.expire_quarantined(now, clock)).await;
+        }
+        Ok(deleted)
+    }
+}
+
+/// A page of the reclaim queue, and the lengths of what this server stores for its blocks.
+async fn queued(core: &Core, after: Option<BlockId>) -> Result<(Vec<Unreferenced>, Vec<u32>), RpcError> {
+    let ask =
+        MetaRequest::ReclaimList { node: core.node, after, limit: u32::try_from(PAGE).unwrap_or(u32::MAX) };
+    let blocks = match core.meta.ask(&ask).await?.0 {
+        MetaReply::ReclaimList(blocks) => blocks,
+        other => return Err(unexpected(&other)),
+    };
+    let ids = blocks.iter().flat_map(|entry| shards_of(entry).chain([entry.block]));
+    let lens = ids.filter_map(|id| Some(core.store.stat(id).ok()?.len)).collect();
+    Ok((blocks, lens))
+}
+
+fn shards_of(entry: &Unreferenced) -> impl Iterator<Item = BlockId> {
+    let count = entry.group.class().code().map_or(0, |code| code.data_count + code.parity_count);
+    (0..count).map(|number| entry.block.shard(number))
+}
+
+/// The number of stored blocks in the reclaim queue after `after`.
+async fn count_queued(core: &Core, mut after: Option<BlockId>) -> Result<u64, RpcError> {
+    let mut count = 0;
+    loop {
+        let (blocks, lens) = queued(core, after).await?;
+        let Some(last) = blocks.last() else { return Ok(count) };
+        (after, count) = (Some(last.block), count + lens.len() as u64);
     }
 }
 
 /// Deletes this server's replicas of the blocks in the reclaim queue. Returns how many it has deleted.
 pub(super) async fn queue(core: &Core) -> Result<u64, RpcError> {
-    let mut after = None;
-    let mut count = 0;
-    let limit = u32::try_from(PAGE).unwrap_or(u32::MAX);
+    let (mut after, mut count, mut is_counted) = (None, 0, false);
     let cluster = core.store.cluster();
     loop {
-        let ask = MetaRequest::ReclaimList { node: core.node, after, limit };
-        let blocks = match core.meta.ask(&ask).await?.0 {
-            MetaReply::ReclaimList(blocks) => blocks,
-            other => return Err(unexpected(&other)),
+        let (blocks, lens) = queued(core, after).await?;
+        let Some(last) = blocks.last().filter(|_| !core.reclaim.is_paused()) else {
+            core.reclaim.set_left(0);
+            return Ok(count);
         };
-        let Some(last) = blocks.last().filter(|_| !core.reclaim.is_paused()) else { return Ok(count) };
+        if !is_counted && lens.len() as u64 >= COUNTED_MIN {
+            core.reclaim.set_left(count_queued(core, after).await?);
+            is_counted = true;
+            // A deletion rests on a fresh answer.
+            continue;
+        }
         after = Some(last.block);
-        core.reclaim.say(format!("deletes {} blocks of the queue", blocks.len()));
-        core.reclaim.found(blocks.len() as u64);
+        core.reclaim.say("deletes the blocks of the queue");
         let (gone, deleted) = delete_queued(core, cluster, &blocks).await?;
-        core.reclaim.begin();
+        lens.into_iter().for_each(|len| core.reclaim.done(len));
         count += deleted;
         if !gone.is_empty() {
             match core.meta.ask(&MetaRequest::Reclaimed { node: core.node, blocks: gone }).await?.0 {
@@ -154,11 +191,8 @@ async fn delete_queued(
     cluster: Option<ClusterId>,
     queued: &[Unreferenced],
 ) -> Result<Gone, RpcError> {
-    let shards = queued.iter().flat_map(|entry| {
-        let count = entry.group.class().code().map_or(0, |code| code.data_count + code.parity_count);
-        (0..count).map(|number| entry.block.shard(number))
-    });
-    let shards: Vec<BlockId> = shards.filter(|shard| core.store.stat(*shard).is_ok()).collect();
+    let shards: Vec<BlockId> =
+        queued.iter().flat_map(shards_of).filter(|shard| core.store.stat(*shard).is_ok()).collect();
     let (shards_gone, shard_count) = delete_freed(core, cluster, shards.clone()).await?;
     let (mut gone, count) =
         delete_freed(core, cluster, queued.iter().map(|entry| entry.block).collect()).await?;
@@ -181,26 +215,25 @@ async fn grace(core: &Core) -> Result<Option<Grace>, RpcError> {
     }
 }
 
-/// Asks about every block that is stored here, quarantines garbage, and counts the blocks that stay for the
-/// grace period after a restore. Returns how many were quarantined.
+/// Asks about the stored blocks that may not belong here, quarantines garbage, and counts the blocks that
+/// stay for the grace period after a restore. Returns how many were quarantined.
 pub(super) async fn sweep(core: &Core) -> Result<u64, RpcError> {
-    let mut after = None;
+    core.reclaim.begin();
     let (mut count, mut seen) = (0, 0_u64);
     let cluster = core.store.cluster();
     let in_grace = grace(core).await?;
     let mut kept = Kept::default();
-    loop {
+    let differences = compare::differences(core, &core.reclaim, Wanted::Surplus).await?;
+    for page in compare::pages(&core.store, differences) {
         if core.standing.lock().registered_with.is_none() {
             // Stop the sweep: this server may be switching to a restored cluster. Until it has registered
             // again, it cannot be sure which cluster an answer comes from.
             return Err(RpcError::NotReady { reason: "this server is no longer registered".into() });
         }
-        let page = core.store.list(after, PAGE);
-        let Some(last) = page.last() else { break };
         if core.reclaim.is_paused() {
             return Ok(count);
         }
-        after = Some(last.id);
+        core.reclaim.listed(page.len());
         seen += page.len() as u64;
         core.reclaim.say(format!("asks which stored blocks are garbage: {seen} so far"));
         let blocks: Vec<BlockId> = page.iter().map(|block| block.id).collect();
@@ -273,7 +306,7 @@ pub(super) async fn free_id(core: &Core, id: BlockId) -> Result<bool, RpcError> 
     Ok(!quarantine(core, cluster, vec![id]).await?.0.is_empty())
 }
 
-async fn fates(core: &Core, blocks: &[BlockId]) -> Result<Vec<BlockFate>, RpcError> {
+pub(super) async fn fates(core: &Core, blocks: &[BlockId]) -> Result<Vec<BlockFate>, RpcError> {
     if blocks.is_empty() {
         return Ok(Vec::new());
     }
@@ -326,29 +359,19 @@ async fn remove(
     }
     let mut gone = Vec::with_capacity(blocks.len());
     let mut count = 0;
-    for batch in blocks.chunks(UNLINK_BATCH) {
-        let batch = batch.to_vec();
-        let results = core
-            .with_store("delete", move |store| {
-                if store.cluster() != cluster {
-                    return Vec::new();
-                }
-                batch.into_iter().map(|id| (id, how(store, id))).collect::<Vec<_>>()
-            })
-            .await;
-        for (id, result) in results {
-            match result {
-                Ok(was_here) => {
-                    gone.push(id);
-                    core.disputed.lock().remove(&id);
-                    core.unpublished.lock().remove(&id);
-                    count += u64::from(was_here);
-                    core.reclaimed.fetch_add(u64::from(was_here), Relaxed);
-                }
-                Err(error) => core.reclaim.failed(format_args!("block={id} step=delete reason={error}")),
+    let take_out = move |store: &BlockStore, id| (store.cluster() == cluster).then(|| (id, how(store, id)));
+    let results = runner::on_each_disk(core, ("delete", UNLINK_BATCH), &blocks, |id| *id, take_out).await;
+    for (id, result) in results.into_iter().flatten() {
+        match result {
+            Ok(was_here) => {
+                gone.push(id);
+                core.disputed.lock().remove(&id);
+                core.unpublished.lock().remove(&id);
+                count += u64::from(was_here);
+                core.reclaimed.fetch_add(u64::from(was_here), Relaxed);
             }
+            Err(error) => core.reclaim.failed(format_args!("block={id} step=delete reason={error}")),
         }
-        runtime::sleep(UNLINK_PAUSE).await;
     }
     if count > 0 {
         core.blocks_changed.notify_one();

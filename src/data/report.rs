@@ -14,24 +14,29 @@ use super::core::Core;
 use super::meta_servers::unexpected;
 use super::status::spread;
 use super::worker::Worker;
-use crate::runtime;
+use crate::runtime::{self, Instant};
+use crate::types::{Level, Orders};
 use crate::wire::RpcError;
+use crate::wire::background::{BackgroundReply, BackgroundRequest};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::Report;
 
 /// The pause after a refused report. A refusal means that the metadata servers run an older release, which
 /// does not understand reports.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
+/// Time between two questions whether the rate follows the disks.
+const RATE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Runs this task until the server stops. The stop signal may interrupt a report. That loses nothing, because
 /// each report contains the whole state.
 pub(super) async fn run(core: Arc<Core>) {
+    let mut rate = Rate { is_auto: false, next_question: runtime::now() };
     loop {
         runtime::sleep(Duration::from_millis(core.config.timers.heartbeat_ms)).await;
         if core.standing.lock().registered_with.is_none() {
             continue;
         }
-        match send(&core).await {
+        match send(&core, &mut rate).await {
             Ok(()) => {}
             Err(RpcError::Refused { .. }) => {
                 core.workers().iter().for_each(|worker| worker.assume_unpaused());
@@ -43,7 +48,30 @@ pub(super) async fn run(core: Arc<Core>) {
     }
 }
 
-async fn send(core: &Core) -> Result<(), RpcError> {
+/// What this server knows of the kind of the rate limit.
+struct Rate {
+    is_auto: bool,
+    next_question: Instant,
+}
+
+impl Rate {
+    /// The bytes a second for each job, if the orders have the limit `ordered`.
+    async fn under(&mut self, core: &Core, ordered: u64) -> Result<u64, RpcError> {
+        let of_disks = Orders::RATE_PER_DISK * core.disk_count() as u64;
+        // An operator has chosen any other limit than that of a new cluster.
+        if ordered != Orders::default().rate_max || of_disks <= ordered {
+            self.is_auto = false;
+        } else if runtime::now() >= self.next_question {
+            self.next_question = runtime::now() + RATE_PERIOD;
+            self.is_auto = core.meta.level().await >= Some(Level::AUTO_RATE)
+                && core.meta.ask(&MetaRequest::Background(BackgroundRequest::IsRateAuto)).await?.0
+                    == MetaReply::Background(BackgroundReply::IsRateAuto(true));
+        }
+        Ok(if self.is_auto { of_disks } else { ordered })
+    }
+}
+
+async fn send(core: &Core, rate: &mut Rate) -> Result<(), RpcError> {
     let map = core.map();
     // `is_closed` means that no put is running and no further put will be accepted. To be sure of that, read
     // the map first and the counter `puts` second. A put goes in the opposite order: it increments `puts`,
@@ -64,7 +92,6 @@ async fn send(core: &Core) -> Result<(), RpcError> {
         MetaReply::Duties(duties) => duties,
         other => return Err(unexpected(&other)),
     };
-    core.rate_max.store(duties.rate_max, Relaxed);
     let kept_garbage = core.reclaim.is_paused();
     core.workers().iter().for_each(|worker| worker.obey(&duties.paused));
     if kept_garbage && !core.reclaim.is_paused() {
@@ -76,6 +103,11 @@ async fn send(core: &Core) -> Result<(), RpcError> {
     let begun = core.whole.lock().begun;
     if begun < duties.compare_at && duties.compare_at <= core.map().epoch {
         core.catch_up.call();
+    }
+    // A metadata server that hangs must not hold up the next report.
+    match runtime::timeout(RATE_PERIOD, rate.under(core, duties.rate_max)).await {
+        Ok(Ok(rate_max)) => core.rate_max.store(rate_max, Relaxed),
+        failed => logs::debug!(?failed, "cannot ask whether the rate follows the disks"),
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, stream};
 
 use super::core::Core;
+use crate::runtime::{self, Backoff};
 use crate::types::{BlockRef, ClusterMap, DataNode, NodeState, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest, kind};
@@ -20,6 +21,23 @@ use crate::wire::message::{DataReply, DataRequest, kind};
 const STAT_TIMEOUT: Duration = Duration::from_secs(1);
 /// At most this many servers are asked at a time whether they have a block.
 const STATS_MAX: usize = 64;
+/// Pauses before background work asks a server again that has too many requests.
+const BUSY: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(2));
+
+/// Repeats a request for some seconds while its server is busy, as when all servers fetch from a few.
+pub(super) async fn until_admitted<T, F: Future<Output = Result<T, RpcError>>>(
+    ask: impl Fn() -> F,
+) -> Result<T, RpcError> {
+    let mut pause = BUSY.min;
+    loop {
+        match ask().await {
+            Err(RpcError::Busy { .. }) if pause < BUSY.max => {}
+            outcome => return outcome,
+        }
+        runtime::sleep(pause).await;
+        pause = BUSY.after(pause);
+    }
+}
 
 /// Sends a request to another data server. `timeout` counts from the last progress on the link.
 pub(super) async fn call(

@@ -12,7 +12,7 @@ use super::core::Core;
 use super::meta_servers::MetaChannels;
 use super::service::{Entrance, LateEntrance, frame_limit};
 use super::status::{DataStatusSource, spread};
-use super::store::{BlockStore, INDEX_BYTES_PER_BLOCK, Identity, StoreConfig, StoreError, Survey};
+use super::store::{BlockStore, Identity, StoreConfig, StoreError, Survey};
 use super::{
     catch_up, directories, disk_balancer, hand_over, health_checks, history_check, membership, reclaim,
     report, scrub, skipped_replicas,
@@ -123,8 +123,7 @@ impl DataServer {
         config.limits = config.limits.within(resources::memory());
         let usual = StoreConfig::new(config.directories.clone());
         let store_config = StoreConfig {
-            // A full index refuses blocks. Without this bound the kernel would kill the server at each start.
-            block_count_max: resources::share(usual.block_count_max, INDEX_BYTES_PER_BLOCK as u64 * 3 / 2),
+            block_count_max: usual.block_count_max / usize::from(config.copies().max(1)),
             mode: spread(&config),
             reserve_bytes: config.reserve_bytes,
             create: true,
@@ -136,10 +135,10 @@ impl DataServer {
         let who = Identity { cluster: None, node: Some(config.node_id()), random: runtime::random_u128() };
         let (on, of) = (disk.clone(), store_config.clone());
         let survey = runtime::blocking("check-store", move || Survey::take(&on, &of, &who)).await?;
-        let cluster = survey.cluster;
+        let (node, cluster) = (survey.node, survey.cluster);
 
         let mut hello = Hello::new(Role::Data, config.name.clone());
-        (hello.node, hello.cluster) = (Some(survey.node), cluster);
+        (hello.node, hello.cluster) = (Some(node), cluster);
         let limits = Limits {
             connections_max: usize::try_from(config.limits.connection_count).unwrap_or(usize::MAX),
             in_flight_max: usize::try_from(config.limits.in_flight).unwrap_or(usize::MAX),
@@ -159,16 +158,21 @@ impl DataServer {
         let server = Server::bind(&listen, hello, LateEntrance(late.clone()), limits, tasks)
             .await
             .map_err(|e| StartError::Listen { address: listen, reason: e.to_string() })?;
+        let given = config.meta_servers.iter().cloned().map(NodeAddress).collect();
+        let meta = MetaChannels::new(given, node, &config.name, cluster, key);
         let open = move || {
             BlockStore::open_surveyed(disk, store_config, survey).map(|s| (s.high_water(), Arc::new(s)))
         };
-        let (high_water, store) = runtime::blocking("open-store", open).await?;
+        // An interrupted announcement is out of date anyway.
+        let (high_water, store) = tokio::select! {
+            biased;
+            opened = runtime::blocking("open-store", open) => opened?,
+            never = health_checks::announce_start(&meta, node, &config.name), if cluster.is_some() => match never {},
+        };
         let local = server.local_addr();
         if config.advertise.is_empty() {
             config.advertise = local.to_string();
         }
-        let given = config.meta_servers.iter().cloned().map(NodeAddress).collect();
-        let meta = MetaChannels::new(given, store.node(), &config.name, cluster, key);
         let address = config.address();
         let core = Arc::new(Core::new(config, address, store, server, meta, high_water));
         if late.set(Entrance(core.clone())).is_err() {
@@ -179,6 +183,14 @@ impl DataServer {
         logs::info!(node = %core.node, name = %core.config.name, address = %core.address,
             block_count = core.store.block_count(), "data server listens");
         Ok(Self { core, local, tasks: tasks.clone() })
+    }
+
+    /// Names the configuration file, so that the commands in this server's advice name it too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_config_file(self, file: PathBuf) -> Self {
+        self.core.config_file.get_or_init(|| file);
+        self
     }
 
     /// The address that the server listens on.
@@ -201,6 +213,7 @@ impl DataServer {
         let store = self.core.store.clone();
         let close = move || {
             store.end_journals();
+            store.save_indexes();
             store.close()
         };
         for dir in runtime::blocking("close-store", close).await {
@@ -229,9 +242,7 @@ fn spawn_tasks(core: &Arc<Core>, tasks: &Tasks) {
     tasks.spawn("health-checks", health_checks::run(core.clone(), stop()));
     tasks.spawn("free-buffers", runtime::free_idle_buffers(stop()));
     tasks.spawn_until_stop("level", directories::await_level(core.clone()));
-    for index in 0..core.store.directory_count() {
-        tasks.spawn("directory", directories::run(core.clone(), index, stop()));
-    }
+    tasks.spawn_until_stop("directories", directories::run(core.clone()));
 }
 
 #[cfg(test)]
@@ -250,7 +261,7 @@ impl DataServer {
 
     /// Polls until `found` returns a value. Tests have to poll, because the server does not signal changes of
     /// its state.
-    async fn wait_for<T>(&self, what: &str, found: impl Fn(&Core) -> Option<T>) -> T {
+    pub(super) async fn wait_for<T>(&self, what: &str, found: impl Fn(&Core) -> Option<T>) -> T {
         let poll = async {
             loop {
                 if let Some(found) = found(&self.core) {

@@ -16,7 +16,7 @@ use bytes::Bytes;
 
 use super::core::{Core, rpc_error};
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
-use super::{chunks, disk_balancer, history_check, reclaim, search, shards};
+use super::{chunks, compose, directories, disk_balancer, history_check, reclaim, runner, search, shards};
 use crate::net::{Handler, PeerInfo, Reply, Request};
 use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, codec};
@@ -30,9 +30,9 @@ use crate::wire::{Role, RpcError};
 const REQUEST_META_MAX: u32 = 256 << 10;
 /// Number of blocks that a deep verification reads in one store call. Other requests have their turn between
 /// two calls.
-const DEEP_BATCH: usize = 8;
+const DEEP_BATCH: usize = 2;
 /// The same for a verification that only looks whether the files exist.
-const SHALLOW_BATCH: usize = 256;
+const SHALLOW_BATCH: usize = 64;
 
 /// Returns two limits for a request of this `kind`, in bytes: one for the encoded message, one for the
 /// payload.
@@ -100,14 +100,12 @@ async fn answer(
     asked: DataRequest,
     payload: Bytes,
 ) -> Result<(DataReply, Bytes), RpcError> {
-    if !payload.is_empty()
-        && !matches!(asked, DataRequest::Put { .. } | DataRequest::PutChunk { from: None, .. })
-    {
+    if !payload.is_empty() && !carries_bytes(&asked) {
         return Err(RpcError::Refused { reason: "only a put carries bytes".into() });
     }
     let reply = match asked {
         DataRequest::Put { id, checksum } => {
-            put(core, id, checksum, payload).await?;
+            put(core, id, checksum, payload, false).await?;
             DataReply::Stored
         }
         DataRequest::PutChunk { block, index, from } => {
@@ -129,8 +127,15 @@ async fn answer(
         DataRequest::Assemble { block } => {
             // The copy must not hold up the task of the connection.
             runtime::yield_now().await;
-            put(core, block.id, block.checksum, core.chunks.assemble(block)?).await?;
+            put(core, block.id, block.checksum, core.chunks.assemble(block)?, false).await?;
             DataReply::Stored
+        }
+        DataRequest::Compose(order) => {
+            let put = |own: BlockRef, bytes, may_borrow| put(core, own.id, own.checksum, bytes, may_borrow);
+            DataReply::Composed(Box::pin(compose::compose(core, *order, payload, put)).await?)
+        }
+        DataRequest::PutComposed { block, may_borrow } => {
+            put(core, block.id, block.checksum, payload, may_borrow).await.map(|()| DataReply::Stored)?
         }
         DataRequest::Get { block, offset, len } if block.code().is_some() && caller != Role::Data => {
             return Ok((DataReply::Bytes, Box::pin(shards::read(core, block, offset, len)).await?));
@@ -157,6 +162,7 @@ async fn answer(
         DataRequest::Directory { path, order } => {
             DataReply::Directory(disk_balancer::order(core, path, order).await?)
         }
+        DataRequest::Disk { path, order } => DataReply::Disk(directories::order(core, path, order).await?),
         DataRequest::AcceptState => DataReply::StateAccepted(Box::pin(history_check::accept(core)).await?),
         DataRequest::Status => {
             let json = super::status::for_servers(core).await;
@@ -166,13 +172,25 @@ async fn answer(
     Ok((reply, Bytes::new()))
 }
 
-async fn put(core: &Arc<Core>, id: BlockId, checksum: Checksum, payload: Bytes) -> Result<(), RpcError> {
+const fn carries_bytes(request: &DataRequest) -> bool {
+    use DataRequest::{Compose, Put, PutChunk, PutComposed};
+    matches!(request, Put { .. } | PutChunk { from: None, .. } | Compose(_) | PutComposed { .. })
+}
+
+async fn put(
+    core: &Arc<Core>,
+    id: BlockId,
+    checksum: Checksum,
+    payload: Bytes,
+    may_borrow: bool,
+) -> Result<(), RpcError> {
     // Files that are written into an older state are lost when the newer state comes back.
     history_check::refuse_if_back(core)?;
     let called = core.clone();
     let put = move |store: &BlockStore| {
         called.puts.fetch_add(1, SeqCst);
-        let stored = (!called.is_closed(&called.map())).then(|| store.put(id, checksum, &payload));
+        let stored = (!called.is_closed(&called.map()))
+            .then(|| store.put_borrowing(id, checksum, &payload, may_borrow));
         called.puts.fetch_sub(1, SeqCst);
         called.chunks.release(id);
         match stored {
@@ -280,16 +298,13 @@ async fn verify(core: &Core, blocks: Vec<BlockRef>, deep: bool) -> Result<Vec<Re
     // the other order, this call could see a replica just before its deletion, find no mark afterwards, and
     // report a deleted replica as good.
     let marked = core.marked.lock().clone();
-    let mut states = Vec::with_capacity(blocks.len());
-    let batch_len = if deep { DEEP_BATCH } else { SHALLOW_BATCH };
-    for batch in blocks.chunks(batch_len) {
-        let batch = batch.to_vec();
-        let (found, to_fetch) = core.with_store("verify", move |store| look(store, &batch, deep)).await;
-        if to_fetch {
-            core.catch_up.call();
-        }
-        states.extend(found);
+    let batch = ("verify", if deep { DEEP_BATCH } else { SHALLOW_BATCH });
+    let at_one = move |store: &BlockStore, block| look(store, &[block], deep);
+    let found = runner::on_each_disk(core, batch, &blocks, |block| block.id, at_one).await;
+    if found.iter().any(|(_, to_fetch)| *to_fetch) {
+        core.catch_up.call();
     }
+    let states = found.into_iter().flat_map(|(states, _)| states);
     let told = |(block, state): (&BlockRef, _)| {
         if marked.contains(&block.id) { ReplicaState::Missing } else { state }
     };

@@ -86,7 +86,7 @@ fn slice(bytes: &Bytes, start: u32, len: u32) -> Bytes {
     bytes.slice(start as usize..(start + len) as usize)
 }
 
-fn verified(block: BlockRef, bytes: Bytes) -> Result<Bytes, RpcError> {
+pub(super) fn verified(block: BlockRef, bytes: Bytes) -> Result<Bytes, RpcError> {
     if Checksum::of(&bytes) == block.checksum {
         Ok(bytes)
     } else {
@@ -94,7 +94,7 @@ fn verified(block: BlockRef, bytes: Bytes) -> Result<Bytes, RpcError> {
     }
 }
 
-fn internal(error: impl std::fmt::Display) -> RpcError {
+pub(super) fn internal(error: impl std::fmt::Display) -> RpcError {
     RpcError::Internal { reason: format!("erasure coding failed: {error}") }
 }
 
@@ -196,7 +196,7 @@ async fn read_shard(
     }
 }
 
-async fn read_here(core: &Core, shard: BlockRef, range: Range<u32>) -> Result<Bytes, RpcError> {
+pub(super) async fn read_here(core: &Core, shard: BlockRef, range: Range<u32>) -> Result<Bytes, RpcError> {
     core.bring_back(shard).await;
     if !core
         .store

@@ -14,8 +14,10 @@ use std::time::Duration;
 use futures::StreamExt;
 use tokio::sync::Notify;
 
-use super::catch_up::{FETCHES_MAX, fetch, is_stayer, lacking_of};
+use super::catch_up::lacking_of;
 use super::core::Core;
+use super::fetch::fetch;
+use super::fetch_queue::is_stayer;
 use super::meta_servers::unexpected;
 use crate::runtime::{self, StopSignal};
 use crate::types::BlockRef;
@@ -90,7 +92,7 @@ async fn find(core: &Core) -> Result<(), RpcError> {
         core.unpublished.lock().remove(&share.id);
     }
     let mut lacking = lacking_of(core, map.clone(), blocks).await;
-    lacking.retain(|block| is_stayer(&map, core.node, block));
+    lacking.retain(|block| is_stayer(&map, core.node, block.group));
     if core.skipped.lock().len() + lacking.len() > SKIPPED_MAX {
         core.whole.lock().was_away();
         core.skipped.lock().clear();
@@ -109,7 +111,7 @@ async fn make(core: &Core, blocks: Vec<BlockRef>) -> Result<bool, RpcError> {
         other => return Err(unexpected(&other)),
     };
     let settle = |(block, home): (BlockRef, Home)| async move {
-        let is_wanted = home == Home::Here && is_stayer(&core.map(), core.node, &block);
+        let is_wanted = home == Home::Here && is_stayer(&core.map(), core.node, block.group);
         if is_wanted && !lacking_of(core, core.map(), vec![block]).await.is_empty() {
             if core.catch_up.is_paused() {
                 return Ok(false);
@@ -121,7 +123,7 @@ async fn make(core: &Core, blocks: Vec<BlockRef>) -> Result<bool, RpcError> {
         Ok(true)
     };
     let fetches = futures::stream::iter(blocks.into_iter().zip(homes)).map(settle);
-    let settled: Vec<Result<bool, String>> = fetches.buffer_unordered(FETCHES_MAX).collect().await;
+    let settled: Vec<Result<bool, String>> = fetches.buffer_unordered(core.transfers_max()).collect().await;
     if let Some(Err(error)) = settled.iter().find(|outcome| outcome.is_err()) {
         core.catch_up.failed(error);
     }

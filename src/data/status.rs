@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::core::{Core, REMOVED, Rates};
+use super::health_checks;
 use super::store::{DirectoryState, DirectoryUsage, Spread};
 use crate::config::{DataConfig, DirectoryMode};
 use crate::runtime;
@@ -74,13 +75,17 @@ impl Core {
         if self.is_removed() {
             return (false, REMOVED.into());
         }
-        let standing = self.standing.lock();
+        let standing = self.standing.lock().clone();
         if standing.registered_with.is_none() {
             let problem =
                 standing.problem.clone().unwrap_or_else(|| "no metadata server has answered yet".into());
             return (false, format!("not registered: {problem}"));
         }
-        if !directories.iter().any(|d| d.state == DirectoryState::Healthy) {
+        if let Some(trouble) = health_checks::of_contact(self) {
+            return (false, trouble.what);
+        }
+        let mut healthy = directories.iter().filter(|d| d.state == DirectoryState::Healthy);
+        if healthy.all(|d| self.store.outcomes(&d.path).refusal.is_some()) {
             return (false, "no directory takes writes: see the state of each directory".into());
         }
         (true, String::new())
@@ -90,7 +95,9 @@ impl Core {
 fn directory(core: &Core, usage: &DirectoryUsage) -> DirectoryStatus {
     let leaving =
         core.store.directory_at(usage.path.as_ref()).ok().filter(|index| core.store.is_leaving(*index));
+    let refusal = core.store.outcomes(&usage.path).refusal;
     let word = match usage.state {
+        DirectoryState::Healthy if refusal.is_some() => "failed",
         DirectoryState::Healthy if leaving.is_some_and(|index| core.store.is_retired(index)) => "ok, drained",
         DirectoryState::Healthy if leaving.is_some() => "ok, draining",
         DirectoryState::Healthy if usage.free < BLOCK_LEN_MAX.into() => "full",
@@ -100,7 +107,8 @@ fn directory(core: &Core, usage: &DirectoryUsage) -> DirectoryStatus {
         DirectoryState::Missing => "missing",
         DirectoryState::Silent => "silent",
     };
-    let state = usage.error.as_ref().map_or_else(|| word.to_owned(), |reason| format!("{word}: {reason}"));
+    let state =
+        usage.error.clone().or(refusal).map_or_else(|| word.to_owned(), |reason| format!("{word}: {reason}"));
     let DirectoryUsage { path, total, free, block_count, .. } = usage.clone();
     DirectoryStatus { path, state, total, free, block_count }
 }
@@ -123,7 +131,8 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
     let usage = core.with_store("usage", |store| store.usage()).await;
     let counters = core.store.counters();
     let (ready, reason) = core.readiness(&usage);
-    let troubles = super::health_checks::failing(core, &usage);
+    let mut troubles = health_checks::failing(core, &usage);
+    troubles.extend(health_checks::of_contact(core));
     let load = core.load();
     let standing = core.standing.lock().clone();
     let data = DataStatus {
@@ -178,6 +187,13 @@ pub(super) async fn server_now(core: &Core) -> ServerStatus {
 pub(super) struct DataStatusSource(pub(super) Arc<Core>);
 
 impl StatusSource for DataStatusSource {
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        vec![(
+            crate::wire::metric::DATA_LISTED,
+            self.0.workers().iter().map(|worker| worker.listed_total()).sum(),
+        )]
+    }
+
     fn server(&self) -> BoxFuture<'_, ServerStatus> {
         Box::pin(server_now(&self.0))
     }

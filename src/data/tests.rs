@@ -1,6 +1,8 @@
 //! A data server with real sockets and directories, and a fake metadata server.
 
+mod background;
 mod chunks;
+mod compose;
 mod last_second;
 
 use std::path::Path;

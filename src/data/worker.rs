@@ -5,7 +5,7 @@
 //! Holds: the status line is always replaced as a whole.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -30,6 +30,11 @@ pub(super) struct Worker {
     progress: Mutex<(Instant, Progress)>,
     /// The longest time that the worker may rest before its next pass; see [`Worker::call_repeatedly`].
     echo: Mutex<Duration>,
+    /// Summaries and records that were compared with the metadata: since the start, and before this pass.
+    listed: AtomicU64,
+    listed_before: AtomicU64,
+    /// The moment when all work so far would end if it ran exactly at the rate limit.
+    due: Mutex<Instant>,
     failures: Failures,
     wake: Notify,
     /// True if [`Worker::call`] was called, and the worker has not yet woken up for that call.
@@ -64,6 +69,9 @@ impl Worker {
                 Progress { name: job.name().into(), ..Progress::default() },
             )),
             echo: Mutex::new(Duration::MAX),
+            listed: AtomicU64::new(0),
+            listed_before: AtomicU64::new(0),
+            due: Mutex::new(runtime::now()),
             failures: Failures::default(),
             wake: Notify::new(),
             called: AtomicBool::new(false),
@@ -114,6 +122,39 @@ impl Worker {
         let (began, progress) = &mut *self.progress.lock();
         *began = runtime::now();
         (progress.left_count, progress.done_count, progress.done_len) = (0, 0, 0);
+        self.listed_before.store(self.listed_total(), SeqCst);
+    }
+
+    /// Notes that the pass has compared `count` more summaries or records with the metadata.
+    pub(super) fn listed(&self, count: usize) {
+        self.listed.fetch_add(count as u64, SeqCst);
+    }
+
+    pub(super) fn listed_total(&self) -> u64 {
+        self.listed.load(SeqCst)
+    }
+
+    /// What the last pass has listed if it got nothing done. The next pass is likely to list as much.
+    pub(super) fn listed_in_vain(&self) -> u32 {
+        let listed = self.listed_total().saturating_sub(self.listed_before.load(SeqCst));
+        if self.progress.lock().1.done_count > 0 { 0 } else { u32::try_from(listed).unwrap_or(u32::MAX) }
+    }
+
+    /// Charges work that takes `time` at the rate limit. Returns when it and all earlier work are paid for.
+    pub(super) fn book(&self, time: Duration) -> Instant {
+        let mut due = self.due.lock();
+        *due = runtime::now().max(*due) + time;
+        *due
+    }
+
+    /// Notes that the pass has exactly `count` blocks left.
+    pub(super) fn set_left(&self, count: u64) {
+        self.progress.lock().1.left_count = count;
+    }
+
+    /// True if [`Self::call`] was called since the last rest.
+    pub(super) fn is_called(&self) -> bool {
+        self.called.load(SeqCst)
     }
 
     /// Notes that the pass has `count` more blocks to work on.

@@ -372,6 +372,7 @@ async fn prometheus(State(app): Shared) -> Response {
     // server and wait for the answer, and would merely repeat that server's figures.
     let cluster = if server.meta.is_some() { app.source.cluster().await.ok() } else { None };
     let mut body = metrics::render(&app.answered.lock(), &server, cluster.as_ref());
+    body += &metrics::render_counters(&app.source.counters());
     // During a restore these figures are missing, and the others are shown.
     if cluster.is_some()
         && let Ok(json) = app.source.page(PageTopic::Holdings).await

@@ -36,6 +36,15 @@ pub(super) fn render(answered: &Answered, server: &ServerStatus, cluster: Option
     out.text.into_text()
 }
 
+/// Metrics without labels, by their names.
+pub(super) fn render_counters(counters: &[(&'static str, u64)]) -> String {
+    let mut out = Out::default();
+    for (name, value) in counters {
+        out.value(name, &[], value);
+    }
+    out.text.into_text()
+}
+
 /// The metrics of quotas, the trash and snapshots. They name no path, because they need no login.
 pub(super) fn render_holdings(holdings: &Holdings) -> String {
     let mut out = Out::default();

@@ -20,6 +20,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::core::prefetch", "pohmelfs::client::core::ahead"),
     ("pohmelfs_client::file::memory_limit", "pohmelfs::client::file::kept"),
     ("pohmelfs_client::file::range_claims", "pohmelfs::client::file::sharing"),
+    ("pohmelfs_data::fetch", "pohmelfs::data::catch_up"),
     ("pohmelfs_data::health_checks", "pohmelfs::data::troubles"),
     ("pohmelfs_data::history_check", "pohmelfs::data::history"),
     ("pohmelfs_data::replacement_id", "pohmelfs::data::succession"),

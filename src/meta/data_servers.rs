@@ -19,8 +19,8 @@ use super::updates::proposer::Proposer;
 use crate::namespace::{self, BackupStep, BlockUse, Op, View, ViewError};
 use crate::runtime::{self, Instant};
 use crate::types::{
-    BlockId, BlockRef, ClusterId, ClusterMap, FsError, Level, NodeId, NodeReport, NodeSpec, Tier, TierStep,
-    Unreferenced,
+    BlockId, BlockRef, ClusterId, ClusterMap, DataNode, FsError, Level, NodeId, NodeReport, NodeSpec,
+    NodeState, Tier, TierStep, Unreferenced,
 };
 use crate::wire::message::{BLOCKS_MAX, BlockFate, Grace, Kept, MetaReply, TROUBLES_MAX, Trouble};
 use crate::wire::recovery::Home;
@@ -112,6 +112,13 @@ impl DataServers {
         if known.is_none() && self.membership.has(&spec) {
             return Ok(MetaReply::Refused(FsError::NodeConflict));
         }
+        let is_elsewhere = |k: &&DataNode| k.address != spec.address && k.name == spec.name;
+        if let Some(holder) = known.filter(is_elsewhere).filter(|holder| holder.state != NodeState::Removed) {
+            let is_vacant = self.is_vacant(holder, cluster.is_some())?;
+            if let Err(refusal) = leader.may_take_over(&spec, is_vacant, runtime::now()) {
+                return Ok(MetaReply::Refused(refusal));
+            }
+        }
         let unchanged = known.is_some_and(|k| {
             (&k.name, &k.address, &k.http, &k.domain) == (&spec.name, &spec.address, &spec.http, &spec.domain)
         });
@@ -144,6 +151,17 @@ impl DataServers {
         }
         let map = self.reader.map()?;
         Ok(MetaReply::Registered { cluster: map.cluster, map: Box::new(ClusterMap::clone(&map)) })
+    }
+
+    /// True if `holder` has been silent long enough for a server at another address to take its id. A server
+    /// that `brings_disks` of the cluster has most likely moved. An empty one waits longer.
+    fn is_vacant(&self, holder: &DataNode, brings_disks: bool) -> Result<bool, RpcError> {
+        if brings_disks {
+            return Ok(!holder.state.answers());
+        }
+        let maintained =
+            self.reader.read(|view, _| namespace::machines::maintenance(view, runtime::wall_clock()))?;
+        Ok(holder.state == NodeState::Down && !maintained.contains_key(&holder.node))
     }
 
     pub(super) fn heartbeat(&self, leader: &Leader, report: NodeReport) -> Result<MetaReply, RpcError> {
@@ -184,6 +202,7 @@ impl DataServers {
         let (map, mut blocks) = self.reader.read(|view, epoch| {
             Ok((self.reader.map_of(view, epoch)?, namespace::blocks(view, after, limit)?))
         })?;
+        self.reader.scanned.fetch_add(blocks.len() as u64, std::sync::atomic::Ordering::Relaxed);
         let next = if blocks.len() < limit { None } else { blocks.last().map(|b| b.id) };
         if let Some(node) = node {
             blocks.retain(|b| map.groups.get(&b.group).is_some_and(|g| g.members.contains(&node)));

@@ -73,6 +73,9 @@ impl Identity {
         levels: LevelRange,
     ) -> Result<Self, StoreError> {
         let refused = |reason: String| Err(StoreError::new(format!("directory {}", dir.display()), reason));
+        if let Some(problem) = disk.foreign_owner(&dir.join(FILE)) {
+            return refused(problem);
+        }
         disk.make_dirs(dir).map_err(|e| StoreError::new(format!("making {}", dir.display()), e))?;
         let path = dir.join(FILE);
         let found = match read(&*disk, &path) {

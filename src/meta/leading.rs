@@ -24,7 +24,8 @@ use super::service::Service;
 use super::state::State;
 use crate::namespace::{self, Op};
 use crate::runtime::{self, Failures, StopSignal};
-use crate::types::{ClusterId, Layout, MetaNode, NodeId, SessionId};
+use crate::types::machines::{MachineStep, Setting, Settings};
+use crate::types::{ClusterId, Layout, Level, MetaNode, NodeId, SessionId};
 use crate::wire::RpcError;
 
 /// Time between two ticks. This is a tenth of the shortest timeout that a tick checks: the default time after
@@ -39,10 +40,6 @@ const TAKE_OVER: Duration = Duration::from_secs(5);
 /// The settings that a leader takes from the configuration.
 #[derive(Clone, Debug)]
 pub struct LeaderConfig {
-    /// How long data servers may be silent.
-    pub times: NodeTimes,
-    /// How long a data server may be silent before others take its place.
-    pub repair_after: Duration,
     /// How long a file must be unchanged before it is rewritten.
     pub rewrite_after: Duration,
     /// The layout that the cluster gets if this server founds it.
@@ -97,9 +94,13 @@ async fn lead(
         // The founder of the cluster may have failed before it raised the level.
         service.membership.begin_to_raise();
     }
-    let leader = Arc::new(Leader::begin(runtime::now(), config.times));
-    let patience = Patience { down_after: config.times.down_after, repair_after: config.repair_after };
+    let (times, patience) = match service.settings() {
+        Ok(settings) => timers(settings),
+        Err(error) => return logs::warn!(term, %error, "the new leader cannot read the settings"),
+    };
+    let leader = Arc::new(Leader::begin(runtime::now(), times));
     let recovery = Arc::new(Recovery::new(service.reader.clone(), service.proposer.clone(), patience));
+    recovery.take_over();
     recovery.show_rewrite(rewrite::idle_line());
     *service.recovery.write() = Some(recovery.clone());
     service.leader.send_replace(Some(leader.clone()));
@@ -115,12 +116,18 @@ async fn lead(
     };
     // If a step of recovery is dropped here, the next leader decides that step again.
     tokio::select! {
-        () = tick_through(term, service, config, &leader, stop) => {}
+        () = tick_through(term, service, config, &leader, (times, patience), stop) => {}
         ((), ()) = futures::future::join(run_jobs(service, &recovery), raising) => {}
     }
     *service.recovery.write() = None;
     service.leader.send_replace(None);
     logs::info!(term, node = %service.node, "this server is no longer the leader");
+}
+
+fn timers(settings: Settings) -> (NodeTimes, Patience) {
+    let [suspect_after, down_after, repair_after] = [Setting::SuspectMs, Setting::DownMs, Setting::RepairMs]
+        .map(|key| Duration::from_millis(settings[key]));
+    (NodeTimes { suspect_after, down_after }, Patience { down_after, repair_after })
 }
 
 /// Runs the leader's jobs until the future is dropped.
@@ -148,6 +155,7 @@ async fn tick_through(
     service: &Arc<Service>,
     config: &LeaderConfig,
     leader: &Leader,
+    first_timers: (NodeTimes, Patience),
     stop: &StopSignal,
 ) {
     let line = service.board.begin("leader");
@@ -158,6 +166,10 @@ async fn tick_through(
             && let Some(failures) = line.step_failed(&error)
         {
             logs::warn!(term, %error, failures, "a decision of the leader was not committed: the leader decides again at the next tick");
+        }
+        if service.settings().is_ok_and(|settings| timers(settings) != first_timers) {
+            logs::info!(term, "the timers of the cluster have changed: this server takes over anew");
+            break;
         }
         let rests = runtime::now();
         // It is safe to cancel any of these branches. The loop also wakes up when the leader changes.
@@ -204,13 +216,17 @@ async fn tick(
     let members = service.consensus.members();
     let now = runtime::now();
     let known = known(&service.own, &config.configured, &service.membership.introduced(), &members);
-    let mut nameless = Vec::new();
+    let (mut nameless, settings) = (Vec::new(), service.settings()?);
     let ops = service.state.read(|view| {
         let map = leader.map(view)?;
         let (mut ops, unknown) = of_members(&map.meta, &members, &known);
         nameless = unknown;
         // During a restore, the leader decides nothing.
         if namespace::superblock(view)?.is_some_and(|s| s.restoring.is_none()) {
+            if namespace::level(view)?.0 >= Level::MACHINES && namespace::machines::settings(view)?.is_none()
+            {
+                ops.push(Op::Machines(MachineStep::Configure(settings)));
+            }
             let kept_below = service.data_servers.grace(view)?.map_or(SessionId(0), |grace| grace.below);
             ops.extend(leader.decide(view, &map, kept_below, (now, runtime::wall_clock()))?);
         }

@@ -47,6 +47,7 @@ pub mod salvage;
 mod server;
 mod service;
 mod shared_disks;
+mod shared_settings;
 pub mod state;
 mod status;
 mod tasks;

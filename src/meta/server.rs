@@ -17,7 +17,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::identity::Identity;
-use super::leader::NodeTimes;
 use super::leading::LeaderConfig;
 use super::peers::Peers as PeerChannels;
 use super::raft::{Consensus, Peers, Prepared, RaftConfig, Timers};
@@ -325,10 +324,7 @@ fn raft_config(config: &MetaConfig, disk: Arc<dyn Disk>) -> RaftConfig {
 fn bounds(config: &MetaConfig) -> Bounds {
     Bounds {
         request_max: Duration::from_millis(config.timers.request_ms),
-        ttl_ms_max: u32::try_from(config.timers.session_ttl_ms).unwrap_or(u32::MAX),
-        sessions_max: usize::try_from(config.limits.sessions).unwrap_or(usize::MAX),
-        reclaim_grace_ms: config.timers.reclaim_grace_ms,
-        write_back: config.write_back,
+        settings: config.shared_settings(),
     }
 }
 
@@ -354,11 +350,6 @@ fn leader_config(
     is_founding: bool,
 ) -> LeaderConfig {
     LeaderConfig {
-        times: NodeTimes {
-            suspect_after: Duration::from_millis(config.timers.suspect_ms),
-            down_after: Duration::from_millis(config.timers.down_ms),
-        },
-        repair_after: Duration::from_millis(config.timers.repair_ms),
         rewrite_after: Duration::from_millis(config.timers.rewrite_ms),
         layout,
         founds: !config.join,

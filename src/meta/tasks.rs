@@ -74,6 +74,7 @@ pub(super) fn start_tasks(
             tasks.stopping(),
         ),
     );
+    tasks.spawn_until_stop("offer-settings", service.clone().offer_settings());
     tasks.spawn("leader-worker", leading::run(service, config, tasks.stopping()));
 }
 

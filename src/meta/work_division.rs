@@ -19,6 +19,8 @@ pub(crate) enum Division {
     Collect { table_id: u64, ranges: Vec<Range> },
     /// From a server to the leader. Answered by [`Assigned`].
     Rewrite(NodeId, RewriteRequest),
+    /// From the leader to the rewriter: a writer lacks room. Answered by true if room may come.
+    MakeRoom,
 }
 
 /// Inodes with consecutive ids: one for each bit of a [`Mask`].
@@ -130,6 +132,7 @@ mod tests {
         all.extend(of("Lent", [Subleased { inodes: vec![(range, inodes)], index, has_room: true }]));
         all.extend(of("Leases", [Leases { client: 5, range, inodes }]));
         all.extend(of("Assigned", [Assigned { has_job: true, result: None, index }]));
+        all.extend(of("Division", [Division::MakeRoom]));
         // The names of the frozen samples.
         for (name, _) in &mut all {
             *name = name.replace("Lent::Subleased", "Lent").replace("::Sublease", "::Borrow");

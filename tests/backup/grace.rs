@@ -133,6 +133,13 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     // After the grace period, blocks that were in neither dump are deleted.
     cluster.kill_all();
     cluster.reshape(|shape| shape.meta_timers += "reclaim_grace_ms = 1\n");
+    // A data server that still finds the grace running looks again only after half a minute.
+    cluster.meta_indexes().for_each(|index| cluster.nodes[index].start());
+    until("the voters to agree on the new grace", async || {
+        let status = cluster.cluster_status().await?;
+        (status.leader.is_some() && status.grace.is_none()).then_some(()).ok_or_else(String::new)
+    })
+    .await;
     cluster.start_all();
     cluster.ready().await;
     replicas_are(&cluster, "the late file's blocks to be gone", 9).await;

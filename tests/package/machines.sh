@@ -40,7 +40,7 @@ make_root() { # DIRECTORY
     cp /usr/share/base-passwd/passwd.master "$top/etc/passwd"
     cp /usr/share/base-passwd/group.master "$top/etc/group"
     systemd-id128 new >"$top/etc/machine-id"
-    printf '127.0.0.1 localhost\n10.0.0.1 host1\n10.0.0.2 host2\n10.0.0.3 host3\n' >"$top/etc/hosts"
+    printf '127.0.0.1 localhost\n10.0.0.1 host1\n10.0.0.2 host2\n10.0.0.3 host3\n10.0.0.4 host4\n' >"$top/etc/hosts"
     echo 'hosts: files' >"$top/etc/nsswitch.conf"
     # Write a dpkg database with only the packages that pohmelfs may depend on. List the common directories as
     # theirs, so that dpkg does not delete those directories when it removes pohmelfs.

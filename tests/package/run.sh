@@ -107,6 +107,10 @@ on host2 "exec 7</mnt/file; dpkg -i next/*.deb >/tmp/upgraded; grep '/mnt is ser
     systemctl is-active pohmelfs; test ! -e /proc/$before; cmp file - <&7"
 await is_healthy
 
+step "a disk is added and removed while the service runs"
+on host2 'mkdir -p /srv/new; mount -t tmpfs -o mode=755 tmpfs /srv/new; pohmelfs disk add /srv/new
+    systemctl show -p Wants pohmelfs | grep srv-new.mount; pohmelfs disk remove /srv/new; umount /srv/new'
+
 step "the service does not start without the disk of its metadata"
 on host1 'systemctl stop pohmelfs; mkdir /disks
     for name in meta-1 data-1; do
@@ -140,6 +144,9 @@ for host in host2 host3; do
 done
 for host in host2 host3; do on "$host" "dpkg -i next/*.deb; cd; ${commands[2]/HOST/$host}"; done
 await on host3 'pohmelfs fs cat /file | cmp - file'
+
+# shellcheck source=tests/package/replace.sh
+. "$root/tests/package/replace.sh"
 
 step "servers without keys say that they are open"
 for host in host2 host3; do on "$host" 'sed -i /^key_file/d /etc/pohmelfs/pohmelfs.toml; systemctl restart pohmelfs'; done

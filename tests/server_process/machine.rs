@@ -15,53 +15,53 @@ use serde_json::Value;
 
 use super::{PATIENCE, output, pohmelfs, signal, stderr};
 
-const ADMIN: &str = "pohmelfs-keys/admin.key";
+pub(super) const ADMIN: &str = "pohmelfs-keys/admin.key";
 
 /// The directory in which commands run. It is their temporary directory too.
-struct Folder(tempfile::TempDir);
+pub(super) struct Folder(pub(super) tempfile::TempDir);
 
 impl Folder {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self(tempfile::tempdir().unwrap())
     }
 
-    fn command(&self, line: &str) -> Command {
+    pub(super) fn command(&self, line: &str) -> Command {
         let mut command = pohmelfs();
         command.args(line.split(' ')).current_dir(&self.0).env("TMPDIR", self.0.path());
         command
     }
 
-    fn done(&self, line: &str) -> String {
+    pub(super) fn done(&self, line: &str) -> String {
         let out = self.command(line).output().unwrap();
         assert!(out.status.success(), "{line}: {}", stderr(&out));
         String::from_utf8(out.stdout).unwrap()
     }
 
-    fn refused(&self, line: &str, code: i32, wanted: &str) -> String {
+    pub(super) fn refused(&self, line: &str, code: i32, wanted: &str) -> String {
         let out = self.command(line).output().unwrap();
         assert!(out.status.code() == Some(code) && stderr(&out).contains(wanted), "{line}: {out:?}");
         stderr(&out)
     }
 
-    fn understood(&self, args: &str) -> Value {
+    pub(super) fn understood(&self, args: &str) -> Value {
         serde_json::from_str(&self.done(&format!("config check --json {args}"))).unwrap()
     }
 
-    fn read(&self, name: &str) -> String {
+    pub(super) fn read(&self, name: &str) -> String {
         fs::read_to_string(self.0.path().join(name)).unwrap()
     }
 
-    fn write(&self, name: &str, text: &str) {
+    pub(super) fn write(&self, name: &str, text: &str) {
         fs::write(self.0.path().join(name), text).unwrap();
     }
 
     /// Starts a command that prints to the file `out`.
-    fn start(&self, line: &str) -> Running {
+    pub(super) fn start(&self, line: &str) -> Running {
         let out = fs::File::create(self.0.path().join("out")).unwrap();
         Running(self.command(line).stdout(out.try_clone().unwrap()).stderr(out).spawn().unwrap())
     }
 
-    fn wait_until(&self, mut condition: impl FnMut() -> bool) {
+    pub(super) fn wait_until(&self, mut condition: impl FnMut() -> bool) {
         let until = Instant::now() + PATIENCE;
         while !condition() {
             assert!(Instant::now() < until, "waited in vain:\n{}", self.read("out"));
@@ -77,8 +77,7 @@ impl Folder {
 
     /// Writes `one.toml` for a cluster of one machine. Returns the first of the ports that the machine uses.
     fn init_one(&self) -> u16 {
-        let is_free = |port: &u16| [0, 10, 20, 50].iter().all(|n| pohmelfs::net::is_free(&at(port + n)));
-        let port = std::iter::repeat_with(|| rand::rng().random_range(SPARE_PORTS)).find(is_free).unwrap();
+        let port = free_port();
         let dir = self.0.path().display();
         self.done(&format!("init --hosts {} --meta-dir {dir}/new --data-dirs {dir}/new", at(port)));
         self.write("one.toml", &self.read(&format!("127.0.0.1-{port}.toml")));
@@ -87,10 +86,10 @@ impl Folder {
 }
 
 /// A command that is killed when it is dropped.
-struct Running(Child);
+pub(super) struct Running(Child);
 
 impl Running {
-    fn stop(mut self, with: Signal) {
+    pub(super) fn stop(mut self, with: Signal) {
         signal(&self.0, with);
         assert_eq!(self.0.wait().unwrap().code(), Some(0));
     }
@@ -103,11 +102,17 @@ impl Drop for Running {
     }
 }
 
-fn at(port: u16) -> String {
+/// The first of the ports of a new machine.
+pub(super) fn free_port() -> u16 {
+    let is_free = |port: &u16| [0, 10, 20, 30, 50, 60].iter().all(|n| pohmelfs::net::is_free(&at(port + n)));
+    std::iter::repeat_with(|| rand::rng().random_range(SPARE_PORTS)).find(is_free).unwrap()
+}
+
+pub(super) fn at(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-fn is_ready(port: u16) -> bool {
+pub(super) fn is_ready(port: u16) -> bool {
     output(&["health", &at(port)]).status.success()
 }
 
@@ -370,6 +375,21 @@ fn the_package_is_installed_upgraded_removed_and_purged_and_the_files_stay() {
         return pohmelfs_kit::skip("the machines of the test cannot be made here");
     }
     assert!(status.success(), "{status}");
+}
+
+#[test]
+fn disks_are_added_replaced_and_removed_while_the_server_runs() {
+    let apart = |program: &str| {
+        let mut command = Command::new("unshare");
+        command.args(["--mount", "--net", program]);
+        command
+    };
+    if !apart("ip").arg("link").output().is_ok_and(|out| out.status.success()) {
+        return pohmelfs_kit::skip("disks need root, unshare and ip");
+    }
+    let (folder, program) = (Folder::new(), fs::canonicalize(pohmelfs_kit::node::program_path()).unwrap());
+    let mut script = apart(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server_process/disks.sh"));
+    assert!(script.arg(program).arg(folder.0.path()).status().unwrap().success());
 }
 
 #[test]

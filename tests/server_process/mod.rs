@@ -1,5 +1,6 @@
 //! What an operator sees of a server process: exit codes, messages, signals, health.
 
+mod joining;
 mod machine;
 
 use std::io::{BufRead, BufReader, Read};

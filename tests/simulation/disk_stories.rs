@@ -2,8 +2,13 @@
 
 use bytes::Bytes;
 use pohmelfs::client::OpenOptions;
+use pohmelfs::runtime::disk::Disk;
+use pohmelfs::types::NodeId;
+use pohmelfs::wire::message::{DataReply, DataRequest};
+use pohmelfs::wire::status::ServerStatus;
 
 use super::cluster::META;
+use super::new_disks;
 use super::stage::{SHORT, Stage};
 
 const PAGE: usize = 16 << 10;
@@ -58,5 +63,59 @@ fn blocks_survive_a_power_cut_of_all_data_servers_before_and_after_a_checkpoint(
                 assert!(reader.read(&path).await.unwrap() == bytes, "{path}");
             }
         });
+    }
+}
+
+/// The host of data server 101.
+const FIRST: usize = META + 1;
+
+fn block_files(stage: &Stage) -> Vec<std::path::PathBuf> {
+    stage.hosts[FIRST].disk.files_below("/data/blocks".as_ref())
+}
+
+#[test]
+fn a_new_disk_is_filled_and_its_index_file_hides_no_lost_block() {
+    let mut stage = stage();
+    let (writer, operator) = (stage.client(0), stage.client(0));
+    stage.run(async move {
+        for number in 0..40 {
+            writer.write(format!("/{number}"), Bytes::from(vec![number; 9000])).await.unwrap();
+        }
+    });
+    let await_all = |stage: &mut Stage| stage.until(|stage| (block_files(stage).len() == 40).then_some(()));
+    await_all(&mut stage);
+    let disk = stage.hosts[FIRST].disk.clone();
+    new_disks::wipe(&disk);
+    stage.run(async move { new_disks::renew(&operator, NodeId(101)).await });
+    await_all(&mut stage);
+    for loses_one in [false, true] {
+        stage.pass(4000);
+        stage.hosts[FIRST].power_off(7);
+        if loses_one {
+            disk.unlink(&block_files(&stage)[0]).unwrap();
+        }
+        let before = disk.listed();
+        stage.hosts[FIRST].start();
+        stage.pass(1000);
+        await_all(&mut stage);
+        assert_eq!(disk.listed() - before >= 39, loses_one);
+    }
+}
+
+#[test]
+fn a_data_server_is_not_ready_while_no_metadata_server_answers_it() {
+    let mut stage = stage();
+    let client = stage.client(0);
+    for (is_cut, millis) in [(true, 11_000), (false, 8000)] {
+        (0..=META)
+            .filter(|host| stage.hosts[*host].name.starts_with("meta"))
+            .for_each(|host| stage.network.cut(FIRST, host, is_cut));
+        stage.pass(millis);
+        let (client, timeout) = (client.clone(), std::time::Duration::from_secs(5));
+        let reply =
+            stage.run(async move { client.ask_data(NodeId(101), &DataRequest::Status, timeout).await });
+        let Ok(DataReply::Status(json)) = reply else { panic!("{reply:?}") };
+        let status: ServerStatus = serde_json::from_str(&json).unwrap();
+        assert_eq!([status.ready, status.troubles.is_empty()], [!is_cut; 2], "{}", status.reason);
     }
 }

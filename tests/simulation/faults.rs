@@ -21,7 +21,7 @@ use super::host::Program;
 use super::members::{self, Event};
 use super::roll::Standing;
 use super::sublessees::Silence;
-use super::{moves, slowness, workload};
+use super::{moves, new_disks, slowness, workload};
 
 /// One event of a run: the start or the end of a fault.
 #[derive(Clone, Debug)]
@@ -61,6 +61,8 @@ pub enum Fault {
     DiskRoom(HostId),
     /// The disk of a metadata server is replaced by an empty one.
     Wipe(HostId),
+    /// The same for a data server, which keeps running.
+    SwapDisk(HostId),
     /// A bit flips in a random block that this host stores.
     Rot(HostId, u64),
     /// A client dies during its calls, and never comes back.
@@ -313,6 +315,15 @@ pub fn much_rot(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration)
     (0..12).map(flip).collect()
 }
 
+/// A data server gets a new disk, and may lose power while it fills it.
+pub fn new_disk(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> Disturbance {
+    let (host, at, cut) = new_disks::plan(seed, rotten, from, to);
+    let cut = cut
+        .map(|at| [(at, Fault::PowerOff(host, seed)), (at + Duration::from_millis(100), Fault::Start(host))]);
+    let events = [(at, Fault::SwapDisk(host))].into_iter().chain(cut.into_iter().flatten());
+    events.map(|(at, fault)| Timed { at, fault }).collect()
+}
+
 /// The data server on which bits flip, if any.
 pub fn rotten(plan: &[Disturbance]) -> Option<HostId> {
     plan.iter().flatten().find_map(|timed| match timed.fault {
@@ -359,6 +370,7 @@ pub fn strike(cluster: &mut Cluster, fault: &Fault) {
                 cluster.wipe(host);
             }
         }
+        Fault::SwapDisk(host) => new_disks::strike(cluster, host),
         Fault::Members(ref event) => members::strike(cluster, event),
         Fault::Moves(event) => moves::strike(cluster, event),
         Fault::Slowness(event) => slowness::strike(cluster, event),

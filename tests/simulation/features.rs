@@ -65,6 +65,10 @@ pub enum Feature {
     Lockers,
     /// Fast data servers join and lose power, and files move between the tiers (`tiers`).
     Tiers,
+    /// A data server comes back from a power cut just after it counts as lost, if blocks move (`moves`).
+    LateReturn,
+    /// The disk of a data server is replaced (`new_disks`). Not beside moves, which may lose replicas too.
+    NewDisk,
 }
 
 use Feature::*;
@@ -96,6 +100,8 @@ const CHANCES: &[(Feature, f64)] = &[
     (Mirror, 0.5),
     (Lockers, 0.4),
     (Tiers, 0.2),
+    (LateReturn, 0.6),
+    (NewDisk, 0.3),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
@@ -116,6 +122,7 @@ impl Features {
         for &(feature, chance) in CHANCES {
             let fits = (seed >= FULL_FROM || feature == Newcomers)
                 && !(drawn.has(OlderServer) && NEWER.contains(&feature))
+                && !((drawn.has(Moves) || drawn.has(Tiers)) && feature == NewDisk)
                 && (drawn.has(Delegations) || !UNRECORDED.contains(&feature));
             if dice.random_bool(chance) && fits {
                 drawn.0.insert(feature);
@@ -158,8 +165,11 @@ fn any_two_features_or_faults_meet_unless_an_older_server_lacks_one() {
     for one in &all {
         let met: BTreeSet<&String> = plans.iter().filter(|plan| plan.contains(*one)).flatten().collect();
         for other in &all {
-            let is_excluded =
-                [(one, other), (other, one)].iter().any(|(a, b)| **a == "OlderServer" && is_newer(b));
+            let is_excluded = [(one, other), (other, one)].iter().any(|(a, b)| {
+                (**a == "OlderServer" && is_newer(b))
+                    || (["NewDisk", "SwapDisk"].contains(&a.as_str())
+                        && (b.starts_with("Moves") || **b == "Tiers"))
+            });
             assert_eq!(met.contains(other), !is_excluded, "{one} with {other}");
         }
     }

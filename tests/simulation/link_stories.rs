@@ -41,7 +41,11 @@ impl Stage {
     }
 
     pub fn start_data_servers(&mut self) {
-        for number in 1..=DATA {
+        self.start_data_count(DATA);
+    }
+
+    pub fn start_data_count(&mut self, count: usize) {
+        for number in 1..=count {
             let config = DataConfig {
                 node: 100 + number as u64,
                 name: format!("data-{number}"),

@@ -1,5 +1,5 @@
-//! Blocks move while the other faults strike: data servers join, are drained and are lost for good, and the
-//! number of replicas changes.
+//! Blocks move while the other faults strike: data servers join, are drained, return during their repair and
+//! are lost for good, and the number of replicas changes.
 //!
 //! Holds: at most one data server loses replicas, so a block with two durable replicas survives. When all
 //! faults have ended, all moves must end. The removed data servers are then switched off before the judges
@@ -55,6 +55,14 @@ pub fn plan(seed: u64, rotten: Option<HostId>, from: Duration, to: Duration) -> 
         }
     }
     events
+}
+
+/// A data server, and the times at which it loses power and starts again. It is lost after two seconds.
+pub fn late_return(seed: u64, from: Duration, to: Duration) -> (HostId, Duration, Duration) {
+    let mut dice = StdRng::seed_from_u64(!seed ^ STREAM);
+    let away = Duration::from_millis(dice.random_range(2_000..3_000));
+    let off = dice.random_range(from..=to.saturating_sub(away).max(from));
+    (dice.random_range(META..META + DATA), off, (off + away).min(to))
 }
 
 pub fn strike(cluster: &mut Cluster, event: Event) {

@@ -89,6 +89,9 @@ impl Plan {
         if features.has(MuchRot) {
             disturbances.push(faults::much_rot(seed, faults::rotten(&disturbances), from, to));
         }
+        if features.has(NewDisk) {
+            disturbances.push(faults::new_disk(seed, faults::rotten(&disturbances), from, to));
+        }
         if features.has(Moves) {
             let moves = moves::plan(seed, faults::rotten(&disturbances), from, to).into_iter();
             disturbances.push(moves.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect());
@@ -96,6 +99,11 @@ impl Plan {
         if features.has(Tiers) {
             let events = super::tiers::plan(seed, from, to).into_iter();
             disturbances.push(events.map(|(at, event)| Timed { at, fault: Fault::Moves(event) }).collect());
+        }
+        if features.has(Moves) && features.has(LateReturn) {
+            let (host, off, on) = moves::late_return(seed, from, to);
+            let faults = [(off, Fault::PowerOff(host, seed)), (on, Fault::Start(host))];
+            disturbances.push(faults.map(|(at, fault)| Timed { at, fault }).into());
         }
         disturbances.extend(features.has(Delegations).then(|| delegations::stop_one(seed, from, to)));
         disturbances.extend(features.has(SilentSublessee).then(|| faults::silent_sublessee(seed, from, to)));

@@ -32,6 +32,8 @@ pub const NEWCOMER: usize = META + 1;
 /// What a story shares with the program of one server.
 pub struct Server {
     pub election_ms_max: u64,
+    /// Changes the configuration at each start.
+    pub edit: fn(&mut MetaConfig),
     pub source: Option<Arc<dyn StatusSource>>,
 }
 
@@ -66,6 +68,7 @@ fn program(index: usize, server: Arc<Mutex<Server>>) -> Program {
             ..MetaConfig::example()
         };
         config.timers.election_ms_max = server.lock().election_ms_max;
+        (server.lock().edit)(&mut config);
         Box::pin(async move {
             let running = MetaServer::start_with_key(disk, config, keys::of(KeyRole::Server)).await.unwrap();
             server.lock().source = Some(running.status_source());
@@ -89,8 +92,9 @@ impl Stage {
         pohmelfs::runtime::simulated::simulate(seed);
         has_keys.then(keys::begin);
         let network = Network::install();
-        let servers =
-            timers.map(|election_ms_max| Arc::new(Mutex::new(Server { election_ms_max, source: None })));
+        let servers = timers.map(|election_ms_max| {
+            Arc::new(Mutex::new(Server { election_ms_max, edit: |_| (), source: None }))
+        });
         let host = |i: usize| Host::new(&network, &format!("meta-{}", i + 1), program(i, servers[i].clone()));
         let mut hosts: Vec<Host> = (0..META).map(host).collect();
         hosts.push(Host::new(&network, "clients", Box::new(|_disk| Box::pin(std::future::pending()))));
@@ -118,7 +122,7 @@ impl Stage {
 
     /// Starts a server that waits to be added.
     pub fn start_newcomer(&mut self) {
-        let server = Arc::new(Mutex::new(Server { election_ms_max: SHORT, source: None }));
+        let server = Arc::new(Mutex::new(Server { election_ms_max: SHORT, edit: |_| (), source: None }));
         self.servers.insert(NEWCOMER, server.clone());
         self.hosts.push(Host::new(
             &self.network,

@@ -159,6 +159,9 @@ fn golden_meta_messages() {
             super::sessions::requests(),
             super::tiers::requests(spec()),
             super::snapshots::flushes_below(),
+            super::background::requests(),
+            vec![MetaRequest::MakeRoom],
+            super::machines::requests(),
         ]
         .concat(),
     );
@@ -223,6 +226,9 @@ fn golden_meta_messages() {
             super::snapshots::replies(),
             super::feed::replies(),
             vec![super::tiers::reply()],
+            super::background::replies(),
+            vec![MetaReply::MakingRoom(true)],
+            super::machines::replies(),
         ]
         .concat(),
     );
@@ -307,6 +313,7 @@ fn golden_peer_messages() {
 
 #[test]
 fn golden_data_messages() {
+    use crate::wire::compose::{Composed, Composition, Destination, Piece, Span};
     let id = block().id;
     let requests = vec![
         DataRequest::Put { id, checksum: Checksum(7) },
@@ -320,6 +327,15 @@ fn golden_data_messages() {
         DataRequest::PutChunk { block: block(), index: 3, from: Some(NodeId(300)) },
         DataRequest::GetChunk { block: block(), index: 3 },
         DataRequest::Assemble { block: block() },
+        DataRequest::Compose(Box::new(Composition {
+            id,
+            len: 300,
+            spans: vec![Span { block: block(), range: 1..9, pieces: vec![Piece { from: 2, len: 3, to: 4 }] }],
+            inline: vec![Piece { from: 5, len: 6, to: 7 }],
+            destination: Destination { group: block().group, keepers: vec![NodeId(300)], may_borrow: true },
+        })),
+        DataRequest::PutComposed { block: block(), may_borrow: true },
+        DataRequest::Disk { path: "/a".into(), order: crate::wire::disks::DiskOrder::GiveUp },
     ];
     for request in &requests {
         let is_write =
@@ -337,6 +353,19 @@ fn golden_data_messages() {
         DataReply::Directory(super::recovery::directory_drain()),
         DataReply::StateAccepted(true),
         DataReply::Held,
+        DataReply::Composed(Composed {
+            checksum: Checksum(7),
+            parallel_max: 2,
+            rate_max: 300,
+            is_busy: true,
+        }),
+        DataReply::Disk(crate::wire::disks::DiskAnswer {
+            has_changed: true,
+            is_known: true,
+            is_readable: false,
+            directories: vec!["/a".into()],
+            owner: (300, 7),
+        }),
     ];
     freeze("DataReply", "data_reply", "src/base/wire/data.rs", replies);
 }

@@ -13,9 +13,13 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[cfg(test)]
+mod background;
+#[cfg(test)]
 mod delegations;
 #[cfg(test)]
 mod feed;
+#[cfg(test)]
+pub(crate) mod machines;
 #[cfg(test)]
 mod messages;
 #[cfg(test)]

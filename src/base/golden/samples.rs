@@ -378,6 +378,8 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(backup.map(Op::Backup));
     all.extend(super::sessions::steps().map(Op::Sessions));
     all.extend(super::tiers::steps().map(Op::Tiers));
+    all.push(Op::LimitRate(Some(1 << 20)));
+    all.extend(super::machines::steps().map(Op::Machines));
     all
 }
 

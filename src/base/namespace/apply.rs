@@ -96,6 +96,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         }
         Op::Tiers(step) => super::tiers::step(txn, *step),
         Op::Sessions(step) => clients::step(txn, at, step),
+        Op::Machines(step) => super::machines::step(txn, step),
         Op::RaiseLevel(level) => ops::level::raise(txn, at, *level),
         Op::Rights(step) => ops::rights::step(txn, at, step),
         Op::Restore(step) => restore::steps::restore(txn, at, step),
@@ -103,6 +104,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
         Op::Upkeep(step) => ops::recovery::recovery(txn, at, step),
         Op::EndClaims(claims) => ops::claim::end(txn, claims),
+        &Op::LimitRate(limit) => super::rate_limit::set(txn, limit),
         &Op::Sign { node, from, to } => super::signatures::sign(txn, node, from, to),
         Op::Abandon(blocks) => super::uploads::abandon(txn, blocks),
         Op::Space(step) => space::step(txn, at, step),

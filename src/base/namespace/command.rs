@@ -109,6 +109,12 @@ pub enum Op {
     /// Sets the tier of a data server or of a directory.
     #[doc(hidden)]
     Tiers(crate::types::TierStep),
+    /// Limits the bytes a second of each data server's background work. `None`: they follow its disks.
+    #[doc(hidden)]
+    LimitRate(Option<u64>),
+    /// A change of the shared settings, of maintenance, or of the reserved ids.
+    #[doc(hidden)]
+    Machines(crate::types::machines::MachineStep),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -164,8 +170,10 @@ impl Op {
             Self::Restore(RestoreStep::Begin { .. } | RestoreStep::End { .. }) => (Level(2), 0),
             Self::Tiers(_) => (Level::TIERS, 0),
             Self::Upkeep(_) => (Level::UPKEEP, 0),
+            Self::LimitRate(_) => (Level::AUTO_RATE, 0),
             Self::EndClaims(claims) => (Level::CLAIMS, size_of_val(claims.as_slice())),
             Self::Rights(_) => (Level::RIGHTS, 0),
+            Self::Machines(_) => (Level::MACHINES, 0),
             Self::Rewrite(RewriteStep::Swap { pieces, .. }) => (Level::POLICIES, 48 * pieces.len()),
             Self::Rewrite(RewriteStep::Order(_) | RewriteStep::Adopt(_) | RewriteStep::Release(_)) => {
                 (Level::POLICIES, 0)

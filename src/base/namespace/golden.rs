@@ -11,6 +11,7 @@ use super::acl::{Extended, Named};
 use super::clients::records as clients;
 use super::dentry::HashRule;
 use super::locks::{LockCount, StoredLock, Waiting};
+use super::machines;
 use super::ops::fixture::Bench;
 use super::restore::{Lineage, Restored};
 use super::routes::Route;
@@ -206,6 +207,7 @@ fn of_files_and_servers() -> Vec<Sample> {
         of("", &Group { group: GroupId(1), members: vec![NodeId(2), NodeId(3)] }),
         of("", &Reclaim { group: GroupId(1) }),
         of("", &super::signatures::Signature(300)),
+        of("", &super::rate_limit::RateIsAuto(true)),
         of("", &super::backrefs::NameCount(2)),
         of("", &super::backrefs::Crawl(InodeId(3), Cookie(4))),
         of("", &super::writers::Writer),
@@ -272,6 +274,7 @@ fn values() -> Vec<Sample> {
     all.push(of("", &super::sorted::Target(InodeId(300))));
     all.push(of("", &golden::objects::access_key()));
     all.extend(client_samples());
+    all.extend(machine_samples());
 
     // The cookies of names. The hash uses a different algorithm for each range of lengths, so each range has
     // a sample.
@@ -281,6 +284,14 @@ fn values() -> Vec<Sample> {
         all.push((format!("cookie of a name of {len} bytes"), home.0.to_be_bytes().to_vec()));
     }
     all
+}
+
+fn machine_samples() -> [Sample; 3] {
+    [
+        of("", &golden::machines::settings()),
+        of("", &machines::Maintenance(Timestamp(5))),
+        of("", &machines::Reservation(golden::machines::address())),
+    ]
 }
 
 fn client_samples() -> [Sample; 4] {
@@ -327,6 +338,7 @@ const TABLES: &[(u8, &str)] = &[
     (keys::CRAWL[0], "crawl of names"),
     (keys::WRITER, "writer"),
     (keys::LABEL[0], "label"),
+    (keys::MACHINES, "shared settings"),
     (keys::SORTED, "sorted name"),
     (keys::ACCESS_KEY, "access key"),
     (keys::FEED, "mark"),
@@ -419,6 +431,7 @@ fn golden_keys() {
         ("revoked key", keys::revoked(19).to_vec()),
         ("signature", keys::signature(NodeId(10)).to_vec()),
         ("label", keys::LABEL.to_vec()),
+        ("shared settings", machines::SETTINGS.to_vec()),
         ("sorted name", keys::sorted(InodeId(2), b"a/")),
         ("access key", keys::access_key("n")),
         ("lineage", keys::LINEAGE.to_vec()),
@@ -441,7 +454,10 @@ fn golden_keys() {
         ("tier", keys::tier(InodeId(20))),
         ("clone count", keys::clone_count(InodeId(4096 + 22))),
         ("time of a retained block", keys::retained_at(id)),
+        ("kind of the rate limit", keys::RATE_IS_AUTO.to_vec()),
         ("backups", keys::BACKUPS.to_vec()),
+        ("maintenance", machines::key(machines::MAINTENANCE, NodeId(10))),
+        ("reserved id", machines::key(machines::RESERVATION, NodeId(10))),
         ("lapsed session", keys::clients::key(keys::clients::LAPSED, 6).to_vec()),
         ("lapsed locks", keys::clients::key(keys::clients::LOCKS, 14).to_vec()),
         ("eviction", keys::clients::key(keys::clients::EVICTION, 6).to_vec()),

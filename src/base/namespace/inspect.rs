@@ -260,7 +260,7 @@ pub fn orphans(view: &dyn View, after: Option<InodeId>, limit: usize) -> Result<
     })
 }
 
-fn block_id(key: &[u8]) -> Option<BlockId> {
+pub(super) fn block_id(key: &[u8]) -> Option<BlockId> {
     Some(BlockId { session: SessionId(keys::first(key)?), index: keys::second(key)? })
 }
 

@@ -28,6 +28,8 @@ mod holdings;
 mod inspect;
 mod locks;
 mod lookup;
+#[doc(hidden)]
+pub mod machines;
 mod mount_queries;
 mod object_notes;
 mod object_queries;
@@ -36,6 +38,7 @@ mod ops;
 mod partial;
 mod policies;
 mod query;
+mod rate_limit;
 mod recorder;
 mod restore;
 mod retained;
@@ -48,6 +51,8 @@ mod sorted;
 #[doc(hidden)]
 pub mod space;
 mod store;
+#[doc(hidden)]
+pub mod summaries;
 mod tenancy;
 #[doc(hidden)]
 pub mod tiers;
@@ -90,6 +95,8 @@ pub use policies::{policy_of, tiered_policy_of};
 pub use query::query;
 #[doc(hidden)]
 pub use query::room_for_files;
+#[doc(hidden)]
+pub use rate_limit::is_rate_auto;
 pub use recorder::Recorder;
 pub use restore::{DumpRecord, Restored, dump_record, lineage, why_not_empty};
 #[doc(hidden)]

@@ -13,6 +13,7 @@ mod facts;
 mod form;
 mod moves;
 mod older_clients;
+mod returns;
 mod tiers;
 
 #[doc(hidden)]
@@ -24,6 +25,8 @@ pub use facts::{Facts, Size, Space, domain_count};
 pub use form::{form_groups, form_groups_in};
 pub use moves::{Plan, call_back, newcomers, plan, thin_out};
 pub use older_clients::hide_classes;
+#[doc(hidden)]
+pub use returns::{Places, reinstate};
 #[doc(hidden)]
 pub use tiers::wanted_classes;
 

@@ -19,8 +19,8 @@ const MOVES_MAX: usize = 256;
 const WAITING_MAX: usize = 256;
 /// A plan has at most this many splits, because each split is a command that reads all groups.
 const SPLITS_MAX: usize = 16;
-/// One server fetches at most this many groups at a time. So when an urgent repair needs that server, no more
-/// than this many groups are ahead of the repair.
+/// One server fetches at most this many groups at a time, and as many again that have no redundancy left. It
+/// serves those first, so a second failure does not wait for the repair of the first.
 const INCOMING_MAX: usize = 8;
 /// For a rebalance, one server fetches at most this many groups at a time. The limit is below
 /// [`INCOMING_MAX`], to leave room for repairs.
@@ -58,10 +58,7 @@ pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
     planner.plan.uneven_len =
         Tier::ALL.map(|tier| planner.uneven_len(tier)).into_iter().fold(0, u64::saturating_add);
     let mut jobs = facts.jobs(map);
-    jobs.sort_by_cached_key(|(group, job)| {
-        let running = map.members(group.group).filter(|m| m.state.answers()).count();
-        ((running + 1).saturating_sub(group.group.class().needed()), *job)
-    });
+    jobs.sort_by_cached_key(|(group, job)| (margin(map, group), *job));
     for (group, _) in jobs {
         if !planner.is_complete() && !planner.shrink(group) {
             planner.mend(group);
@@ -72,6 +69,12 @@ pub fn plan(map: &ClusterMap, facts: &Facts) -> Plan {
         Tier::ALL.into_iter().for_each(|tier| planner.rebalance(tier));
     }
     planner.plan
+}
+
+/// How many of its running members a group must lose before its blocks cannot be read.
+fn margin(map: &ClusterMap, group: &Group) -> usize {
+    let running = map.members(group.group).filter(|m| m.state.answers()).count();
+    (running + 1).saturating_sub(group.group.class().needed())
 }
 
 /// Makes `node` a stayer again in the groups that it is leaving; the newest stayer of each leaves instead.
@@ -141,6 +144,21 @@ fn with_stayer(map: &ClusterMap, group: &Group, new: NodeId, old: Option<NodeId>
     Group { group: group.group, members: stayers.into_iter().chain(leavers).chain(old).collect() }
 }
 
+/// The bytes that each server reads for the groups that have lost a member.
+fn outgoing(map: &ClusterMap, facts: &Facts) -> BTreeMap<NodeId, u64> {
+    let mut outgoing = BTreeMap::new();
+    for group in map.groups.values().filter(|group| group.members.iter().any(|m| facts.lost.contains(m))) {
+        let stayers = map.stayers(group);
+        let new_count = if is_coded(group) { 0 } else { group.members.len() - stayers.len() };
+        let sources = stayers.iter().rev().skip(new_count).filter(|node| !facts.lost.contains(node));
+        let len = facts.size(group.group).len * group.group.class().needed() as u64;
+        for node in sources.clone() {
+            *outgoing.entry(*node).or_default() += len / sources.clone().count() as u64;
+        }
+    }
+    outgoing
+}
+
 struct Planner<'a> {
     map: &'a ClusterMap,
     facts: &'a Facts,
@@ -148,6 +166,8 @@ struct Planner<'a> {
     kept: BTreeMap<NodeId, u64>,
     /// Number of groups that each server fetches.
     incoming: BTreeMap<NodeId, usize>,
+    /// Bytes that each server reads for the repair of lost servers.
+    outgoing: BTreeMap<NodeId, u64>,
     /// The servers that had room at the start of the plan, by failure domain.
     roomy: BTreeMap<Option<&'a DomainLabel>, Vec<NodeId>>,
     /// Number of groups that must wait, because the server chosen for them already fetches [`INCOMING_MAX`]
@@ -173,7 +193,17 @@ impl<'a> Planner<'a> {
             }
         }
         let (roomy, planned, plan) = Default::default();
-        let mut planner = Self { map, facts, kept, incoming, roomy, waiting_count: 0, planned, plan };
+        let mut planner = Self {
+            map,
+            facts,
+            kept,
+            incoming,
+            outgoing: outgoing(map, facts),
+            roomy,
+            waiting_count: 0,
+            planned,
+            plan,
+        };
         for &node in facts.takers.keys() {
             if planner.has_room(node, 1) {
                 planner.roomy.entry(planner.domain(node)).or_default().push(node);
@@ -317,7 +347,9 @@ impl<'a> Planner<'a> {
         let successor = old.and_then(|old| self.facts.orders.drains.get(&old)?.successor);
         let fitting =
             candidates.iter().copied().filter(|node| !needs_room(*node) || self.has_room(*node, len));
-        let is_busy = |node: NodeId| len > 0 && self.incoming(node) >= INCOMING_MAX;
+        let is_urgent = job == Job::Repair && margin(self.map, group) == 1;
+        let incoming_max = if is_urgent { 2 * INCOMING_MAX } else { INCOMING_MAX };
+        let is_busy = |node: NodeId| len > 0 && self.incoming(node) >= incoming_max;
         let best = fitting.min_by_key(|&node| {
             let (shares, fullness) = (self.neighbours(group, node, old), self.fullness(node, len));
             // If the emptiest server is busy, a repair prefers a fuller server that is not busy and has room
@@ -325,7 +357,12 @@ impl<'a> Planner<'a> {
             // Only a repair is urgent enough to be worth that cost.
             let is_spare = job == Job::Repair && !is_busy(node) && fullness <= SPARE_FULLNESS_MAX;
             let place = (shares, Reverse(self.facts.tier(node)));
-            (place, !is_leaver(node), Some(node) != successor, !is_spare, fullness, self.kept(node), node)
+            // Last copies go to as many servers as possible.
+            let queue = (!is_spare, if is_urgent && is_spare { self.incoming(node) } else { 0 });
+            // The disks of a source are busy already, so what it reads counts like what it writes.
+            let read_len = self.outgoing.get(&node).copied().filter(|_| is_spare).unwrap_or(0);
+            let load = self.fullness(node, len + read_len);
+            (place, !is_leaver(node), Some(node) != successor, queue, load, self.kept(node), node)
         });
         match best {
             Some(new) if is_busy(new) => self.waiting_count += 1,

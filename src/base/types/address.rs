@@ -37,6 +37,13 @@ impl FromStr for NodeAddress {
 }
 
 impl NodeAddress {
+    /// The name or IP address, without port and brackets.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn host(&self) -> &str {
+        self.0.rsplit_once(':').map_or(&*self.0, |(host, _)| host).trim_matches(['[', ']'])
+    }
+
     /// Parses addresses that are separated by commas. Spaces around them do not count.
     ///
     /// # Errors

@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-use super::{GroupId, Tier};
+use super::GroupId;
 
 /// Bits of a group's id that number the groups of one class.
 const NUMBER_BITS: u32 = 24;
@@ -26,6 +26,35 @@ const POSSIBLE: &str = "write `default`, 1 to 5 for replicas, or K+M for erasure
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct StorageClass(u8);
+
+/// The kind of disks that a data server has.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+#[serde(rename_all = "lowercase")]
+pub enum Tier {
+    /// For all files.
+    #[default]
+    Standard,
+    /// Only for files whose policy asks for it.
+    Fast,
+}
+
+#[doc(hidden)]
+impl Tier {
+    pub const ALL: [Self; 2] = [Self::Standard, Self::Fast];
+
+    #[must_use]
+    pub const fn fast_if(is_fast: bool) -> Self {
+        if is_fast { Self::Fast } else { Self::Standard }
+    }
+}
+
+impl fmt::Display for Tier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(if *self == Self::Fast { "fast" } else { "standard" })
+    }
+}
 
 /// An erasure code: any `data_count` of its shards give the block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -85,10 +85,19 @@ impl Level {
     /// From this level on, data servers and directories have tiers.
     #[doc(hidden)]
     pub const TIERS: Self = Self(6);
+    /// Data servers that know this level compose blocks for the rewriter, whatever the cluster's level is.
+    #[doc(hidden)]
+    pub const COMPOSING: Self = Self(6);
     /// From this level on, a silent session lapses: its client may take its locks, replies and open files
     /// into its next session. Operators may evict clients.
     #[doc(hidden)]
     pub const LAPSES: Self = Self(6);
+    /// From this level on, the rate of background work follows the disks, unless an operator limits it.
+    #[doc(hidden)]
+    pub const AUTO_RATE: Self = Self(6);
+    /// From this level on, the state has the shared settings, maintenance, and reserved ids.
+    #[doc(hidden)]
+    pub const MACHINES: Self = Self(6);
     /// The newest level that this program knows.
     pub const NEWEST: Self = Self(6);
 }

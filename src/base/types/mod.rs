@@ -26,6 +26,8 @@ mod ids;
 mod key;
 mod level;
 mod lock;
+#[doc(hidden)]
+pub mod machines;
 mod name;
 #[doc(hidden)]
 pub mod objects;
@@ -43,6 +45,8 @@ pub mod snapshots;
 pub mod space;
 mod state_hash;
 #[doc(hidden)]
+pub mod summary;
+#[doc(hidden)]
 mod tier;
 mod time;
 mod token;
@@ -56,6 +60,8 @@ pub use capacity::{Storage, fitting};
 pub use claim::Claim;
 #[doc(hidden)]
 pub use claim::{ClaimKind, RangeClaim, overlap};
+#[doc(hidden)]
+pub use class::Tier;
 pub use class::{Code, StorageClass};
 pub use cluster::{
     Capacity, ClusterMap, DataNode, DomainLabel, Group, Layout, MetaNode, NodeAddress, NodeLoad, NodeState,
@@ -97,7 +103,7 @@ pub use resend::{Expected, Resent};
 pub use shard::RUN_LEN;
 pub use state_hash::{StateHash, Tally};
 #[doc(hidden)]
-pub use tier::{StoragePolicy, StoragePolicyOf, Tier, TierOrder, TierRule, TierStep};
+pub use tier::{StoragePolicy, StoragePolicyOf, TierOrder, TierRule, TierStep};
 pub use time::Timestamp;
 pub use token::{RightsStep, Scope, Signing, SigningKey, Token};
 pub use update::{

@@ -88,6 +88,10 @@ impl Orders {
     /// The lowest allowed `rate_max`. Even at this rate, fetching a block takes only a few seconds. So if an
     /// operator raises the limit, the new value takes effect soon.
     pub const RATE_MIN: u64 = 1 << 20;
+    /// Without an operator's limit, the bytes a second for each disk of a server. A spinning disk reaches a
+    /// quarter more with whole blocks, and twelve disks leave a third of a 10 Gbit link.
+    #[doc(hidden)]
+    pub const RATE_PER_DISK: u64 = 64 << 20;
 }
 
 impl Default for Orders {

@@ -15,7 +15,7 @@ use super::{BlockId, BlockRef, Checksum, Code};
 /// the shard's number. No whole block has the mark, because a session counts its blocks upwards and never
 /// gets that far.
 const MARK: u8 = 0xec;
-const INDEX_MASK: u64 = (1 << 48) - 1;
+pub(super) const INDEX_MASK: u64 = (1 << 48) - 1;
 /// The erasure code works on runs of this many bytes. Each run is coded independently of the others.
 #[doc(hidden)]
 pub const RUN_LEN: u32 = 64;

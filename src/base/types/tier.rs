@@ -1,37 +1,8 @@
 //! Tiers: fast data servers, and the directories whose files they keep (decision 0070).
 
-use std::fmt;
-
 use serde::{Deserialize, Serialize};
 
-use super::{InodeId, Layout, NodeId, Policy, PolicyOf, StorageClass};
-
-/// The kind of disks that a data server has.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
-#[serde(rename_all = "lowercase")]
-pub enum Tier {
-    /// For all files.
-    #[default]
-    Standard,
-    /// Only for files whose policy asks for it.
-    Fast,
-}
-
-impl Tier {
-    pub const ALL: [Self; 2] = [Self::Standard, Self::Fast];
-
-    #[must_use]
-    pub const fn fast_if(is_fast: bool) -> Self {
-        if is_fast { Self::Fast } else { Self::Standard }
-    }
-}
-
-impl fmt::Display for Tier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(if *self == Self::Fast { "fast" } else { "standard" })
-    }
-}
+use super::{InodeId, Layout, NodeId, Policy, PolicyOf, StorageClass, Tier};
 
 /// The tier of the files below a directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::compose::{Composed, Composition};
+use super::disks::{DiskAnswer, DiskOrder};
 use super::recovery::{DirectoryDrain, DirectoryOrder};
 use crate::types::{BlockId, BlockRef, Capacity, Checksum, NodeId};
 
@@ -68,6 +70,16 @@ pub enum DataRequest {
     /// Like `Put`, with the chunks that the server holds in place of a payload.
     #[doc(hidden)]
     Assemble { block: BlockRef },
+    /// Make a new block from ranges of others, and store it on its keepers. Answered by
+    /// [`DataReply::Composed`].
+    #[doc(hidden)]
+    Compose(Box<Composition>),
+    /// Like `Put`, for a replica or shard that another data server has composed.
+    #[doc(hidden)]
+    PutComposed { block: BlockRef, may_borrow: bool },
+    /// Change the directories of the running server. Answered by [`DataReply::Disk`].
+    #[doc(hidden)]
+    Disk { path: String, order: DiskOrder },
 }
 
 /// State of one replica.
@@ -108,4 +120,10 @@ pub enum DataReply {
     /// To `PutChunk`: the chunk is in memory, which promises nothing.
     #[doc(hidden)]
     Held,
+    /// To `Compose`.
+    #[doc(hidden)]
+    Composed(Composed),
+    /// To `Disk`.
+    #[doc(hidden)]
+    Disk(DiskAnswer),
 }

@@ -10,14 +10,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::{
     BlockId, BlockRef, Claim, ClusterId, ClusterMap, Cred, Epoch, FsError, FsResult, InodeId, Level,
-    LogIndex, MetaNode, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, PolicyOf, Query, QueryReply,
-    Records, RequestId, RestoreStep, SessionId, Timestamp, Unreferenced, Update, UpdateResult,
+    LogIndex, NodeAddress, NodeId, NodeReport, NodeSpec, NodeState, PolicyOf, Query, QueryReply, Records,
+    RequestId, RestoreStep, SessionId, Timestamp, Unreferenced, Update, UpdateResult,
 };
 
 use super::claims::ClaimsRequest;
 pub use super::data::{DataReply, DataRequest, ReplicaState};
 use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
+pub use super::peers::{DiskRoom, Introduction, Process, Pulse};
 use super::recovery::{Duties, Home, Order, Ordered, Report};
 use super::rights::{RightsRequest, Trust};
 pub use super::topic::Topic;
@@ -237,6 +238,17 @@ pub enum MetaRequest {
     /// Like `Register`, for a data server of the fast tier.
     #[doc(hidden)]
     RegisterFast { spec: NodeSpec, cluster: Option<ClusterId> },
+    #[doc(hidden)]
+    Background(super::background::BackgroundRequest),
+    /// A writer has found the data servers full. Answered by [`MetaReply::MakingRoom`].
+    #[doc(hidden)]
+    MakeRoom,
+    /// An operator adds, maintains or retires a machine.
+    #[doc(hidden)]
+    Machines(crate::types::machines::MachineRequest),
+    /// The configuration of the metadata server `node` differs from the settings of the cluster.
+    #[doc(hidden)]
+    Configured { node: NodeId, settings: crate::types::machines::Settings },
 }
 
 /// Maximum number of troubles in one report of a data server.
@@ -568,6 +580,14 @@ pub enum MetaReply {
     Unclosed { files: Vec<InodeId>, reply: bytes::Bytes },
     #[doc(hidden)]
     TieredPolicy(crate::types::StoragePolicyOf),
+    #[doc(hidden)]
+    Background(super::background::BackgroundReply),
+    /// To `MakeRoom`: true if space may be freed soon, so that another attempt is worthwhile.
+    #[doc(hidden)]
+    MakingRoom(bool),
+    /// The id of a new server, and the settings of the cluster.
+    #[doc(hidden)]
+    Reserved { node: NodeId, settings: crate::types::machines::Settings },
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a
@@ -630,57 +650,4 @@ pub enum PeerRequest {
     Introduce,
     /// The asked server's current condition. Answered by a [`Pulse`].
     Pulse(Process),
-}
-
-/// Identifies a process of a metadata server. If a machine was copied, two processes run under one id and
-/// differ in `life`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Process {
-    /// Its id.
-    pub node: NodeId,
-    /// Its address, by its own configuration.
-    pub address: NodeAddress,
-    /// A random number, chosen when the process started.
-    pub life: u64,
-}
-
-/// The report that each metadata server gives the others about itself every second.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[doc(alias = "PeerHealth")]
-pub struct Pulse {
-    /// The process that answers.
-    pub process: Process,
-    /// Its wall clock.
-    pub clock: Timestamp,
-    /// Its disk; none: not known yet.
-    pub disk: Option<DiskRoom>,
-    /// The address that the answering server uses to reach the asking server.
-    pub calls: NodeAddress,
-    /// True if a second process with the id of the asking server answers at the address `calls`.
-    pub is_double: bool,
-    /// True if, as far as this server knows, most metadata servers have a full disk.
-    pub are_full: bool,
-}
-
-/// Space on the disk of a metadata server, in bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct DiskRoom {
-    /// Identifies the disk: equal for servers that share one; 0: not known.
-    pub disk: u64,
-    /// Free space.
-    pub free: u64,
-    /// The free space that this server needs in order to remove files. If most metadata servers have less
-    /// free space than their reserve, no new files can be made.
-    pub reserve: u64,
-}
-
-/// Identity of a metadata server, as it reports it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Introduction {
-    /// The server's id, name and address, as configured.
-    pub server: MetaNode,
-    /// The cluster that the server belongs to, if known.
-    pub cluster: Option<ClusterId>,
-    /// True if the server has no log: it was never a member, or its disk is new.
-    pub is_empty: bool,
 }

@@ -66,6 +66,7 @@ metrics! {
     META_SESSIONS = "pohmelfs_meta_sessions", Gauge, "Live sessions.";
     META_INODES = "pohmelfs_meta_inodes", Gauge, "Inodes in the namespace.";
     META_EPOCH = "pohmelfs_meta_map_epoch", Gauge, "Epoch of the cluster map.";
+    META_SCANNED = "pohmelfs_meta_scanned_blocks_total", Counter, "Records of blocks read for listings and summaries.";
     DATA_TOTAL = "pohmelfs_data_directory_total_bytes", Gauge, "Size of a directory's filesystem; label: directory.";
     DATA_FREE = "pohmelfs_data_directory_free_bytes", Gauge, "Bytes that new blocks may still take; label: directory.";
     DATA_DIRECTORY_OK = "pohmelfs_data_directory_ok", Gauge, "1 if a directory works, else 0; label: directory.";
@@ -77,6 +78,7 @@ metrics! {
     DATA_CORRUPT = "pohmelfs_data_corrupt_total", Counter, "Bad copies of blocks found.";
     DATA_MENDED = "pohmelfs_data_mended_total", Counter, "Bad or missing copies replaced by good ones.";
     DATA_RECLAIMED = "pohmelfs_data_reclaimed_total", Counter, "Blocks deleted because nothing refers to them.";
+    DATA_LISTED = "pohmelfs_data_listed_records_total", Counter, "Summaries and records of blocks compared with the metadata.";
     DATA_IN_FLIGHT = "pohmelfs_data_in_flight", Gauge, "Requests in flight.";
     DATA_LACKING = "pohmelfs_data_lacking_blocks", Gauge, "Blocks that this data server is known to lack.";
     DATA_COMPARED = "pohmelfs_data_compared", Gauge, "1 if it has compared all its blocks since it was last away, else 0.";

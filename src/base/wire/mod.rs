@@ -3,8 +3,14 @@
 //! Holds: input is not trusted; every length is checked against its limit before memory is allocated for it.
 //! Not here: sockets (`net`), and how requests are carried out (`meta`, `data`).
 
+#[doc(hidden)]
+pub mod background;
 pub mod claims;
+#[doc(hidden)]
+pub mod compose;
 mod data;
+#[doc(hidden)]
+pub mod disks;
 pub mod dump;
 mod error;
 pub mod frame;
@@ -16,6 +22,7 @@ pub mod message;
 pub mod metric;
 pub mod needs;
 pub mod owners;
+mod peers;
 mod program;
 pub mod recovery;
 pub mod rights;

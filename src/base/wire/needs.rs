@@ -5,6 +5,7 @@
 //! Not here: which files a confined key may use (`types/uses`, `namespace/confinement`), and the need of each
 //! update (`types/description`).
 
+use super::background::BackgroundRequest;
 use super::claims::{ClaimsRequest, Peek};
 use super::message::{ChangeRequest, DataRequest, MetaRequest, Topic};
 use super::owners::OwnerRequest;
@@ -76,7 +77,7 @@ impl Need {
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
             MetaRequest::Claims(ClaimsRequest::End(_)) | MetaRequest::Abandon(_) => Self::Write,
             MetaRequest::Past { .. } | MetaRequest::Feed(_) => Self::Read,
-            MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) => Self::Write,
+            MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::MakeRoom => Self::Write,
             MetaRequest::Owner(OwnerRequest::WritesBack) => Self::WholeRead,
             MetaRequest::Owner(OwnerRequest::Records { .. }) => Self::WholeWrite,
             // The reply contains records, which may show files that a confined key must not see. So the key
@@ -88,10 +89,15 @@ impl Need {
             | MetaRequest::Show(
                 Topic::Activity | Topic::History | Topic::Files { .. } | Topic::Usage { .. },
             ) => Self::WholeRead,
+            MetaRequest::Background(BackgroundRequest::Summaries { .. } | BackgroundRequest::IsRateAuto) => {
+                Self::Server
+            }
+            MetaRequest::Background(BackgroundRequest::SetRateAuto) => Self::Admin,
             MetaRequest::Check
             | MetaRequest::Blocks { .. }
             | MetaRequest::Fates { .. }
             | MetaRequest::Members(_)
+            | MetaRequest::Machines(_)
             | MetaRequest::Dump(_)
             | MetaRequest::Backup(_)
             | MetaRequest::Restore(_)
@@ -105,6 +111,7 @@ impl Need {
             | MetaRequest::Reclaimed { .. }
             | MetaRequest::Grace { .. }
             | MetaRequest::Replaced { .. }
+            | MetaRequest::Configured { .. }
             | MetaRequest::Troubles { .. }
             | MetaRequest::Report(_)
             | MetaRequest::Homes { .. }
@@ -181,11 +188,14 @@ impl Need {
             DataRequest::Put { .. } | DataRequest::PutChunk { .. } | DataRequest::Assemble { .. } => {
                 Self::Write
             }
-            DataRequest::GetChunk { .. } => Self::Server,
+            DataRequest::GetChunk { .. } | DataRequest::Compose(_) | DataRequest::PutComposed { .. } => {
+                Self::Server
+            }
             DataRequest::Stat { .. }
             | DataRequest::Verify { .. }
             | DataRequest::List { .. }
             | DataRequest::AcceptState
+            | DataRequest::Disk { .. }
             | DataRequest::Directory { .. } => Self::Admin,
         }
     }
@@ -220,6 +230,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Status
         | MetaRequest::Accepted
         | MetaRequest::FilesFree
+        | MetaRequest::MakeRoom
         | MetaRequest::Policy(_)
         | MetaRequest::TieredPolicy(_)
         | MetaRequest::Show(_)
@@ -233,6 +244,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Blocks { .. }
         | MetaRequest::Fates { .. }
         | MetaRequest::Members(_)
+        | MetaRequest::Machines(_)
         | MetaRequest::Dump(_)
         | MetaRequest::Backup(_)
         | MetaRequest::Restore(_)
@@ -245,10 +257,12 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Reclaimed { .. }
         | MetaRequest::Grace { .. }
         | MetaRequest::Replaced { .. }
+        | MetaRequest::Configured { .. }
         | MetaRequest::Troubles { .. }
         | MetaRequest::Report(_)
         | MetaRequest::History(_)
         | MetaRequest::Level
+        | MetaRequest::Background(_)
         | MetaRequest::Homes { .. } => Vec::new(),
     }
 }
@@ -287,6 +301,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         | MetaRequest::Status
         | MetaRequest::Accepted
         | MetaRequest::FilesFree
+        | MetaRequest::MakeRoom
         | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::End(_))
         | MetaRequest::Abandon(_)
         | MetaRequest::Peek(Peek::Tell(..))

@@ -54,7 +54,7 @@ pub(super) fn node_of(status: &ClusterStatus, word: &str) -> Result<NodeId, Fail
     let meta = status.meta.iter().find(|m| m.name == word);
     meta.map(|m| m.node).or(data.map(|d| d.node)).ok_or_else(|| {
         Failure::usage(format!(
-            "no server is called {word:?}: `pohmelfs cluster members` lists names and ids"
+            "no server is called {word:?}: `pohmelfs cluster members` lists names and ids, and `pohmelfs cluster retire` takes a host"
         ))
     })
 }
@@ -80,6 +80,17 @@ pub(super) async fn take_out(
             json,
         );
     }
+    let deadline = waiting.timeout.and_then(|timeout| runtime::now().checked_add(timeout));
+    let name = await_removal(operator, node, deadline).await?;
+    tell(&ordered, &format!("data server {name} is removed, and its directories can be wiped"), json)
+}
+
+/// Waits until a drained server is removed, and returns its name.
+pub(super) async fn await_removal(
+    operator: &mut Operator,
+    node: NodeId,
+    deadline: Option<Instant>,
+) -> Result<String, Failure> {
     note_background();
     let began = runtime::now();
     let (mut answered, mut told): (Instant, (Instant, String)) = (began, (began, String::new()));
@@ -89,8 +100,7 @@ pub(super) async fn take_out(
             Ok(status) => {
                 answered = runtime::now();
                 if let Some(server) = find(&status, node).filter(|server| server.state == "removed") {
-                    let end = format!("data server {} is removed, and its machine can be wiped", server.name);
-                    return tell(&ordered, &end, json);
+                    return Ok(server.name.clone());
                 }
                 // The leader's list of drains may be newer than the list of servers. Then a finished drain is
                 // no longer listed, while its server is not yet shown as removed. A drain that was called off
@@ -112,7 +122,7 @@ pub(super) async fn take_out(
             Err(failure) if answered.elapsed() > SILENCE_MAX => return Err(failure),
             Err(_) => {}
         }
-        if waiting.timeout.is_some_and(|timeout| began.elapsed() >= timeout) {
+        if deadline.is_some_and(|deadline| runtime::now() >= deadline) {
             return Err(Failure::new(format!(
                 "the drain has not ended yet, and goes on: see `pohmelfs workers`, or call it off with `pohmelfs cluster drain {node} --cancel`"
             )));

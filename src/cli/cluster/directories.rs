@@ -22,7 +22,7 @@ use crate::wire::recovery::{DirectoryDrain, DirectoryOrder, Ordered};
 /// Longest wait for an answer: the server may have to write into each of its directories.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 const EMPTY: &str =
-    "the directory is empty: take it out of `directories`, restart the server, and then remove the disk";
+    "the directory is empty: to free its disk, run `pohmelfs disk remove` with its path on the server's host";
 
 /// The operator's order for one directory.
 pub(super) struct Drain<'a> {
@@ -85,33 +85,46 @@ impl Drain<'_> {
             );
         }
         note_background();
-        let began = runtime::now();
-        let (mut answered, mut told) = (began, began);
-        while self.waiting.timeout.is_none_or(|timeout| began.elapsed() < timeout) {
-            match self.ask(client, node, DirectoryOrder::Look).await {
-                Ok(drain) if drain.is_retired => return tell(&ordered, EMPTY, self.json),
-                Ok(drain) if !drain.was_leaving => {
-                    return Err(Failure::new("the drain was called off: the directory stays"));
-                }
-                Ok(drain) => {
-                    answered = runtime::now();
-                    if told.elapsed() >= TELL {
-                        text::note(&format!("{}\n", text::shown(describe(&drain, &first).as_bytes())));
-                        told = answered;
-                    }
-                }
-                Err(error) if answered.elapsed() > SILENCE_MAX => {
-                    return Err(Failure::new(error.to_string()));
-                }
-                // The server may be restarting.
-                Err(_) => {}
-            }
-            runtime::sleep(LOOK).await;
-        }
-        Err(Failure::new(
-            "the drain has not ended yet, and goes on: see `pohmelfs workers`, or call it off with `pohmelfs cluster drain` and --cancel",
-        ))
+        await_drained(&first, self.waiting.timeout, async || {
+            self.ask(client, node, DirectoryOrder::Look).await
+        })
+        .await?;
+        tell(&ordered, EMPTY, self.json)
     }
+}
+
+/// Calls `look` until the directory is empty, and prints the progress since `first`.
+pub(in crate::cli) async fn await_drained(
+    first: &DirectoryDrain,
+    timeout: Option<Duration>,
+    look: impl AsyncFn() -> Result<DirectoryDrain, RpcError>,
+) -> Result<(), Failure> {
+    let began = runtime::now();
+    let (mut answered, mut told) = (began, began);
+    while timeout.is_none_or(|timeout| began.elapsed() < timeout) {
+        match look().await {
+            Ok(drain) if drain.is_retired => return Ok(()),
+            Ok(drain) if !drain.was_leaving => {
+                return Err(Failure::new("the drain was called off: the directory stays"));
+            }
+            Ok(drain) => {
+                answered = runtime::now();
+                if told.elapsed() >= TELL {
+                    text::note(&format!("{}\n", text::shown(describe(&drain, first).as_bytes())));
+                    told = answered;
+                }
+            }
+            Err(error) if answered.elapsed() > SILENCE_MAX => {
+                return Err(Failure::new(error.to_string()));
+            }
+            // The server may be restarting.
+            Err(_) => {}
+        }
+        runtime::sleep(LOOK).await;
+    }
+    Err(Failure::new(
+        "the drain has not ended yet, and goes on: see `pohmelfs workers`, or call it off with `pohmelfs cluster drain` and --cancel",
+    ))
 }
 
 fn describe(drain: &DirectoryDrain, first: &DirectoryDrain) -> String {

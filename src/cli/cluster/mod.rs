@@ -7,6 +7,7 @@
 
 mod data_servers;
 mod directories;
+pub(super) mod hosts;
 mod older_clients;
 mod older_state;
 mod operator;
@@ -31,10 +32,11 @@ use crate::wire::members::{MembersOutcome, MembersRequest, Refusal};
 use crate::wire::recovery::{DirectoryOrder, Order};
 use crate::wire::status::ClusterStatus;
 use data_servers::{Waiting, node_of, take_out};
+pub(super) use directories::await_drained;
 use operator::PAUSE;
 pub use operator::{Operator, Outcome};
 pub(super) use policy::{PolicyArgs, policy};
-pub(super) use workers::{WorkersArgs, workers};
+pub(super) use workers::{WorkersArgs, refuse, tell, workers};
 
 /// After a change, the list of members is read again until it shows the change, at most this many times.
 const LOOKS_MAX: usize = 30;
@@ -45,6 +47,8 @@ const CATCH_UP_MAX: Duration = Duration::from_secs(600);
 #[command(after_help = "\
 Examples:
   pohmelfs cluster members
+  pohmelfs cluster retire host4                   removes a whole machine
+  pohmelfs cluster maintenance host2 --for 2h
   pohmelfs cluster add 4 meta-4:7001 --promote
   pohmelfs cluster replace 3 4 meta-4:7001        meta-3 is lost for good
   pohmelfs cluster remove 5
@@ -53,8 +57,7 @@ Examples:
   pohmelfs cluster upgrade                        when every server runs the new program
   pohmelfs cluster label \"build farm\"
 
-A new data server joins by itself. A new metadata server is started first, with `join = true` in its configuration, an \
-empty directory and a node id that was never used. Every command can be repeated: a change is not made twice.")]
+`pohmelfs init --join` adds or replaces a machine. Every command can be repeated: a change is not made twice.")]
 pub(super) struct ClusterArgs {
     #[command(subcommand)]
     command: Command,
@@ -166,6 +169,20 @@ Examples:
         #[command(flatten)]
         waiting: Waiting,
     },
+    /// Remove all servers of a running or dead machine, and wait until its blocks have moved away
+    #[command(after_help = "\
+Examples:
+  pohmelfs cluster retire host4
+  pohmelfs cluster retire host2 --successor host5 --no-wait
+
+The blocks keep moving if this command is interrupted.")]
+    Retire(hosts::RetireArgs),
+    /// Announce that a machine will be away, so that its blocks are not copied meanwhile
+    #[command(after_help = "\
+Examples:
+  pohmelfs cluster maintenance host2 --for 2h
+  pohmelfs cluster maintenance host2 --cancel")]
+    Maintenance(hosts::MaintenanceArgs),
     /// Make another voter the leader
     #[command(after_help = "\
 Examples:
@@ -260,6 +277,8 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             let (request, outcome) = operator.transfer_leader(node).await?;
             (outcome, request)
         }
+        Command::Retire(retire) => return retire.run(operator, args.json).await,
+        Command::Maintenance(maintenance) => return maintenance.run(operator, args.json).await,
         Command::AcceptOlderState => return older_state::accept(global, args.json).await,
         Command::Upgrade => {
             let status = operator.look().await?;
@@ -279,8 +298,7 @@ pub(super) async fn run(global: &Global, args: &ClusterArgs) -> Result<ExitCode,
             let client = connect(global, ClientOptions::default()).await?;
             let set = client.set_label(label).await;
             client.close().await;
-            set?;
-            return Ok(ExitCode::SUCCESS);
+            return Ok(set.map(|_| ExitCode::SUCCESS)?);
         }
     };
     printer.show_outcome(&outcome, &wanted).await

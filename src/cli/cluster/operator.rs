@@ -162,7 +162,7 @@ impl Operator {
     }
 
     /// The status of the cluster. Prefers the answer of a server that knows a leader.
-    pub(super) async fn look(&mut self) -> Result<ClusterStatus, Failure> {
+    pub(in crate::cli) async fn look(&mut self) -> Result<ClusterStatus, Failure> {
         let status = status::ask(&self.channels).await?;
         // Add new members to `channels`, because the servers that were given at first may leave the cluster.
         // The leader comes first, so that no server has to forward the request.
@@ -207,7 +207,7 @@ impl Operator {
     }
 
     /// Sends a request to one server after another, the leader first, until one answers.
-    pub(super) async fn send(&mut self, request: &MetaRequest) -> Result<MetaReply, Failure> {
+    pub(in crate::cli) async fn send(&mut self, request: &MetaRequest) -> Result<MetaReply, Failure> {
         let bytes = codec::encode(request).map_err(Failure::new)?;
         let deadline = runtime::now() + CHANGE_TIMEOUT;
         let leaderless = runtime::now() + LEADERLESS_MAX;
@@ -233,7 +233,9 @@ impl Operator {
                     }
                     Err(e) => e,
                 };
-                if let (RpcError::Refused { .. }, MetaRequest::Order(_)) = (&error, request) {
+                if let (RpcError::Refused { .. }, MetaRequest::Order(_) | MetaRequest::Machines(_)) =
+                    (&error, request)
+                {
                     return Err(Failure::new(format!(
                         "{address} does not know this command: install this program on all metadata servers, then run `pohmelfs cluster upgrade` ({error})"
                     )));

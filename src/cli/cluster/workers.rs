@@ -16,7 +16,9 @@ use super::super::{Failure, Global};
 use super::operator::{Operator, PAUSE};
 use crate::config::units;
 use crate::runtime;
-use crate::types::Job;
+use crate::types::{Job, Orders};
+use crate::wire::background::BackgroundRequest;
+use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::{Order, Ordered};
 use crate::wire::status::{UpkeepStatus, WorkStatus};
 
@@ -55,12 +57,20 @@ enum WorkersCommand {
         job: Job,
     },
     /// Set the rate limit for each data server's block fetches, and for rewrites
-    #[command(after_help = "Examples:\n  pohmelfs workers limit 128MiB       the limit of a new cluster")]
+    #[command(
+        after_help = "Examples:\n  pohmelfs workers limit 50MiB\n  pohmelfs workers limit auto       as in a new cluster"
+    )]
     Limit {
-        /// Bytes per second, such as 50MiB
+        /// Bytes per second, such as 50MiB; or auto, which follows the number of each server's disks
         #[arg(value_parser = rate)]
-        rate: u64,
+        rate: Rate,
     },
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Rate {
+    Auto,
+    Fixed(u64),
 }
 
 fn job(word: &str) -> Result<Job, String> {
@@ -70,9 +80,11 @@ fn job(word: &str) -> Result<Job, String> {
     })
 }
 
-fn rate(word: &str) -> Result<u64, &'static str> {
-    units::bytes(word.to_ascii_lowercase().trim_end_matches("/s"))
-        .ok_or("give bytes per second, such as 50MiB")
+fn rate(word: &str) -> Result<Rate, &'static str> {
+    match word.to_ascii_lowercase().trim_end_matches("/s") {
+        "auto" => Ok(Rate::Auto),
+        size => units::bytes(size).map(Rate::Fixed).ok_or("give bytes per second, such as 50MiB, or auto"),
+    }
 }
 
 pub(in crate::cli) async fn workers(global: &Global, args: &WorkersArgs) -> Result<ExitCode, Failure> {
@@ -80,7 +92,13 @@ pub(in crate::cli) async fn workers(global: &Global, args: &WorkersArgs) -> Resu
     let (order, effect) = match args.command {
         Some(WorkersCommand::Pause { job }) => (Order::Pause(job), format!("the {} is paused", job.name())),
         Some(WorkersCommand::Resume { job }) => (Order::Resume(job), format!("the {} goes on", job.name())),
-        Some(WorkersCommand::Limit { rate }) => (Order::Limit(rate), limit(rate)),
+        Some(WorkersCommand::Limit { rate: rate @ Rate::Fixed(len) }) => (Order::Limit(len), limit(rate)),
+        Some(WorkersCommand::Limit { rate: Rate::Auto }) => {
+            return match operator.send(&MetaRequest::Background(BackgroundRequest::SetRateAuto)).await? {
+                MetaReply::Ordered(ordered) => tell(&ordered, &limit(Rate::Auto), args.json),
+                other => Err(Failure::new(format!("unexpected answer {other:?}"))),
+            };
+        }
         None => {
             let upkeep = look(&mut operator).await?;
             print(&if args.json {
@@ -114,7 +132,7 @@ async fn look(operator: &mut Operator) -> Result<UpkeepStatus, Failure> {
 }
 
 /// Prints the answer to an order, with the `effect` that the order has if it was accepted.
-pub(super) fn tell(ordered: &Ordered, effect: &str, json: bool) -> Result<ExitCode, Failure> {
+pub(in crate::cli) fn tell(ordered: &Ordered, effect: &str, json: bool) -> Result<ExitCode, Failure> {
     let word = match ordered {
         Ordered::Done => "done",
         Ordered::Already => "already so",
@@ -133,7 +151,7 @@ pub(super) fn tell(ordered: &Ordered, effect: &str, json: bool) -> Result<ExitCo
 }
 
 /// Ends a command whose change was refused.
-pub(super) fn refuse(reason: &str, json: bool) -> Result<ExitCode, Failure> {
+pub(in crate::cli) fn refuse(reason: &str, json: bool) -> Result<ExitCode, Failure> {
     if !json {
         return Err(Failure::new(reason));
     }
@@ -141,8 +159,16 @@ pub(super) fn refuse(reason: &str, json: bool) -> Result<ExitCode, Failure> {
     text::end(print(&told), ExitCode::FAILURE)
 }
 
-fn limit(rate: u64) -> String {
-    format!("each data server fetches at most {}/s", text::size(rate, false))
+fn limit(rate: Rate) -> String {
+    let size = |rate| text::size(rate, false);
+    match rate {
+        Rate::Fixed(rate) => format!("each data server fetches at most {}/s", size(rate)),
+        Rate::Auto => format!(
+            "each data server fetches at most {}/s, or {}/s for each of its disks if that is more",
+            size(Orders::default().rate_max),
+            size(Orders::RATE_PER_DISK)
+        ),
+    }
 }
 
 fn time_left(work: &WorkStatus) -> Option<HumanDuration> {
@@ -185,5 +211,5 @@ fn render(upkeep: &UpkeepStatus, width: Option<u16>) -> String {
             }
         }
     }
-    out + &limit(upkeep.rate_max) + "\n"
+    out + &limit(if upkeep.rate_is_auto { Rate::Auto } else { Rate::Fixed(upkeep.rate_max) }) + "\n"
 }

@@ -13,7 +13,7 @@ use super::service::FileArgs;
 use super::{files, gateway};
 use crate::cli::keys::own::of_server;
 use crate::cli::{Failure, Global, logging, text};
-use crate::config::{Detail, Machine, Plan, STATE_DIRECTORY};
+use crate::config::{DataConfig, Detail, Machine, Plan, STATE_DIRECTORY, fast};
 
 const EXAMPLE_HEADER: &str = "\
 # A cluster of one machine, which only that machine reaches:
@@ -21,6 +21,7 @@ const EXAMPLE_HEADER: &str = "\
 # For several machines, `pohmelfs init --hosts A,B,C` writes the files.
 #
 # A machine may have [meta], [data] or both. A key after `#` shows its default.
+# A part [fast] with `directories` adds a data server for the fast disks.
 # A part [s3] adds an S3 gateway. Its keys are the flags of `pohmelfs s3`.
 # Sizes and times stand in quotes: \"4GiB\", \"10s\".
 ";
@@ -70,9 +71,13 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
             EXAMPLE_HEADER.to_owned() + &plan.machines().map_err(Failure::new)?[0].to_toml(Detail::Explained)
         }
         Command::Check { file, source, json } => {
-            let machine = files::load(file.as_ref().unwrap_or(&source.config), &source.set)?;
+            let (machine, fast) =
+                files::load_with_fast(file.as_ref().unwrap_or(&source.config), &source.set)?;
             check_keys(&machine)?;
-            let (mut values, mut text) = (json!(machine), understood(&machine));
+            let (mut values, mut text) = (json!(machine), understood(&machine, fast.as_ref()));
+            if let Some(fast) = fast {
+                values["fast"] = json!(fast);
+            }
             if let Some(settings) = gateway::settings(file.as_ref().unwrap_or(&source.config), &source.set)? {
                 let lines = String::from_iter(
                     settings.iter().map(|(key, value)| format!("{key} = {}\n", json!(value))),
@@ -84,7 +89,8 @@ pub(in crate::cli) fn run(global: &Global, args: &ConfigArgs) -> Result<ExitCode
         }
         Command::Directories(source) => {
             let mut lines = String::new();
-            for server in files::load(&source.config, &source.set)?.servers() {
+            let (machine, fast) = files::load_with_fast(&source.config, &source.set)?;
+            for server in machine.servers_with(fast.as_ref()) {
                 lines.extend(
                     server
                         .directories
@@ -115,10 +121,10 @@ fn check_keys(machine: &Machine) -> Result<(), Failure> {
 
 /// The text of `config check`: every key of the configuration with its value, then the verdict. The verdict
 /// comes last, so that it stays on the screen.
-fn understood(machine: &Machine) -> String {
-    let mut text =
-        format!("{}\n# The configuration is fine. It runs:\n", machine.to_toml(Detail::All).trim_start());
-    for server in machine.servers() {
+fn understood(machine: &Machine, fast: Option<&DataConfig>) -> String {
+    let keys = machine.to_toml(Detail::All) + &fast.map(fast::to_toml).unwrap_or_default();
+    let mut text = format!("{}\n# The configuration is fine. It runs:\n", keys.trim_start());
+    for server in machine.servers_with(fast) {
         text += &format!("#   the {} {}, reached at {}\n", server.part.title(), server.name, server.address);
     }
     text

@@ -1,16 +1,18 @@
 //! How commands read and write the configuration file of a machine.
 //!
 //! Holds: an existing file with another configuration is never replaced, because that file may be the only
-//! record of a cluster's disks.
+//! record of a cluster's disks. It may gain servers.
 
 use std::io::Write;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::Path;
 
 use crate::cli::Failure;
-use crate::config::{Detail, Founding, MACHINE_FILE, Machine, Source};
+use crate::config::draft::Draft;
+use crate::config::{DataConfig, Detail, Founding, MACHINE_FILE, Machine, Source};
 use crate::types::NodeAddress;
 
-const HEADER: &str = "\
+pub(super) const HEADER: &str = "\
 # `pohmelfs serve --config FILE` runs the servers of this file.
 # `pohmelfs config example` explains every key.
 ";
@@ -18,11 +20,19 @@ const HEADER: &str = "\
 /// Loads a configuration file. The environment variables of this process and the `--set` flags in `set`
 /// override its values.
 pub(super) fn load(file: &Path, set: &[(String, String)]) -> Result<Machine, Failure> {
+    load_with_fast(file, set).map(|(machine, _)| machine)
+}
+
+/// As [`load`], and also returns the data server of the fast disks.
+pub(in crate::cli) fn load_with_fast(
+    file: &Path,
+    set: &[(String, String)],
+) -> Result<(Machine, Option<DataConfig>), Failure> {
     let name = file.display();
     if matches!(file.try_exists(), Ok(false)) {
         return Err(Failure::usage(format!("{name} does not exist: `pohmelfs init` writes a configuration")));
     }
-    Machine::load(&Source { flags: set.to_vec(), ..Source::file_and_env(file) }).map_err(|error| {
+    Machine::load_with_fast(&Source { flags: set.to_vec(), ..Source::file_and_env(file) }).map_err(|error| {
         let (text, prefix) = (error.to_string(), format!("{name}: "));
         if !file.is_file() || std::fs::File::open(file).is_err() {
             return Failure::usage(text);
@@ -45,10 +55,10 @@ pub(in crate::cli) fn own_cluster() -> Result<Option<Vec<NodeAddress>>, Failure>
     Ok(Some(machine.cluster().into_iter().map(NodeAddress).collect()))
 }
 
-/// Whether `file` still has to be written. Fails if the file exists with another configuration.
-pub(super) fn is_new(file: &Path, machine: &Machine, founding: Founding) -> Result<bool, Failure> {
+/// Fails if the file exists with another configuration.
+fn require_same(file: &Path, machine: &Machine, founding: Founding) -> Result<(), Failure> {
     if file.symlink_metadata().is_err() {
-        return Ok(true);
+        return Ok(());
     }
     // `Machine::load` resolves the key's path against the directory of `file`. Do the same for `machine`, so
     // that the two configurations can be compared.
@@ -57,7 +67,7 @@ pub(super) fn is_new(file: &Path, machine: &Machine, founding: Founding) -> Resu
     let source = Source { file: Some(file.to_owned()), ..Source::default() };
     match Machine::load(&source) {
         Ok(there) if there == loaded && Founding::load(&source).is_ok_and(|there| there == founding) => {
-            Ok(false)
+            Ok(())
         }
         _ => Err(Failure::new(format!(
             "{} exists with other contents: edit it, or move it away; nothing was changed",
@@ -66,23 +76,56 @@ pub(super) fn is_new(file: &Path, machine: &Machine, founding: Founding) -> Resu
     }
 }
 
+/// The file for `machine`. Fails if it exists with another configuration.
+pub(super) fn draft(file: &Path, machine: &Machine, founding: Founding) -> Result<Draft, Failure> {
+    require_same(file, machine, founding)?;
+    let text = HEADER.to_owned() + &machine.to_toml(Detail::Changed) + &founding.to_toml();
+    Draft::open(file, text).map_err(Failure::usage)
+}
+
 /// Writes a new file durably, and makes its directory.
 pub(super) fn write(file: &Path, machine: &Machine, founding: Founding) -> Result<(), Failure> {
-    if !is_new(file, machine, founding)? {
+    save(&draft(file, machine, founding)?)
+}
+
+/// Writes a draft durably, whole or not at all. An existing file keeps its owner and mode.
+pub(super) fn save(draft: &Draft) -> Result<(), Failure> {
+    if draft.stored.as_ref() == Some(&draft.text) {
         return Ok(());
     }
-    let text = HEADER.to_owned() + &machine.to_toml(Detail::Changed) + &founding.to_toml();
-    file.parent().map_or(Ok(()), std::fs::create_dir_all).map_err(cannot("make the directory of", file))?;
-    let mut opened = std::fs::File::create_new(file).map_err(cannot("write", file))?;
-    let written = opened.write_all(text.as_bytes()).and_then(|()| opened.sync_all());
-    if written.is_err() {
-        std::fs::remove_file(file).map_err(cannot("remove the incomplete", file))?;
-    }
-    written.map_err(cannot("write", file))
+    let write = || {
+        let file = if draft.stored.is_some() {
+            draft.path.canonicalize()
+        } else {
+            std::path::absolute(&draft.path)
+        }?;
+        let folder = file.parent().unwrap_or(&file);
+        std::fs::create_dir_all(folder)?;
+        let locked = std::fs::File::open(folder)?;
+        // `pohmelfs disk` takes the same lock. NFS cannot lock a directory, and the comparison works without.
+        let _ = rustix::fs::flock(&locked, rustix::fs::FlockOperation::LockExclusive);
+        if Draft::open(&file, String::new()).map_err(std::io::Error::other)?.stored != draft.stored {
+            return Err(std::io::Error::other("it has changed meanwhile: repeat the command"));
+        }
+        let new = folder.join(format!(".pohmelfs-{:x}.new", crate::runtime::random_u64()));
+        let mut opened = std::fs::File::create_new(&new)?;
+        let mut fill = || {
+            if draft.stored.is_some() {
+                let old = file.metadata()?;
+                fchown(&opened, Some(old.uid()), Some(old.gid()))?;
+                opened.set_permissions(old.permissions())?;
+            }
+            opened.write_all(draft.text.as_bytes())?;
+            opened.sync_all().and_then(|()| std::fs::rename(&new, &file))
+        };
+        fill().or_else(|error| std::fs::remove_file(&new).and(Err(error)))?;
+        locked.sync_all()
+    };
+    write().map_err(cannot("write", &draft.path))
 }
 
 /// Turns the error of a call on `path` into "cannot VERB PATH: REASON".
-pub(super) fn cannot(verb: &str, path: &Path) -> impl Fn(std::io::Error) -> Failure {
+pub(in crate::cli) fn cannot(verb: &str, path: &Path) -> impl Fn(std::io::Error) -> Failure {
     move |error| Failure::new(format!("cannot {verb} {}: {error}", path.display()))
 }
 

@@ -1,4 +1,5 @@
 //! `pohmelfs init`: writes the files of a new cluster, or sets this machine up as one of its hosts.
+//! `join` adds a machine to a cluster that runs.
 //!
 //! Holds: the same command can be run again; a cluster gets keys unless the command asks for none.
 
@@ -7,9 +8,11 @@ use std::process::ExitCode;
 
 use clap::Args;
 
+use super::join::{Join, JoinArgs};
 use super::{files, systemd};
 use crate::cli::keys::folder::{ADMIN, FOLDER, Folder};
 use crate::cli::{Failure, Global, text};
+use crate::config::draft::Draft;
 use crate::config::{Founding, Host, MACHINE_FILE, Machine, Plan, STATE_DIRECTORY};
 use crate::net;
 use crate::types::NodeAddress;
@@ -20,19 +23,25 @@ Examples:
   pohmelfs init --hosts host1,host2,host3           writes all files here
   pohmelfs init --hosts host1,host2,host3 --start --key host1.key
   pohmelfs init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --data-dirs /disk1,/disk2
+  pohmelfs init --join host1 --start --key host4.key       adds this machine
+  pohmelfs init --join host1 --start --key host5.key --replace host2
+  pohmelfs init --join host1 --start --fast-dirs /nvme     on a member too
 
 Give --start on each host, as root, with its key from `pohmelfs keys init`.
 Each host gets a data server, and the first three a metadata server too.
-A host uses the ports 7000, 7010, 7020 and 7050; HOST:PORT moves all four.")]
+A host uses the ports 7000, 7010, 7020 and 7050, and for fast disks
+7030 and 7060; HOST:PORT moves all of them.")]
 pub(in crate::cli) struct InitArgs {
     /// Names or IP addresses of the machines, separated by commas, in the same order on each machine
-    #[arg(long, required = true, num_args = 1..)]
+    #[arg(long, required_unless_present = "join", conflicts_with_all = ["join", "meta", "replace", "domain", "shared"], num_args = 1..)]
     hosts: Vec<String>,
+    #[command(flatten)]
+    joining: JoinArgs,
     /// Write only the file of this machine, to /etc/pohmelfs, and start its service, now and at every boot
     #[arg(long)]
     start: bool,
-    /// With --start: which of the hosts is this machine [default: the host whose address is local]
-    #[arg(long, value_name = "HOST", requires = "start")]
+    /// With --start or --join: this machine [default: the local one of the hosts, or the name of the key]
+    #[arg(long, value_name = "HOST")]
     this: Option<Host>,
     /// Use no keys: anyone who can connect has full access
     #[arg(long)]
@@ -46,8 +55,11 @@ pub(in crate::cli) struct InitArgs {
     /// Where each machine stores blocks: a directory for each disk, separated by commas
     #[arg(long, value_name = "DIRS", value_delimiter = ',', default_value = STATE_DIRECTORY)]
     data_dirs: Vec<PathBuf>,
+    /// The same for the fast disks of each machine, which get a data server of their own
+    #[arg(long, value_name = "DIRS", value_delimiter = ',')]
+    fast_dirs: Vec<PathBuf>,
     /// Keep removed files for this time, such as 1d
-    #[arg(long, value_name = "TIME", value_parser = text::period)]
+    #[arg(long, value_name = "TIME", value_parser = text::period, conflicts_with = "join")]
     trash: Option<std::time::Duration>,
 }
 
@@ -57,6 +69,12 @@ impl InitArgs {
         founding.trash = self.trash;
         founding
     }
+
+    fn draft(&self, file: &Path, machine: &Machine) -> Result<Draft, Failure> {
+        let mut draft = files::draft(file, machine, self.founding())?;
+        draft.add_fast(&self.fast_dirs, |fast| fast.node).map_err(Failure::usage)?;
+        Ok(draft)
+    }
 }
 
 pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<ExitCode, Failure> {
@@ -65,6 +83,21 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         meta_directory: args.meta_dir.clone(),
         data_directories: args.data_dirs.clone(),
     };
+    if let Some(disk) = args.fast_dirs.iter().find(|disk| args.data_dirs.contains(disk)) {
+        return Err(Failure::usage(format!(
+            "{} is in --fast-dirs and in --data-dirs: choose one",
+            disk.display()
+        )));
+    }
+    if !args.joining.join.is_empty() {
+        let (out, this) = ((!args.start).then_some(&*args.out), args.this.as_ref());
+        let join =
+            Join { args: &args.joining, plan, fast_disks: &args.fast_dirs, this, out, no_keys: args.no_keys };
+        return Box::pin(join.run(global)).await;
+    }
+    if args.this.is_some() && !args.start {
+        return Err(Failure::usage("--this needs --start or --join"));
+    }
     let machines = plan.machines().map_err(Failure::usage)?;
     if global.key_file.is_some() && (args.no_keys || !args.start) {
         return Err(Failure::usage("--key needs --start, and cannot be combined with --no-keys"));
@@ -73,7 +106,8 @@ pub(in crate::cli) async fn run(global: &Global, args: &InitArgs) -> Result<Exit
         systemd::check()?;
         let own = &machines[own_index(&plan.hosts, args.this.as_ref()).await?];
         let key = (!args.no_keys).then(|| systemd::read_key(global.key_file.as_deref())).transpose()?;
-        let states = systemd::start(own.clone(), args.founding(), key).await?;
+        let own = own.clone().with_key(Path::new(if key.is_some() { systemd::KEY_FILE } else { "" }));
+        let states = systemd::start(&args.draft(Path::new(MACHINE_FILE), &own)?, key).await?;
         format!(
             "Wrote {MACHINE_FILE} and started the service pohmelfs.\n{states}\nOnce that is done on every host, as root:\n  pohmelfs status\n  pohmelfs mount /mnt\n"
         )
@@ -96,15 +130,15 @@ fn write_all(hosts: &[Host], machines: &[Machine], args: &InitArgs) -> Result<St
     for (host, machine) in hosts.iter().zip(machines) {
         let key = if args.no_keys { PathBuf::new() } else { name(host, "key") };
         let (path, machine) = (args.out.join(name(host, "toml")), machine.clone().with_key(&key));
-        files::is_new(&path, &machine, args.founding())?;
-        planned.push((path, machine));
+        planned.push(args.draft(&path, &machine)?);
     }
     let mut commands = String::new();
-    for (path, machine) in &planned {
-        files::write(path, machine, args.founding())?;
-        commands += &format!("  pohmelfs serve --config {}\n", files::quoted(path));
+    for draft in &planned {
+        files::save(draft)?;
+        commands += &format!("  pohmelfs serve --config {}\n", files::quoted(&draft.path));
     }
-    let disks = args.data_dirs.iter().filter(|disk| *disk != Path::new(STATE_DIRECTORY));
+    let disks =
+        args.data_dirs.iter().chain(&args.fast_dirs).filter(|disk| *disk != Path::new(STATE_DIRECTORY));
     commands
         .extend(disks.map(|disk| format!("Each host needs the directory {} first.\n", files::quoted(disk))));
     commands +=

@@ -4,9 +4,10 @@
 //! Not here: what happens within such a process (`cli/serve`).
 
 pub(super) mod configure;
-mod files;
+pub(super) mod files;
 mod gateway;
 pub(super) mod init;
+mod join;
 mod process;
 pub(super) mod service;
 mod systemd;

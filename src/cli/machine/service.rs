@@ -20,6 +20,8 @@ use crate::runtime::{self, Backoff, Instant};
 /// does not flood the log, and begins anew once the server has run for as long as the longest pause.
 const PAUSE: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
 
+const FAST_FLAG: &str = "--fast";
+
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +29,7 @@ Examples:
   pohmelfs serve --config host1.toml
   pohmelfs serve --config host1.toml --set meta.limits.cache_bytes=4GiB
 
-The parts [meta], [data] and [s3] of the file each run as a process.
+The parts [meta], [data], [fast] and [s3] of the file each run as a process.
 A server that ends is started again; the others go on meanwhile.")]
 pub(in crate::cli) struct ServiceArgs {
     #[command(flatten)]
@@ -48,15 +50,21 @@ pub(super) struct FileArgs {
 pub(in crate::cli) fn run(global: &Global, args: &ServiceArgs) -> Result<ExitCode, Failure> {
     logging::start(global, "info").map_err(Failure::usage)?;
     let FileArgs { config, set } = &args.source;
-    let machine = files::load(config, set)?;
+    let (machine, fast) = files::load_with_fast(config, set)?;
     if !config.is_file() {
         return Err(Failure::usage(format!(
             "{} must be a regular file: each server reads it at its start",
             config.display()
         )));
     }
-    let mut processes: Vec<Process> =
-        machine.servers().map(|server| Process::new(global, server, config)).collect();
+    let mut processes: Vec<Process> = machine
+        .servers_with(fast.as_ref())
+        .into_iter()
+        .map(|server| Process::new(global, server, config))
+        .collect();
+    if let Some(process) = processes.last_mut().filter(|_| fast.is_some()) {
+        process.command.arg(FAST_FLAG);
+    }
     for process in &mut processes {
         process.command.args(set.iter().map(|(key, value)| format!("--set={key}={value}")));
     }
@@ -103,7 +111,8 @@ async fn keep_running(processes: &mut [Process], server_count: usize) -> Result<
         if process.server.part == Part::Data && index < server_count {
             // Turn `forget_missing` off for all later starts. That option makes the data server give up
             // directories that are missing, which an automatic restart must never do.
-            process.command.arg("--set=forget_missing=false");
+            let part = if process.command.get_args().any(|arg| arg == FAST_FLAG) { "fast." } else { "" };
+            process.command.arg(format!("--set={part}forget_missing=false"));
         }
     }
     let first = Schedule { start: runtime::now(), pause: Duration::ZERO, cannot_start: false };

@@ -12,11 +12,12 @@ use super::process::{LOOK_GAP, why_not_ready};
 use crate::cli::Failure;
 use crate::cli::keys::folder::write_secret;
 use crate::cli::keys::own::of_server;
-use crate::config::{Founding, MACHINE_FILE, Machine, STATE_DIRECTORY};
+use crate::config::draft::Draft;
+use crate::config::{MACHINE_FILE, STATE_DIRECTORY, Server};
 use crate::{net, runtime};
 
 const UNIT: &str = "pohmelfs.service";
-const KEY_FILE: &str = "/etc/pohmelfs/server.key";
+pub(super) const KEY_FILE: &str = "/etc/pohmelfs/server.key";
 const USER: &str = "pohmelfs";
 /// If a server answers but is still not ready after this time, it probably waits for other machines.
 const READY_WAIT: Duration = Duration::from_secs(2);
@@ -54,26 +55,34 @@ pub(super) fn read_key(given: Option<&Path>) -> Result<Vec<u8>, Failure> {
     Ok(net::read_secret(file)?)
 }
 
-/// Installs `machine` as the configuration of this machine, and starts the service. Returns a line about the
-/// state of each server.
-pub(super) async fn start(
-    machine: Machine,
-    founding: Founding,
-    key: Option<Vec<u8>>,
-) -> Result<String, Failure> {
-    let machine = &if key.is_some() { machine.with_key(Path::new(KEY_FILE)) } else { machine };
-    let file = Path::new(MACHINE_FILE);
-    let is_new = files::is_new(file, machine, founding)?;
-    let directories: Vec<_> = machine.servers().flat_map(|server| server.directories).collect();
-    let mut disks = directories.iter().filter_map(|directory| directory.parent());
-    if let Some(disk) = disks.find(|disk| !disk.is_dir() && *disk != Path::new(STATE_DIRECTORY)) {
-        return Err(Failure::usage(format!(
-            "{} is not a directory: mount its disk, or make it",
-            disk.display()
-        )));
+/// Fails unless the directories of new servers can be made in `disks`.
+pub(super) fn require_disks<'d>(disks: impl IntoIterator<Item = &'d Path>) -> Result<(), Failure> {
+    match disks.into_iter().find(|disk| !disk.is_dir() && *disk != Path::new(STATE_DIRECTORY)) {
+        Some(disk) => {
+            Err(Failure::usage(format!("{} is not a directory: mount its disk, or make it", disk.display())))
+        }
+        None => Ok(()),
     }
-    run(Command::new("install").args(["-d", "-m", "750", "-o", USER, "-g", USER]).args(&directories))?;
-    files::write(file, machine, founding)?;
+}
+
+/// Installs `draft` as the configuration of this machine, and starts the service. Returns a line about the
+/// state of each server.
+pub(super) async fn start(draft: &Draft, key: Option<Vec<u8>>) -> Result<String, Failure> {
+    let (machine, fast) = draft.load().map_err(Failure::usage)?;
+    let (file, is_new, servers) = (&draft.path, draft.stored.is_none(), machine.servers_with(fast.as_ref()));
+    // A running server has its directories, and one of them may be missing because its disk is not mounted.
+    let mut directories = Vec::new();
+    for server in &servers {
+        if is_new || why_not_ready(server).await.is_err() {
+            directories.extend(&server.directories);
+        }
+    }
+    require_disks(directories.iter().filter_map(|directory| directory.parent()))?;
+    let all_run = directories.is_empty();
+    if !all_run {
+        run(Command::new("install").args(["-d", "-m", "750", "-o", USER, "-g", USER]).args(&directories))?;
+    }
+    files::save(draft)?;
     if is_new {
         // The service and the commands of all users must be able to read the file, whatever root's umask is.
         std::fs::set_permissions(file, std::fs::Permissions::from_mode(0o644))
@@ -87,16 +96,16 @@ pub(super) async fn start(
     // `systemctl enable` also makes systemd reload the unit files. So systemd learns which disks the service
     // must wait for.
     run(Command::new("systemctl").args(["enable", UNIT]))?;
-    run(Command::new("systemctl").args([if is_new { "restart" } else { "start" }, UNIT]))?;
-    states(machine).await
+    run(Command::new("systemctl").args([if all_run { "start" } else { "restart" }, UNIT]))?;
+    states(&servers).await
 }
 
-async fn states(machine: &Machine) -> Result<String, Failure> {
+async fn states(servers: &[Server]) -> Result<String, Failure> {
     let (began, mut lines) = (runtime::now(), String::new());
-    for server in machine.servers() {
+    for server in servers.iter().filter(|server| !server.http_listen.is_empty()) {
         let name = &server.name;
         lines += &loop {
-            match why_not_ready(&server).await {
+            match why_not_ready(server).await {
                 Ok(None) => break format!("  {name} is ready\n"),
                 // Do not print why the server is not ready. That text is worded as a failure, and would alarm
                 // a person who starts the cluster for the first time.

@@ -1,60 +1,89 @@
-//! Copies ranges of files into one new block, for the rewriter of the metadata leader.
+//! Copies ranges of files into one new block, for the rewriter: through a data server, or this client.
 //!
-//! Holds: the block is returned only when all its replicas or shards are stored. Not here: swapping the new
-//! block into the files.
+//! Holds: the block is returned only when all its replicas or shards are stored, and is given up otherwise.
+//! Not here: swapping the new block into the files.
 
 use std::ops::Range;
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures::{StreamExt, stream};
 
 use super::super::ClientError;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
 use crate::namespace::rewrite::Rewrite;
-use crate::types::{BlockRef, ExtentSource};
+use crate::runtime;
+use crate::types::{BlockRef, DataNode, ExtentSource, FsError, Level};
+use crate::wire::RpcError;
+use crate::wire::compose::{Composed, Composition, Destination, Piece, Span, copy_pieces};
+use crate::wire::message::{DataReply, DataRequest};
 
 /// Two ranges of a block are read in one request if the gap between them is at most this many bytes.
 const GAP_MAX: u32 = 32 << 10;
 /// The maximum number of simultaneous reads. Most reads are short.
 const READS_IN_FLIGHT: usize = 8;
-
-/// One read of an old block.
-struct Span {
-    block: BlockRef,
-    range: Range<u32>,
-    /// The wanted ranges of the old block, each with its offset in the new one.
-    wanted: Vec<(Range<u32>, u32)>,
-}
+/// The longest wait for a data server that composes a block.
+const COMPOSE_MAX: Duration = Duration::from_secs(60);
+/// How long a block that may borrow waits for the deletion of the blocks that earlier ones have replaced, and
+/// the pause between its attempts.
+const REPAYMENT_MAX: Duration = Duration::from_secs(5);
+const REPAYMENT_PAUSE: Duration = Duration::from_millis(500);
 
 impl Transfers {
-    /// Writes the block that `rewrite` describes.
-    pub(crate) async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
-        let mut bytes = vec![0; rewrite.len as usize];
-        let mut ranges = Vec::new();
-        for part in &rewrite.parts {
-            match &part.extent.source {
-                ExtentSource::Block { block, block_offset: from } => {
-                    let len = u32::try_from(part.extent.len).expect("an extent is no longer than its block");
-                    ranges.push((*block, *from..from + len, part.block_offset));
+    /// True if `server` can be reached, and its program composes blocks.
+    pub(crate) async fn composes(&self, server: &DataNode) -> bool {
+        let server = self.data.get(&self.connection.map(), server);
+        server.channel().settle().await;
+        server.channel().peer_program().is_some_and(|program| program.levels.last >= Level::COMPOSING)
+    }
+
+    /// Lets `server` write the block that `rewrite` describes.
+    pub(crate) async fn compose_block(
+        &self,
+        rewrite: &Rewrite,
+        server: &DataNode,
+        destination: Destination,
+    ) -> Result<(BlockRef, Composed), ClientError> {
+        let session = self.connection.session(self.connection.deadline()).await?;
+        let (Destination { group, may_borrow, .. }, ids) = (destination.clone(), BlockIds::default());
+        let (id, len) = (ids.id(group, &session, &self.data.abandoned), rewrite.len);
+        let (inline, payload) = inline(rewrite);
+        let order = Composition { id, len, spans: spans(rewrite), inline, destination };
+        let request = DataRequest::Compose(order.into());
+        let (server, began) = (self.data.get(&self.connection.map(), server), runtime::now());
+        loop {
+            match server.call(&request, payload.clone(), COMPOSE_MAX).await.map(|answer| answer.reply) {
+                Ok(DataReply::Composed(composed)) => {
+                    ids.keep(group);
+                    return Ok((BlockRef { id, group, len, checksum: composed.checksum }, composed));
                 }
-                ExtentSource::Inline(inline) => {
-                    bytes[part.block_offset as usize..][..inline.len()].copy_from_slice(inline)
+                Ok(other) => return Err(ClientError::Protocol(format!("{other:?} to Compose"))),
+                Err(RpcError::NoSpace) if may_borrow && began.elapsed() < REPAYMENT_MAX => {
+                    runtime::sleep(REPAYMENT_PAUSE).await;
                 }
-                ExtentSource::Zero => {}
+                Err(RpcError::NoSpace) => return Err(FsError::NoSpace.into()),
+                Err(error) => {
+                    return Err(ClientError::NotDurable { after: began.elapsed(), last: error.to_string() });
+                }
             }
         }
+    }
+
+    /// Reads and writes the block that `rewrite` describes.
+    pub(crate) async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
+        let mut bytes = vec![0; rewrite.len as usize];
+        let (pieces, payload) = inline(rewrite);
+        copy_pieces(&pieces, &payload, &mut bytes);
         let read = |span: Span| async move {
             let Range { start, end } = span.range;
             (self.read_block(&span.block, start, end - start, self.connection.deadline()).await, span)
         };
-        let mut reads = stream::iter(spans(ranges)).map(read).buffer_unordered(READS_IN_FLIGHT);
+        let mut reads = stream::iter(spans(rewrite)).map(read).buffer_unordered(READS_IN_FLIGHT);
         while let Some((read, span)) = reads.next().await {
             let read =
                 read.map_err(|unread| ClientError::BlockLost { block: span.block.id, tried: unread.tried })?;
-            for (range, to) in span.wanted {
-                let from = (range.start - span.range.start) as usize;
-                bytes[to as usize..][..range.len()].copy_from_slice(&read[from..][..range.len()]);
-            }
+            copy_pieces(&span.pieces, &read, &mut bytes);
         }
         let session = self.connection.session(self.connection.deadline()).await?;
         let all = rewrite
@@ -73,18 +102,46 @@ impl Transfers {
     }
 }
 
-fn spans(mut ranges: Vec<(BlockRef, Range<u32>, u32)>) -> Vec<Span> {
-    ranges.sort_by_key(|(block, range, _)| (block.id, range.start));
+fn short(len: u64) -> u32 {
+    u32::try_from(len).expect("the parts of a rewrite fit into a block")
+}
+
+/// The bytes of `rewrite` that lie in the metadata, and their places.
+fn inline(rewrite: &Rewrite) -> (Vec<Piece>, Bytes) {
+    let (mut pieces, mut all) = (Vec::new(), Vec::new());
+    for part in &rewrite.parts {
+        if let ExtentSource::Inline(bytes) = &part.extent.source {
+            pieces.push(Piece {
+                from: short(all.len() as u64),
+                len: short(part.extent.len),
+                to: part.block_offset,
+            });
+            all.extend_from_slice(bytes);
+        }
+    }
+    (pieces, all.into())
+}
+
+/// The reads that give the other bytes of `rewrite`.
+fn spans(rewrite: &Rewrite) -> Vec<Span> {
+    let mut wanted = Vec::new();
+    for part in &rewrite.parts {
+        if let ExtentSource::Block { block, block_offset: from } = part.extent.source {
+            wanted.push((block, Piece { from, len: short(part.extent.len), to: part.block_offset }));
+        }
+    }
+    wanted.sort_by_key(|(block, piece)| (block.id, piece.from));
     // Cloned files share blocks, so the same range may be listed several times.
-    ranges.dedup();
+    wanted.dedup();
     let mut spans: Vec<Span> = Vec::new();
-    for (block, range, to) in ranges {
+    for (block, piece) in wanted {
+        let range = piece.from..piece.from + piece.len;
         match spans.last_mut() {
             Some(span) if span.block == block && range.start <= span.range.end + GAP_MAX => {
                 span.range.end = span.range.end.max(range.end);
-                span.wanted.push((range, to));
+                span.pieces.push(Piece { from: range.start - span.range.start, ..piece });
             }
-            _ => spans.push(Span { block, range: range.clone(), wanted: vec![(range, to)] }),
+            _ => spans.push(Span { block, range, pieces: vec![Piece { from: 0, ..piece }] }),
         }
     }
     spans

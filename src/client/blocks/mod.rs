@@ -2,7 +2,7 @@
 //!
 //! Reading order: `budget`, `short_reads`, `read_rate`, `data_servers`, `nearby`, `sector_cache`, `fetches`,
 //! `policy_cache`, `transfers`, `upload`, `download`, `local_cache`, `cached`, `stream`, `policies`, `copy`,
-//! `abandoned`. Below `upload` lie `flow_control`, `chunked_upload` and `attempt`.
+//! `room`, `abandoned`. Below `upload` lie `flow_control`, `chunked_upload` and `attempt`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod abandoned;
@@ -20,6 +20,7 @@ mod nearby;
 mod policies;
 mod policy_cache;
 mod read_rate;
+mod room;
 pub(super) mod sector_cache;
 mod short_reads;
 pub(super) mod stream;

@@ -55,7 +55,7 @@ impl Drop for Attempted {
 impl BlockIds {
     /// The block id for `group`. An id from an earlier session is replaced by a new one, because unpublished
     /// blocks are lost when their session ends.
-    fn id(&self, group: GroupId, session: &Session, abandoned: &Arc<Abandoned>) -> BlockId {
+    pub(super) fn id(&self, group: GroupId, session: &Session, abandoned: &Arc<Abandoned>) -> BlockId {
         let new = || Attempted {
             sent: Unreferenced { block: session.next_block(), group },
             abandoned: Some(abandoned.clone()),
@@ -70,7 +70,7 @@ impl BlockIds {
     }
 
     /// Notes that the block in `group` is durable, and may be published.
-    fn keep(&self, group: GroupId) {
+    pub(super) fn keep(&self, group: GroupId) {
         if let Some(attempted) = self.0.lock().get_mut(&group) {
             attempted.abandoned = None;
         }

@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 use crate::namespace::rewrite::Rewrite;
 use crate::runtime::{self, Task};
-use crate::types::{BlockRef, InodeId, Layout, Policy, PolicyOf, StoragePolicyOf};
+use crate::types::{BlockRef, DataNode, InodeId, Layout, Policy, PolicyOf, StoragePolicyOf};
+use crate::wire::compose::{Composed, Destination};
 
 use super::super::blocks::budget::{self, Counted, Permit};
 use super::super::blocks::upload::BlockIds;
@@ -73,7 +74,7 @@ impl File {
             let _permit = permit;
             let block = core
                 .transfers
-                .upload_under(core.policy_of(inode).await?, &session, bytes.clone(), &ids)
+                .upload_patiently(core.policy_of(inode).await?, &session, bytes.clone(), &ids)
                 .await?;
             if keeps {
                 core.transfers.sectors.put_block(&block, &bytes);
@@ -149,6 +150,23 @@ impl Client {
     /// When no server answers, or the servers run a program too old to know policies.
     pub async fn policy(&self, inode: InodeId) -> Result<PolicyOf, ClientError> {
         self.core.transfers.ask_policy(inode, self.core.deadline()).await
+    }
+
+    /// True if `server` takes [`Client::compose_block`].
+    #[doc(hidden)]
+    pub async fn composes(&self, server: &DataNode) -> bool {
+        self.core.transfers.composes(server).await
+    }
+
+    /// Lets `server` write the block that `rewrite` describes. This needs a server's key.
+    #[doc(hidden)]
+    pub async fn compose_block(
+        &self,
+        rewrite: &Rewrite,
+        server: &DataNode,
+        destination: Destination,
+    ) -> Result<(BlockRef, Composed), ClientError> {
+        self.core.transfers.compose_block(rewrite, server, destination).await
     }
 
     /// Writes the block that `rewrite` describes.

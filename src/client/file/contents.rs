@@ -156,7 +156,7 @@ impl Client {
                         let _permit = permit;
                         let block = core
                             .transfers
-                            .upload_under(policy, &session, bytes, &BlockIds::default())
+                            .upload_patiently(policy, &session, bytes, &BlockIds::default())
                             .await?;
                         Ok(Extent { offset, len, source: ExtentSource::Block { block, block_offset: 0 } })
                     });

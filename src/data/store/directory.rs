@@ -18,12 +18,12 @@ use rustix::io::Errno;
 
 use super::error::{CopyFault, StoreError};
 use super::files::{Files, SYNC_FOLDER};
-use super::format::{BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, file_len};
+use super::format::{HEAD_LEN, Head, file_len};
 use super::identity::{self, LOCK, Record};
 use super::io_pool::{IoPool, Silent, Ticket, start_watchdog};
 use super::journal::SYNC_JOURNAL;
 use super::quarantine::Quarantine;
-use super::space::Taken;
+use super::space::{Taken, loan_max, reserve};
 use super::status::DirectoryState;
 use super::{StoredBlock, format, pages};
 use crate::runtime::disk::{Disk, DiskLock, DiskSpace, Way};
@@ -51,11 +51,17 @@ const AGAIN: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs
 #[derive(Debug)]
 pub(super) struct Directory {
     pub path: PathBuf,
+    /// The path before its symlinks were resolved.
+    pub configured: PathBuf,
     pub(super) files: Arc<Files>,
     pub(super) quarantine: Mutex<Quarantine>,
     pub(super) io_pool: IoPool,
-    /// Held while the journal begins or ends.
+    /// Held while the journal begins or ends, and while the index file is saved.
     pub(super) tending: Mutex<()>,
+    /// Held while the directory is looked after, added or removed.
+    pub(super) attending: Mutex<()>,
+    pub(super) outcomes: Mutex<Outcomes>,
+    is_removed: AtomicBool,
     reserve_bytes: u64,
     condition: Mutex<Condition>,
     /// True once the store's index marks the copies in this directory as bad.
@@ -69,6 +75,18 @@ pub(super) struct Directory {
     /// True while this process or its watchdog may have the lock. Nothing in the directory changes without
     /// it.
     is_locked: AtomicBool,
+}
+
+/// How the writes to a directory that is in use turn out (`probe`).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Outcomes {
+    /// Why the last probe has failed, although the directory had room.
+    pub refusal: Option<String>,
+    /// The free inodes of the filesystem, and all its inodes.
+    pub inodes: Option<(u64, u64)>,
+    /// A block whose write has failed since the last successful probe.
+    pub(super) failed: Option<StoredBlock>,
+    pub(super) probed_at: Option<Instant>,
 }
 
 /// Whether a directory is in use.
@@ -98,7 +116,7 @@ impl Drop for Pending {
 }
 
 /// A write that has begun: see [`Directory::end_write`].
-pub(super) type Writing = Ticket<Result<(), (&'static str, io::Error)>>;
+pub(super) type Writing = (StoredBlock, Ticket<Result<(), (&'static str, io::Error)>>);
 
 /// True if the disk is full, which is no failure of the disk.
 pub(super) fn is_full(error: &io::Error) -> bool {
@@ -119,7 +137,13 @@ fn is_silence(error: &io::Error) -> bool {
 
 impl Directory {
     /// A configured directory that has not been opened yet.
-    pub(super) fn new(path: PathBuf, disk: Arc<dyn Disk>, reserve_bytes: u64, io_pool: IoPool) -> Self {
+    pub(super) fn new(
+        configured: PathBuf,
+        path: PathBuf,
+        disk: Arc<dyn Disk>,
+        reserve_bytes: u64,
+        io_pool: IoPool,
+    ) -> Self {
         let files = Files::new(path.clone(), disk);
         let now = now();
         let condition = Condition {
@@ -131,10 +155,14 @@ impl Directory {
         };
         Self {
             path,
+            configured,
             files: Arc::new(files),
             quarantine: Mutex::default(),
             io_pool,
             tending: Mutex::new(()),
+            attending: Mutex::new(()),
+            outcomes: Mutex::default(),
+            is_removed: AtomicBool::new(false),
             reserve_bytes,
             condition: Mutex::new(condition),
             distrusted: AtomicBool::new(true),
@@ -221,6 +249,31 @@ impl Directory {
         self.take_held_lock();
     }
 
+    /// Takes the directory out of use for good, and closes its files.
+    pub(super) fn remove(&self) {
+        self.is_removed.store(true, Relaxed);
+        self.distrusted.store(true, Relaxed);
+        self.condition.lock().state = DirectoryState::Missing;
+        self.is_locked.store(false, Relaxed);
+        *self.quarantine.lock() = Quarantine::default();
+        // Even a close may hang. The directory is out of use already, so its silence changes nothing.
+        let _ = self.with_files(BLOCK_PATIENCE, |files| {
+            let journal = files.journal.lock().take();
+            journal.iter().for_each(|journal| journal.close());
+            Ok(())
+        });
+        self.close();
+    }
+
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed.load(Relaxed)
+    }
+
+    /// True while writes fail, although the directory is in use and has room.
+    pub(super) fn refuses(&self) -> bool {
+        self.outcomes.lock().refusal.is_some()
+    }
+
     /// Counts this directory's threads that are in a disk call. The process cannot end until they return.
     pub(super) fn running_count(&self) -> usize {
         self.io_pool.running_count()
@@ -287,7 +340,7 @@ impl Directory {
     fn with_room(&self, mut space: DiskSpace) -> (DiskSpace, u64) {
         space.free =
             space.free.saturating_add(self.quarantine.lock().file_bytes()).min(space.total.max(space.free));
-        let taken = self.reserve_bytes.saturating_add(self.files.pending_bytes.load(Relaxed));
+        let taken = reserve(self.reserve_bytes, space).saturating_add(self.files.pending_bytes.load(Relaxed));
         (space, space.free.saturating_sub(taken))
     }
 
@@ -299,8 +352,16 @@ impl Directory {
             return Ok(room);
         }
         let taken = self.taken.lock().since_look(self.given_bytes());
-        let room = space.free.saturating_sub(self.reserve_bytes.saturating_add(taken));
+        let room = space.free.saturating_sub(reserve(self.reserve_bytes, space).saturating_add(taken));
         if room >= need { Ok(room) } else { self.space_now().map(|(_, room)| room) }
+    }
+
+    /// The bytes that blocks may take if they borrow from the reserve.
+    pub(super) fn room_with_loan(&self) -> io::Result<u64> {
+        let pending = self.files.pending_bytes.load(Relaxed);
+        let (space, _) = self.space_now()?;
+        let reserve = reserve(self.reserve_bytes, space);
+        Ok(space.free.saturating_sub((reserve - loan_max(reserve)).saturating_add(pending)))
     }
 
     /// Bytes of all writes that were begun in this directory.
@@ -327,7 +388,7 @@ impl Directory {
     }
 
     /// Notes that the directory has not answered, and returns the error that says so.
-    fn fall_silent(&self) -> io::Error {
+    pub(super) fn fall_silent(&self) -> io::Error {
         if self.leave(DirectoryState::Silent, NO_ANSWER.to_owned()) {
             logs::error!(dir = %self.path.display(), reason = NO_ANSWER,
                 "data directory is silent; its blocks are read from other servers until it answers again");
@@ -443,16 +504,17 @@ impl Directory {
         let pending = Pending { files: self.files.clone(), len };
         self.make_room(0);
         let (head, data) = (head.clone(), data.clone());
-        self.io_pool.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data, replaces))
+        (head.block, self.io_pool.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data, replaces)))
     }
 
     /// Waits for a write. On success the block is durable, and has replaced any earlier copy in this
     /// directory. A failed write adds no copy, unless the directory fell silent. In that case the
     /// block may have been stored, and the store finds it when it uses the directory again.
-    pub(super) fn end_write(&self, writing: Writing) -> io::Result<()> {
+    pub(super) fn end_write(&self, (block, writing): Writing) -> io::Result<()> {
         let written = self.io_pool.wait(writing).map_err(|Silent| self.fall_silent())?;
         self.checkpoint_if_due(now());
         written.map_err(|(what, error)| {
+            self.outcomes.lock().failed = Some(block);
             // A disk that shows free space may still be full: of inodes, or by a quota.
             if is_full(&error) {
                 self.free_quarantined(BLOCK_LEN_MAX.into());
@@ -607,43 +669,6 @@ impl Directory {
             Ok::<_, io::Error>(Head::decode(&file.read_at(0, HEAD_LEN)?, &block).is_ok())
         };
         self.files.held(&block).is_some() || matches!(self.io_pool.run(BLOCK_PATIENCE, read), Ok(Ok(true)))
-    }
-
-    /// Lists all blocks in order of ids, removes leftovers, and makes the listed names durable: an earlier
-    /// process may have renamed a file without syncing its folder, and a power cut could undo that rename.
-    pub(super) fn scan(&self) -> io::Result<Vec<StoredBlock>> {
-        self.files.leftovers.lock().clear();
-        self.with_files(OPEN_PATIENCE, |files| {
-            let suits = files.disk.syncs_together(&files.path, &files.path.join(BLOCKS));
-            files.suits_journal.store(suits, Relaxed);
-            files.reopen_journal()
-        })?;
-        let mut blocks = Vec::new();
-        // All threads of the directory read at once: with a cold cache, each mostly waits for the disk.
-        let begin = |index| {
-            let files = self.files.clone();
-            self.io_pool.begin(OPEN_PATIENCE, move || files.scan_folder(index))
-        };
-        let tickets: Vec<_> = (0..FANOUT_COUNT).map(begin).collect();
-        // Wait for all, also after an error: a scan that went on would remove the files of later puts.
-        let folders: Vec<_> = tickets.into_iter().map(|ticket| self.io_pool.wait(ticket)).collect();
-        for folder in folders {
-            blocks.extend(folder.map_err(|Silent| self.fall_silent())??);
-        }
-        let mut blocks = self.with_files(OPEN_PATIENCE, |files| files.with_held(blocks))?;
-        // The index takes ascending ids much faster than scattered ones.
-        blocks.sort_by_key(|block| block.id);
-        let quarantined = self.with_files(OPEN_PATIENCE, Files::list_quarantined)?;
-        *self.quarantine.lock() = Quarantine::of(quarantined);
-        Ok(blocks)
-    }
-
-    /// Lists the blocks of a directory that takes no writes: those of the journal, then folder by folder.
-    pub(super) fn list(&self) -> impl Iterator<Item = io::Result<Vec<StoredBlock>>> {
-        let folder = |index| self.with_files(OPEN_PATIENCE, move |files| files.list_folder(index));
-        let failure = self.with_files(OPEN_PATIENCE, Files::hold_journal).err().map(Err);
-        let held = self.files.live_records().iter().map(|record| record.head.block).collect();
-        failure.into_iter().chain([Ok(held)]).chain((0..FANOUT_COUNT).map(folder))
     }
 
     /// Runs `work` on a thread of the directory. If that takes too long, the directory is silent.

@@ -14,7 +14,6 @@ use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
-use std::sync::atomic::Ordering::SeqCst;
 
 use indicatif::HumanBytes;
 
@@ -27,7 +26,7 @@ use crate::types::{BLOCK_LEN_MAX, BlockId, Storage, fitting};
 
 /// The file that marks a directory as leaving or retired. If the operator named a replacement (another
 /// directory that gets the blocks), the file holds the path of the replacement. Otherwise the file is empty.
-const MARKER: &str = "pohmelfs-data.drain";
+pub(super) const MARKER: &str = "pohmelfs-data.drain";
 /// Maximum length of a marker file: the longest path that Linux takes.
 const MARKER_LEN_MAX: usize = 4096;
 /// Copies move from a fuller directory to an emptier one if their fullness differs by more than
@@ -56,22 +55,18 @@ impl BlockStore {
     /// # Errors
     /// If the store has no such directory.
     pub fn directory_at(&self, path: &Path) -> Result<usize, StoreError> {
-        let mut paths = self.directories.iter().zip(&self.config.directories);
-        paths.position(|(directory, configured)| directory.path == path || configured == path).ok_or_else(
-            || {
-                let all: Vec<_> = self.directories.iter().map(|d| d.path.display().to_string()).collect();
-                StoreError::Directory {
-                    dir: path.into(),
-                    problem: format!("is not among {}", all.join(", ")),
-                }
-            },
-        )
+        let is_it = |d: &Directory| !d.is_removed() && (d.path == path || d.configured == path);
+        self.directories.iter().position(is_it).ok_or_else(|| {
+            let present = self.directories.iter().filter(|d| !d.is_removed());
+            let all: Vec<_> = present.map(|d| d.path.display().to_string()).collect();
+            StoreError::Directory { dir: path.into(), problem: format!("is not among {}", all.join(", ")) }
+        })
     }
 
     /// True if the directory is being drained, or is retired.
     #[must_use]
     pub fn is_leaving(&self, index: usize) -> bool {
-        self.leaving.load(SeqCst) & 1 << index != 0
+        *self.leaving.lock() & 1 << index != 0
     }
 
     /// The number of copies in a directory, and their bytes.
@@ -81,11 +76,11 @@ impl BlockStore {
     }
 
     pub(super) fn note_listed(&self, index: usize) {
-        self.listed.fetch_or(1 << index, SeqCst);
+        *self.listed.lock() |= 1 << index;
     }
 
     pub(super) fn is_listed(&self, index: usize) -> bool {
-        self.listed.load(SeqCst) & 1 << index != 0
+        *self.listed.lock() & 1 << index != 0
     }
 
     fn is_drained(&self, index: usize) -> bool {
@@ -98,7 +93,8 @@ impl BlockStore {
     pub fn is_retired(&self, index: usize) -> bool {
         let records = self.records.lock().clone();
         let Some(own) = &records[index] else { return false };
-        let others = records.iter().zip(&self.directories).filter(|(_, directory)| directory.takes_writes());
+        let others =
+            records.iter().zip(self.directories.iter()).filter(|(_, directory)| directory.takes_writes());
         let mut named = others.filter_map(|(record, _)| record.as_ref()).flat_map(|record| &record.members);
         self.is_drained(index) && named.all(|m| m.directory != own.directory)
     }
@@ -159,7 +155,7 @@ impl BlockStore {
             None => self.successors.lock().remove(&index),
         };
         if leaves != self.is_leaving(index) {
-            self.leaving.fetch_xor(1 << index, SeqCst);
+            *self.leaving.lock() ^= 1 << index;
         }
         let drain = if leaves { "begins" } else { "is called off" };
         logs::info!(dir = %directory.path.display(), "the drain of a data directory {drain}");
@@ -169,8 +165,9 @@ impl BlockStore {
     fn may_leave(&self, index: usize) -> Result<(), String> {
         if !self.is_listed(index) {
             return Err(
-                "the directory cannot be read. Mount it; or, if it is lost, take it out of `directories` and \
-                 start the server once with --set forget_missing=true".into()
+                "the directory cannot be read. Mount it; or, if it is lost, run `pohmelfs disk remove` with \
+                 --lost on its host"
+                    .into(),
             );
         }
         let (mut filesystems, len) = (BTreeMap::<u64, Storage>::new(), self.index.lock().block_bytes());
@@ -197,7 +194,7 @@ impl BlockStore {
         Err(why + ". Add a directory, or drain the whole server")
     }
 
-    fn stays(&self, index: usize) -> bool {
+    pub(super) fn stays(&self, index: usize) -> bool {
         self.directories[index].takes_writes() && !self.is_leaving(index)
     }
 
@@ -230,7 +227,7 @@ impl BlockStore {
             // longer configured, the drain goes on, and the blocks go to any directory.
             let successor = self.directory_at(Path::new(OsStr::from_bytes(&marker))).ok();
             self.successors.lock().extend(successor.map(|successor| (index, successor)));
-            self.leaving.fetch_or(1 << index, SeqCst);
+            *self.leaving.lock() |= 1 << index;
         }
         Ok(())
     }
@@ -243,12 +240,11 @@ impl BlockStore {
     pub fn retire(&self, index: usize) -> Result<(), StoreError> {
         let _ordering = self.ordering.lock();
         // Waits for running puts, because a put may have chosen the leaving directory before the drain began.
-        let busy = Vec::from_iter(self.busy.blocks.lock().iter().copied());
-        busy.into_iter().for_each(|id| drop(self.busy.enter(id)));
+        self.busy.await_running();
         if self.is_drained(index) { self.set_member(index, false) } else { Ok(()) }
     }
 
-    fn set_member(&self, index: usize, is_member: bool) -> Result<(), StoreError> {
+    pub(super) fn set_member(&self, index: usize, is_member: bool) -> Result<(), StoreError> {
         let directory = self.records.lock()[index].as_ref().ok_or(StoreError::NoDirectory)?.directory;
         let member = Member { directory, path: self.directories[index].path.display().to_string() };
         self.change_records(|record, _| {

@@ -118,7 +118,7 @@ pub enum StoreError {
         len: u32,
     },
     /// The store has reached its maximum number of blocks.
-    #[error("this data server holds {0} blocks, the most it may hold (block_count_max)")]
+    #[error("this data server holds {0} blocks, the most that its memory allows")]
     TooManyBlocks(usize),
     /// No directory takes writes: each one is failed, read-only, missing or silent.
     #[error("no directory of this data server takes writes; its status page says why")]

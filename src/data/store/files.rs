@@ -32,8 +32,10 @@ use super::error::CopyFault;
 use super::format::{
     BLOCKS, FANOUT_COUNT, HEAD_LEN, Head, TEMP_SUFFIX, block_name, fanout, fanout_name, parse_name,
 };
+use super::index_file::Listing;
 use super::journal::{Journal, SYNC_JOURNAL};
 use super::journal_format::Record;
+use super::listings::Listings;
 use super::shared_sync::SharedSync;
 use super::status::count;
 use super::{StoredBlock, checksums, pages};
@@ -57,6 +59,7 @@ pub(super) struct Files {
     pub path: PathBuf,
     pub disk: Arc<dyn Disk>,
     folders: Vec<Folder>,
+    pub listings: Listings,
     pub sync_count: AtomicU64,
     /// Bytes of unfinished puts into this directory: they count against its free space.
     pub pending_bytes: AtomicU64,
@@ -95,6 +98,7 @@ impl Files {
             |index| Folder { path: path.join(BLOCKS).join(fanout_name(index)), syncs: SharedSync::default() };
         Self {
             folders: (0..FANOUT_COUNT).map(folder).collect(),
+            listings: Listings::new(disk.clone(), path.clone()),
             path,
             disk,
             sync_count: AtomicU64::new(0),
@@ -161,13 +165,34 @@ impl Files {
         let path = self.block_path(&head.block);
         let temp = path.with_file_name(block_name(&head.block) + TEMP_SUFFIX);
         let write = || {
-            let mut file = self.disk.create(&temp).map_err(|e| ("create", e))?;
+            let mut file = self.create(fanout(head.block.id), &temp).map_err(|e| ("create", e))?;
             file.write(&[&head.encode(), data, &head.tail(data)]).map_err(|e| ("write", e))?;
             sync(&*file).map_err(|e| ("fsync", e))?;
             drop(file);
-            self.disk.rename(&temp, &path).map_err(|e| ("rename", e))
+            self.rename(head.block.id, &temp, &path).map_err(|e| ("rename", e))
         };
         write().inspect_err(|_| self.drop_debris(&temp, head.block))
+    }
+
+    /// Writes a temporary file of `len` bytes into a folder, and removes it.
+    pub(super) fn write_trial(&self, folder: usize, len: u32) -> io::Result<()> {
+        let path = self.folders[folder].path.join(format!("trial{TEMP_SUFFIX}"));
+        let file = self.create(folder, &path);
+        let written =
+            file.and_then(|mut file| file.write(&[&vec![1; len as usize]]).and_then(|()| file.sync()));
+        written.and(self.remove(folder, &path))
+    }
+
+    fn create(&self, folder: usize, path: &Path) -> io::Result<Box<dyn DiskFile>> {
+        self.listings.change(folder, [None, Some(path)], || self.disk.create(path))
+    }
+
+    fn rename(&self, id: BlockId, from: &Path, to: &Path) -> io::Result<()> {
+        self.listings.change(fanout(id), [Some(from), Some(to)], || self.disk.rename(from, to))
+    }
+
+    fn remove(&self, folder: usize, path: &Path) -> io::Result<()> {
+        self.listings.change(folder, [Some(path), None], || self.disk.unlink(path))
     }
 
     /// Stops holding `block` in memory.
@@ -197,7 +222,7 @@ impl Files {
     /// Removes a file of `block`, if it is there. After an error the file is one of the `leftovers`.
     pub(super) fn unlink(&self, path: &Path, block: StoredBlock) -> io::Result<()> {
         let forgotten = if path == self.block_path(&block) { self.forget(&block) } else { Ok(()) };
-        match forgotten.and_then(|()| self.disk.unlink(path)) {
+        match forgotten.and_then(|()| self.remove(fanout(block.id), path)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 self.leftovers.lock().insert(path.to_owned(), block);
                 Err(error)
@@ -225,7 +250,7 @@ impl Files {
             self.write(&head, &data, true).map_err(|(_, error)| error)?;
         }
         self.forget(block)?;
-        self.disk.rename(&self.block_path(block), &self.quarantine_path(block))
+        self.rename(block.id, &self.block_path(block), &self.quarantine_path(block))
     }
 
     /// Undoes [`Files::quarantine`], durably.
@@ -233,7 +258,8 @@ impl Files {
         self.journal()
             .map_or(Ok(false), |journal| journal.settle(block.id))
             .map_err(|e| (SYNC_JOURNAL, e))?;
-        self.disk.rename(&self.quarantine_path(block), &self.block_path(block)).map_err(|e| ("rename", e))?;
+        self.rename(block.id, &self.quarantine_path(block), &self.block_path(block))
+            .map_err(|e| ("rename", e))?;
         self.sync_folder(block.id).map_err(|e| (SYNC_FOLDER, e))
     }
 
@@ -321,11 +347,25 @@ impl Files {
         Ok(blocks.filter(|block| fanout(block.id) == index).collect())
     }
 
-    /// The blocks in a folder. Also removes temporary files, and makes the names durable.
-    pub(super) fn scan_folder(&self, index: usize) -> io::Result<Vec<StoredBlock>> {
+    /// The blocks in a folder: those of `saved`, unless the folder has changed. Makes the names durable.
+    pub(super) fn scan_folder(&self, index: usize, saved: Listing) -> io::Result<Vec<StoredBlock>> {
         let folder = &self.folders[index];
-        let mut blocks = Vec::new();
+        let blocks = match self.listings.confirm(index, saved) {
+            Some(blocks) => blocks,
+            None => self.listings.renew(index, || self.sweep_folder(index))?,
+        };
+        if !blocks.is_empty() {
+            self.disk.sync_dir(&folder.path)?;
+        }
+        folder.syncs.forget_failure();
+        Ok(blocks)
+    }
+
+    /// Lists a folder, and removes its temporary files.
+    fn sweep_folder(&self, index: usize) -> io::Result<Vec<StoredBlock>> {
+        let folder = &self.folders[index];
         let entries = self.disk.list(&folder.path)?;
+        let mut blocks = Vec::with_capacity(entries.len());
         for entry in &entries {
             let name = entry.name.to_string_lossy();
             match parse_name(&name) {
@@ -334,17 +374,13 @@ impl Files {
                     let path = folder.path.join(&entry.name);
                     match parse_name(name.trim_end_matches(TEMP_SUFFIX)) {
                         Some(block) => self.drop_debris(&path, block),
-                        None => self.disk.unlink(&path)?,
+                        None => self.remove(index, &path)?,
                     }
                 }
                 _ => logs::warn!(dir = %folder.path.display(), file = %name,
                     "ignoring a file that does not belong in this folder of blocks; it is not deleted"),
             }
         }
-        if !entries.is_empty() {
-            self.disk.sync_dir(&folder.path)?;
-        }
-        folder.syncs.forget_failure();
         Ok(blocks)
     }
 }

@@ -32,8 +32,8 @@
 //! take a whole page of 4 KiB, because the blocks of small files are only a few KiB long. With an extra page
 //! each, they would need a third more disk space.
 //!
-//! The name of a file holds all that the store's index needs. So a store opens by listing folders, without
-//! reading the files of blocks.
+//! The name of a file holds all that the store's index needs. So a store opens without reading the files of
+//! blocks.
 //!
 //! Blocks are spread over 256 folders: the *fan-out*. A block's folder is chosen by a hash of two numbers
 //! from its id: `session` and `index / 1024`. So blocks that one writer uploads at the same time are in the

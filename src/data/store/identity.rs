@@ -39,7 +39,7 @@ const VERSION: u32 = 1;
 const VERSION_MOVED: u32 = 2;
 const VERSION_JOURNAL: u32 = 3;
 const RECORD_AT: usize = 16;
-/// The maximum length of an identity file, in bytes. It has room for 16 directories with paths of 4 KiB.
+/// The maximum length of an identity file, in bytes. It has room for 120 directories with paths of 1 KiB.
 const LEN_MAX: usize = 128 << 10;
 /// Maximum number of earlier clusters that [`Record::formerly`] keeps.
 const FORMERLY_MAX: usize = 16;

@@ -16,9 +16,12 @@
 //! `io_pool`, `quarantine`, `directory`, `identity` and `open` (which server the directories belong to),
 //! `index` (which blocks are stored), `recent_reads`, this file (open, adopt, list), `space`, `put`,
 //! `delete`, `read` (get, verify, repair), `reattach`, `disk_balancer`, `high_water_mark`. `journal_format`,
-//! `journal`, `replay` and `checkpoints` make short blocks cheap. `runtime::disk` is the interface to a disk.
+//! `journal`, `replay` and `checkpoints` make short blocks cheap, and `index_file`, `listings` and
+//! `relisting` a start. `probe` tries writes; `positions` and `hot_swap` change the directories of a running
+//! store. `runtime::disk` is the interface to a disk.
 //! Not here: sockets, which blocks should be stored, and when to scrub.
 
+mod background;
 mod checkpoints;
 mod checksums;
 mod delete;
@@ -31,19 +34,26 @@ mod format;
 pub mod fuzz;
 mod high_water_mark;
 mod hot_cache;
+mod hot_swap;
 mod identity;
 mod index;
+mod index_file;
 mod io_pool;
 mod journal;
 mod journal_format;
+mod listings;
 mod open;
 mod pages;
+mod positions;
+mod probe;
 mod put;
 mod quarantine;
 mod read;
 mod reattach;
 mod recent_reads;
+mod relisting;
 mod replay;
+mod scan;
 mod shared_sync;
 mod space;
 mod status;
@@ -53,21 +63,26 @@ mod tests;
 use std::collections::{BTreeMap, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use background::ScrubCursor;
+pub(crate) use directory::Outcomes;
 pub use disk_balancer::DiskMove;
 pub use error::{CopyFault, StoreError};
 pub(crate) use high_water_mark::HighWaterMark;
+#[doc(hidden)]
+pub use hot_swap::{directory_owner, is_drained_directory};
 pub(crate) use identity::owner_of;
 pub use index::INDEX_BYTES_PER_BLOCK;
 pub(crate) use open::Survey;
 pub use read::Verified;
 pub use status::{DirectoryState, DirectoryUsage, StoreCounters};
 
+use crate::config::resources;
 use crate::runtime;
 #[cfg(test)]
 use crate::runtime::disk::{CrashKeeps, MemoryDisk};
@@ -76,12 +91,15 @@ use crate::types::{BlockId, BlockRef, Checksum, ClusterId, NodeId};
 use directory::Directory;
 use identity::Record;
 use index::{DirectorySet, Entry, Index};
+use positions::Positions;
 use recent_reads::Lately;
 use status::Counters;
 
 /// How long [`BlockStore::close`] waits for calls to return, and how often it checks.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(1);
 const CLOSE_PERIOD: Duration = Duration::from_millis(5);
+/// A walk over the blocks of a directory reads this many each time it locks the index.
+const WALK_STEP: usize = 1024;
 
 /// How blocks are distributed over the directories of a store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +126,7 @@ impl Spread {
 /// How to open a store.
 #[derive(Clone, Debug)]
 pub struct StoreConfig {
-    /// The directories, 1 to 16.
+    /// The directories, 1 to 120.
     pub directories: Vec<PathBuf>,
     /// How blocks are distributed over the directories.
     pub mode: Spread,
@@ -120,8 +138,8 @@ pub struct StoreConfig {
     pub create: bool,
     /// If true, missing directories of the store are treated as lost for good, and the store forgets them.
     pub forget_missing: bool,
-    /// The maximum number of blocks in the store. This bounds the memory of the index, which takes
-    /// [`INDEX_BYTES_PER_BLOCK`] bytes for each block.
+    /// The maximum number of blocks in the store. This bounds the memory of the index, which takes up to
+    /// [`INDEX_BYTES_PER_BLOCK`] bytes for each copy.
     pub block_count_max: usize,
     /// Threads for each directory.
     pub threads: usize,
@@ -132,8 +150,8 @@ pub struct StoreConfig {
 }
 
 impl StoreConfig {
-    /// The default configuration for `directories`: one copy of each block, a reserve of 1 GiB, and at most
-    /// 16 Mi blocks. That many blocks take 1 GiB of index and hold up to 64 TiB.
+    /// The default configuration for `directories`: one copy of each block, a reserve of 1 GiB, and as many
+    /// blocks as two thirds of the memory hold. With more, the kernel might kill the server at each start.
     #[must_use]
     pub fn new(directories: Vec<PathBuf>) -> Self {
         Self {
@@ -142,7 +160,7 @@ impl StoreConfig {
             reserve_bytes: 1 << 30,
             create: false,
             forget_missing: false,
-            block_count_max: 16 << 20,
+            block_count_max: resources::share(usize::MAX, INDEX_BYTES_PER_BLOCK as u64 * 3 / 2),
             threads: 8,
             watchdog: None,
         }
@@ -218,23 +236,29 @@ fn each_at_once<T: Sync, R: Send>(disk: &dyn Disk, items: &[T], work: impl Fn(&T
 pub struct BlockStore {
     config: StoreConfig,
     disk: Arc<dyn Disk>,
-    /// The configured directories, in their order, whether in use or not.
-    directories: Vec<Directory>,
+    /// The configured directories, in their order, whether in use or not; then those that were added.
+    directories: Positions,
     /// The contents of each directory's identity file, in the order of `directories`. `None` for a directory
     /// that has not been in use yet.
     records: Mutex<Vec<Option<Record>>>,
     /// Held while the identity files of the directories are written.
     changing: Mutex<()>,
-    /// The directories that are being drained or are retired, as a [`DirectorySet`].
-    leaving: AtomicU16,
+    /// The directories that are being drained or are retired.
+    leaving: Mutex<DirectorySet>,
     /// Maps the index of a leaving directory to the index of its replacement: the directory that gets its
     /// blocks. Has an entry only if the operator named a replacement.
     successors: Mutex<BTreeMap<usize, usize>>,
     /// The directories whose blocks have been entered into the index, as a [`DirectorySet`]. Any other
     /// directory may hold blocks that the index does not know.
-    listed: AtomicU16,
+    listed: Mutex<DirectorySet>,
     /// Held while a drain begins or ends.
     ordering: Mutex<()>,
+    /// Held while a directory is added or removed.
+    swapping: Mutex<()>,
+    /// The ids of the directories that were given up. A directory that was away then still lists them.
+    forgotten: Mutex<HashSet<u128>>,
+    /// Held while an index file is compacted.
+    compacting: Mutex<()>,
     /// True while directories may have journals in use.
     may_journal: AtomicBool,
     node: NodeId,
@@ -264,6 +288,12 @@ impl Busy {
         }
         BusyGuard(self, id)
     }
+
+    /// Waits for the operations that are running now.
+    fn await_running(&self) {
+        let running = Vec::from_iter(self.blocks.lock().iter().copied());
+        running.into_iter().for_each(|id| drop(self.enter(id)));
+    }
 }
 
 impl Drop for BusyGuard<'_> {
@@ -274,7 +304,7 @@ impl Drop for BusyGuard<'_> {
 }
 
 impl BlockStore {
-    /// Opens the store on the disks of this machine. Reads the names of block files, not their contents.
+    /// Opens the store on the disks of this machine. Reads no file of a block.
     ///
     /// # Errors
     /// [`StoreError::Directory`] if a directory cannot be used; the error says what to do.
@@ -302,13 +332,16 @@ impl BlockStore {
         let store = Self {
             config,
             disk,
-            directories: opened.directories,
+            directories: Positions::of(opened.directories),
             records: Mutex::new(opened.records),
             changing: Mutex::new(()),
-            leaving: AtomicU16::new(0),
+            leaving: Mutex::new(0),
             successors: Mutex::default(),
-            listed: AtomicU16::new(0),
+            listed: Mutex::new(0),
             ordering: Mutex::new(()),
+            swapping: Mutex::new(()),
+            forgotten: Mutex::default(),
+            compacting: Mutex::new(()),
             may_journal: AtomicBool::new(false),
             node: opened.node,
             missing: Mutex::new(opened.missing),
@@ -318,8 +351,9 @@ impl BlockStore {
             busy: Busy::default(),
             counters: Counters::default(),
         };
-        let scan = |directory: &Directory| directory.takes_writes().then(|| open::scan(directory));
-        for (index, scan) in each_at_once(&*store.disk, &store.directories, scan).into_iter().enumerate() {
+        let directories = Vec::from_iter(store.directories.iter());
+        let scan = |directory: &&Directory| directory.takes_writes().then(|| open::scan(directory));
+        for (index, scan) in each_at_once(&*store.disk, &directories, scan).into_iter().enumerate() {
             match scan.map(|blocks| store.read_marker(index).and(blocks)) {
                 Some(Ok(blocks)) => {
                     blocks.into_iter().for_each(|block| store.add_copy(index, block));
@@ -332,7 +366,7 @@ impl BlockStore {
                 store.salvage(index);
             }
         }
-        if store.listed.load(SeqCst) == 0 && store.block_count() == 0 {
+        if *store.listed.lock() == 0 && store.block_count() == 0 {
             return Err(StoreError::NoDirectory);
         }
         let block_count = store.index.lock().len();
@@ -509,6 +543,23 @@ impl BlockStore {
     #[must_use]
     pub fn list(&self, after: Option<BlockId>, limit: usize) -> Vec<StoredBlock> {
         self.index.lock().list(after, limit)
+    }
+
+    /// As [`BlockStore::list`], for the blocks with a copy in one directory.
+    pub(crate) fn list_in(&self, directory: usize, after: Option<BlockId>, limit: usize) -> Vec<StoredBlock> {
+        self.index.lock().list_in(directory, after, limit)
+    }
+
+    /// All blocks of a directory. The caller may change the index meanwhile.
+    fn blocks_in(&self, directory: usize) -> impl Iterator<Item = StoredBlock> {
+        let next =
+            move |step: &Vec<StoredBlock>| Some(self.list_in(directory, Some(step.last()?.id), WALK_STEP));
+        std::iter::successors(Some(self.list_in(directory, None, WALK_STEP)), next).flatten()
+    }
+
+    /// The most blocks that the store takes.
+    pub(crate) const fn block_count_max(&self) -> u64 {
+        self.config.block_count_max as u64
     }
 
     /// The `limit` highest ids: those of the newest sessions.

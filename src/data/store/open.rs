@@ -18,9 +18,9 @@ use super::directory::{BLOCK_PATIENCE, Directory, NO_ANSWER, OPEN_PATIENCE};
 use super::error::StoreError;
 use super::format::{BLOCKS, FANOUT_COUNT, fanout_name};
 use super::identity::{self, FILE, LOCK, Member, Record, TEMP};
-use super::index::DIRECTORY_COUNT_MAX;
 use super::io_pool::{IoPool, Silent, start_watchdog};
 use super::{Identity, Lacking, StoreConfig, StoredBlock};
+use crate::config::DataConfig;
 use crate::runtime::disk::Disk;
 use crate::types::{ClusterId, NodeId};
 
@@ -44,7 +44,7 @@ pub(super) enum Found {
     Failed(String),
 }
 
-fn refuse(dir: &Path, problem: impl Into<String>) -> StoreError {
+pub(super) fn refuse(dir: &Path, problem: impl Into<String>) -> StoreError {
     StoreError::Directory { dir: dir.to_owned(), problem: problem.into() }
 }
 
@@ -92,8 +92,7 @@ impl Survey {
             members.retain(is_here);
         } else {
             for Member { directory, path } in members.iter().filter(|member| !is_here(member)) {
-                let reason = "not among the directories that answer; mount it, or start once with --set \
-                          forget_missing=true if it is lost for good";
+                let reason = "not among the directories that answer";
                 missing.push(Lacking { directory: *directory, path: path.clone(), reason: reason.into() });
             }
         }
@@ -158,15 +157,12 @@ impl Survey {
         for &(index, exists) in &fresh {
             let directory = &directories[index];
             let path = &directory.path;
-            let made = directory.call(OPEN_PATIENCE, move |disk, path| make(disk, path, exists));
-            made.map_err(|Silent| refuse(path, NO_ANSWER))??;
-            lock(directory)?.map_err(|error| refuse(path, error))?;
             let seed = [random.to_le_bytes(), (index as u128).to_le_bytes()].concat();
             let id = xxh3_128(&seed);
             members.push(Member { directory: id, path: path.display().to_string() });
             let (members, formerly) = (members.clone(), formerly.clone());
             let record = Record { cluster, node, directory: id, members, formerly, has_journal: false };
-            directory.write_identity(&record)?;
+            format(directory, exists, &record)?;
             records.insert(index, record);
         }
         if records.is_empty() {
@@ -194,6 +190,16 @@ impl Survey {
     }
 }
 
+/// Makes a new data directory with the identity `record`, and locks it.
+pub(super) fn format(directory: &Directory, exists: bool, record: &Record) -> Result<(), StoreError> {
+    let path = &directory.path;
+    directory
+        .call(OPEN_PATIENCE, move |disk, path| make(disk, path, exists))
+        .map_err(|Silent| refuse(path, NO_ANSWER))??;
+    lock(directory)?.map_err(|error| refuse(path, error))?;
+    directory.write_identity(record)
+}
+
 /// Locks the data directories among `directories`. Returns what is at each path, and the indexes of the data
 /// directories that are read-only.
 fn look_and_lock(directories: &[Directory]) -> Result<(Vec<Found>, Vec<usize>), StoreError> {
@@ -213,7 +219,7 @@ fn look_and_lock(directories: &[Directory]) -> Result<(Vec<Found>, Vec<usize>), 
 }
 
 /// Checks that a new data directory may be made at a path that is empty or does not exist.
-fn may_make(directory: &Directory, exists: bool, create: bool) -> Result<(), StoreError> {
+pub(super) fn may_make(directory: &Directory, exists: bool, create: bool) -> Result<(), StoreError> {
     let path = &directory.path;
     if !create {
         let problem = if exists {
@@ -254,9 +260,9 @@ const NOT_MOUNTED: &str = "empty, while a directory of this store is missing: pr
 /// Returns the configured directories, and fails if one of them is given twice. If a directory answers, the
 /// symlinks in its path are resolved.
 fn distinct(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Vec<Directory>, StoreError> {
-    let count = config.directories.len();
-    if !(1..=DIRECTORY_COUNT_MAX).contains(&count) {
-        return Err(StoreError::Config(format!("give 1 to {DIRECTORY_COUNT_MAX} directories, not {count}")));
+    let (count, most) = (config.directories.len(), DataConfig::DIRECTORIES_MAX);
+    if !(1..=most).contains(&count) {
+        return Err(StoreError::Config(format!("give 1 to {most} directories, not {count}")));
     }
     let copies = usize::from(config.mode.copy_count());
     if !(1..=count).contains(&copies) {
@@ -266,30 +272,42 @@ fn distinct(disk: &Arc<dyn Disk>, config: &StoreConfig) -> Result<Vec<Directory>
         )));
     }
     // All watchdogs are started first, so that they look at their directories at the same time.
-    let mut io_pools = Vec::new();
-    for dir in &config.directories {
-        let watchdog = config.watchdog.as_ref().and_then(|program| start_watchdog(program, dir));
-        let threads = if disk.has_threads() { config.threads.max(1) } else { 0 };
-        io_pools.push(IoPool::new(threads, watchdog));
-    }
+    let io_pools = Vec::from_iter(config.directories.iter().map(|dir| io_pool(&**disk, config, dir)));
     let mut directories: Vec<Directory> = Vec::new();
     for (dir, io_pool) in config.directories.iter().zip(io_pools) {
-        if let Some(watchdog) = io_pool.watchdog()
-            && watchdog.first_look().is_none()
-        {
-            io_pool.look();
-        }
-        let (called, of) = (disk.clone(), dir.clone());
-        let path = match io_pool.run(BLOCK_PATIENCE, move || called.canonical(&of)) {
-            Ok(Ok(path)) => path,
-            Ok(Err(_)) | Err(Silent) => dir.clone(),
-        };
-        if directories.iter().any(|other| other.path == path) {
+        let directory = directory(disk, config, dir, io_pool);
+        if directories.iter().any(|other| other.path == directory.path) {
             return Err(refuse(dir, "is given twice; name each directory once"));
         }
-        directories.push(Directory::new(path, disk.clone(), config.reserve_bytes, io_pool));
+        directories.push(directory);
     }
     Ok(directories)
+}
+
+/// The threads and the watchdog for the directory at `dir`.
+pub(super) fn io_pool(disk: &dyn Disk, config: &StoreConfig, dir: &Path) -> IoPool {
+    let watchdog = config.watchdog.as_ref().and_then(|program| start_watchdog(program, dir));
+    IoPool::new(if disk.has_threads() { config.threads.max(1) } else { 0 }, watchdog)
+}
+
+/// The directory at `dir`, not yet in use.
+pub(super) fn directory(
+    disk: &Arc<dyn Disk>,
+    config: &StoreConfig,
+    dir: &Path,
+    io_pool: IoPool,
+) -> Directory {
+    if let Some(watchdog) = io_pool.watchdog()
+        && watchdog.first_look().is_none()
+    {
+        io_pool.look();
+    }
+    let (called, of) = (disk.clone(), dir.to_owned());
+    let path = match io_pool.run(BLOCK_PATIENCE, move || called.canonical(&of)) {
+        Ok(Ok(path)) => path,
+        Ok(Err(_)) | Err(Silent) => dir.to_owned(),
+    };
+    Directory::new(dir.to_owned(), path, disk.clone(), config.reserve_bytes, io_pool)
 }
 
 /// What is at the path of a directory.
@@ -298,6 +316,9 @@ pub(super) fn look_at(directory: &Directory) -> Result<Found, StoreError> {
 }
 
 fn look(disk: &dyn Disk, path: &Path) -> Result<Found, StoreError> {
+    if let Some(problem) = disk.foreign_owner(&path.join(FILE)) {
+        return Err(refuse(path, problem));
+    }
     let entries = match disk.list(path) {
         Ok(entries) => entries,
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Found::New { exists: false }),
@@ -327,7 +348,8 @@ fn look(disk: &dyn Disk, path: &Path) -> Result<Found, StoreError> {
         let empty = match &*name {
             LOCK | TEMP | "lost+found" => true,
             BLOCKS => folders_are_empty(disk, &path.join(BLOCKS)),
-            _ => false,
+            // The server may write these onto a new disk before it notices that the old one is gone.
+            name => ["witness", "scrub"].iter().any(|note| name.starts_with(&format!("{FILE}.{note}"))),
         };
         if !empty {
             return Err(refuse(
@@ -363,8 +385,10 @@ pub(super) fn lock(directory: &Directory) -> Result<Result<(), String>, StoreErr
         )),
         io::ErrorKind::PermissionDenied => Err(refuse(
             path,
-            "may not be written by this user; change its owner or \
-            the user of this server",
+            format!(
+                "may not be written by this user, or its file {LOCK} may not; change the owner of all its \
+            files (chown -R), or the user of this server"
+            ),
         )),
         io::ErrorKind::TimedOut => Ok(Err(NO_ANSWER.into())),
         _ if read_only => Ok(Err(READ_ONLY.into())),

@@ -25,6 +25,17 @@ impl BlockStore {
     /// # Errors
     /// See [`StoreError`]. After an error the block may be stored all the same; sending it again is harmless.
     pub fn put(&self, id: BlockId, checksum: Checksum, data: &Bytes) -> Result<Put, StoreError> {
+        self.put_borrowing(id, checksum, data, false)
+    }
+
+    /// As [`BlockStore::put`]. A block that `may_borrow` goes into the reserve if there is no other room.
+    pub(crate) fn put_borrowing(
+        &self,
+        id: BlockId,
+        checksum: Checksum,
+        data: &Bytes,
+        may_borrow: bool,
+    ) -> Result<Put, StoreError> {
         let head = Head::of(id, data).ok_or(StoreError::BadLen { block: id, len: data.len() })?;
         let StoredBlock { len, checksum: computed, .. } = head.block;
         if computed != checksum {
@@ -63,7 +74,12 @@ impl BlockStore {
         }
         let lacking = usize::from(self.config.mode.copy_count()).saturating_sub(copies.count_ones() as usize);
         if lacking > 0 {
-            match self.write_copies(&head, data, lacking, copies) {
+            let mut failure = None;
+            let mut candidates = self.candidates(len, copies, &mut failure);
+            if may_borrow && candidates.len() < lacking {
+                candidates.extend(self.lenders(len, candidates.iter().fold(copies, |set, at| set | 1 << at)));
+            }
+            match self.write_into(candidates, failure, &head, data, lacking) {
                 Ok(more) => copies |= more,
                 Err(error) if copies == 0 => return Err(error),
                 // One copy is durable, so the put succeeds. The scrub adds the missing copies once there is
@@ -107,9 +123,21 @@ impl BlockStore {
         wanted: usize,
         except: DirectorySet,
     ) -> Result<DirectorySet, StoreError> {
-        let len = head.block.len;
         let mut failure = None;
-        let mut candidates = self.candidates(len, except, &mut failure);
+        let candidates = self.candidates(head.block.len, except, &mut failure);
+        self.write_into(candidates, failure, head, data, wanted)
+    }
+
+    /// As [`BlockStore::write_copies`], into the first `candidates`. `failure` says why there are no more.
+    fn write_into(
+        &self,
+        mut candidates: Vec<usize>,
+        mut failure: Option<StoreError>,
+        head: &Head,
+        data: &Bytes,
+        wanted: usize,
+    ) -> Result<DirectorySet, StoreError> {
+        let len = head.block.len;
         candidates.reverse();
         let held = self.index.lock().get(head.block.id).map_or(0, |entry| entry.copies);
         let mut copies: DirectorySet = 0;
@@ -137,7 +165,7 @@ impl BlockStore {
     /// Returns the healthy directories with room for a block, best first. The best directory has the lowest
     /// ratio of bytes written so far to room left. So the directories get writes in proportion to their room,
     /// and a slightly emptier one does not take every write. A directory in which some disk call is slow
-    /// comes last, because it may soon stop answering.
+    /// comes last, because it may soon stop answering. So does one whose writes fail.
     fn candidates(&self, len: u32, except: DirectorySet, failure: &mut Option<StoreError>) -> Vec<usize> {
         let need = file_len(len as usize);
         let mut ranked: Vec<(bool, u128, usize)> = Vec::new();
@@ -148,7 +176,11 @@ impl BlockStore {
             match directory.room_for(need) {
                 Ok(room) if room >= need => {
                     let given = u128::from(directory.given_bytes() + need);
-                    ranked.push((directory.is_slow(), (given << 64) / u128::from(room), index));
+                    ranked.push((
+                        directory.is_slow() || directory.refuses(),
+                        (given << 64) / u128::from(room),
+                        index,
+                    ));
                 }
                 Ok(_) => *failure = Some(StoreError::NoSpace { len }),
                 // The directory has just been taken out of use.

@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::directory::BLOCK_PATIENCE;
 use super::error::{CopyFault, StoreError};
+use super::format::fanout;
 use super::index::{DirectorySet, Entry};
 use super::status::count;
 use super::{BlockStore, StoredBlock};
@@ -108,9 +109,9 @@ impl BlockStore {
     }
 
     /// Looks whether the files of a block still exist, and reads none of them. A missing one counts as a bad
-    /// copy.
-    pub(crate) fn look_for_files(&self, id: BlockId) {
-        let Some(entry) = self.index.lock().get(id) else { return };
+    /// copy. True if one is newly missing.
+    pub(crate) fn look_for_files(&self, id: BlockId) -> bool {
+        let Some(entry) = self.index.lock().get(id) else { return false };
         let (block, mut is_gone) = (entry.block(id), false);
         for (index, copy) in self.holders(entry.copies & !entry.bad).filter(|(_, copy)| copy.takes_writes()) {
             let open = copy.with_files(BLOCK_PATIENCE, move |files| {
@@ -121,13 +122,13 @@ impl BlockStore {
                 }
             });
             if open.is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound) {
-                self.note_bad(id, index, CopyFault::Missing);
-                is_gone = true;
+                is_gone |= self.note_bad(id, index, CopyFault::Missing);
             }
         }
         if is_gone && !self.is_corrupt(id) {
             self.repair(id);
         }
+        is_gone
     }
 
     /// The directories with a copy, in the order in which a read tries them. Copies known to be bad come
@@ -182,13 +183,13 @@ impl BlockStore {
         }
     }
 
-    /// Marks a copy as bad, and logs it the first time.
-    fn note_bad(&self, id: BlockId, directory_index: usize, fault: CopyFault) {
+    /// Marks a copy as bad. The first time, logs that and returns true.
+    fn note_bad(&self, id: BlockId, directory_index: usize, fault: CopyFault) -> bool {
         let bit: DirectorySet = 1 << directory_index;
         let mut index = self.index.lock();
         let Some(mut entry) = index.get(id).filter(|entry| entry.copies & bit != 0 && entry.bad & bit == 0)
         else {
-            return;
+            return false;
         };
         entry.bad |= bit;
         index.set(id, entry);
@@ -196,6 +197,10 @@ impl BlockStore {
         count(&self.counters.bad_copy_count, 1);
         logs::warn!(block = %id, dir = %self.directories[directory_index].path.display(), reason = fault.as_str(),
             "bad copy of a block");
+        if fault == CopyFault::Missing {
+            self.directories[directory_index].files.listings.doubt(fanout(id));
+        }
+        true
     }
 
     /// Repairs a block after a read has found a bad copy and a good one. If the repair fails, the scrub tries

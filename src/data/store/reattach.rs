@@ -8,38 +8,41 @@
 //! index to match. So the store need not remember the writes and deletes that timed out while the directory
 //! was silent: the listing shows which of them took effect.
 //! Not here: creating directories (`open`). If the path of a directory is empty, it is most likely the mount
-//! point of a disk that is not mounted, so nothing is created there. Giving up a directory as lost for good
-//! (`forget_missing`) is possible only when the server starts.
+//! point of a disk that is not mounted, so nothing is created there. Only an operator gives a directory up
+//! (`hot_swap`).
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::directory::NO_ANSWER;
-use super::index::DirectorySet;
+use super::identity::Record;
 use super::open::{self, Found};
 use super::{BlockStore, DirectoryState, Identity, StoreError, StoredBlock};
-use crate::types::BlockId;
-
-/// Number of index entries that `take_in` checks each time it locks the index.
-const PAGE: usize = 1024;
+use crate::runtime;
+use crate::types::{BlockId, ClusterId};
 
 impl BlockStore {
-    /// How many directories are configured.
+    /// How many directories the store has had since it was opened. A removed one keeps its number.
     #[must_use]
     pub fn directory_count(&self) -> usize {
         self.directories.len()
     }
 
     /// Checks whether a directory still answers. If the directory is out of use and the next attempt is due,
-    /// tries to take it back. Returns true if the directory was taken back, so that its blocks count again.
+    /// tries to take it back. Returns true if blocks may have appeared or vanished.
     pub fn look_after(&self, directory_index: usize) -> bool {
         let directory = &self.directories[directory_index];
+        let _attending = directory.attending.lock();
+        if directory.is_removed() {
+            return false;
+        }
         if directory.takes_writes() {
             // If the directory does not answer, `space` takes it out of use.
             if let Ok((_, room)) = directory.space() {
                 self.tend_journal(directory_index, room);
+                self.probe(directory_index, room, runtime::now());
             }
             self.delete_leftovers(directory_index);
-            return false;
+            return self.tend_index(directory_index, runtime::now());
         }
         if directory.state().0 == DirectoryState::Healthy {
             // Its I/O pool has found it silent, and this call notes that.
@@ -66,7 +69,7 @@ impl BlockStore {
     }
 
     /// Tries to put a directory into use again. Returns how many blocks it has, or why it cannot be used.
-    fn reattach(&self, directory_index: usize) -> Result<usize, String> {
+    pub(super) fn reattach(&self, directory_index: usize) -> Result<usize, String> {
         let directory = &self.directories[directory_index];
         if !directory.resume(self.config.watchdog.as_deref()) {
             return Err(NO_ANSWER.into());
@@ -85,14 +88,8 @@ impl BlockStore {
         self.check_place(directory_index, record.directory)?;
         // Only one thread at a time changes the identity records of the directories.
         let changing = self.changing.lock();
-        let records = self.records.lock().clone();
-        let others = records.iter().enumerate().filter(|(index, _)| *index != directory_index);
-        let mut known: Vec<_> = others.filter_map(|(index, of)| Some((index, of.as_ref()?))).collect();
-        let own = record.clone();
-        known.push((directory_index, &own));
-        let paths: Vec<PathBuf> = self.directories.iter().map(|directory| directory.path.clone()).collect();
-        let who = Identity { cluster: self.cluster(), node: Some(self.node), random: 0 };
-        let (_, cluster, formerly) = open::agree(&paths, &known, &who).map_err(told)?;
+        let (cluster, formerly) =
+            self.check_record(Some(directory_index), &directory.path, &record).map_err(told)?;
         if let Err(reason) = open::lock(directory).map_err(told)? {
             if reason == open::READ_ONLY {
                 self.missing.lock().retain(|member| member.directory != record.directory);
@@ -104,11 +101,14 @@ impl BlockStore {
         }
         // The store may have gained directories while the returning directory was away. List them in the
         // identity file of the returning directory.
-        for member in known.iter().flat_map(|(_, record)| &record.members) {
+        let records = self.records.lock().clone();
+        for member in records.iter().flatten().flat_map(|record| &record.members) {
             if !record.members.iter().any(|m| m.directory == member.directory) {
                 record.members.push(member.clone());
             }
         }
+        self.forgotten.lock().remove(&record.directory);
+        record.members.retain(|member| !self.forgotten.lock().contains(&member.directory));
         (record.cluster, record.formerly) = (cluster, formerly);
         // Written even if nothing has changed: this proves that the directory takes writes.
         directory.write_identity(&record).map_err(told)?;
@@ -123,6 +123,25 @@ impl BlockStore {
         self.note_listed(directory_index);
         directory.take();
         Ok(count)
+    }
+
+    /// Checks that `record`, found at `path`, is of this server, and that no position but `index` has it.
+    /// Returns the cluster and the earlier clusters.
+    pub(super) fn check_record(
+        &self,
+        index: Option<usize>,
+        path: &Path,
+        record: &Record,
+    ) -> Result<(Option<ClusterId>, Vec<ClusterId>), StoreError> {
+        let mut paths: Vec<PathBuf> =
+            self.directories.iter().map(|directory| directory.path.clone()).collect();
+        let records = self.records.lock().clone();
+        let others = records.iter().enumerate().filter(|(other, _)| Some(*other) != index);
+        let mut known: Vec<_> = others.filter_map(|(other, of)| Some((other, of.as_ref()?))).collect();
+        known.push((paths.len(), record));
+        paths.push(path.to_owned());
+        let who = Identity { cluster: self.cluster(), node: Some(self.node), random: 0 };
+        open::agree(&paths, &known, &who).map(|(_, cluster, formerly)| (cluster, formerly))
     }
 
     /// Refuses the data directory `id` if it has come from another configured path. Its blocks, its journal
@@ -144,24 +163,8 @@ impl BlockStore {
     /// Updates the index: the directory has `blocks`, which are sorted, and no others.
     fn take_in(&self, directory_index: usize, blocks: Vec<StoredBlock>) {
         let is_there = |id: BlockId| blocks.binary_search_by_key(&id, |block| block.id).is_ok();
-        let bit: DirectorySet = 1 << directory_index;
-        let mut after = None;
-        loop {
-            let mut index = self.index.lock();
-            let page = index.list(after, PAGE);
-            let Some(last) = page.last() else { break };
-            after = Some(last.id);
-            for block in page {
-                let entry =
-                    index.get(block.id).filter(|entry| entry.copies & bit != 0 && !is_there(block.id));
-                let Some(mut entry) = entry else { continue };
-                (entry.copies, entry.bad) = (entry.copies & !bit, entry.bad & !bit);
-                if entry.copies == 0 {
-                    index.remove(block.id);
-                } else {
-                    index.set(block.id, entry);
-                }
-            }
+        for block in self.blocks_in(directory_index).filter(|block| !is_there(block.id)) {
+            self.index.lock().remove_copy(block.id, directory_index);
         }
         for block in blocks {
             let _guard = self.busy.enter(block.id);

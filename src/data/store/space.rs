@@ -8,9 +8,26 @@ use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::format::file_len;
+use super::index::DirectorySet;
 use super::{BlockStore, DirectoryState, DirectoryUsage};
+use crate::runtime::disk::DiskSpace;
 use crate::types::{BLOCK_LEN_MAX, Capacity, Storage, fitting};
 use crate::wire::status::Disks;
+
+/// What rewrites that free space may borrow from the reserve of a filesystem: eight full blocks.
+const LOAN_MAX: u64 = 32 << 20;
+/// A filesystem of this size has a reserve to borrow from, whatever the configuration says.
+const RESERVING_MIN: u64 = 512 << 20;
+
+/// The bytes of a filesystem that writers cannot take.
+pub(super) fn reserve(configured: u64, space: DiskSpace) -> u64 {
+    if space.total < RESERVING_MIN { configured } else { configured.max(LOAN_MAX) }
+}
+
+/// The rest of the reserve stays free for other programs, and for the store's own files.
+pub(super) fn loan_max(reserve: u64) -> u64 {
+    LOAN_MAX.min(reserve / 2)
+}
 
 /// A filesystem that holds directories of the store.
 #[derive(Clone, Copy, Debug, Default)]
@@ -77,9 +94,10 @@ impl BlockStore {
                 continue;
             }
             let Ok((space, room)) = directory.space() else { continue };
-            if directory.takes_writes() {
+            if directory.takes_writes() && !directory.refuses() {
                 let of = filesystems.entry(space.device).or_default();
-                of.total = of.total.max(space.total.saturating_sub(self.config.reserve_bytes));
+                of.total =
+                    of.total.max(space.total.saturating_sub(reserve(self.config.reserve_bytes, space)));
                 of.free = of.free.max(room);
                 of.count += 1;
             }
@@ -87,11 +105,15 @@ impl BlockStore {
         let copies = u64::from(self.config.mode.copy_count());
         let block_count = self.index.lock().len();
         // A store that has reached `block_count_max` reports no free space, because writers choose a server
-        // by its free space.
+        // by its free space. It reports no size either, so that the trash does not take its disks for full.
         let is_crowded = self.is_crowded(block_count);
         let free = room(filesystems.values().map(|of| (of.free, of.count)), copies);
         Capacity {
-            total: room(filesystems.values().map(|of| (of.total, of.count)), copies),
+            total: if is_crowded {
+                0
+            } else {
+                room(filesystems.values().map(|of| (of.total, of.count)), copies)
+            },
             free: if is_crowded {
                 0
             } else {
@@ -99,6 +121,19 @@ impl BlockStore {
             },
             block_count: block_count as u64,
         }
+    }
+
+    /// The directories outside `except` that take a block of `len` bytes if it borrows from their reserve,
+    /// the roomiest first.
+    pub(super) fn lenders(&self, len: u32, except: DirectorySet) -> Vec<usize> {
+        let usable = self.directories.iter().enumerate().filter(|(index, directory)| {
+            except & 1 << index == 0 && directory.takes_writes() && !self.is_leaving(*index)
+        });
+        // An error has taken the directory out of use.
+        let rooms = usable.filter_map(|(index, directory)| Some((directory.room_with_loan().ok()?, index)));
+        let mut rooms = Vec::from_iter(rooms.filter(|(room, _)| *room >= file_len(len as usize)));
+        rooms.sort_unstable();
+        rooms.into_iter().rev().map(|(_, index)| index).collect()
     }
 
     /// The filesystems that take blocks, with their sizes. Their names are equal for all servers of a
@@ -130,7 +165,7 @@ impl BlockStore {
             block_bytes: 0,
         };
         let (mut here, mut away) = (Vec::new(), Vec::new());
-        for (index, directory) in self.directories.iter().enumerate() {
+        for (index, directory) in self.directories.iter().enumerate().filter(|(_, d)| !d.is_removed()) {
             let path = directory.path.display().to_string();
             let (state, error) = directory.state();
             if state == DirectoryState::Missing {

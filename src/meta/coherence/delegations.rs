@@ -19,6 +19,7 @@ use crate::peer_health::PeerHealth;
 use crate::reads::linearizer::Linearizer;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
+use crate::types::machines::Setting;
 use crate::types::{Claim, Level, NodeAddress, OwnerUpdate, Update};
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
@@ -38,7 +39,7 @@ pub(crate) fn recalls_by_itself(caller: &PeerInfo) -> bool {
 pub(crate) struct Settings {
     /// The address of this server.
     pub(crate) address: NodeAddress,
-    /// Whether mounts write back unless their options say otherwise.
+    /// Whether mounts write back by default, until the cluster has shared settings.
     pub(crate) write_back: bool,
     /// Longest wait until the state is new enough for an answer.
     pub(crate) wait_max: Duration,
@@ -74,7 +75,12 @@ impl Delegations {
 
     pub(crate) async fn answer(&self, request: OwnerRequest) -> Result<OwnerReply, RpcError> {
         match request {
-            OwnerRequest::WritesBack => Ok(OwnerReply::WritesBack(self.settings.write_back)),
+            OwnerRequest::WritesBack => {
+                let shared = self.reader.read(|view, _| namespace::machines::settings(view))?;
+                Ok(OwnerReply::WritesBack(
+                    shared.map_or(self.settings.write_back, |s| s[Setting::WriteBack] != 0),
+                ))
+            }
             OwnerRequest::Records { inodes, .. } if inodes.len() > OwnerUpdate::TAKE_MAX => Err(too_much()),
             OwnerRequest::Records { session, inodes, with_cluster } => {
                 // Catch up first: a deposed leader may lack the newest batches.

@@ -10,12 +10,16 @@
 
 use crate::namespace::{self, Backups, Restored, View, ViewError};
 use crate::runtime;
+use crate::types::machines::Setting;
 use crate::types::{SessionId, Timestamp, floor_secs};
 use crate::wire::message::Grace;
 
-/// The grace that is running now, if any. `grace_ms` is its configured length.
+/// The grace that is running now, if any. `grace_ms` is its length in this server's file.
 pub(crate) fn current(view: &dyn View, grace_ms: u64) -> Result<Option<Grace>, ViewError> {
     let Some(newest) = namespace::lineage(view)?.pop() else { return Ok(None) };
+    // A longer grace holds at once, before the other voters agree: deleting cannot be undone.
+    let shared_ms = namespace::machines::settings(view)?.map_or(0, |s| s[Setting::ReclaimGraceMs]);
+    let grace_ms = grace_ms.max(shared_ms);
     let ran_ms = Backups::read(view)?.and_then(|backups| backups.since_restore_ms());
     Ok(running(newest, grace_ms, runtime::wall_clock(), ran_ms))
 }

@@ -12,6 +12,7 @@ mod nodes;
 mod orphans;
 mod reclaim;
 mod sessions;
+mod takeovers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
@@ -23,7 +24,9 @@ use parking_lot::Mutex;
 
 use crate::namespace::{self, BackupStep, Op, View, ViewError};
 use crate::runtime::Instant;
-use crate::types::{BlockId, ClusterMap, InodeId, Level, NodeId, NodeReport, SessionId, Timestamp};
+use crate::types::{
+    BlockId, ClusterMap, FsError, InodeId, Level, NodeId, NodeReport, NodeSpec, SessionId, Timestamp,
+};
 use crate::wire::message::{Kept, Trouble};
 
 use lapsed::LapsedTable;
@@ -32,6 +35,7 @@ use nodes::NodeTable;
 use orphans::OrphanTable;
 use reclaim::ReclaimTable;
 use sessions::SessionTable;
+use takeovers::Takeovers;
 
 /// Maximum number of sessions, of orphans, and of blocks of the reclaim queue, that one tick looks at. This
 /// keeps a tick within a few milliseconds; the next tick continues where this one ended.
@@ -54,7 +58,7 @@ fn gone_since<K: Ord + Copy, V>(
 }
 
 /// How long a data server may be silent.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeTimes {
     /// After this much silence, new blocks avoid the server.
     pub suspect_after: Duration,
@@ -82,6 +86,7 @@ struct Tables {
     lapsed: LapsedTable,
     orphans: OrphanTable,
     nodes: NodeTable,
+    takeovers: Takeovers,
     reclaim: ReclaimTable,
     /// What each data server keeps for the grace after a restore.
     kept: BTreeMap<NodeId, Kept>,
@@ -100,6 +105,7 @@ impl Leader {
             lapsed: LapsedTable::default(),
             orphans: OrphanTable::default(),
             nodes: NodeTable::begin(now),
+            takeovers: Takeovers::default(),
             reclaim: ReclaimTable::default(),
             kept: BTreeMap::new(),
             troubles: BTreeMap::new(),
@@ -137,6 +143,18 @@ impl Leader {
     /// Notes that a data server is alive, and keeps the figures that it reports.
     pub fn heartbeat(&self, report: NodeReport, now: Instant) {
         self.tables.lock().nodes.seen(report, now);
+    }
+
+    /// Whether `spec` may take its id from the server at another address: see `takeovers`.
+    pub(crate) fn may_take_over(
+        &self,
+        spec: &NodeSpec,
+        is_vacant: bool,
+        now: Instant,
+    ) -> Result<(), FsError> {
+        let mut tables = self.tables.lock();
+        let heard = tables.nodes.heard(spec.node);
+        tables.takeovers.judge((spec.node, spec.address.clone()), heard, is_vacant, now)
     }
 
     /// Notes that a data server has deleted its replicas of `blocks`.

@@ -24,6 +24,10 @@ impl NodeTable {
         self.newest.insert(report.node, (now, report));
     }
 
+    pub(super) fn heard(&self, node: NodeId) -> Option<Instant> {
+        self.newest.get(&node).map(|(seen, _)| *seen)
+    }
+
     pub(super) fn reports(&self) -> Vec<NodeReport> {
         self.newest.values().map(|(_, report)| *report).collect()
     }

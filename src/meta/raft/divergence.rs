@@ -97,8 +97,8 @@ impl Comparisons {
             other.conflict.map(|_| Trouble {
                 what: format!("metadata servers {} and {} have different histories", own.min(*node), own.max(*node)),
                 hint: "a server was probably started from an older image of its disk. The one that conflicts with \
-                       a majority stops: save its state with `pohmelfs dump --directory`, and start it with an \
-                       empty directory".into(),
+                       a majority stops: save its state with `pohmelfs dump --directory DIR FILE`, and start it \
+                       with an empty directory".into(),
             })
         };
         self.others.lock().iter().filter_map(trouble).collect()

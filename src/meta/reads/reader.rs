@@ -3,13 +3,16 @@
 //! Holds: nothing is answered from a partly restored state; the cluster map is decoded once for each epoch.
 //! Not here: whether the state is new enough for an answer (`linearizer`).
 
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 
+use crate::namespace::summaries::Span;
 use crate::namespace::{self, View, ViewError};
 use crate::shared_disks::SharedDisks;
 use crate::state::State;
+use crate::types::summary::IdRange;
 use crate::types::{ClusterId, ClusterMap, Cred, Epoch, Level, LogIndex, Query, QueryReply};
 use crate::wire::RpcError;
 use crate::wire::message::MetaReply;
@@ -17,6 +20,20 @@ use crate::wire::owners::OwnerReply;
 
 /// The reason that a server gives when it refuses a request during a restore.
 pub(crate) const RESTORING: &str = "the cluster is being restored from a dump: wait until `pohmelfs restore` has ended; if it was interrupted, run it again with the same file";
+
+/// One read of the state takes at most this many cached spans.
+const SPANS_MAX: usize = 256;
+
+/// The first spans of a range of block ids.
+pub(crate) struct SpanPage {
+    pub spans: Vec<Arc<Span>>,
+    /// The map of the same state.
+    pub map: Arc<ClusterMap>,
+    /// What is left of the range.
+    pub rest: Option<IdRange>,
+    /// The blocks that had to be read.
+    pub scanned: u64,
+}
 
 /// The applied state, as the parts of the server read it.
 pub struct StateReader {
@@ -27,12 +44,36 @@ pub struct StateReader {
     cluster: OnceLock<ClusterId>,
     /// Corrects the space that the state has.
     pub(crate) disks: SharedDisks,
+    /// Records of blocks that were read for listings and summaries.
+    pub(crate) scanned: AtomicU64,
 }
 
 impl StateReader {
     /// A reader of `state`.
     pub(crate) fn new(state: State) -> Self {
-        Self { state, map: RwLock::default(), cluster: OnceLock::new(), disks: SharedDisks::default() }
+        Self {
+            state,
+            map: RwLock::default(),
+            cluster: OnceLock::new(),
+            disks: SharedDisks::default(),
+            scanned: AtomicU64::new(0),
+        }
+    }
+
+    /// The first spans of `range`, up to one whose blocks had to be read.
+    pub(crate) fn spans(&self, range: IdRange) -> Result<SpanPage, RpcError> {
+        self.read(|view, epoch| {
+            let mut page =
+                SpanPage { spans: Vec::new(), map: self.map_of(view, epoch)?, rest: Some(range), scanned: 0 };
+            let mut summaries = self.state.summaries();
+            while let Some(range) = page.rest.filter(|_| page.scanned == 0 && page.spans.len() < SPANS_MAX) {
+                let (span, scanned) = summaries.first(view, range)?;
+                (page.rest, page.scanned) = (range.behind(span.range.last), scanned);
+                page.spans.push(span);
+            }
+            self.scanned.fetch_add(page.scanned, Relaxed);
+            Ok(page)
+        })
     }
 
     /// The cluster map as of now. The map is decoded only once for each epoch, so its figures of capacity may

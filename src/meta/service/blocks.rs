@@ -4,9 +4,10 @@
 //! senders work without the changes, and need not know the level.
 
 use super::Service;
+use crate::data_servers::{DataServers, bounded};
 use crate::namespace::{self, Op};
 use crate::runtime::Instant;
-use crate::types::{BlockRef, LogIndex, NodeId, Unreferenced};
+use crate::types::{BlockId, BlockRef, LogIndex, NodeId, Unreferenced};
 use crate::wire::RpcError;
 use crate::wire::history::{HistoryReply, Mark};
 use crate::wire::message::{BLOCKS_MAX, MetaReply};
@@ -15,6 +16,17 @@ use crate::wire::message::{BLOCKS_MAX, MetaReply};
 const PUBLISHED_MAX: usize = 4 * BLOCKS_MAX;
 
 impl Service {
+    /// What answers a question about the blocks `named`, once this server has the newest state.
+    pub(super) async fn newest_blocks(
+        &self,
+        named: &[BlockId],
+        deadline: Instant,
+    ) -> Result<&DataServers, RpcError> {
+        bounded(named)?;
+        self.linearize(deadline).await?;
+        Ok(&self.data_servers)
+    }
+
     pub(super) async fn mark(&self, node: NodeId, deadline: Instant) -> Result<MetaReply, RpcError> {
         self.linearize(deadline).await?;
         let cluster = self.cluster().ok_or(RpcError::NoLeader)?;

@@ -8,10 +8,12 @@
 //! Not here: the steps of a query and of an update (`queries`, `updates`), namespace rules,
 //! batching (`proposer`), how the leader watches over others (`leader`, `leading`).
 
+mod background;
 mod blocks;
 mod dumps;
 mod feed;
 mod guarded;
+mod machines;
 mod queries;
 mod sessions;
 mod space;
@@ -56,10 +58,12 @@ use super::updates::proposer::Proposer;
 use crate::namespace::{self, View, ViewError};
 use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
 use crate::runtime::{self, Instant};
+use crate::types::machines::{Setting, Settings};
 use crate::types::{
     ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Query, StoragePolicyOf, Tier,
     codec,
 };
+use crate::wire::background::BackgroundRequest::SetRateAuto;
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
 use crate::wire::message::{ChangeRequest, Introduction, MetaReply, MetaRequest, PeerRequest, kind};
@@ -81,6 +85,7 @@ pub struct Service {
     /// The program that this server runs.
     pub(super) program: Program,
     bounds: Bounds,
+    votes: Mutex<super::shared_settings::Votes>,
     pub(super) consensus: Consensus,
     pub(super) state: State,
     pub(super) reader: Arc<StateReader>,
@@ -106,6 +111,7 @@ pub struct Service {
     /// The leader's recovery. It is `Some` while the field `leader` is `Some`.
     pub(super) recovery: Arc<RwLock<Option<Arc<Recovery>>>>,
     assignment: Arc<Mutex<Assignment>>,
+    shortage: Arc<Mutex<super::jobs::rewrite::Shortage>>,
     counts: Arc<Counts>,
     catalog: Mutex<namespace::snapshots::Catalog>,
     status: RwLock<Option<Arc<MetaStatusSource>>>,
@@ -117,14 +123,8 @@ pub struct Service {
 pub struct Bounds {
     /// Longest wait of a request for a leader.
     pub request_max: Duration,
-    /// Longest life of a session without a keep-alive, in milliseconds.
-    pub ttl_ms_max: u32,
-    /// The maximum number of open sessions.
-    pub sessions_max: usize,
-    /// How long older blocks are kept after a restore, in milliseconds.
-    pub reclaim_grace_ms: u64,
-    /// Whether mounts write back unless their options say otherwise.
-    pub write_back: bool,
+    /// This server's values of the settings that the cluster shares.
+    pub settings: Settings,
 }
 
 impl Service {
@@ -150,11 +150,11 @@ impl Service {
             proposer: proposer.clone(),
         };
         let membership = Arc::new(Membership::new(own.clone(), program.clone(), tools));
-        let grace_ms = bounds.reclaim_grace_ms;
+        let grace_ms = bounds.settings[Setting::ReclaimGraceMs];
         let data_servers = DataServers::new(reader.clone(), membership.clone(), proposer.clone(), grace_ms);
         let peer_health = Arc::new(PeerHealth::new(own.node, own.address.clone()));
         let claims = Arc::new(Claims::new(reader.clone(), linearizer.clone(), proposer.clone()));
-        let Bounds { write_back, request_max: wait_max, .. } = bounds;
+        let (write_back, wait_max) = (bounds.settings[Setting::WriteBack] != 0, bounds.request_max);
         let settings = delegations::Settings { address: own.address.clone(), write_back, wait_max };
         Self {
             node: own.node,
@@ -185,6 +185,7 @@ impl Service {
             own,
             program,
             bounds,
+            votes: Mutex::default(),
             consensus,
             state,
             reader,
@@ -196,6 +197,7 @@ impl Service {
             recovery: Arc::default(),
             board: Arc::default(),
             assignment: Arc::default(),
+            shortage: Arc::default(),
             counts: Arc::default(),
             catalog: Mutex::default(),
             exposed: Arc::default(),
@@ -278,35 +280,27 @@ impl Service {
             MetaRequest::Space { cred, query } => Box::pin(self.space(&cred, query, deadline)).await,
             MetaRequest::Check => self.check(deadline).await,
             MetaRequest::Blocks { node, after, limit } => {
-                self.linearize(deadline).await?;
-                self.data_servers.blocks(node, after, limit)
+                self.newest_blocks(&[], deadline).await?.blocks(node, after, limit)
             }
-            MetaRequest::Fates { blocks } => {
-                bounded(&blocks)?;
-                self.linearize(deadline).await?;
-                self.data_servers.fates(&blocks)
-            }
-            MetaRequest::Homes { node, blocks } => {
-                bounded(&blocks)?;
-                self.linearize(deadline).await?;
-                self.data_servers.homes(node, &blocks)
+            MetaRequest::Fates { blocks } => self.newest_blocks(&blocks, deadline).await?.fates(&blocks),
+            MetaRequest::Homes { node, blocks: ids } => {
+                self.newest_blocks(&ids, deadline).await?.homes(node, &ids)
             }
             MetaRequest::ReclaimList { node, after, limit } => {
-                self.linearize(deadline).await?;
-                self.data_servers.reclaim_list(node, after, limit).await
+                self.newest_blocks(&[], deadline).await?.reclaim_list(node, after, limit).await
             }
             MetaRequest::Replaced { node, address } => {
                 self.peer_health.replaced(node, address, runtime::now());
                 Ok(MetaReply::Done)
             }
-            MetaRequest::FilesFree => {
-                Ok(MetaReply::FilesFree(self.peer_health.disks(&self.consensus).files_free()))
-            }
+            MetaRequest::FilesFree => Ok(self.files_free()),
             MetaRequest::Rights(ask) if !ask.changes() => {
                 Box::pin(self.trustee.tell(caller, &ask, deadline)).await
             }
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
+            MetaRequest::Background(SetRateAuto) => self.through_leader(bytes, request, deadline).await,
+            MetaRequest::Background(request) => Box::pin(self.background(request, deadline)).await,
             MetaRequest::Level => self.tell_level(),
             MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
             MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
@@ -323,6 +317,8 @@ impl Service {
             | MetaRequest::SetTier(_)
             | MetaRequest::Heartbeat(_)
             | MetaRequest::Members(_)
+            | MetaRequest::Machines(_)
+            | MetaRequest::Configured { .. }
             | MetaRequest::Restore(_)
             | MetaRequest::Rights(_)
             | MetaRequest::Grace { .. }
@@ -339,6 +335,7 @@ impl Service {
             | MetaRequest::Owner(_)
             | MetaRequest::History(Sign { .. })
             | MetaRequest::Abandon(_)
+            | MetaRequest::MakeRoom
             | MetaRequest::Troubles { .. }
             | MetaRequest::Reclaimed { .. } => self.through_leader(bytes, request, deadline).await,
         }
@@ -360,6 +357,10 @@ impl Service {
     async fn policy(&self, inode: InodeId, deadline: Instant) -> Result<StoragePolicyOf, RpcError> {
         self.linearize(deadline).await?;
         self.read(|view, _| namespace::tiered_policy_of(view, inode))
+    }
+
+    fn files_free(&self) -> MetaReply {
+        MetaReply::FilesFree(self.peer_health.disks(&self.consensus).files_free())
     }
 
     fn accepted(&self) -> Result<MetaReply, RpcError> {
@@ -535,14 +536,19 @@ impl Service {
             MetaRequest::Backup(BackupRequest::Ended { dump, is_complete }) => {
                 Box::pin(self.retention.dump_ended(dump, is_complete)).await.map(|()| MetaReply::Done)
             }
+            MetaRequest::Machines(request) => Box::pin(self.machines(request)).await,
+            MetaRequest::Configured { node, settings } => self.configured(node, settings).await,
             MetaRequest::Rights(request) => self.trustee.change(&request).await,
             MetaRequest::Grace { node, kept } => self.data_servers.keeps(leader, node, kept),
             MetaRequest::Lease(request) => Box::pin(self.answer_without_lease(request)).await,
             MetaRequest::Owner(request) => self.delegations.answer(request).await.map(MetaReply::Owner),
             MetaRequest::Troubles { node, troubles } => {
+                self.recovery()?.heard_from(node)?;
                 self.data_servers.has_troubles(leader, node, troubles)
             }
             MetaRequest::History(Sign { node, from, to }) => self.sign(node, from, to).await,
+            MetaRequest::Background(SetRateAuto) => self.set_rate_auto().await,
+            MetaRequest::MakeRoom => self.coordinator().make_room().await.map(MetaReply::MakingRoom),
             MetaRequest::Abandon(blocks) => self.abandon(blocks).await,
             MetaRequest::Report(report) => self.recovery()?.report(report).map(MetaReply::Duties),
             MetaRequest::Order(order) => {
@@ -598,6 +604,7 @@ fn level_of(request: &MetaRequest) -> Level {
             update.update.level()
         }
         MetaRequest::Rights(request) if request.changes() => Level::RIGHTS,
+        MetaRequest::Machines(_) | MetaRequest::Configured { .. } => Level::MACHINES,
         MetaRequest::Order(order) => Recovery::level_of(*order),
         MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
         MetaRequest::Feed(_) => Level::FEED,

@@ -8,6 +8,7 @@ use super::{Service, encode};
 use crate::leader::Leader;
 use crate::namespace::{self, Op, View, ViewError, clients};
 use crate::runtime::{self, Instant};
+use crate::types::machines::Setting;
 use crate::types::sessions::SessionStep;
 use crate::types::{Cred, Epoch, Lock, LogIndex, OpenSession, Query, SessionId};
 use crate::wire::RpcError;
@@ -45,7 +46,8 @@ impl Service {
     /// Refuses a new session if there are too many, or if its client is barred. Clients treat both as an
     /// outage, so they keep their unsent changes.
     pub(super) fn admit_session(&self, leader: &Leader, open: &OpenSession) -> Result<(), RpcError> {
-        let (now, max) = (runtime::wall_clock(), self.bounds.sessions_max);
+        let now = runtime::wall_clock();
+        let max = usize::try_from(self.settings()?[Setting::Sessions]).unwrap_or(usize::MAX);
         let reason = match self.read(|view, _| clients::barred_until(view, &open.label, now))? {
             Some((id, until)) => format!(
                 "an operator has evicted this client for another {} s; `pohmelfs clients evict {id}` lets it in again",

@@ -55,7 +55,8 @@ impl Service {
         let Some((turn, losers)) = self.clear_the_way(&request, own).await? else {
             return Ok((Err(FsError::TooManyInFlight), self.map()?.epoch));
         };
-        let result = self.proposer.submit_in_turn(client_op(request, self.bounds.ttl_ms_max), turn).await?;
+        let ttl_ms_max = self.ttl_ms_max(&request.update)?;
+        let result = self.proposer.submit_in_turn(client_op(request, ttl_ms_max), turn).await?;
         if is_holder || may_narrow {
             self.claims.look_again();
         } else if result == Err(FsError::TooManyInFlight) {

@@ -70,6 +70,7 @@ impl Service {
                 encode(&self.recalls.follower.hand_over(table_id, &ranges)?)
             }
             Division::Rewrite(node, request) => encode(&self.coordinator().answer(node, request).await?),
+            Division::MakeRoom => encode(&self.coordinator().make_room_here()?),
         };
         Ok(Reply { meta: meta?.into(), ..Reply::default() })
     }
@@ -84,6 +85,7 @@ impl Service {
             claims: self.claims.clone(),
             recovery: self.recovery.clone(),
             assignment: self.assignment.clone(),
+            shortage: self.shortage.clone(),
         }
     }
 }

@@ -36,6 +36,7 @@ use super::writer::{self, Ended, Queue};
 use super::{StateConfig, quarantine};
 use crate::namespace::feed::Backlog;
 use crate::namespace::rewrite::Changed;
+use crate::namespace::summaries::Summaries;
 use crate::namespace::{ChangeSet, Memo, Published};
 use crate::runtime;
 
@@ -60,6 +61,8 @@ pub(super) struct Core {
     pub changed: Mutex<Option<Changed>>,
     /// The blocks that were published lately. Never behind `memory`, except after a snapshot.
     pub published: Mutex<Published>,
+    /// Always those of `memory`: locked only while `memory` is locked.
+    pub summaries: Mutex<Summaries>,
     /// The events below watched directories. Never ahead of `memory`.
     pub backlog: watch::Sender<Backlog>,
     pub queue: Queue,
@@ -105,6 +108,7 @@ impl Core {
             locks: LockWatch::default(),
             changed: Mutex::default(),
             published: Mutex::default(),
+            summaries: Mutex::default(),
             queue,
             manifest: Mutex::new(manifest),
             failure: Mutex::default(),
@@ -223,6 +227,7 @@ impl Core {
         stamp.position = position;
         let mut memory = self.memory.write();
         memory.add(&changes, stamp);
+        self.summaries.lock().note(&changes);
         self.queue.push(&memory.overlay);
         drop(memory);
         self.locks.changed(&changes);
@@ -393,7 +398,10 @@ impl Core {
         self.queue.clear();
         disk.clone_from(&stamp);
         let backlog = Backlog::after(stamp.position.index);
-        let old = std::mem::replace(&mut *self.memory.write(), Memory::new(engine, stamp));
+        let mut memory = self.memory.write();
+        let old = std::mem::replace(&mut *memory, Memory::new(engine, stamp));
+        *self.summaries.lock() = Summaries::default();
+        drop(memory);
         drop(disk);
         drop(old);
         self.backlog.send_replace(backlog);

@@ -296,6 +296,11 @@ impl State {
         self.core().published.lock()
     }
 
+    /// Locks the summaries of the blocks. Call this only within [`State::read`].
+    pub(super) fn summaries(&self) -> parking_lot::MutexGuard<'_, namespace::summaries::Summaries> {
+        self.core().summaries.lock()
+    }
+
     /// The events below watched directories. Apply waits while they are borrowed.
     pub(super) fn backlog(&self) -> tokio::sync::watch::Receiver<namespace::feed::Backlog> {
         self.core().backlog.subscribe()

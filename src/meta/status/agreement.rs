@@ -33,19 +33,27 @@ pub(super) fn better_informed(own: &ServerStatus, answers: &[&ServerStatus]) -> 
 
 /// Names each pair of servers whose states differ at the same log index.
 pub(super) fn of_states(answers: &[&ServerStatus]) -> Vec<HealthReason> {
-    let states = answers.iter().filter_map(|status| Some((&status.name, status.meta.as_ref()?)));
+    let states = answers.iter().filter_map(|status| Some((*status, status.meta.as_ref()?)));
     let states: Vec<_> = states.filter(|(_, meta)| !meta.state_hash.is_empty()).collect();
     let pairs = (0..states.len()).flat_map(|second| (0..second).map(move |first| (first, second)));
     let differing =
         pairs.map(|(first, second)| (states[first], states[second])).filter(|((_, one), (_, other))| {
             one.state_hash_at == other.state_hash_at && one.state_hash != other.state_hash
         });
+    let dump =
+        |of: &ServerStatus| format!("`pohmelfs dump --from {} --as-it-is {}.dump`", of.address, of.name);
     let reasons = differing.map(|((one, meta), (other, _))| HealthReason {
         health: Health::Down,
-        what: format!("metadata servers {one} and {other} have different states at log index {}", meta.state_hash_at),
-        hint: "save both states with `pohmelfs dump --from SERVER --as-it-is FILE`. Then stop the server that differs \
-               from the majority, move its directory away, and start it again"
-            .into(),
+        what: format!(
+            "metadata servers {} and {} have different states at log index {}",
+            one.name, other.name, meta.state_hash_at
+        ),
+        hint: format!(
+            "save both states with {} and {}. Then stop the server that differs from the majority, move its \
+             directory away, and start it again",
+            dump(one),
+            dump(other)
+        ),
     });
     reasons.collect()
 }

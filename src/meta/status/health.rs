@@ -194,7 +194,7 @@ pub(super) fn of_copies(
                     "{kind} server {name} runs twice: at {address}, where the cluster calls it, and at {}",
                     e.address
                 ),
-                "stop one of the two. If its machine was copied, give the copy an id and a name of its own and an empty directory",
+                "stop one of the two. To keep both machines, move the configuration of the new one away, and use `pohmelfs init` with --join there",
             )
         } else {
             (
@@ -259,21 +259,25 @@ fn of_data_servers(map: &ClusterMap, data: &[DataNodeStatus], groups: GroupTotal
         |health, what: String, hint: &str| reasons.push(HealthReason { health, what, hint: hint.to_owned() });
     let members = map.grouped();
     for node in map.data.values().filter(|n| !matches!(n.state, NodeState::Up | NodeState::Removed)) {
+        let remove = format!("`pohmelfs cluster remove {}`", node.node);
         let (health, hint) = if node.state == NodeState::Draining {
-            (Health::Ok, "the server is removed once it is empty: `pohmelfs workers` shows the progress")
-        } else if members.contains(&node.node) || members.is_empty() {
             (
-                Health::Degraded,
-                "start it again, or look at its log; its blocks are read from other replicas. If it stays away, other data servers \
-                 with room take its place; so does a new one with the same node id and name",
+                Health::Ok,
+                "the server is removed once it is empty: `pohmelfs workers` shows the progress".into(),
             )
+        } else if members.contains(&node.node) || members.is_empty() {
+            let hint = format!(
+                "start it again, or look at its log; its blocks are read from other replicas. If it stays away, other data \
+                 servers with room take its place; once there are enough of them, {remove} gives it up"
+            );
+            (Health::Degraded, hint)
         } else {
             (
                 Health::Ok,
-                "other servers have its blocks: start it again, or take it out with `pohmelfs cluster remove`",
+                format!("other servers have its blocks: start it again, or take it out with {remove}"),
             )
         };
-        add(health, format!("data server {} is {}", node.name, word(&node.state)), hint);
+        add(health, format!("data server {} is {}", node.name, word(&node.state)), &hint);
     }
     for server in data.iter().filter(|d| d.state == "up") {
         let what = match server.compared {
@@ -352,7 +356,7 @@ fn of_space(map: &ClusterMap) -> Option<HealthReason> {
     };
     // Only directories that take writes count for the size of a server.
     let hint = if map.data.values().filter(is_full).all(|node| node.capacity.total == 0) {
-        "no directory there takes blocks, so removing files does not help: repair or replace the disks"
+        "no directory there takes blocks, but not for lack of space: follow the other advice about these servers"
     } else {
         "add data servers, give these more space, or remove files"
     };

@@ -9,6 +9,7 @@ mod figures;
 mod health;
 mod history;
 mod holdings;
+mod hosts;
 mod lags;
 mod lookup;
 mod observed;
@@ -68,6 +69,7 @@ pub struct MetaStatusSource {
     http: String,
     /// The layout in the configuration, if it has one.
     layout: Option<Layout>,
+    settings: crate::types::machines::Settings,
     /// The servers in the configuration.
     configured: Vec<MetaNode>,
     started: Instant,
@@ -98,6 +100,7 @@ impl MetaStatusSource {
             address: config.address().0,
             http: config.http_address().0,
             layout: config.founds_with(),
+            settings: config.shared_settings(),
             configured: config.servers(),
             started: now,
             rate: Mutex::new(Rate { at: now, count: 0, rate: 0.0 }),
@@ -223,7 +226,7 @@ impl MetaStatusSource {
             + counts.forwarded.load(Ordering::Relaxed);
         let (ready, reason) = match self.unfit(&raft).or_else(|| self.unreached()) {
             Some(reason) if raft.failure.is_none() => (false, reason),
-            _ => readiness(&raft, superblock.as_ref()),
+            _ => readiness(&raft, superblock.as_ref(), &self.address),
         };
         let map = parts.reader.map().unwrap_or_default();
         let is_founded = superblock.as_ref().is_some_and(|s| s.restoring.is_none());
@@ -240,7 +243,7 @@ impl MetaStatusSource {
         });
         let room = parts.consensus.room().unwrap_or_default();
         let leader = parts.leader.borrow().clone();
-        let retained = parts.recovery.read().clone().and_then(|recovery| recovery.retained_note());
+        let of_recovery = parts.recovery.read().clone().map(|recovery| recovery.notes());
         let meta = MetaStatus {
             raft_state: word(&raft.state),
             term: raft.term,
@@ -274,7 +277,12 @@ impl MetaStatusSource {
             disk_reserve: room.reserve,
             elsewhere: parts.peer_health.elsewhere(runtime::now()).into_iter().map(Into::into).collect(),
             upkeep: parts.recovery.read().clone().and_then(|recovery| recovery.status(&parts.board)),
-            notes: layout.into_iter().chain(parts.consensus.notes()).chain(retained).collect(),
+            notes: layout
+                .into_iter()
+                .chain(self.settings_note())
+                .chain(parts.consensus.notes())
+                .chain(of_recovery.unwrap_or_default())
+                .collect(),
             troubles: leader.as_ref().map_or_else(Vec::new, |leader| {
                 leader.troubles().into_iter().map(|(node, what)| TroubleStatus::new(node, what)).collect()
             }),
@@ -460,7 +468,7 @@ impl MetaStatusSource {
             upkeep,
         };
         tiers::add(&mut status, &map, &parts.state.read(namespace::tiers::fast_servers).unwrap_or_default());
-        status
+        self.with_hosts(status)
     }
 
     /// True if a majority of the voters runs. Busy servers may be late with their status, so a read decides
@@ -492,6 +500,10 @@ impl MetaStatusSource {
 }
 
 impl StatusSource for MetaStatusSource {
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        vec![(crate::wire::metric::META_SCANNED, self.parts.reader.scanned.load(Ordering::Relaxed))]
+    }
+
     fn server(&self) -> BoxFuture<'_, ServerStatus> {
         Box::pin(async { self.server_now() })
     }

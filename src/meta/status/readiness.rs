@@ -9,7 +9,11 @@ use crate::raft::{RaftState, RaftStatus};
 /// must also be able to vote. The reason: an operator who restarts or wipes servers one by one stops the next
 /// server as soon as this server is ready. If this server could not vote yet, the cluster would then lose its
 /// majority.
-pub(super) fn readiness(raft: &RaftStatus, superblock: Option<&SuperblockInfo>) -> (bool, String) {
+pub(super) fn readiness(
+    raft: &RaftStatus,
+    superblock: Option<&SuperblockInfo>,
+    address: &str,
+) -> (bool, String) {
     let lag = raft.committed.0.saturating_sub(raft.applied.0);
     let restoring = superblock.and_then(|s| s.restoring);
     match () {
@@ -18,13 +22,13 @@ pub(super) fn readiness(raft: &RaftStatus, superblock: Option<&SuperblockInfo>) 
         () if raft.state == RaftState::Stranger => (
             false,
             format!(
-                "it is not a member of the cluster: `pohmelfs cluster add {} ADDRESS` makes it one",
+                "it is not a member of the cluster: `pohmelfs cluster add {} {address} --promote` makes it one",
                 raft.node
             ),
         ),
         () if raft.state == RaftState::Blank => {
             let reason = "its disk is empty, and it waits until all other voters have answered: start them. If one is \
-                          gone for good, take it out with `pohmelfs cluster remove` or `replace`, while a majority \
+                          gone for good, take it out with `pohmelfs cluster remove NAME`, while a majority \
                           runs. If all servers in its `peers` were replaced, write the current servers into \
                           `peers`";
             (false, reason.into())
@@ -109,10 +113,10 @@ mod tests {
             used: 0,
             restoring: None,
         };
-        let (ready, reason) = readiness(&status(RaftState::Joining), Some(&founded));
+        let (ready, reason) = readiness(&status(RaftState::Joining), Some(&founded), "h:1");
         assert!(!ready && reason.contains("no vote"), "{reason}");
         for state in [RaftState::Follower, RaftState::Learner, RaftState::Leader] {
-            assert_eq!(readiness(&status(state), Some(&founded)), (true, String::new()));
+            assert_eq!(readiness(&status(state), Some(&founded), "h:1"), (true, String::new()));
         }
     }
 

@@ -26,7 +26,7 @@ pub(super) struct DataHandler {
 
 impl Handler for DataHandler {
     async fn handle(&self, _: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
-        if let Ok(DataRequest::PutChunk { .. }) = codec::decode(&request.meta) {
+        if let Ok(DataRequest::PutChunk { .. } | DataRequest::Compose(_)) = codec::decode(&request.meta) {
             return Err(RpcError::Refused { reason: "the imitation takes only whole blocks".into() });
         }
         let fault = *self.fault.lock();

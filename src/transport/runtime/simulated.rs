@@ -12,8 +12,8 @@ use std::cell::{Cell, RefCell};
 
 use rand::SeedableRng;
 use rand::rngs::StdRng;
+use tokio::time::Instant;
 
-use super::Instant;
 use crate::types::Timestamp;
 
 thread_local! {

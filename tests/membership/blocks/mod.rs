@@ -11,6 +11,7 @@ mod images;
 mod older;
 mod policies;
 mod repair;
+mod summaries;
 mod tiers;
 
 use std::path::{Path, PathBuf};

@@ -136,7 +136,9 @@ async fn new_files_follow_a_policy_at_once_and_moved_ones_later() {
     run(&cluster, "workers pause rewrite").unwrap();
     run(&cluster, "policy set /a --replicas 2").unwrap();
     run(&cluster, "policy set /a/b --block-size 64kib").unwrap();
-    let from = json!({ "replicas": "inherited", "write_rule": "cluster", "block_size": "own", "erasure": "cluster" });
+    let from = json!({
+        "replicas": "inherited", "write_rule": "cluster", "block_size": "own", "erasure": "cluster", "tier": "cluster"
+    });
     assert_eq!(told(&cluster, "policy get /a/b")["from"], from);
     write(&client, "/a/b/written").await;
     client.put(&content_of("", LEN)[..], "/a/b/put", PutOptions::default()).await.unwrap();

@@ -65,7 +65,6 @@ async fn the_scrub_finds_and_mends_every_kind_of_damage() {
     bad[2].truncate(49_000);
     bad[3].clear();
     paths.iter().zip(bad).for_each(|(path, bytes)| std::fs::write(path, bytes).unwrap());
-    // The scrub begins a pass when the server starts.
     cluster.nodes[1].start();
     until("the old bytes", async || if read() == good { Ok(()) } else { Err("other bytes".into()) }).await;
 }

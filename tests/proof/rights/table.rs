@@ -60,6 +60,7 @@ impl Attempts {
             match &mut request {
                 MetaRequest::Update(_) | MetaRequest::Query { .. } => continue,
                 MetaRequest::Claims(inner) => name = format!("{name}::{}", variant(inner)),
+                MetaRequest::Background(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Rights(inner) => name = format!("{name}::{}", variant(inner)),
                 MetaRequest::Register { spec, .. } | MetaRequest::RegisterFast { spec, .. } => {
                     (spec.address, spec.http) = (own.clone(), own.clone())
@@ -170,6 +171,7 @@ fn every_kind_of_request_is_documented_and_tried() {
     for (family, file, name, prefix) in [
         ("metadata", "wire/message", "MetaRequest", ""),
         ("metadata", "wire/claims", "ClaimsRequest", "Claims::"),
+        ("metadata", "wire/background", "BackgroundRequest", "Background::"),
         ("metadata", "wire/rights", "RightsRequest", "Rights::"),
         ("peer", "wire/message", "PeerRequest", ""),
         ("data", "wire/data", "DataRequest", ""),
@@ -180,7 +182,8 @@ fn every_kind_of_request_is_documented_and_tried() {
         let body =
             source.split_once(&format!("\npub enum {name} {{")).unwrap().1.split_once("\n}").unwrap().0;
         let variants = body.lines().filter_map(|line| line.strip_prefix("    ")).map(word);
-        for variant in variants.filter(|v| !["", "Update", "Query", "Claims", "Rights"].contains(&v.as_str()))
+        for variant in variants
+            .filter(|v| !["", "Update", "Query", "Background", "Claims", "Rights"].contains(&v.as_str()))
         {
             assert!(
                 tried.contains(&(family.into(), format!("{prefix}{variant}"))),

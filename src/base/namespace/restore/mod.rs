@@ -111,7 +111,9 @@ pub(super) fn obstacles(view: &dyn View, inode_count: u64) -> Result<Option<Stri
             ([keys::HEALTHY, &[0]].concat(), keys::LEVEL.to_vec()),
             ([keys::LEVEL, &[0]].concat(), keys::SIGNING.to_vec()),
             // The cluster's signing keys and revoked keys may stay too.
-            (vec![keys::REVOKED + 1], vec![u8::MAX]),
+            (vec![keys::REVOKED + 1], vec![keys::MACHINES]),
+            // So may what it knows of its machines.
+            (vec![keys::MACHINES + 1], vec![u8::MAX]),
         ];
         for (from, to) in own.into_iter().chain(behind) {
             view.scan(&from, &to, &mut |key, _| {
@@ -220,6 +222,7 @@ impl Fate {
                 | keys::WRITER
                 | keys::FEED
                 | keys::CLIENTS
+                | keys::MACHINES
                 | keys::REPLY
                 | keys::META_NODE
                 | keys::RECLAIMED
@@ -253,6 +256,9 @@ impl Fate {
             _ if key.starts_with(keys::RETAINED_AT) => RetainedAt::decode(value).map(|_| Self::Kept),
             Some(keys::ROUTE) if key.len() == 5 => Route::decode(value).map(|_| Self::Kept),
             _ if key == keys::ORDERS => Orders::decode(value).map(|_| Self::Kept),
+            _ if key == keys::RATE_IS_AUTO => {
+                super::rate_limit::RateIsAuto::decode(value).map(|_| Self::Kept)
+            }
             _ if key == keys::LABEL => Label::decode(value).map(|_| Self::Kept),
             _ if key == keys::LINEAGE => Ok(Self::Lineage(Lineage::decode(value)?)),
             Some(tag) if super::space::TAGS.contains(&tag) => Self::of_space(key, value),

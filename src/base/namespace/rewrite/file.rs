@@ -1,6 +1,9 @@
 //! Plans the rewrites of one file. A first pass counts the bytes that the file uses of each block, and a
 //! second pass judges each window.
 //!
+//! A block of random writes lies in many windows, and is freed only after the last of them. So while space is
+//! short, the first pass alone plans to *shrink* blocks: the live bytes of one old block become a new block.
+//!
 //! Holds: each call reads a bounded number of extents. Memory grows only with the extents whose blocks have
 //! several references.
 
@@ -11,11 +14,12 @@ use super::super::lookup::inode_of;
 use super::super::ops::rewrite::clone_count;
 use super::super::policies::Policies;
 use super::super::{View, ViewError, extents, retained};
+use super::gain::Waste;
 use super::plan::{Part, Rewrite, short_len};
-use super::rules::{Target, block_of, choose};
+use super::rules::{Reason, Target, block_of, choose};
 use super::search::has_data;
 use super::shared::SharedUse;
-use crate::types::{BlockId, ExtentSource, InodeId, Timestamp};
+use crate::types::{BlockId, BlockRef, Extent, ExtentSource, InodeId, Timestamp};
 
 /// The number of extents that the first pass reads in one call.
 const PAGE: usize = 256;
@@ -23,13 +27,16 @@ const PAGE: usize = 256;
 /// that fill a window of 4 MiB. A window with more extents is judged in parts.
 const WINDOW_EXTENTS_MAX: usize = 2048;
 
+/// The start and the end of an extent in its block, and its offset in the file.
+type Used = (u32, u32, u64);
+
 /// The file's use of a block that has several references.
 #[derive(Debug)]
 struct Uses {
     refs: u64,
     live: u64,
-    /// Start and end of each extent in the block. The list is emptied once all references are found.
-    ranges: Vec<(u32, u32)>,
+    /// The list is emptied once all references are found.
+    ranges: Vec<Used>,
     /// All references come from this file, and no two of them name the same bytes.
     is_private: bool,
 }
@@ -63,6 +70,7 @@ pub struct FileScan {
     blocks: BTreeMap<BlockId, Uses>,
     /// The offset at which counting continues; none after the first pass.
     counted: Option<u64>,
+    waste: Option<Waste>,
     /// Where the next window begins.
     pub offset: u64,
     /// The file has several names, which may have different policies.
@@ -85,6 +93,7 @@ impl FileScan {
             clone_count: clone_count(view, inode)?,
             blocks: BTreeMap::new(),
             counted: Some(0),
+            waste: None,
             offset: 0,
             is_linked: file.nlink > 1 && !policies.is_uniform,
         }))
@@ -102,36 +111,76 @@ impl FileScan {
     /// When the view cannot be read.
     pub fn step(&mut self, view: &dyn View) -> Result<Option<Window>, ViewError> {
         match self.counted {
-            Some(from) => self.count(view, from).map(|()| Some(Window::default())),
+            Some(from) => self.count(view, from).map(|_| Some(Window::default())),
             None => self.window(view),
         }
     }
 
-    fn count(&mut self, view: &dyn View, from: u64) -> Result<(), ViewError> {
+    /// The worst waste so far in a block that only this file uses.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn waste(&self) -> Option<Waste> {
+        self.waste
+    }
+
+    /// Does the next part of the first pass, and plans to shrink the wasteful blocks that it completes.
+    /// Returns `None` at the end of that pass.
+    ///
+    /// # Errors
+    /// When the view cannot be read.
+    #[doc(hidden)]
+    pub fn shrink_step(&mut self, view: &dyn View) -> Result<Option<Vec<(Waste, Rewrite)>>, ViewError> {
+        let Some(from) = self.counted else { return Ok(None) };
+        let wasteful = self.count(view, from)?;
+        let plan = |(waste, block, mut ranges): (Waste, BlockRef, Vec<Used>)| {
+            ranges.sort_unstable_by_key(|(.., offset)| *offset);
+            let extent = |(block_offset, end, offset): Used| Extent {
+                offset,
+                len: (end - block_offset).into(),
+                source: ExtentSource::Block { block, block_offset },
+            };
+            let plan = self.plan(Reason::Dead, ranges.into_iter().map(extent).collect());
+            // The class of the policy may take more space.
+            (waste, Rewrite { class: block.group.class(), adds_safety: false, ..plan })
+        };
+        Ok(Some(wasteful.into_iter().map(plan).collect()))
+    }
+
+    /// Returns the wasteful blocks of this file alone whose last extent is in this page.
+    fn count(&mut self, view: &dyn View, from: u64) -> Result<Vec<(Waste, BlockRef, Vec<Used>)>, ViewError> {
         let (page, more) = extents::touching(view, self.inode, from, u64::MAX, PAGE)?;
         self.counted = page.last().filter(|_| more).map(|last| last.end());
+        let mut wasteful = Vec::new();
         for extent in &page {
             let ExtentSource::Block { block, block_offset } = extent.source else { continue };
+            let used = (block_offset, block_offset + short_len(extent), extent.offset);
             let uses = match self.blocks.entry(block.id) {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(free) => match retained::extent_count(view, block.id)? {
                     refs @ 2.. => free.insert(Uses { refs, live: 0, ranges: Vec::new(), is_private: false }),
-                    _ => continue,
+                    _ => {
+                        wasteful
+                            .extend(Waste::of(&block, extent.len).map(|waste| (waste, block, vec![used])));
+                        continue;
+                    }
                 },
             };
             uses.live += extent.len;
-            uses.ranges.push((block_offset, block_offset + short_len(extent)));
+            uses.ranges.push(used);
             if uses.ranges.len() as u64 == uses.refs {
                 let mut ranges = std::mem::take(&mut uses.ranges);
                 ranges.sort_unstable();
                 uses.is_private = ranges.is_sorted_by(|a, b| a.1 <= b.0);
+                let waste = Waste::of(&block, uses.live).filter(|_| uses.is_private);
+                wasteful.extend(waste.map(|waste| (waste, block, ranges)));
             }
         }
-        Ok(())
+        self.waste = self.waste.max(wasteful.iter().map(|(waste, ..)| *waste).max());
+        Ok(wasteful)
     }
 
     fn window(&mut self, view: &dyn View) -> Result<Option<Window>, ViewError> {
-        let Self { inode, target, clone_count, .. } = *self;
+        let Self { inode, target, .. } = *self;
         let Some(first) = extents::touching(view, inode, self.offset, u64::MAX, 1)?.0.pop() else {
             return Ok(None);
         };
@@ -158,16 +207,19 @@ impl FileScan {
                 }
             }
         }
-        let rewrite = choose(private, &target).map(|(reason, chosen)| {
-            let (mut len, mut parts) = (0, Vec::new());
-            let adds_safety = chosen.iter().any(|extent| target.exposes(extent));
-            for extent in chosen {
-                let block_offset = len;
-                len += short_len(&extent);
-                parts.push(Part { inode, extent, block_offset, clone_count });
-            }
-            Rewrite { reason, class: target.class, len, parts, shared: None, adds_safety }
-        });
+        let rewrite = choose(private, &target).map(|(reason, chosen)| self.plan(reason, chosen));
         Ok(Some(Window { rewrite, shared }))
+    }
+
+    fn plan(&self, reason: Reason, chosen: Vec<Extent>) -> Rewrite {
+        let Self { inode, target, clone_count, .. } = *self;
+        let (mut len, mut parts) = (0, Vec::new());
+        let adds_safety = chosen.iter().any(|extent| target.exposes(extent));
+        for extent in chosen {
+            let block_offset = len;
+            len += short_len(&extent);
+            parts.push(Part { inode, extent, block_offset, clone_count });
+        }
+        Rewrite { reason, class: target.class, len, parts, shared: None, adds_safety }
     }
 }

@@ -5,15 +5,18 @@
 //! Not here: copying, and the swap (`ops/rewrite`).
 //!
 //! Reading order: `rules` (what is worth a rewrite), `plan` (one new block), `file` (the blocks of one file),
-//! `shared` (blocks of several files), `search` (which files to look at).
+//! `shared` (blocks of several files), `search` (which files to look at), `gain` (what a rewrite frees).
 
 mod file;
+mod gain;
 mod plan;
 mod rules;
 mod search;
 mod shared;
 
 pub use self::file::{FileScan, Looked, Window};
+#[doc(hidden)]
+pub use self::gain::Waste;
 pub use self::plan::{Part, Rewrite};
 pub use self::rules::Reason;
 pub use self::search::{Changed, adoptions, files_after, have_same_policy};

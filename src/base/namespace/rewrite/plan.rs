@@ -3,8 +3,8 @@
 use super::super::ops::rewrite::{clone_count, copied, range_now};
 use super::super::routes::Routes;
 use super::super::{View, ViewError, retained};
-use super::rules::Reason;
-use crate::types::{BlockId, BlockRef, Extent, InodeId, RewriteStep, StorageClass, SwapPiece};
+use super::rules::{Reason, block_of};
+use crate::types::{BlockId, BlockRef, Extent, GroupId, InodeId, RewriteStep, StorageClass, SwapPiece};
 
 /// A range of a file, and its place in a new block. Where clones share bytes, their parts overlap in the
 /// block.
@@ -65,6 +65,17 @@ impl Rewrite {
             routes.resolve(std::slice::from_mut(&mut part.extent))?;
         }
         Ok(Some(self))
+    }
+
+    /// The group that now holds the block from which most bytes come in one piece.
+    ///
+    /// # Errors
+    /// When the view cannot be read.
+    #[doc(hidden)]
+    pub fn source_group(&self, view: &dyn View) -> Result<Option<GroupId>, ViewError> {
+        let sources = self.parts.iter().filter_map(|part| Some((part.extent.len, block_of(&part.extent)?)));
+        let longest = sources.max_by_key(|(len, _)| *len);
+        longest.map(|(_, block)| Routes::new(view).group(block.id, block.group)).transpose()
     }
 
     /// True if the files still have the planned bytes in all ranges.

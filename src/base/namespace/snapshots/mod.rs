@@ -29,7 +29,7 @@ mod walk;
 pub use answers::{all, answer, answer_with, chore, in_the_way, is_delayed, schedules};
 pub use catalog::Catalog;
 pub(super) use records::{TAGS, has_any, is_scheduled};
-pub(super) use save::saving;
+pub(super) use save::{may_keep_swapped, saving};
 #[cfg(test)]
 pub(super) use tests::shown;
 pub(super) use updates::{step, update};

@@ -75,11 +75,11 @@ fn save_swap(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), Vie
     let extents = || before.records.iter().filter(|(key, _)| key[0] == keys::EXTENT);
     let mut newest = BTreeMap::<InodeId, u32>::new();
     for (key, _) in extents() {
-        if let Some((old, _)) = page(&txn.records, &eras(key, 0), usize::MAX)?.pop()
+        if let Some(of_key) = newest_era(&txn.records, key)?
             && let Some(id) = keys::subject(key)
         {
             let era = newest.entry(id).or_default();
-            *era = split_old(&old)?.1.max(*era);
+            *era = of_key.max(*era);
         }
     }
     if !newest.is_empty() && !level::is_reached(txn, Level::REBUILDS)? {
@@ -99,6 +99,20 @@ fn save_swap(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), Vie
         }
     }
     Ok(())
+}
+
+/// True if [`save_swap`] may save one of these extents of a file, and so keep its block.
+pub(crate) fn may_keep_swapped(
+    view: &dyn View,
+    extents: impl Iterator<Item = impl AsRef<[u8]>>,
+) -> Result<bool, ViewError> {
+    let newest = extents.map(|key| newest_era(view, key.as_ref())).collect::<Result<Vec<_>, _>>()?;
+    Ok(newest.iter().min() != newest.iter().max())
+}
+
+/// The era of the newest old record under `key`.
+fn newest_era(view: &dyn View, key: &[u8]) -> Result<Option<u32>, ViewError> {
+    page(view, &eras(key, 0), usize::MAX)?.pop().map(|(old, _)| Ok(split_old(&old)?.1)).transpose()
 }
 
 fn save(txn: &mut Txn<'_>, before: &Before, state: State) -> Result<(), ViewError> {

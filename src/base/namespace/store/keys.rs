@@ -24,6 +24,7 @@
 //! 14                                clusters whose state was restored into this one
 //! 15 tag:4                          route from a tag to groups, once a group was split
 //! 16                                orders of operators for recovery, once there are any
+//! 16 01                             whether the rate follows the disks, once an operator has chosen
 //! 17                                signing keys of tokens, in a cluster with keys
 //! 18 serial:8                       revoked key
 //! 19 session:8                      delegation of a session that holds inodes
@@ -45,6 +46,7 @@
 //! 39 name                           access key of S3
 //! 3c                                marks and unclosed files (`feed`)
 //! 3d                                clients, lapsed sessions and their locks, evictions (`clients`)
+//! 46                                shared settings, maintenance, reserved ids (`machines`)
 //! 47                                data servers of the fast tier
 //! ```
 //!
@@ -64,6 +66,7 @@ pub(in crate::namespace) const LEVEL: &[u8] = &[18];
 pub(in crate::namespace) const LABEL: &[u8] = &[19];
 pub(in crate::namespace) const LINEAGE: &[u8] = &[20];
 pub(in crate::namespace) const ORDERS: &[u8] = &[22];
+pub(in crate::namespace) const RATE_IS_AUTO: &[u8; 2] = &[ORDERS[0], 1];
 pub(in crate::namespace) const SIGNING: &[u8] = &[23];
 
 pub(in crate::namespace) const INODE: u8 = 2;
@@ -394,6 +397,7 @@ pub(in crate::namespace) const SORTED: u8 = 56;
 pub(in crate::namespace) const ACCESS_KEY: u8 = 57;
 pub(in crate::namespace) const FEED: u8 = 60;
 pub(in crate::namespace) const CLIENTS: u8 = 61;
+pub(in crate::namespace) const MACHINES: u8 = 70;
 
 /// The kinds of keys in the table of clients; see `clients/records.rs`.
 pub(in crate::namespace) mod clients {

@@ -199,6 +199,11 @@ fn the_most_endangered_group_is_repaired_first() {
     let moves = plan(&world.map, &world.facts).moves;
     assert_eq!(moves[..2], [group(41, &[102, 103, 105, 101]), group(1, &[103, 104, 105, 101])]);
     assert_eq!(moves.len(), INCOMING_MAX);
+    // The last copy does not wait, even if the only server that can take it is busy with other repairs.
+    world.put((1..=8).map(|id| group(id, &[103, 104, 105, 101])).collect());
+    world.facts.copying.extend((1..=8).map(GroupId));
+    world.facts.takers.remove(&NodeId(104));
+    assert_eq!(plan(&world.map, &world.facts).moves, moves[..1]);
     world.facts.orders.paused.insert(Job::Repair);
     assert_eq!(plan(&world.map, &world.facts).moves, []);
 }
@@ -219,6 +224,15 @@ fn a_repair_uses_all_servers_with_room_to_spare_and_a_drain_only_the_emptiest() 
         }
         assert_eq!(plan(&world.map, &world.facts).moves.len(), fetchers * INCOMING_MAX, "{percent} %");
     }
+}
+
+#[test]
+fn a_repair_writes_to_servers_that_need_not_read_for_it() {
+    let groups = vec![group(1, &[101, 102, 103]), group(2, &[101, 104, 105]), group(3, &[106, 107, 108])];
+    let mut world = World::of(map_of(&["a", "b", "c", "d", "e", "f", "g", "h"]), groups, TOTAL / 100);
+    world.lose(101);
+    let moves = plan(&world.map, &world.facts).moves;
+    assert_eq!(moves, [group(1, &[102, 103, 106, 101]), group(2, &[104, 105, 107, 101])]);
 }
 
 #[test]

@@ -26,6 +26,9 @@ pub struct UpkeepStatus {
     pub write_rule: u8,
     /// Maximum number of bytes per second that one data server fetches.
     pub rate_max: u64,
+    /// True if no operator has set that limit, so that servers with more than two disks may exceed it.
+    #[serde(default)]
+    pub rate_is_auto: bool,
     /// Ids of the data servers that are being taken out.
     pub draining: Vec<u64>,
     /// Storage classes that no file uses. The leader looks for them only if it counts blocks anyway, such as

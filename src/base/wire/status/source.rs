@@ -97,6 +97,12 @@ pub trait StatusSource: Send + Sync + 'static {
     /// As [`StatusSource::lookup`].
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>>;
 
+    /// Metrics that the status does not have, by their names.
+    #[doc(hidden)]
+    fn counters(&self) -> Vec<(&'static str, u64)> {
+        Vec::new()
+    }
+
     /// As [`StatusSource::report`], for quotas, the trash and snapshots.
     #[doc(hidden)]
     fn page(&self, _topic: PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {

@@ -17,9 +17,13 @@ fn story(store: &BlockStore, acked: &mut BTreeMap<BlockId, Bytes>, touched: &mut
         if put(store, block, &data).is_ok() {
             acked.insert(block, data);
         }
+        if index == 2 {
+            store.save_indexes();
+        }
     }
     acked.remove(&id(1, 0));
     let _ = store.delete(id(1, 0));
+    store.save_indexes();
     // Send a block a second time. This put, too, may be acknowledged only if the block is durable.
     let block = id(2, 1);
     if put(store, block, &touched[&block]).is_ok() {

@@ -246,6 +246,7 @@ fn the_index_has_a_limit() {
     assert!(matches!(put(&store, id(1, 2), &bytes_of(id(1, 2), 10)), Err(StoreError::TooManyBlocks(2))));
     assert_eq!(put(&store, id(1, 1), &bytes_of(id(1, 1), 10)).unwrap(), Put::AlreadyStored);
     assert_eq!(store.capacity().free, 0, "writers must not choose this server for new blocks");
+    assert_eq!(store.capacity().total, 0, "the trash must not take its disks for full");
     drop(store);
     // A store with more than `block_count_max` blocks still opens, so that blocks can be deleted.
     let store = open(&disk, StoreConfig { block_count_max: 1, ..config(Spread::Spread, 1) }).unwrap();
@@ -284,4 +285,26 @@ fn a_failed_directory_is_let_go_and_locked_again_when_it_is_back() {
     store.directories[0].look_now();
     assert!(store.look_after(0) && disk.lock(lock).is_err());
     assert_eq!(store.capacity().total, total);
+}
+
+/// A disk without inodes shows free space, and fails each write.
+#[test]
+fn a_directory_whose_writes_fail_has_no_room_until_they_succeed() {
+    for (error, is_idle) in [(Errno::NOSPC, false), (Errno::MFILE, false), (Errno::DQUOT, true)] {
+        let disk = plain_disk();
+        let store = open(&disk, config(Spread::Spread, 1)).unwrap();
+        store.look_after(0);
+        disk.fail_below(Path::new("/a/blocks"), Some(error));
+        if is_idle {
+            store.probe(0, u64::MAX, crate::runtime::now() + std::time::Duration::from_secs(300));
+        } else {
+            put(&store, id(1, 1), &bytes_of(id(1, 1), 10)).unwrap_err();
+        }
+        store.look_after(0);
+        assert!(store.outcomes("/a").refusal.is_some() && store.capacity().free == 0, "{error}");
+        disk.fail_below(Path::new("/a/blocks"), None);
+        store.look_after(0);
+        assert!(store.outcomes("/a").refusal.is_none() && store.capacity().free > 0, "{error}");
+        assert!(disk.files_below(Path::new("/a/blocks")).is_empty());
+    }
 }

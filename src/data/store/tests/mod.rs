@@ -6,6 +6,8 @@ mod deleting;
 mod disk_balancer;
 mod faults;
 mod group_commit;
+mod hot_swap;
+mod index_file;
 mod journal;
 mod model;
 mod opening;

@@ -1,21 +1,21 @@
 //! A census: the sizes of all groups, and how much of each is retained only for dumps.
 //!
-//! Holds: a census only guides choices and messages, so updates may go on while it is taken.
+//! Holds: a census only guides choices and messages, so updates may go on while it is taken. It adds up
+//! cached summaries, and so reads only the blocks next to those that have changed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
 
-use crate::namespace::{self, rewrite};
+use crate::namespace::summaries::GroupSum;
 use crate::placement::Size;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
-use crate::types::{BlockRef, ClusterMap, GroupId, LogIndex, NodeId, StorageClass};
+use crate::types::summary::IdRange;
+use crate::types::{ClusterMap, GroupId, LogIndex, NodeId, StorageClass};
 use crate::wire::RpcError;
 
-/// Blocks that are counted in one read of the state.
-const PAGE: usize = 1024;
 /// A census stays valid for its own duration multiplied by this factor, but at least for [`TTL_MIN`].
 const REST: u32 = 50;
 const TTL_MIN: Duration = Duration::from_secs(1);
@@ -35,21 +35,19 @@ pub(super) struct Census {
 impl Census {
     pub(super) async fn take(reader: &StateReader) -> Result<Self, RpcError> {
         let (began, index) = (runtime::now(), reader.read_at(|index, _, _| Ok(index))?);
-        let (mut sizes, mut of_files, mut retained, mut after) = Default::default();
+        let (mut sizes, mut of_files, mut retained) = Default::default();
+        let mut range = IdRange::ALL;
         loop {
-            after = reader.read(|view, _| {
-                let (page, retains) = (namespace::blocks(view, after, PAGE)?, rewrite::retains_blocks(view)?);
-                for block in &page {
-                    let is_retained = retains && namespace::is_only_retained(view, block.id)?;
-                    add(&mut sizes, block);
-                    add(if is_retained { &mut retained } else { &mut of_files }, block);
-                }
-                Ok(page.get(PAGE - 1).map(|block| block.id))
-            })?;
-            if after.is_none() {
+            let page = reader.spans(range)?;
+            for sum in page.spans.iter().flat_map(|span| &span.sums) {
+                add(&mut sizes, sum);
+                add(if sum.is_retained { &mut retained } else { &mut of_files }, sum);
+            }
+            let Some(rest) = page.rest else {
                 let good_until = runtime::now() + (began.elapsed() * REST).max(TTL_MIN);
                 return Ok(Self { sizes, of_files, retained, good_until, index });
-            }
+            };
+            range = rest;
             runtime::yield_now().await;
         }
     }
@@ -85,8 +83,8 @@ impl Census {
     }
 }
 
-fn add(sizes: &mut BTreeMap<GroupId, Size>, block: &BlockRef) {
-    let size = sizes.entry(block.group).or_default();
-    size.block_count += 1;
-    size.len += u64::from(block.stored_len());
+fn add(sizes: &mut BTreeMap<GroupId, Size>, sum: &GroupSum) {
+    let size = sizes.entry(sum.group).or_default();
+    size.block_count += sum.summary.count;
+    size.len += sum.len;
 }

@@ -7,6 +7,7 @@
 //! a replica (decision 0027).
 //! Not here: the choice of moves (`placement`), and copying (`data`).
 
+mod absences;
 mod census;
 mod orders;
 mod policies;
@@ -14,6 +15,7 @@ mod progress;
 mod settled;
 mod table;
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -21,6 +23,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use self::absences::Absences;
 use self::census::Census;
 use self::settled::{Inputs, Settled};
 pub(crate) use self::table::Patience;
@@ -32,7 +35,7 @@ use crate::placement::{self, Facts, Plan};
 use crate::reads::reader::StateReader;
 use crate::runtime;
 use crate::types::{
-    ClusterMap, Epoch, FsError, Group, GroupId, Job, Level, NodeId, NodeState, Orders, RecoveryStep,
+    ClusterMap, Drain, Epoch, FsError, Group, GroupId, Job, Level, NodeId, NodeState, Orders, RecoveryStep,
     StorageClass,
 };
 use crate::updates::proposer::Proposer;
@@ -53,6 +56,7 @@ pub(crate) struct Recovery {
     reader: Arc<StateReader>,
     proposer: Proposer,
     table: Mutex<Table>,
+    absences: Mutex<Absences>,
     census: Mutex<Option<Arc<Census>>>,
     /// True if an operator's order waits for a census.
     wants_census: AtomicBool,
@@ -72,12 +76,20 @@ impl Recovery {
             reader,
             proposer,
             table: Mutex::new(Table::begin(runtime::now(), patience)),
+            absences: Mutex::default(),
             census: Mutex::default(),
             wants_census: AtomicBool::new(false),
             deciding: tokio::sync::Mutex::default(),
             moves: Mutex::default(),
             unused: Mutex::default(),
             rewrite: Mutex::default(),
+        }
+    }
+
+    /// Notes which servers are lost. A new leader does so before any of them can register again.
+    pub(crate) fn take_over(&self) {
+        if let Err(error) = self.facts() {
+            logs::debug!(%error, "recovery begins without a map");
         }
     }
 
@@ -97,8 +109,48 @@ impl Recovery {
         Ok(Duties { compare_at, rate_max: orders.rate_max, paused: orders.paused.clone() })
     }
 
+    /// Notes a call of a data server. One that calls, but sends no heartbeats, is starting.
+    pub(crate) fn heard_from(&self, node: NodeId) -> Result<(), RpcError> {
+        if self.reader.map()?.data.get(&node).is_some_and(|server| !server.state.answers()) {
+            self.table.lock().heard_starting(node, runtime::now());
+        }
+        Ok(())
+    }
+
+    /// A line for each starting data server, and one about dumps; none while the state cannot be read.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let (map, now) = (self.reader.map().unwrap_or_default(), runtime::now());
+        let starting = map.data.values().filter(|server| self.table.lock().is_starting(server, now));
+        starting
+            .map(|server| format!("data server {} is starting, and the repair waits for it", server.name))
+            .chain(self.retained_note())
+            .collect()
+    }
+
     /// Commits the order of an operator, or says why not.
     pub(crate) async fn order(&self, order: Order) -> Result<Ordered, RpcError> {
+        if let Order::Limit(rate @ Orders::RATE_MIN..) = order
+            && self.reader.level()? >= Level::AUTO_RATE
+        {
+            return self.limit_rate(Some(rate)).await;
+        }
+        self.order_with(order, &[]).await
+    }
+
+    /// Drains all these servers, or none.
+    pub(crate) async fn retire(&self, drains: &[(NodeId, Drain)]) -> Result<Ordered, RpcError> {
+        let (map, orders) = self.state()?;
+        let is_new = |(node, drain): &(NodeId, Drain)| {
+            orders.drains.get(node) != Some(drain)
+                && map.data.get(node).is_none_or(|server| server.state != NodeState::Removed)
+        };
+        let mut drains: BTreeMap<_, _> = drains.iter().copied().filter(is_new).collect();
+        let Some((node, drain)) = drains.pop_last() else { return Ok(Ordered::Already) };
+        self.order_with(Order::Drain(node, drain), &Vec::from_iter(drains)).await
+    }
+
+    /// Judges `order` as if the drains `beside` were ordered, and commits it together with them.
+    async fn order_with(&self, mut order: Order, beside: &[(NodeId, Drain)]) -> Result<Ordered, RpcError> {
         let _deciding = self.deciding.lock().await;
         let (map, mut facts) = self.facts()?;
         let census = self.census().filter(|_| self.table.lock().knows_all(&map, runtime::now()));
@@ -107,6 +159,20 @@ impl Recovery {
         } else if matches!(order, Order::Drain(..) | Order::Policy { .. } | Order::Class(_)) {
             self.wants_census.store(true, Relaxed);
             return Ok(Ordered::Later);
+        }
+        if let Order::Drain(node, _) = order {
+            facts.takers.retain(|taker, _| *taker != node && beside.iter().all(|(other, _)| other != taker));
+        }
+        for &(node, drain) in beside {
+            match orders::judge(Order::Drain(node, drain), &map, facts.clone()) {
+                Ok(Some((_, RecoveryStep::Order(orders)))) => facts.orders = orders,
+                Ok(_) => {}
+                Err(_) => {
+                    // The refusal is explained below.
+                    order = Order::Drain(node, drain);
+                    break;
+                }
+            }
         }
         let (groups, step) = match orders::judge(order, &map, facts.clone()) {
             Ok(Some(steps)) => steps,
@@ -134,6 +200,18 @@ impl Recovery {
         Ok(Ordered::Done)
     }
 
+    /// Commits an operator's limit of the rate. Without a limit, the rate of each server follows its disks.
+    pub(crate) async fn limit_rate(&self, limit: Option<u64>) -> Result<Ordered, RpcError> {
+        let _deciding = self.deciding.lock().await;
+        let is_auto = self.reader.read(|view, _| namespace::is_rate_auto(view))?;
+        if limit == (!is_auto).then_some(self.state()?.1.rate_max) {
+            return Ok(Ordered::Already);
+        }
+        self.proposer.commit(Op::LimitRate(limit)).await?;
+        logs::info!(?limit, "an operator's order is committed");
+        Ok(Ordered::Done)
+    }
+
     /// Sets the line of the rewriter in the status.
     pub(crate) fn show_rewrite(&self, line: WorkStatus) {
         *self.rewrite.lock() = Some(line);
@@ -152,6 +230,7 @@ impl Recovery {
             replicas: map.layout.replica_count,
             write_rule: map.layout.durable_min,
             rate_max: orders.rate_max,
+            rate_is_auto: self.reader.read(|view, _| namespace::is_rate_auto(view)).ok()?,
             unused_classes: self.unused.lock().iter().map(ToString::to_string).collect(),
             draining: orders.drains.keys().map(|node| node.0).collect(),
             work,
@@ -159,7 +238,7 @@ impl Recovery {
     }
 
     /// Says how much is retained for dumps; `None` if nothing is, or while the state cannot be read.
-    pub(crate) fn retained_note(&self) -> Option<String> {
+    fn retained_note(&self) -> Option<String> {
         let (census, map) = (self.census.lock().clone()?, self.reader.map().ok()?);
         census.retained_note(&map).filter(|_| self.retains().unwrap_or(false))
     }
@@ -226,7 +305,7 @@ impl Recovery {
         facts.sizes = census.as_ref().map(|census| census.sizes.clone()).unwrap_or_default();
         *self.unused.lock() =
             counted.filter(|class| census.as_ref().is_some_and(|c| !c.is_used(*class))).collect();
-        let mut plan = if may_plan { placement::plan(&map, &facts) } else { Plan::default() };
+        let mut plan = if may_plan { self.plan(&map, &facts) } else { Plan::default() };
         let (ended, drained) = {
             let mut table = self.table.lock();
             *self.moves.lock() = progress::of_moves(&map, &facts, &plan, &table);
@@ -266,6 +345,12 @@ impl Recovery {
         Ok(took)
     }
 
+    /// The next moves. Repairs that have lost their reason end first.
+    fn plan(&self, map: &ClusterMap, facts: &Facts) -> Plan {
+        let moves = placement::reinstate(map, facts, &self.absences.lock().places);
+        if moves.is_empty() { placement::plan(map, facts) } else { Plan { moves, ..Plan::default() } }
+    }
+
     fn has_work(&self, map: &ClusterMap, facts: &Facts) -> bool {
         // A group with too few running members is a problem only if it has blocks. A census is needed to find
         // out whether it has any.
@@ -291,7 +376,10 @@ impl Recovery {
     /// The cluster map, and the [`Facts`] for planning. The sizes of the groups are not filled in.
     fn facts(&self) -> Result<(Arc<ClusterMap>, Facts), RpcError> {
         let (map, orders) = self.state()?;
-        let facts = self.table.lock().observe(&map, orders, runtime::now(), runtime::wall_clock());
+        let clock = runtime::wall_clock();
+        let maintained = self.reader.read(|view, _| namespace::machines::maintenance(view, clock))?;
+        let mut facts = self.table.lock().observe(&map, orders, runtime::now(), clock);
+        self.absences.lock().observe(&map, &mut facts, &maintained.into_keys().collect());
         // A later change of a tier raises the epoch, which voids the steps that rest on these facts.
         let fast = self.reader.read(|view, _| namespace::tiers::fast_servers(view))?;
         Ok((map, Facts { fast, ..facts }))

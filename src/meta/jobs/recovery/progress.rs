@@ -137,9 +137,13 @@ fn sum(reported: impl Iterator<Item = u64>) -> u64 {
 fn describe(map: &ClusterMap, wait: Wait) -> String {
     let (node, why) = match wait {
         Wait::Working => return String::new(),
-        Wait::Unreported(node) => (node, "has sent no report: if it runs an older program, upgrade it"),
-        Wait::Away(node) => (node, "does not answer: start it, or give it up with `pohmelfs cluster remove`"),
-        Wait::Lacks(node) => (node, "cannot fetch some blocks: see `pohmelfs check`"),
+        Wait::Unreported(node) => {
+            (node, "has sent no report: if it runs an older program, upgrade it".into())
+        }
+        Wait::Away(node) => {
+            (node, format!("does not answer: start it, or give it up with `pohmelfs cluster remove {node}`"))
+        }
+        Wait::Lacks(node) => (node, "cannot fetch some blocks: see `pohmelfs check`".into()),
     };
     let name = map.data.get(&node).map_or_else(|| node.to_string(), |server| server.name.clone());
     format!("data server {name}, which {why}")

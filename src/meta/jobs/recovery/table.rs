@@ -22,8 +22,11 @@ const RETURN: Duration = Duration::from_secs(6);
 /// new copies would fill the remaining servers for nothing.
 const OUTAGE_FACTOR: u32 = 6;
 
+/// A server counts as starting for this long after it last said so, which it does every few seconds.
+const STARTING: Duration = Duration::from_secs(15);
+
 /// How long a data server may be silent.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Patience {
     /// After a silence of this length, the server counts as down.
     pub down_after: Duration,
@@ -61,6 +64,8 @@ pub(super) struct Table {
     states: BTreeMap<NodeId, (NodeState, Instant)>,
     /// The servers that lack blocks and have no room for them, each with the time when this began.
     cramped: BTreeMap<NodeId, Instant>,
+    /// The servers that have called without sending heartbeats, each with the time of its last call.
+    starting: BTreeMap<NodeId, Instant>,
     moves: BTreeMap<GroupId, Move>,
     /// Servers that are being drained and are no longer in any group. Each has the epoch of the first map in
     /// which this leader saw the server without a group.
@@ -79,6 +84,7 @@ impl Table {
             reports: BTreeMap::new(),
             states: BTreeMap::new(),
             cramped: BTreeMap::new(),
+            starting: BTreeMap::new(),
             moves: BTreeMap::new(),
             groupless: BTreeMap::new(),
             compare_at: BTreeMap::new(),
@@ -93,7 +99,16 @@ impl Table {
         } else {
             self.cramped.remove(&report.node);
         }
+        self.starting.remove(&report.node);
         self.reports.insert(report.node, report);
+    }
+
+    pub(super) fn heard_starting(&mut self, node: NodeId, now: Instant) {
+        self.starting.insert(node, now);
+    }
+
+    pub(super) fn is_starting(&self, server: &DataNode, now: Instant) -> bool {
+        !server.state.answers() && self.starting.get(&server.node).is_some_and(|at| now < *at + STARTING)
     }
 
     /// The last report of each server that answers.
@@ -238,12 +253,14 @@ impl Table {
         let away = map.data.values().filter(|server| !server.state.answers());
         let away_count = away.clone().filter(|server| members.contains(&server.node)).count();
         let is_outage = away_count > 1 && 3 * away_count > members.len();
-        let limit = self.patience.repair_after * if is_outage { OUTAGE_FACTOR } else { 1 };
         // How long a server has been down is measured in two ways, and the longer result counts. The time in
         // the map survives a change of leader; the leader's own count stays right if a clock was set back.
         let is_lost = |server: &&DataNode| {
             let by_map = u64::try_from(clock.0.saturating_sub(server.since.0)).unwrap_or(0);
             let down_for = Duration::from_nanos(by_map).max(self.in_state(server, now));
+            // Even a starting server is given up in the end, because it may die at each start.
+            let factor = if is_outage || self.is_starting(server, now) { OUTAGE_FACTOR } else { 1 };
+            let limit = self.patience.repair_after * factor;
             server.state == NodeState::Down && self.patience.down_after + down_for >= limit
         };
         away.filter(is_lost).map(|server| server.node).collect()
@@ -347,6 +364,18 @@ mod tests {
         assert!(ends(&map, 104, 7, &[GroupId(2)]));
         set_state(&mut map, NodeId(102), NodeState::Suspect);
         assert!(!ends(&map, 104, 7, &[]));
+    }
+
+    #[test]
+    fn a_starting_server_is_not_lost_unless_it_falls_silent_or_never_gets_ready() {
+        let (mut table, mut map) = moving();
+        set_state(&mut map, NodeId(101), NodeState::Down);
+        table.heard_starting(NodeId(101), table.began);
+        let mut lost = |silence, minutes: u64| {
+            let clock = Timestamp(0).plus_millis(minutes * 60_000);
+            table.observe(&map, Orders::default(), table.began + silence, clock).lost.len()
+        };
+        assert_eq!([lost(Duration::ZERO, 30), lost(Duration::ZERO, 60), lost(STARTING, 30)], [0, 1, 1]);
     }
 
     #[test]

@@ -10,11 +10,12 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 
 use super::assignment::{Assignment, SILENCE_MAX};
+use super::shortage::Shortage;
 use crate::coherence::claims::Claims;
 use crate::coherence::leases::Recalls;
 use crate::failover::while_leading;
 use crate::jobs::recovery::Recovery;
-use crate::namespace::{Op, Touched};
+use crate::namespace::{self, Op, Touched};
 use crate::peers::Peers;
 use crate::raft::Consensus;
 use crate::reads::reader::StateReader;
@@ -38,6 +39,7 @@ pub(crate) struct Coordinator {
     pub(crate) claims: Arc<Claims>,
     pub(crate) recovery: Arc<RwLock<Option<Arc<Recovery>>>>,
     pub(crate) assignment: Arc<Mutex<Assignment>>,
+    pub(crate) shortage: Arc<Mutex<Shortage>>,
 }
 
 impl Coordinator {
@@ -87,6 +89,21 @@ impl Coordinator {
             }
         }
         Ok(Assigned { has_job, result, index: self.reader.read_at(|at, _, _| Ok(at))? })
+    }
+
+    /// On the leader: tells the rewriter that a writer lacks room. True if room may come.
+    pub(crate) async fn make_room(&self) -> Result<bool, RpcError> {
+        let holder = self.assignment.lock().holder;
+        match holder.filter(|holder| *holder != self.consensus.node()) {
+            Some(holder) => self.peers.divide(holder, &Division::MakeRoom, SILENCE_MAX).await,
+            None => self.make_room_here(),
+        }
+    }
+
+    /// [`Coordinator::make_room`] on the rewriter's server.
+    pub(crate) fn make_room_here(&self) -> Result<bool, RpcError> {
+        let next = self.reader.read(|view, _| namespace::reclaim_queue(view, None, 1))?.pop();
+        Ok(self.shortage.lock().ask(next.map(|entry| entry.block), runtime::now()))
     }
 
     async fn propose(&self, step: RewriteStep) -> Result<UpdateResult, RpcError> {

@@ -1,8 +1,9 @@
-//! Carries out one rewrite: copies the bytes into a new block, and lets the leader swap it in.
+//! Carries out one rewrite: lets a data server compose the new block, and the leader swap it in.
 //!
+//! If no data server can do that, the bytes pass through this server.
 //! Holds: a block is swapped in only when all servers of its group have it, so a rewrite never lowers the
 //! number of copies below the policy. During the grace after a restore, no older block is replaced.
-//! Not here: the transfers (`client/blocks/copy`).
+//! Not here: the transfers (`client/blocks/copy`), and the choice of the group (`destinations`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,21 +12,23 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::coordinator::Coordinator;
+use super::destinations::Destinations;
 use super::exposed::Exposed;
+use super::pacer::Pacer;
 use crate::client::{Client, ClientError};
 use crate::data_servers::DataServers;
 use crate::namespace;
-use crate::namespace::rewrite::{self, Rewrite};
+use crate::namespace::rewrite::Rewrite;
 use crate::reads::reader::StateReader;
-use crate::runtime::{self, Instant};
+use crate::runtime;
 use crate::state::State;
-use crate::types::{BlockRef, Claim, ClusterMap, ExtentSource, FsError, Job, StorageClass};
+use crate::types::{BlockRef, Claim, DataNode, FsError, GroupId, Job, NodeId, StorageClass};
 use crate::wire::RpcError;
+use crate::wire::compose::Destination;
 use crate::work_division::RewriteRequest;
 
-/// A rewrite that takes more space than it frees must leave a reserve for writers on each data server: a
-/// twentieth of the server's space, but no more than this many bytes.
-const RESERVE_MAX: u64 = 10 << 30;
+/// A server that has to fetch the bytes composes a block only if its [`Pacer::load`] is lower by this much.
+const FETCH_LOAD: u32 = 150;
 /// For the rate limit, a block counts as at least this long, because even a small one costs a few fsyncs.
 const CHARGED_MIN: u64 = 64 << 10;
 /// The maximum number of checks whether a holder has released its files, and the pause between two checks.
@@ -56,55 +59,76 @@ pub(super) enum Outcome {
     Failed(String),
 }
 
-/// Carries out the rewrites of one batch.
+/// Carries out the rewrites of one round.
 pub(super) struct Copier<'a> {
     pub(super) tools: &'a Tools,
     pub(super) client: &'a Client,
-    /// The map, with the free space at the start of the batch.
-    pub(super) map: ClusterMap,
-    /// The moment from which the rate limit allows the next block.
-    pub(super) next_at: &'a Mutex<Instant>,
-    /// The storage classes in which a block could not be stored, each with a text that says what the class
-    /// waits for.
-    pub(super) refusing: &'a Mutex<BTreeMap<StorageClass, String>>,
+    pub(super) destinations: &'a Destinations,
+    /// The data servers that compose blocks.
+    pub(super) composers: Vec<(&'a DataNode, &'a Pacer)>,
+    /// Paces the blocks that pass through this server.
+    pub(super) own_pacer: &'a Pacer,
+    pub(super) is_space_short: bool,
+    /// The storage classes in which a block could not be stored. True if not even by borrowing.
+    pub(super) refusing: &'a Mutex<BTreeMap<StorageClass, bool>>,
 }
 
 impl Copier<'_> {
     pub(super) async fn carry_out(&self, rewrite: Rewrite) -> Result<Outcome, RpcError> {
-        let Tools { state, reader, coordinator, .. } = self.tools;
-        let (orders, retains) =
-            reader.read(|view, _| Ok((namespace::orders(view)?, rewrite::retains_blocks(view)?)))?;
-        if orders.paused.contains(&Job::Rewrite) || state.changed().as_ref().is_none_or(|c| c.has_new_policy)
-        {
-            return Ok(Outcome::Outdated);
-        }
+        let Tools { state, reader, .. } = self.tools;
         if self.is_in_grace(&rewrite)? {
             return Ok(Outcome::Waits(
                 "the end of the grace after the restore (`timers.reclaim_grace_ms`)".into(),
             ));
         }
-        if let Some(needed) = self.obstacle(&rewrite, retains) {
-            return Ok(Outcome::Waits(needed));
+        let (source, freed) = reader
+            .read(|view, _| Ok((rewrite.source_group(view)?, rewrite.freed(view, runtime::wall_clock())?)))?;
+        let class = rewrite.class;
+        let Some(destination) = self.destinations.choose(&rewrite, source, &freed) else {
+            return Ok(self.waits_for_servers(class));
+        };
+        let frees = destination.may_borrow;
+        let is_urgent = rewrite.adds_safety || (frees && self.is_space_short);
+        let turn = self.destinations.turn_to_borrow(&destination).await;
+        let composer = self.composer(source);
+        let mut ticket = composer.map_or(self.own_pacer, |(_, pacer)| pacer).wait(!is_urgent).await;
+        let orders = reader.read(|view, _| namespace::orders(view))?;
+        if orders.paused.contains(&Job::Rewrite) || state.changed().as_ref().is_none_or(|c| c.has_new_policy)
+        {
+            return Ok(Outcome::Outdated);
         }
-        runtime::sleep_until(self.charge(&rewrite, orders.rate_max)).await;
+        if self.refusing.lock().get(&class).is_some_and(|all| *all || !frees) {
+            return Ok(self.waits_for_servers(class));
+        }
+        self.own_pacer.set_rate(orders.rate_max);
+        ticket.begin(self.charge(&rewrite));
         if !self.is_released(&rewrite).await? {
             return Ok(Outcome::Outdated);
         }
         let Some(rewrite) = reader.read(|view, _| rewrite.confirm(view))? else {
             return Ok(Outcome::Outdated);
         };
-        let block = match self.copy(&rewrite).await {
-            Ok(block) => block,
+        let copied = match composer {
+            Some(composer) => self.compose(&rewrite, composer, destination).await,
+            None => self.copy(&rewrite).await,
+        };
+        drop((ticket, turn));
+        match copied {
+            Ok(block) => self.swap(&rewrite, block, frees).await,
             Err(ClientError::BlockLost { .. }) if !reader.read(|view, _| rewrite.is_current(view))? => {
-                return Ok(Outcome::Outdated);
+                Ok(Outcome::Outdated)
             }
             Err(error) => {
                 if !matches!(error, ClientError::BlockLost { .. }) {
-                    self.refusing.lock().insert(rewrite.class, self.servers(rewrite.class));
+                    *self.refusing.lock().entry(class).or_default() |= frees;
                 }
-                return Ok(Outcome::Failed(error.to_string()));
+                Ok(Outcome::Failed(error.to_string()))
             }
-        };
+        }
+    }
+
+    async fn swap(&self, rewrite: &Rewrite, block: BlockRef, frees: bool) -> Result<Outcome, RpcError> {
+        let coordinator = &self.tools.coordinator;
         for step in rewrite.swaps(block) {
             match coordinator.commit(step).await? {
                 Ok(_) => {}
@@ -114,6 +138,9 @@ impl Copier<'_> {
                 Err(error) => return Ok(Outcome::Failed(format!("block {} was refused: {error}", block.id))),
             }
         }
+        if frees {
+            coordinator.shortage.lock().freed_at = Some(runtime::now());
+        }
         logs::debug!(block = %block.id, reason = ?rewrite.reason, ranges = rewrite.parts.len(), "rewritten");
         Ok(Outcome::Done)
     }
@@ -122,9 +149,7 @@ impl Copier<'_> {
     fn is_in_grace(&self, rewrite: &Rewrite) -> Result<bool, RpcError> {
         let Tools { reader, data_servers, .. } = self.tools;
         let Some(grace) = reader.read(|view, _| data_servers.grace(view))? else { return Ok(false) };
-        let mut sources = rewrite.parts.iter().map(|part| &part.extent.source);
-        Ok(sources
-            .any(|source| matches!(source, ExtentSource::Block { block, .. } if grace.covers(block.id))))
+        Ok(rewrite.sources().any(|block| grace.covers(block.id)))
     }
 
     /// Recalls the files of `rewrite` from their holders, which are mounts in the write-back mode. False if
@@ -146,6 +171,55 @@ impl Copier<'_> {
         Ok(false)
     }
 
+    /// The data server with the least work, preferably one that stores the blocks of `source`.
+    fn composer(&self, source: Option<GroupId>) -> Option<(&DataNode, &Pacer)> {
+        let source = source.and_then(|group| self.destinations.map.groups.get(&group));
+        self.composers.iter().copied().min_by_key(|(server, pacer)| {
+            let has_bytes = source.is_some_and(|group| group.members.contains(&server.node));
+            pacer.load() + if has_bytes { 0 } else { FETCH_LOAD }
+        })
+    }
+
+    async fn compose(
+        &self,
+        rewrite: &Rewrite,
+        (server, pacer): (&DataNode, &Pacer),
+        destination: Destination,
+    ) -> Result<BlockRef, ClientError> {
+        let needed = [&destination.keepers[..], &[server.node]].concat();
+        // A block whose composition is dropped is given up.
+        let error = tokio::select! {
+            biased;
+            node = self.first_away(&needed) => format!("node {node} is away"),
+            composed = Box::pin(self.client.compose_block(rewrite, server, destination)) => match composed {
+                Ok((block, told)) => {
+                    pacer.follow(told);
+                    return Ok(block);
+                }
+                Err(error) => error.to_string(),
+            },
+        };
+        // A client tries other groups, and pieces a block together from damaged replicas.
+        logs::debug!(server = server.name, error, "a block was not composed: this server copies it");
+        let mut ticket = self.own_pacer.wait(false).await;
+        ticket.begin(self.charge(rewrite));
+        self.copy(rewrite).await
+    }
+
+    /// Returns once the map shows that one of `servers` does not answer.
+    async fn first_away(&self, servers: &[NodeId]) -> NodeId {
+        loop {
+            if let Ok(map) = self.tools.reader.map()
+                && let Some(node) = servers
+                    .iter()
+                    .find(|node| map.data.get(node).is_none_or(|server| !server.state.answers()))
+            {
+                return *node;
+            }
+            runtime::sleep(ATTEMPT_PAUSE).await;
+        }
+    }
+
     async fn copy(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
         let mut attempts = 1;
         loop {
@@ -153,7 +227,7 @@ impl Copier<'_> {
                 // Try again, because a server may only have been busy. But give up if the map has changed
                 // meanwhile: the change may mean that a server has gone away.
                 Err(ClientError::NotDurable { .. })
-                    if attempts < ATTEMPTS_MAX && self.client.map().epoch <= self.map.epoch =>
+                    if attempts < ATTEMPTS_MAX && self.client.map().epoch <= self.destinations.map.epoch =>
                 {
                     attempts += 1
                 }
@@ -163,45 +237,14 @@ impl Copier<'_> {
         }
     }
 
-    /// The bytes that all data servers together store for `len` bytes of data in `class`.
-    fn stored(&self, class: StorageClass, len: u64) -> u64 {
-        len * self.map.width(class) as u64 / class.needed() as u64
+    fn waits_for_servers(&self, class: StorageClass) -> Outcome {
+        let width = self.destinations.map.width(class);
+        Outcome::Waits(format!("a group of {width} data servers that are all up and have room"))
     }
 
-    fn servers(&self, class: StorageClass) -> String {
-        format!("a group of {} data servers that are all up and have room", self.map.width(class))
-    }
-
-    /// What the rewrite has to wait for, if anything. `retains` is true if replaced blocks may be kept for a
-    /// dump.
-    fn obstacle(&self, rewrite: &Rewrite, retains: bool) -> Option<String> {
-        let (map, class) = (&self.map, rewrite.class);
-        let is_dearer = |source: &ExtentSource| match source {
-            ExtentSource::Block { block, .. } => {
-                self.stored(class, 1000) > self.stored(block.group.class(), 1000)
-            }
-            ExtentSource::Inline(_) | ExtentSource::Zero => false,
-        };
-        let grows = retains || rewrite.parts.iter().any(|part| is_dearer(&part.extent.source));
-        let has_group = map.groups.range(class.group_ids()).any(|(group, _)| {
-            let takers = map.members(*group).filter(|server| {
-                let reserve = if grows { (server.capacity.total / 20).min(RESERVE_MAX) } else { 0 };
-                server.state.takes_blocks() && server.capacity.free >= reserve + u64::from(rewrite.len)
-            });
-            takers.count() >= map.width(class)
-        });
-        if has_group { self.refusing.lock().get(&class).cloned() } else { Some(self.servers(class)) }
-    }
-
-    /// Counts the bytes that the rewrite reads and writes against the rate limit. Returns the moment at which
-    /// the rewrite may begin.
-    fn charge(&self, rewrite: &Rewrite, rate_max: u64) -> Instant {
+    /// The bytes that the rewrite reads and writes, as the rate limit counts them.
+    fn charge(&self, rewrite: &Rewrite) -> u64 {
         let len = u64::from(rewrite.len).max(CHARGED_MIN);
-        let takes =
-            Duration::from_micros((len + self.stored(rewrite.class, len)) * 1_000_000 / rate_max.max(1));
-        let mut next_at = self.next_at.lock();
-        let begins = runtime::now().max(*next_at);
-        *next_at = begins + takes;
-        begins
+        len + self.destinations.stored(rewrite.class, len)
     }
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 use super::coordinator::Coordinator;
 use super::scan_queue::ScanQueue;
 use crate::config::resources;
-use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Rewrite, SharedBlocks};
+use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Rewrite, SharedBlocks, Waste};
 use crate::namespace::{View, ViewError, tiers};
 use crate::reads::reader::StateReader;
-use crate::runtime;
+use crate::runtime::{self, Instant};
 use crate::types::{BlockId, Cookie, InodeId, RewriteStep};
 use crate::wire::RpcError;
 
@@ -26,13 +26,15 @@ const PAUSE_FACTOR: u32 = 4;
 const QUEUED_MAX: usize = 100_000;
 /// Maximum number of references to shared blocks that a crawl keeps: about 100 MiB.
 const SHARED_MAX: usize = 250_000;
-/// Maximum number of blocks of a batch, so that a large file does not hold up the others.
+/// Maximum number of blocks of a batch for each data server, so that a large file holds up no others.
 const BATCH_BLOCKS: usize = 256;
 /// Maximum number of file ranges in one batch of rewrites. If all these ranges are inline, they hold up to 64
 /// MiB.
 const BATCH_PARTS: usize = 16_384;
 /// The number of pages that a crawl reads between two batches of rewrites.
 const CRAWL_PAGES: usize = 64;
+/// Unless a writer waits, a search for blocks to shrink is followed by a rest of this many times its reading.
+const SHRINK_REST: u32 = 20;
 
 /// An amount of work.
 #[derive(Clone, Copy, Debug, Default)]
@@ -97,9 +99,15 @@ pub(super) struct Finder {
     /// Files take turns: the next batch begins with this one.
     turn: InodeId,
     shared: VecDeque<Rewrite>,
+    /// The worst waste that each file may have. It is used when space gets short.
+    wasteful: BTreeMap<InodeId, Waste>,
+    /// `wasteful` had no room for some file.
+    has_more_waste: bool,
+    /// The file at which the next search for blocks to shrink begins, and the end of its rest.
+    next_shrink: (InodeId, Instant),
     /// References to shared blocks that are less safe than their policy says, and that wait for a crawl.
     exposed_count: u64,
-    /// How many replicas fit on the fast tier, and how many the cluster keeps. Both decide where files belong.
+    /// How many replicas fit on the fast tier, and how many the cluster keeps.
     fast_tier: (usize, u8),
     /// Time spent reading since the last pause. The next field, `busy`, is the total time spent reading.
     slice: Duration,
@@ -120,6 +128,9 @@ impl Finder {
             files: BTreeMap::new(),
             turn: InodeId(0),
             shared: VecDeque::new(),
+            wasteful: BTreeMap::new(),
+            has_more_waste: false,
+            next_shrink: (InodeId(0), runtime::now()),
             exposed_count: 0,
             fast_tier: (0, 0),
             slice: Duration::ZERO,
@@ -151,9 +162,9 @@ impl Finder {
     }
 
     /// Notes the changes in `changed`, and scans the files that are due.
-    pub(super) async fn search(&mut self, changed: Changed) -> Result<(), RpcError> {
+    pub(super) async fn search(&mut self, changed: Changed, is_space_short: bool) -> Result<(), RpcError> {
         let now = runtime::now();
-        changed.files.iter().for_each(|file| self.scan_queue.note_change(*file, now));
+        changed.files.iter().for_each(|file| self.note_change(*file));
         let fast_tier = (self.read(tiers::fast_width).await?, self.reader.map()?.layout.replica_count);
         if std::mem::replace(&mut self.fast_tier, fast_tier) != fast_tier
             && self.reader.map()?.has_fast_groups()
@@ -177,8 +188,14 @@ impl Finder {
             self.shared.clear();
             self.shared_from = None;
         }
+        if is_space_short {
+            if std::mem::take(&mut self.has_more_waste) {
+                self.scan_queue.want_crawl(now);
+            }
+            self.scan_queue.hurry(runtime::now());
+        }
         let is_done = self.crawl.is_none() && self.shared.is_empty();
-        if changed.has_new_policy || (is_done && self.scan_queue.begins_crawl(now)) {
+        if changed.has_new_policy || (is_done && self.scan_queue.begins_crawl(runtime::now())) {
             self.begin_crawl(changed.has_new_policy);
         }
         for file in
@@ -192,6 +209,60 @@ impl Finder {
             }
         }
         Ok(())
+    }
+
+    /// Notes that a file needs another look.
+    pub(super) fn note_change(&mut self, file: InodeId) {
+        self.scan_queue.note_change(file, runtime::now());
+        self.note_waste(file, Some(Waste::Much));
+    }
+
+    pub(super) fn note_waste(&mut self, file: InodeId, waste: Option<Waste>) {
+        self.wasteful.remove(&file);
+        if self.wasteful.len() < resources::fit(QUEUED_MAX) {
+            self.wasteful.extend(waste.map(|waste| (file, waste)));
+        } else {
+            self.has_more_waste |= waste.is_some();
+        }
+    }
+
+    /// Rewrites that each free a block with at least the waste `least`, whether or not its file has rested.
+    /// Blocks with little waste come only if there are no others.
+    pub(super) async fn shrinks(&mut self, least: Waste, is_awaited: bool) -> Result<Vec<Rewrite>, RpcError> {
+        if !is_awaited && runtime::now() < self.next_shrink.1 {
+            return Ok(Vec::new());
+        }
+        let busy = self.busy;
+        let mut found = self.shrinks_of(Waste::Much).await?;
+        if found.is_empty() && least == Waste::Little {
+            found = self.shrinks_of(least).await?;
+        }
+        self.next_shrink.1 = runtime::now() + (self.busy - busy).max(SLICE) * SHRINK_REST;
+        Ok(found)
+    }
+
+    async fn shrinks_of(&mut self, least: Waste) -> Result<Vec<Rewrite>, RpcError> {
+        let (first, clock) = (self.next_shrink.0, runtime::wall_clock());
+        let in_turn = self.wasteful.range(first..).chain(self.wasteful.range(..first));
+        let files = Vec::from_iter(in_turn.filter(|(_, waste)| **waste >= least).map(|(file, _)| *file));
+        let (mut found, mut part_count) = (Vec::new(), 0);
+        for file in files {
+            self.next_shrink.0 = file.next();
+            let Some(mut scan) = self.begin_scan(file).await? else { continue };
+            while let Some(plans) = self.read(|view| scan.shrink_step(view)).await? {
+                for (_, plan) in plans.into_iter().filter(|(waste, _)| *waste >= least) {
+                    if !self.read(|view| plan.freed(view, clock)).await?.is_empty() {
+                        part_count += plan.parts.len();
+                        found.push(plan);
+                    }
+                }
+                if found.len() >= BATCH_BLOCKS || part_count >= resources::fit(QUEUED_MAX) {
+                    return Ok(found);
+                }
+            }
+            self.note_waste(file, scan.waste().min(Some(Waste::Little)).filter(|left| *left < least));
+        }
+        Ok(found)
     }
 
     fn begin_crawl(&mut self, is_urgent: bool) {
@@ -264,6 +335,7 @@ impl Finder {
                 }
             }
         }
+        self.note_waste(file, scan.waste());
         let can_wait = crawl.is_some_and(|crawl| !crawl.is_urgent) && self.scan_queue.is_changing(file);
         if amount.block_count > 0 && !can_wait {
             self.files.entry(file).or_default().1 = amount;
@@ -294,13 +366,15 @@ impl Finder {
             }
             _ => {}
         }
+        self.note_waste(file, None);
         Ok(None)
     }
 
     /// The next blocks to write. Blocks that belong to a single file are planned anew, from the current
     /// state.
-    pub(super) async fn batch(&mut self) -> Result<Vec<Rewrite>, RpcError> {
-        let mut batch: Vec<Rewrite> = self.shared.drain(..self.shared.len().min(BATCH_BLOCKS / 2)).collect();
+    pub(super) async fn batch(&mut self, server_count: usize) -> Result<Vec<Rewrite>, RpcError> {
+        let blocks_max = BATCH_BLOCKS * server_count.max(1);
+        let mut batch: Vec<Rewrite> = self.shared.drain(..self.shared.len().min(blocks_max / 2)).collect();
         let mut part_count = 0;
         while let Some((&file, &(offset, mut left))) =
             self.files.range(self.turn..).next().or(self.files.first_key_value())
@@ -314,7 +388,7 @@ impl Finder {
                 left = left.minus(Amount::of(&rewrite));
                 part_count += rewrite.parts.len();
                 batch.push(rewrite);
-                if batch.len() >= BATCH_BLOCKS || part_count >= BATCH_PARTS {
+                if batch.len() >= blocks_max || part_count >= BATCH_PARTS {
                     self.files.insert(file, (scan.offset, left));
                     return Ok(batch);
                 }

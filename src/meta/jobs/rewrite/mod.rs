@@ -2,21 +2,26 @@
 //! carry out their policies (decision 0032).
 //!
 //! Every server offers to run it, and the leader picks one (`assignment`, `coordinator`). `scan_queue` says
-//! when files are scanned, `finder` scans them, and `copier` writes the new blocks. Holds: the rewriter may
-//! be dropped at any moment; blocks that it has not swapped in are reclaimed after its session ends.
+//! when files are scanned, `finder` scans them, and `copier` has data servers write the new blocks, each at
+//! the pace of its `pacer`. During a `shortage`, blocks are shrunk first (decision 0068). Holds: the rewriter
+//! may be dropped at any moment; blocks that it has not swapped in are reclaimed after its session ends.
 
 mod assignment;
 mod coordinator;
 mod copier;
+mod destinations;
 mod exposed;
 mod finder;
+mod pacer;
 mod scan_queue;
+mod shortage;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use futures::{StreamExt, stream};
 use parking_lot::Mutex;
 
@@ -25,23 +30,35 @@ use self::assignment::SILENCE_MAX;
 pub(crate) use self::coordinator::Coordinator;
 pub(crate) use self::copier::Tools;
 use self::copier::{Copier, Outcome};
+use self::destinations::Destinations;
 pub(crate) use self::exposed::Exposed;
 use self::finder::{Amount, Finder};
+use self::pacer::Pacer;
+pub(crate) use self::shortage::Shortage;
 use super::runner::{self, Next, Worker};
 use super::status_board::{Board, Line};
 use crate::client::{Client, ClientOptions};
 use crate::namespace;
-use crate::namespace::rewrite::{Changed, Rewrite};
-use crate::runtime::{self, Instant, StopSignal, Task};
-use crate::types::{Epoch, InodeId, Job, Level, LogIndex, MetaNode, ROOT_INODE, StorageClass, StoragePolicy};
+use crate::namespace::rewrite::{Changed, Rewrite, Waste};
+use crate::runtime::{self, StopSignal, Task};
+use crate::types::{
+    ClusterMap, DataNode, Epoch, InodeId, Job, Level, LogIndex, MetaNode, NodeId, Orders, ROOT_INODE,
+    StorageClass, StoragePolicy,
+};
 use crate::wire::RpcError;
 use crate::wire::status::WorkStatus;
 use crate::work_division::RewriteRequest;
 
 /// Pause between two rounds without work.
 const TICK: Duration = Duration::from_millis(250);
-/// Blocks that are copied at a time: reading, writing and swapping overlap.
-const IN_FLIGHT: usize = 4;
+/// Blocks that pass through this server at a time.
+const RELAYED_MAX: u32 = 4;
+/// Blocks for each data server that are copied, swapped in, or next in line.
+const IN_FLIGHT: usize = 16;
+/// A round begins no further block after this time, so that the next one sees whether space is short.
+const ROUND_MAX: Duration = Duration::from_secs(5);
+/// A round does without the data servers that take longer to connect.
+const CONNECT_MAX: Duration = Duration::from_secs(2);
 
 /// The line of a rewriter that has found no work yet.
 pub(crate) fn idle_line() -> WorkStatus {
@@ -99,10 +116,12 @@ struct Rewriter {
     finder: Finder,
     /// Connected only while there is work.
     client: Option<Client>,
-    /// The moment from which the rate limit allows the next block. Each [`Copier`] borrows this field and
-    /// `refusing`.
-    next_at: Mutex<Instant>,
-    refusing: Mutex<BTreeMap<StorageClass, String>>,
+    /// Planned rewrites that no round has begun.
+    backlog: VecDeque<Rewrite>,
+    /// Each [`Copier`] borrows the pacers and `refusing`.
+    pacers: BTreeMap<NodeId, Pacer>,
+    own_pacer: Pacer,
+    refusing: Mutex<BTreeMap<StorageClass, bool>>,
     /// The count of crawls and the epoch of the map, both as of the last round. When either changes,
     /// `refusing` is cleared.
     seen: (u64, Epoch),
@@ -144,7 +163,7 @@ impl Worker for Rewriter {
         }
         if has_more != Ok(true) {
             self.progress.rate = 0;
-            self.progress.show(self.finder.left(), line);
+            self.progress.show(self.left(), line);
             if let Some(client) = self.client.take() {
                 client.close().await;
             }
@@ -164,7 +183,9 @@ impl Rewriter {
             tools,
             own,
             client: None,
-            next_at: Mutex::new(runtime::now()),
+            backlog: VecDeque::new(),
+            pacers: BTreeMap::new(),
+            own_pacer: Pacer::new(RELAYED_MAX, Orders::default().rate_max),
             refusing: Mutex::default(),
             seen: (0, Epoch(0)),
             progress: Progress::default(),
@@ -173,7 +194,10 @@ impl Rewriter {
 
     /// Runs one round. Returns true if the next round may find more work at once.
     async fn round(&mut self, line: &Line) -> Result<bool, RpcError> {
+        let shortage = self.tools.coordinator.shortage.clone();
+        let is_awaited = std::mem::take(&mut shortage.lock().is_asked);
         if self.tools.reader.level()? < Level::POLICIES {
+            shortage.lock().exhausted_at = Some(runtime::now());
             return Ok(false);
         }
         let (epoch, orders, root) = self.tools.reader.read(|view, epoch| {
@@ -184,7 +208,14 @@ impl Rewriter {
             let has_policies = has_policies || changed.has_new_policy;
             std::mem::replace(changed, Changed { has_policies, ..Changed::default() })
         });
-        self.finder.search(changed.unwrap_or_default()).await?;
+        let changed = changed.unwrap_or_default();
+        if changed.has_new_policy {
+            self.backlog.clear();
+        }
+        let servers = self.tools.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
+        let (server_count, layout) = (servers.len(), self.tools.reader.map()?.layout);
+        let least = if is_awaited { Some(Waste::Little) } else { shortage::worthwhile(servers, layout) };
+        self.finder.search(changed, least.is_some()).await?;
         let seen = std::mem::replace(&mut self.seen, (self.finder.crawl_count, epoch));
         if seen != self.seen {
             self.refusing.lock().clear();
@@ -195,15 +226,35 @@ impl Rewriter {
             // Allow the next crawl at once: the server that the work waits for may be back.
             self.finder.scan_queue.crawled(Duration::ZERO, runtime::now());
         }
-        let batch =
-            if orders.paused.contains(&Job::Rewrite) { Vec::new() } else { self.finder.batch().await? };
-        if batch.is_empty() {
-            let left = self.finder.left().plus(self.progress.stuck);
-            self.tools.exposed.note(left.exposed_count, !self.finder.is_searching());
-            self.progress.show(self.finder.left(), line);
-            return Ok(self.finder.is_crawling());
+        let is_paused = orders.paused.contains(&Job::Rewrite);
+        let shrinks = match least {
+            Some(least) if !is_paused => self.finder.shrinks(least, is_awaited).await?,
+            _ => Vec::new(),
+        };
+        if self.backlog.is_empty() && !is_paused {
+            self.backlog = self.finder.batch(server_count).await?.into();
         }
-        self.copy(batch, line).await.map(|()| true)
+        let is_exhausted = is_awaited && shrinks.is_empty() && (is_paused || !self.finder.is_crawling());
+        let has_work = !is_paused && shrinks.len() + self.backlog.len() > 0;
+        if !shrinks.is_empty() {
+            shortage.lock().exhausted_at = None;
+        }
+        if has_work {
+            self.copy(shrinks, least.is_some(), orders.rate_max, line).await?;
+        } else {
+            let left = self.left().plus(self.progress.stuck);
+            self.tools.exposed.note(left.exposed_count, !self.finder.is_searching());
+            self.progress.show(self.left(), line);
+        }
+        if is_exhausted {
+            shortage.lock().exhausted_at = Some(runtime::now());
+        }
+        Ok(has_work || self.finder.is_crawling())
+    }
+
+    /// The work that is found and not begun.
+    fn left(&self) -> Amount {
+        self.backlog.iter().map(Amount::of).fold(self.finder.left(), Amount::plus)
     }
 
     async fn connect(&self) -> Result<Client, RpcError> {
@@ -216,25 +267,42 @@ impl Rewriter {
             .map_err(|error| RpcError::Internal { reason: format!("the rewriter cannot connect: {error}") })
     }
 
-    async fn copy(&mut self, batch: Vec<Rewrite>, line: &Line) -> Result<(), RpcError> {
-        let mut left = batch.iter().map(Amount::of).fold(self.finder.left(), Amount::plus);
+    /// Carries out all `shrinks`, and then a part of the backlog.
+    async fn copy(
+        &mut self,
+        shrinks: Vec<Rewrite>,
+        is_space_short: bool,
+        rate_max: u64,
+        line: &Line,
+    ) -> Result<(), RpcError> {
+        let mut left = shrinks.iter().map(Amount::of).fold(self.left(), Amount::plus);
         let client = match self.client.take() {
             Some(client) => client,
             None => self.connect().await?,
         };
-        let Self { tools, finder, next_at, refusing, progress, .. } = self;
-        let map = tools.reader.read(|view, _| namespace::map(view))?;
-        let copier = &Copier { tools, client: self.client.insert(client), map, next_at, refusing };
-        let carry_out = |rewrite: Rewrite| async move {
+        let Self { tools, finder, backlog, pacers, own_pacer, refusing, progress, .. } = self;
+        let (tools, client) = (&*tools, &*self.client.insert(client));
+        let destinations = &Destinations::new(tools.reader.read(|view, _| namespace::map(view))?);
+        let composers = composers(client, &destinations.map, pacers, rate_max).await;
+        let (began, in_flight) = (runtime::now(), IN_FLIGHT * composers.len().max(1));
+        let copier = &Copier { tools, client, destinations, composers, own_pacer, is_space_short, refusing };
+        let goes_on = || began.elapsed() < ROUND_MAX && !tools.coordinator.shortage.lock().is_asked;
+        let shrink_count = shrinks.len();
+        // Each round begins some of the backlog, however often writers ask for room.
+        let least = if shrinks.is_empty() { in_flight } else { 1 };
+        let others = (0..).map_while(|count| (count < least || goes_on()).then(|| backlog.pop_front())?);
+        let carry_out = |(number, rewrite): (usize, Rewrite)| async move {
             let files: BTreeSet<InodeId> = rewrite.parts.iter().map(|part| part.inode).collect();
-            (files, Amount::of(&rewrite), copier.carry_out(rewrite).await)
+            (number < shrink_count, files, Amount::of(&rewrite), copier.carry_out(rewrite).await)
         };
-        let mut outcomes = stream::iter(batch).map(carry_out).buffer_unordered(IN_FLIGHT);
-        let (began, mut done_len) = (runtime::now(), 0);
+        let mut outcomes = stream::iter(shrinks.into_iter().chain(others).enumerate())
+            .map(carry_out)
+            .buffer_unordered(in_flight);
+        let mut done_len = 0;
         progress.show(left, line);
         line.running();
         tools.exposed.note(left.plus(progress.stuck).exposed_count, false);
-        while let Some((files, amount, outcome)) = outcomes.next().await {
+        while let Some((is_shrink, files, amount, outcome)) = outcomes.next().await {
             left = left.minus(amount);
             let waits_for = match outcome? {
                 Outcome::Done => {
@@ -252,9 +320,11 @@ impl Rewriter {
                 progress.stuck = progress.stuck.plus(amount);
                 progress.waits_for = waits_for;
                 finder.scan_queue.want_crawl(runtime::now());
+                // Until that crawl, no writer should wait for these files.
+                files.into_iter().filter(|_| is_shrink).for_each(|file| finder.note_waste(file, None));
             } else {
                 // Check these files again later, because the swap may have skipped some or all ranges.
-                files.into_iter().for_each(|file| finder.scan_queue.note_change(file, runtime::now()));
+                files.into_iter().for_each(|file| finder.note_change(file));
             }
             let rate = done_len * 1000 / began.elapsed().as_millis().max(1);
             progress.rate = u64::try_from(rate).unwrap_or(u64::MAX);
@@ -262,4 +332,22 @@ impl Rewriter {
         }
         Ok(())
     }
+}
+
+/// The data servers that compose blocks now, with their pacers. Each takes one block at a time, at
+/// `rate_max`, until it names its own limits.
+async fn composers<'a>(
+    client: &Client,
+    map: &'a ClusterMap,
+    pacers: &'a mut BTreeMap<NodeId, Pacer>,
+    rate_max: u64,
+) -> Vec<(&'a DataNode, &'a Pacer)> {
+    let mut asked = Vec::new();
+    for server in map.data.values().filter(|server| server.state.takes_blocks()) {
+        pacers.entry(server.node).or_insert_with(|| Pacer::new(1, rate_max));
+        asked.push(async move {
+            matches!(runtime::timeout(CONNECT_MAX, client.composes(server)).await, Ok(true)).then_some(server)
+        });
+    }
+    join_all(asked).await.into_iter().flatten().map(|server| (server, &pacers[&server.node])).collect()
 }

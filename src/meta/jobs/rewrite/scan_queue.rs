@@ -17,6 +17,8 @@ const CHANGED_MAX: usize = 200_000;
 const RESTLESS: u32 = 10;
 /// The pause after a crawl is the time that the crawl spent reading the state, multiplied by this factor.
 const CRAWL_REST: u32 = 100;
+/// While space is short, a crawl waits no longer than this after the last one, apart from its rest.
+const CRAWL_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct ScanQueue {
     /// How long a file must be unchanged before it is looked at.
@@ -25,11 +27,18 @@ pub(super) struct ScanQueue {
     changed: BTreeMap<InodeId, (Instant, Instant)>,
     crawl_at: Option<Instant>,
     rests_until: Instant,
+    crawled_at: Option<Instant>,
 }
 
 impl ScanQueue {
     pub(super) fn begin(delay: Duration, now: Instant) -> Self {
-        Self { delay, changed: BTreeMap::new(), crawl_at: Some(now + delay), rests_until: now }
+        Self {
+            delay,
+            changed: BTreeMap::new(),
+            crawl_at: Some(now + delay),
+            rests_until: now,
+            crawled_at: None,
+        }
     }
 
     pub(super) fn note_change(&mut self, file: InodeId, now: Instant) {
@@ -60,6 +69,13 @@ impl ScanQueue {
         self.crawl_at = Some(self.crawl_at.map_or(at, |known| known.min(at)));
     }
 
+    /// Makes a scheduled crawl due without the delay, because space is short.
+    pub(super) fn hurry(&mut self, now: Instant) {
+        if self.crawled_at.is_none_or(|at| now >= at + CRAWL_PAUSE) {
+            self.crawl_at = self.crawl_at.map(|at| if at <= now + self.delay { at.min(now) } else { at });
+        }
+    }
+
     /// True if a crawl is to begin now.
     pub(super) fn begins_crawl(&mut self, now: Instant) -> bool {
         self.crawl_at.take_if(|at| now >= (*at).max(self.rests_until)).is_some()
@@ -68,6 +84,7 @@ impl ScanQueue {
     /// Notes that a crawl has ended. `busy` is the time that the crawl spent reading the state.
     pub(super) fn crawled(&mut self, busy: Duration, now: Instant) {
         self.rests_until = now + busy * CRAWL_REST;
+        self.crawled_at = Some(now);
     }
 }
 

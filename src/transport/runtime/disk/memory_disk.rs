@@ -61,6 +61,9 @@ pub(super) struct State {
     pub(super) dir_syncs: u64,
     pub(super) file_syncs: u64,
     pub(super) direct_reads: u64,
+    pub(super) listed: u64,
+    /// The last stamp that a directory got.
+    pub(super) stamp: u64,
     pub(super) hold_dir_syncs: bool,
     /// Calls on paths below these directories hang.
     pub(super) hang_below: Vec<PathBuf>,
@@ -80,6 +83,7 @@ pub(super) struct Dir {
     pub(super) pending: Vec<Change>,
     /// Number of changes that were pending and are durable now.
     pub(super) synced: usize,
+    pub(super) stamp: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -281,6 +285,22 @@ impl MemoryDisk {
         self.state.lock().direct_reads
     }
 
+    /// Number of names that listings have returned so far. A spinning disk seeks once for about 40 of them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn listed(&self) -> u64 {
+        self.state.lock().listed
+    }
+
+    /// Removes a name as fsck does: the stamp of its directory stays.
+    #[doc(hidden)]
+    pub fn lose_name(&self, path: &Path) {
+        if let Ok((dir, name)) = self.state.lock().parent(path) {
+            dir.live.remove(&name);
+            dir.durable.remove(&name);
+        }
+    }
+
     /// The `n`-th call from now (0 is the next) fails with `error`. A write that fails still writes half of
     /// its bytes.
     pub fn fail_call(&self, n: u64, error: Errno) {
@@ -429,6 +449,10 @@ impl State {
                     apply(&mut dir.durable, &change);
                 }
             }
+            if dir.live != dir.durable {
+                self.stamp += 1;
+                dir.stamp = self.stamp;
+            }
             dir.live = dir.durable.clone();
         }
         for (path, dir) in std::mem::take(&mut self.removed) {
@@ -472,7 +496,10 @@ impl State {
     }
 
     pub(super) fn change(&mut self, path: &Path, change: Change) -> io::Result<()> {
+        self.stamp += 1;
+        let stamp = self.stamp;
         let (dir, _) = self.parent(path)?;
+        dir.stamp = stamp;
         apply(&mut dir.live, &change);
         dir.pending.push(change);
         Ok(())

@@ -260,12 +260,21 @@ impl Disk for MemoryDisk {
         true
     }
 
+    fn has_stamps(&self, _: &Path) -> bool {
+        true
+    }
+
+    fn stamp(&self, path: &Path) -> Option<u64> {
+        enter(&self.state, &self.changed, path).dirs.get(path).map(|dir| dir.stamp)
+    }
+
     fn list(&self, path: &Path) -> io::Result<Vec<DiskEntry>> {
         let mut state = enter(&self.state, &self.changed, path);
         state.call(path)?;
         if state.file(path).is_ok() {
             return Err(errno(Errno::NOTDIR));
         }
+        state.listed += state.dir(path)?.live.len() as u64;
         let dir = state.dir(path)?;
         Ok(dir
             .live

@@ -241,6 +241,33 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
         false
     }
 
+    /// True if [`Disk::stamp`] is reliable for the directories in `path`.
+    #[doc(hidden)]
+    fn has_stamps(&self, _path: &Path) -> bool {
+        false
+    }
+
+    /// A number that changes with the names in a directory, whichever program changes them, and that a crash
+    /// keeps or loses together with them. Changes within one tick of the kernel's clock may share a stamp.
+    /// `None` if the stamp cannot be read.
+    #[doc(hidden)]
+    fn stamp(&self, _path: &Path) -> Option<u64> {
+        None
+    }
+
+    /// The free inodes of the filesystem under `path`, and all its inodes, if it tells them.
+    #[doc(hidden)]
+    fn inodes(&self, _path: &Path) -> Option<(u64, u64)> {
+        None
+    }
+
+    /// Says what to do if `file` and its directory belong to another user. That user's server could not use
+    /// the files that this process would make there.
+    #[doc(hidden)]
+    fn foreign_owner(&self, _file: &Path) -> Option<String> {
+        None
+    }
+
     /// The entries of a directory, in no particular order.
     ///
     /// # Errors

@@ -21,6 +21,10 @@ const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const BTRFS: u64 = 0x9123_683e;
 /// The types of ext4, XFS and btrfs. Other filesystems may answer `syncfs` without syncing, as FUSE does.
 const SYNCED_WHOLE: [u64; 3] = [0xef53, 0x5846_5342, BTRFS];
+/// The type of ZFS. It commits a directory's times together with its names, as those three do.
+const ZFS: u64 = 0x2fc1_2fc1;
+/// The types of tmpfs and overlayfs. Like those four, they show true owners. NFS and FUSE may map them.
+const OTHER_LOCAL: [u64; 2] = [0x0102_1994, 0x794c_7630];
 /// From this version of Linux on, `syncfs` reports failed writes.
 const SYNCFS_REPORTS: [u32; 2] = [5, 8];
 
@@ -117,6 +121,11 @@ struct RealLock(#[expect(dead_code, reason = "holding the file open is what hold
 
 impl DiskLock for RealLock {}
 
+/// True if the filesystem under `path` has one of these types.
+fn is_of_type(path: &Path, types: &[&[u64]]) -> bool {
+    rustix::fs::statfs(path).is_ok_and(|of| types.concat().contains(&(of.f_type as u64 & 0xffff_ffff)))
+}
+
 impl Disk for RealDisk {
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         let file = fs::OpenOptions::new().read(true).write(true).create(true).truncate(true).open(path)?;
@@ -155,9 +164,39 @@ impl Disk for RealDisk {
         let release = rustix::system::uname().release().to_string_lossy().into_owned();
         let version = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
         version.ge(SYNCFS_REPORTS)
-            && rustix::fs::statfs(one)
-                .is_ok_and(|of| SYNCED_WHOLE.contains(&(of.f_type as u64 & 0xffff_ffff)))
+            && is_of_type(one, &[&SYNCED_WHOLE])
             && matches!([one, other].map(fs::metadata), [Ok(one), Ok(other)] if one.dev() == other.dev())
+    }
+
+    fn has_stamps(&self, path: &Path) -> bool {
+        is_of_type(path, &[&SYNCED_WHOLE, &[ZFS]]) && self.stamp(path).is_some()
+    }
+
+    fn stamp(&self, path: &Path) -> Option<u64> {
+        // No program can set the ctime. ext4 with small inodes keeps only its seconds, which is too coarse.
+        let of = fs::metadata(path).ok().filter(|of| of.ctime_nsec() != 0)?;
+        let fields = [of.ino(), of.size(), of.ctime().cast_unsigned(), of.ctime_nsec().cast_unsigned()];
+        Some(xxhash_rust::xxh3::xxh3_64(fields.map(u64::to_le_bytes).as_flattened()))
+    }
+
+    fn inodes(&self, path: &Path) -> Option<(u64, u64)> {
+        rustix::fs::statvfs(path).ok().filter(|of| of.f_files > 0).map(|of| (of.f_favail, of.f_files))
+    }
+
+    fn foreign_owner(&self, file: &Path) -> Option<String> {
+        let (dir, own) = (file.parent()?, rustix::process::geteuid().as_raw());
+        let (of_file, of_dir) = (fs::metadata(file).ok()?, fs::metadata(dir).ok()?);
+        // Kubernetes hands a volume to a new user by making its files writable for a group.
+        let is_shared = own != 0 && self.may_write(file).is_ok();
+        let is_foreign = ![of_file.uid(), of_dir.uid()].contains(&own) && !is_shared;
+        (is_foreign && is_of_type(dir, &[&SYNCED_WHOLE, &[ZFS], &OTHER_LOCAL])).then(|| {
+            format!(
+                "belongs to user {}, but this server runs as user {own}; start the server as the owner, or \
+                 change the owner for good with `chown -R {own} {}`",
+                of_file.uid(),
+                dir.display()
+            )
+        })
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<DiskEntry>> {

@@ -1,0 +1,237 @@
+//! `pohmelfs cluster retire` and `maintenance`: commands for all servers of one machine.
+//!
+//! Holds: a retirement is checked in full before its first change, and can be repeated.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::data_servers::{Waiting, await_removal};
+use super::operator::Operator;
+use super::workers::{refuse, tell};
+use crate::cli::{Failure, text};
+use crate::config::{Host, units};
+use crate::runtime;
+use crate::types::machines::MachineRequest;
+use crate::types::{Drain, NodeAddress, NodeId};
+use crate::wire::message::MetaRequest;
+use crate::wire::recovery::Ordered;
+use crate::wire::status::{ClusterStatus, DataNodeStatus, Health, MetaNodeStatus};
+
+/// Fewer voters than this survive no failure.
+const VOTERS_MIN: usize = 3;
+
+/// The members on one host.
+pub(in crate::cli) struct Servers<'s> {
+    pub(in crate::cli) meta: Vec<&'s MetaNodeStatus>,
+    pub(in crate::cli) data: Vec<&'s DataNodeStatus>,
+}
+
+impl<'s> Servers<'s> {
+    /// `word` is a host, or HOST:PORT as it was given to `init`. A retired host has no members.
+    pub(in crate::cli) fn on(status: &'s ClusterStatus, word: &str) -> Result<Self, Failure> {
+        let host: Host = word.parse().map_err(|_| unknown(status, word))?;
+        let is_there = |address: &str| {
+            host.has(address)
+                || NodeAddress(address.into()).host().eq_ignore_ascii_case(word.trim_matches(['[', ']']))
+        };
+        let mut meta = Vec::from_iter(status.meta.iter().filter(|m| is_there(&m.address)));
+        let mut data = Vec::from_iter(status.data.iter().filter(|d| is_there(&d.address)));
+        if meta.is_empty() && data.is_empty() {
+            return Err(unknown(status, word));
+        }
+        meta.retain(|m| m.role != "removed");
+        data.retain(|d| d.state != "removed");
+        Ok(Self { meta, data })
+    }
+
+    pub(in crate::cli) fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.meta.iter().map(|m| &*m.address).chain(self.data.iter().map(|d| &*d.address))
+    }
+
+    fn nodes(&self) -> Vec<NodeId> {
+        self.meta.iter().map(|m| m.node).chain(self.data.iter().map(|d| d.node)).collect()
+    }
+
+    fn names(&self) -> String {
+        Vec::from_iter(self.meta.iter().map(|m| &*m.name).chain(self.data.iter().map(|d| &*d.name)))
+            .join(", ")
+    }
+}
+
+fn unknown(status: &ClusterStatus, word: &str) -> Failure {
+    let data = status.data.iter().filter(|d| d.state != "removed").map(|d| (&d.name, &d.address));
+    let mut all = status.meta.iter().map(|m| (&m.name, &m.address)).chain(data);
+    Failure::usage(match all.find(|(name, _)| *name == word) {
+        Some((_, address)) => {
+            format!("{word} is a server: give its host, {}", NodeAddress(address.clone()).host())
+        }
+        None => format!("no server has the host {word:?}: `pohmelfs cluster members` lists the addresses"),
+    })
+}
+
+#[derive(Clone, Debug, Args)]
+pub(in crate::cli) struct RetireArgs {
+    /// The machine, as in the addresses of its servers
+    #[arg(value_name = "HOST")]
+    host: String,
+    /// The machine that gets the blocks, as far as room and failure domains allow
+    #[arg(long, value_name = "HOST")]
+    successor: Option<String>,
+    #[command(flatten)]
+    waiting: Waiting,
+}
+
+impl RetireArgs {
+    pub(in crate::cli) fn for_successor(host: &str, successor: &Host) -> Self {
+        let waiting = Waiting { no_wait: false, timeout: None };
+        Self { host: host.to_owned(), successor: Some(successor.address(0)), waiting }
+    }
+
+    pub(in crate::cli) async fn run(&self, operator: &mut Operator, json: bool) -> Result<ExitCode, Failure> {
+        let (status, host) = (operator.look().await?, &self.host);
+        let old = Servers::on(&status, host)?;
+        let heirs = self.successor.as_ref().map(|word| Servers::on(&status, word)).transpose()?;
+        let refused =
+            |why: &str| refuse(&format!("{host} cannot be retired: {why}. Nothing was changed"), json);
+        if heirs.as_ref().is_some_and(|heirs| heirs.data.is_empty()) {
+            return refused("its successor has no data server");
+        }
+        if let Some(why) = keeps_voters(&status, &old) {
+            return refused(&why);
+        }
+        // Both lists are in the order of ids, so the servers of fast disks meet.
+        let mut heirs = heirs.iter().flat_map(|heirs| &heirs.data).map(|heir| heir.node);
+        let drains = old.data.iter().map(|d| (d.node, Drain { successor: heirs.next(), gives_up: true }));
+        match operator.until_judged(&MetaRequest::Machines(MachineRequest::Retire(drains.collect()))).await? {
+            Ordered::Refused(why) => return refused(&why),
+            Ordered::Later => return refused("the leader is still counting blocks: repeat the command"),
+            Ordered::Done | Ordered::Already => {}
+        }
+        for meta in &old.meta {
+            operator.remove(meta.node).await?.map_err(|refusal| {
+                Failure::new(format!(
+                    "the drain has begun, but {} stays: {refusal}. Then repeat this command",
+                    meta.name
+                ))
+            })?;
+        }
+        if let Some(left) = staying_voters(&status, &old).find(|m| m.reachable && !old.meta.is_empty()) {
+            text::note(&format!(
+                "running programs know the remaining metadata servers. For later starts, take {host} out of --cluster and \
+                 fstab; on the other machines, `pohmelfs init --join {} --start` updates the configuration\n",
+                left.address
+            ));
+        }
+        let outcome = if old.nodes().is_empty() { Ordered::Already } else { Ordered::Done };
+        if self.waiting.no_wait && !old.data.is_empty() {
+            return tell(
+                &outcome,
+                &format!("wipe {host} only after `pohmelfs cluster retire {host}` has ended"),
+                json,
+            );
+        }
+        let deadline = self.waiting.timeout.and_then(|timeout| runtime::now().checked_add(timeout));
+        for data in &old.data {
+            await_removal(operator, data.node, deadline).await?;
+        }
+        tell(&outcome, &format!("{host} is retired: stop its service, and wipe the machine"), json)
+    }
+}
+
+fn staying_voters<'s>(
+    status: &'s ClusterStatus,
+    old: &Servers<'_>,
+) -> impl Iterator<Item = &'s MetaNodeStatus> {
+    let going = old.nodes();
+    status.meta.iter().filter(move |m| m.is_voter() && !going.contains(&m.node))
+}
+
+/// Why the cluster cannot do without the voters among `old`.
+fn keeps_voters(status: &ClusterStatus, old: &Servers<'_>) -> Option<String> {
+    let going = old.meta.iter().find(|m| m.is_voter())?;
+    let (before, left) =
+        (status.meta.iter().filter(|m| m.is_voter()).count(), staying_voters(status, old).count());
+    let running = Vec::from_iter(staying_voters(status, old).filter(|m| m.may_vote()));
+    let seed = &running.first().unwrap_or(going).address;
+    let add =
+        format!("Give another member one first, with `pohmelfs init --join {seed} --meta --start` there");
+    if left == 0 {
+        Some(format!("no metadata server would be left. {add}"))
+    } else if 2 * running.len() <= left {
+        Some(format!(
+            "only {} of the {left} remaining metadata servers can vote: start the others",
+            running.len()
+        ))
+    } else {
+        (left < VOTERS_MIN && before >= VOTERS_MIN).then(|| {
+            format!(
+                "{left} metadata servers would be left, which survive no failure. {add}; or accept that with `pohmelfs \
+                 cluster remove {}`",
+                going.node
+            )
+        })
+    }
+}
+
+#[derive(Clone, Debug, Args)]
+pub(super) struct MaintenanceArgs {
+    /// The machine, as in the addresses of its servers
+    #[arg(value_name = "HOST")]
+    host: String,
+    /// How long from now, such as 2h; at most 30d
+    #[arg(long = "for", value_name = "TIME", value_parser = text::period, required_unless_present = "cancel")]
+    length: Option<Duration>,
+    /// End the maintenance now
+    #[arg(long, conflicts_with = "length")]
+    cancel: bool,
+}
+
+impl MaintenanceArgs {
+    pub(super) async fn run(&self, operator: &mut Operator, json: bool) -> Result<ExitCode, Failure> {
+        let (status, host) = (operator.look().await?, &self.host);
+        let servers = Servers::on(&status, host)?;
+        if servers.nodes().is_empty() {
+            return refuse(&format!("{host} is retired"), json);
+        }
+        let for_ms = self.length.map(|length| u64::try_from(length.as_millis()).unwrap_or(u64::MAX));
+        let request = MachineRequest::Maintain { nodes: servers.nodes(), for_ms };
+        let ordered = operator.until_judged(&MetaRequest::Machines(request)).await?;
+        let Some(length) = self.length else {
+            return tell(&ordered, &format!("{host} is not in maintenance"), json);
+        };
+        if ordered == Ordered::Done && status.health != Health::Ok {
+            text::complain(&format!(
+                "the cluster is {}: read `pohmelfs status` before you stop {host}",
+                status.health
+            ));
+        }
+        let (names, length) = (servers.names(), units::period_text(length));
+        tell(&ordered, &format!("for {length}, no other server takes the place of {names}"), json)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_voter_goes_only_if_the_rest_can_go_on() {
+        let why = |runs: &[bool]| {
+            let meta = (1..).zip(runs).map(|(id, runs)| MetaNodeStatus {
+                node: NodeId(id),
+                address: format!("host{id}:7001"),
+                role: "voter".into(),
+                reachable: *runs,
+                ..Default::default()
+            });
+            let status = ClusterStatus { meta: meta.collect(), ..Default::default() };
+            keeps_voters(&status, &Servers::on(&status, "HOST1").unwrap()).unwrap_or_default()
+        };
+        assert!(why(&[true]).contains("no metadata server would be left"));
+        assert!(why(&[false, true, true]).contains("--join host2:7001 --meta"));
+        assert!(why(&[true, true, true, false, false]).contains("only 2 of the 4"));
+        assert_eq!([why(&[false, true, true, true]), why(&[true, true])], ["", ""]);
+    }
+}

@@ -1,0 +1,368 @@
+//! `pohmelfs init --join`: adds this machine to a running cluster, or gives a member more servers.
+//!
+//! Holds: ids come from the cluster. Each step looks at the file and at the cluster first, so the command can
+//! be repeated after an interruption.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+
+use super::{files, systemd};
+use crate::cli::cluster::Operator;
+use crate::cli::cluster::hosts::{RetireArgs, Servers};
+use crate::cli::keys::own::of_server;
+use crate::cli::{Failure, Global, text};
+use crate::config::draft::{Draft, are_on};
+use crate::config::{DataConfig, Host, MACHINE_FILE, Machine, MetaConfig, Peer, Plan, STATE_DIRECTORY};
+use crate::types::machines::{MachineRequest, ServerKind, Settings};
+use crate::types::{NodeAddress, NodeId};
+use crate::wire::message::{MetaReply, MetaRequest};
+use crate::wire::status::ClusterStatus;
+use crate::{net, runtime};
+
+/// Longest wait for a started data server to register: several times a start with large disks.
+const REGISTER_MAX: Duration = Duration::from_secs(180);
+/// Longest wait for a new metadata server to fetch the state.
+const CATCH_UP_MAX: Duration = Duration::from_secs(600);
+const LOOK_GAP: Duration = Duration::from_millis(300);
+
+#[derive(Clone, Debug, Args)]
+pub(super) struct JoinArgs {
+    /// Add this machine to a running cluster, which has a metadata server on HOST
+    #[arg(long, value_name = "HOST", value_delimiter = ',')]
+    pub(super) join: Vec<Host>,
+    /// With --join: run a metadata server too
+    #[arg(long)]
+    meta: bool,
+    /// With --join: take over the work of this running or dead host, and retire it
+    #[arg(long, value_name = "HOST")]
+    replace: Option<String>,
+    /// With --join: the failure domain, such as a rack [default: that of --replace, or one of its own]
+    #[arg(long, value_name = "NAME")]
+    domain: Option<String>,
+    /// With --join: accept directories for blocks on the root filesystem
+    #[arg(long)]
+    shared: bool,
+}
+
+pub(super) struct Join<'a> {
+    pub(super) args: &'a JoinArgs,
+    /// The directories; it has no hosts.
+    pub(super) plan: Plan,
+    pub(super) fast_disks: &'a [PathBuf],
+    pub(super) this: Option<&'a Host>,
+    /// Where the file goes. `None`: it is that of the service, which is started.
+    pub(super) out: Option<&'a Path>,
+    pub(super) no_keys: bool,
+}
+
+impl Join<'_> {
+    pub(super) async fn run(self, global: &Global) -> Result<ExitCode, Failure> {
+        let given_key = global.key_file.as_deref();
+        let (host, mut draft) = self.open(given_key).await?;
+        let had = match draft.stored {
+            Some(_) => draft.load().map_err(Failure::usage)?.0,
+            None => Machine { meta: None, data: None },
+        };
+        let (key_now, key_later) = self.key_files(given_key, &had)?;
+        let seeds = Vec::from_iter(self.args.join.iter().map(|seed| seed.address_of(ServerKind::Meta)));
+        let mut operator = Operator::with_key(&seeds, of_server(&key_now, false)?);
+        let status = operator.look().await?;
+        let mut cluster = Cluster { operator, status: &status, host: &host, plan: &self.plan };
+        cluster.check_host()?;
+        let old = self.args.replace.as_deref().map(|word| Servers::on(&status, word)).transpose()?;
+        // A machine with the address of a member takes over its ids, and nothing is left to retire.
+        let old = old.filter(|old| !old.addresses().any(|address| host.has(address)));
+        let votes = self.args.meta || old.iter().any(|old| old.meta.iter().any(|meta| meta.is_voter()));
+        self.check_flags(&had, &draft.path)?;
+        cluster.check_file(&had, votes, &draft.path).await?;
+
+        let mut new = Machine { meta: None, data: None };
+        if had.data.is_none() && (draft.stored.is_none() || self.names_disks()) {
+            let shared = old.iter().flat_map(|old| old.data.first()).find(|data| data.domain != data.name);
+            new.data =
+                Some(cluster.data(self.args.domain.as_ref().or(shared.map(|data| &data.domain))).await?);
+        }
+        if had.meta.is_none() && (votes || status.meta.iter().any(|meta| host.has(&meta.address))) {
+            new.meta = Some(cluster.meta().await?);
+        }
+        draft.add(&new.with_key(&key_later));
+        draft.set_meta_servers(cluster.voters().into_iter().map(|peer| peer.address).collect());
+        draft.add_fast(self.fast_disks, |fast| cluster.fast_id(fast)).map_err(Failure::usage)?;
+
+        let (machine, fast) = draft.load().map_err(Failure::usage)?;
+        let voter = machine.meta.as_ref().filter(|_| votes);
+        let retired = self.args.replace.as_deref().filter(|_| old.is_some());
+        if self.out.is_some() {
+            files::save(&draft)?;
+            return text::end(text::print(&next_steps(&draft, &host, voter, retired)), ExitCode::SUCCESS);
+        }
+        systemd::start(&draft, given_key.map(net::read_secret).transpose()?).await?;
+        text::print(&format!("Wrote {MACHINE_FILE}; the service pohmelfs runs.\n"))?;
+        for data in machine.data.iter().chain(&fast) {
+            cluster.await_member(data).await?;
+        }
+        if let Some(meta) = voter {
+            cluster
+                .operator
+                .add(meta.node_id(), meta.address(), Some(CATCH_UP_MAX))
+                .await?
+                .map_err(Failure::new)?;
+            // The retirement asks any server for the voters, and followers hear of the new one later.
+            runtime::sleep(LOOK_GAP).await;
+            text::print(&format!("  {} is a voter\n", meta.name))?;
+        }
+        match retired {
+            Some(old) => RetireArgs::for_successor(old, &host).run(&mut cluster.operator, false).await,
+            None => Ok(ExitCode::SUCCESS),
+        }
+    }
+
+    /// This machine, and its file.
+    async fn open(&self, key: Option<&Path>) -> Result<(Host, Draft), Failure> {
+        let open = |path: &Path| Draft::open(path, files::HEADER.to_owned()).map_err(Failure::usage);
+        if let Some(out) = self.out {
+            let host = self.host(key).await?;
+            return open(&out.join(format!("{}.toml", host.label()))).map(|draft| (host, draft));
+        }
+        systemd::check()?;
+        let disks =
+            self.plan.data_directories.iter().chain(self.fast_disks).chain([&self.plan.meta_directory]);
+        systemd::require_disks(disks.map(PathBuf::as_path))?;
+        self.require_mounted()?;
+        let draft = open(Path::new(MACHINE_FILE))?;
+        if draft.stored.is_some() && self.this.is_none() {
+            let Machine { meta, data } = files::load(&draft.path, &[])?;
+            let of_data = data.and_then(|data| Host::of(ServerKind::Data, &data.address()));
+            if let Some(host) = of_data.or_else(|| Host::of(ServerKind::Meta, &meta?.address())) {
+                return Ok((host, draft));
+            }
+        }
+        Ok((self.host(key).await?, draft))
+    }
+
+    /// The mount point of a disk that is not mounted is a directory of the root filesystem.
+    fn require_mounted(&self) -> Result<(), Failure> {
+        let device =
+            |path: &Path| path.metadata().map(|found| found.dev()).map_err(files::cannot("look at", path));
+        let named = self.plan.data_directories.iter().filter(|disk| *disk != Path::new(STATE_DIRECTORY));
+        for disk in named.chain(self.fast_disks).filter(|_| !self.args.shared) {
+            if device(disk)? == device(Path::new("/"))? {
+                return Err(Failure::usage(format!(
+                    "{} is a part of the root filesystem: mount its disk, or repeat the command with --shared",
+                    disk.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn host(&self, key: Option<&Path>) -> Result<Host, Failure> {
+        if let Some(this) = self.this {
+            return Ok(this.clone());
+        }
+        let key = key.map(|file| of_server(file, false)).transpose()?.flatten();
+        match key.and_then(|key| key.info().name.parse::<Host>().ok()) {
+            Some(host) if net::is_this_machine(&host.address_of(ServerKind::Meta)).await.unwrap_or(false) => {
+                Ok(host)
+            }
+            _ => Err(Failure::usage(
+                "give the name under which the others reach this machine: --this HOST, or --key with the file from \
+                 `pohmelfs keys server HOST`",
+            )),
+        }
+    }
+
+    /// The key file of this command, and that of new servers. They are empty in a cluster without keys.
+    fn key_files(&self, given: Option<&Path>, had: &Machine) -> Result<(PathBuf, PathBuf), Failure> {
+        let installed = had.servers().next().map(|server| server.key_file);
+        let file = match given.or(installed.as_deref()).filter(|file| !file.as_os_str().is_empty()) {
+            Some(_) if self.no_keys => {
+                return Err(Failure::usage("this host has a key: leave out --no-keys"));
+            }
+            Some(file) => std::path::absolute(file).map_err(files::cannot("find", file))?,
+            None if self.no_keys || installed.is_some() => PathBuf::new(),
+            None => {
+                return Err(Failure::usage(
+                    "this host needs its key: make it with `pohmelfs keys server HOST`, and give it with --key FILE; or \
+                     give --no-keys",
+                ));
+            }
+        };
+        let later =
+            if given.is_some() && self.out.is_none() { systemd::KEY_FILE.into() } else { file.clone() };
+        Ok((file, later))
+    }
+
+    fn names_disks(&self) -> bool {
+        self.plan.data_directories != [Path::new(STATE_DIRECTORY)]
+    }
+
+    /// Refuses flags that contradict the data server in the file.
+    fn check_flags(&self, had: &Machine, file: &Path) -> Result<(), Failure> {
+        let Some(data) = &had.data else { return Ok(()) };
+        let why = if self.names_disks() && !are_on(&data.directories, &self.plan.data_directories) {
+            "other disks: `pohmelfs disk` changes them"
+        } else if self.args.domain.as_ref().is_some_and(|domain| *domain != data.domain_label().0) {
+            "another `domain`: edit it there, and restart the servers"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::usage(format!("{} has {why}; nothing was changed", file.display())))
+    }
+}
+
+/// The cluster, as `host` finds it.
+struct Cluster<'a> {
+    operator: Operator,
+    status: &'a ClusterStatus,
+    host: &'a Host,
+    plan: &'a Plan,
+}
+
+impl Cluster<'_> {
+    fn voters(&self) -> Vec<Peer> {
+        let voters = self.status.meta.iter().filter(|meta| meta.is_voter());
+        voters
+            .map(|m| Peer {
+                node: m.node.0,
+                name: m.name.clone(),
+                address: m.address.clone(),
+                http: m.http.clone(),
+            })
+            .collect()
+    }
+
+    fn check_host(&self) -> Result<(), Failure> {
+        Plan { hosts: vec![self.host.clone()], ..self.plan.clone() }.machines().map_err(Failure::usage)?;
+        if self.status.leader.is_none() {
+            return Err(Failure::new(
+                "no metadata leader is known: start a majority of the metadata servers first",
+            ));
+        }
+        let mut others = self.status.meta.iter().filter_map(|meta| meta.address.parse::<Host>().ok());
+        match others.find(|other| other.is_local() != self.host.is_local()) {
+            Some(other) => Err(Failure::usage(format!(
+                "{} and the member {} cannot reach each other, because one of them is a loopback address",
+                self.host.name(),
+                other.name()
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails unless the servers in the file are members, or have got their ids from this cluster.
+    async fn check_file(&mut self, had: &Machine, votes: bool, file: &Path) -> Result<(), Failure> {
+        let data = had.data.iter().map(|data| (ServerKind::Data, data.node_id(), data.address()));
+        let meta = had.meta.iter().filter(|_| votes || had.data.is_none());
+        for (kind, node, address) in
+            data.chain(meta.map(|meta| (ServerKind::Meta, meta.node_id(), meta.address())))
+        {
+            let is_it = |id: NodeId, at: &str| id == node && at == address.0;
+            let is_member = self.status.meta.iter().any(|m| is_it(m.node, &m.address))
+                || self.status.data.iter().any(|d| is_it(d.node, &d.address) && d.state != "removed");
+            if !is_member && self.reserve(kind, address.clone()).await?.0 != node {
+                return Err(Failure::new(format!(
+                    "{} has the server {node}, which was removed, or does not belong to this cluster at {address}: stop \
+                     it, take it out of the file or move the file away, and repeat this command",
+                    file.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn reserve(
+        &mut self,
+        kind: ServerKind,
+        address: NodeAddress,
+    ) -> Result<(NodeId, Settings), Failure> {
+        match self.operator.send(&MetaRequest::Machines(MachineRequest::Reserve { kind, address })).await? {
+            MetaReply::Reserved { node, settings } => Ok((node, settings)),
+            MetaReply::Refused(error) => Err(Failure::new(format!("the cluster hands out no id: {error}"))),
+            other => Err(Failure::new(format!("unexpected answer {other:?}"))),
+        }
+    }
+
+    /// A new data server, or the one that this host ran before it was installed anew.
+    async fn data(&mut self, domain: Option<&String>) -> Result<DataConfig, Failure> {
+        let address = self.host.address_of(ServerKind::Data);
+        let former = self.status.data.iter().find(|d| d.address == address.0 && d.state != "removed");
+        let (node, name) = match former {
+            Some(former) if former.answers() => return Err(runs_already(&former.name, &address)),
+            Some(former) => (former.node, former.name.clone()),
+            None => {
+                let (node, _) = self.reserve(ServerKind::Data, address).await?;
+                (node, ServerKind::Data.name(node))
+            }
+        };
+        let domain = domain.or(former.map(|former| &former.domain)).cloned().unwrap_or_default();
+        Ok(DataConfig { domain, ..self.plan.data(node, name, self.host, &self.voters()) })
+    }
+
+    /// The same for a metadata server.
+    async fn meta(&mut self) -> Result<MetaConfig, Failure> {
+        let address = self.host.address_of(ServerKind::Meta);
+        let former = self.status.meta.iter().find(|meta| meta.address == address.0);
+        if let Some(former) = former.filter(|former| former.reachable) {
+            return Err(runs_already(&former.name, &address));
+        }
+        let (new, settings) = self.reserve(ServerKind::Meta, address).await?;
+        let node = former.map_or(new, |former| former.node);
+        let name = former.map(|former| former.name.clone()).filter(|name| !name.is_empty());
+        let name = name.unwrap_or_else(|| ServerKind::Meta.name(node));
+        let mut config = self.plan.joining_meta(node, name, self.host, &self.voters());
+        config.share(settings);
+        Ok(config)
+    }
+
+    /// The first id for `fast` that has not belonged to another server.
+    fn fast_id(&self, fast: &DataConfig) -> u64 {
+        let mut id = fast.node;
+        while self.status.data.iter().any(|d| d.node.0 == id && (d.state == "removed" || d.name != fast.name))
+        {
+            id = id.wrapping_add(ServerKind::FAST_STEP);
+        }
+        id
+    }
+
+    async fn await_member(&mut self, data: &DataConfig) -> Result<(), Failure> {
+        let (began, name) = (runtime::now(), &data.name);
+        while began.elapsed() < REGISTER_MAX {
+            // The metadata server of this machine may be restarting.
+            let members = self.operator.look().await.map(|status| status.data).unwrap_or_default();
+            match members.iter().find(|d| d.node == data.node_id() && d.address == data.address().0) {
+                Some(own) if own.state == "removed" => {
+                    return Err(Failure::new(format!("{name} was removed: take it out of {MACHINE_FILE}")));
+                }
+                Some(own) if own.answers() => return text::print(&format!("  {name} is a member\n")),
+                _ => runtime::sleep(LOOK_GAP).await,
+            }
+        }
+        Err(Failure::new(format!(
+            "{name} has not joined yet: `pohmelfs health {}` says why. Then repeat this command",
+            data.http_address()
+        )))
+    }
+}
+
+fn runs_already(name: &str, address: &NodeAddress) -> Failure {
+    Failure::new(format!(
+        "{name} runs at {address} already: stop it, or give this machine its own name with --this HOST"
+    ))
+}
+
+/// What an operator without the service has to run.
+fn next_steps(draft: &Draft, host: &Host, voter: Option<&MetaConfig>, retired: Option<&str>) -> String {
+    let (file, verb) = (files::quoted(&draft.path), if draft.stored.is_some() { "Restart" } else { "Run" });
+    let add =
+        voter.map(|meta| format!("  pohmelfs cluster add {} {} --promote\n", meta.node, meta.address()));
+    let retire =
+        retired.map(|old| format!("  pohmelfs cluster retire {old} --successor {}\n", host.address(0)));
+    let later = String::from_iter(add.into_iter().chain(retire));
+    let then = if later.is_empty() { "" } else { "Then, on any machine:\n" };
+    format!("Wrote {file}. {verb} on {}:\n  pohmelfs serve --config {file}\n{then}{later}", host.name())
+}

@@ -1,0 +1,47 @@
+//! Lets a writer wait while the cluster frees space, instead of failing with ENOSPC.
+//!
+//! Holds: a block waits only while the cluster says that room may come, and for a third of a call's time at
+//! most, because a call may have to wait for a flush in the background before its own.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::super::ClientError;
+use super::super::connection::metadata::session::Session;
+use super::transfers::Transfers;
+use super::upload::BlockIds;
+use crate::runtime::{self, Instant};
+use crate::types::{BlockRef, FsError, StoragePolicy};
+use crate::wire::message::{MetaReply, MetaRequest};
+
+/// The pause between two attempts. Data servers report their room about as often.
+const PAUSE: Duration = Duration::from_millis(300);
+
+impl Transfers {
+    /// [`Transfers::upload_under`], with further attempts while the cluster makes room.
+    pub(crate) async fn upload_patiently(
+        &self,
+        policy: StoragePolicy,
+        session: &Session,
+        bytes: Bytes,
+        ids: &BlockIds,
+    ) -> Result<BlockRef, ClientError> {
+        let until = runtime::now() + self.connection.options.call_timeout / 3;
+        loop {
+            let stored = self.upload_under(policy, session, bytes.clone(), ids).await;
+            let is_full = stored.as_ref().is_err_and(|error| error.fs() == Some(FsError::NoSpace));
+            if !is_full || runtime::now() + PAUSE >= until || !Box::pin(self.may_get_room(until)).await {
+                return stored;
+            }
+            runtime::sleep(PAUSE).await;
+        }
+    }
+
+    async fn may_get_room(&self, deadline: Instant) -> bool {
+        // Older servers refuse the question.
+        let answer = self.connection.request(&MetaRequest::MakeRoom, deadline).await;
+        logs::debug!(?answer, "the data servers are full: asked for room");
+        matches!(answer, Ok(MetaReply::MakingRoom(true)))
+    }
+}

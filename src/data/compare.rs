@@ -1,0 +1,168 @@
+//! Finds the ranges of ids in which the stored blocks differ from those that belong here (decision 0067).
+//!
+//! ```text
+//! ask for the summary of a range -> add up the index -> equal: done; else ask for its parts
+//! ```
+//!
+//! Holds: outside the returned ranges, each block that belonged here throughout the call is stored, and each
+//! that was stored throughout belongs here. With metadata servers that have no summaries, all ids differ.
+//! Not here: listing the ranges. A summary is never a reason to delete.
+
+use std::time::Duration;
+
+use super::core::Core;
+use super::meta_servers::unexpected;
+use super::store::{BlockStore, StoredBlock};
+use super::worker::Worker;
+use crate::runtime;
+use crate::types::BlockId;
+use crate::types::summary::{IdRange, Summary};
+use crate::wire::RpcError;
+use crate::wire::background::{BackgroundReply, BackgroundRequest};
+use crate::wire::message::{MetaReply, MetaRequest};
+
+/// A range that differs is divided into about this many parts.
+const PART_COUNT: u64 = 16;
+/// Blocks in one look at the index, and in one question to a metadata server.
+pub(super) const PAGE: usize = 1024;
+/// Timeout for a page or for summaries: the metadata server may have to read its disk.
+pub(super) const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What the caller looks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wanted {
+    /// Blocks that are missing or damaged here.
+    Lacking,
+    /// Stored blocks that do not belong here.
+    Surplus,
+}
+
+/// A range that has to be listed.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Difference {
+    pub range: IdRange,
+    /// At most about this many blocks of the cluster are in it.
+    pub block_count: u64,
+    /// At least this many stored blocks in it do not belong here.
+    pub surplus_count: u64,
+}
+
+/// The ranges that may have `wanted` blocks, in order.
+pub(super) async fn differences(
+    core: &Core,
+    worker: &Worker,
+    wanted: Wanted,
+) -> Result<Vec<Difference>, RpcError> {
+    let damaged = match wanted {
+        Wanted::Lacking => core.with_store("damaged", damaged).await,
+        Wanted::Surplus => Vec::new(),
+    };
+    let (mut open, mut found) = (vec![(IdRange::ALL, u64::MAX)], Vec::new());
+    while let Some((asked, part_len)) = open.pop() {
+        let absences = core.whole.lock().absences;
+        let ask =
+            MetaRequest::Background(BackgroundRequest::Summaries { node: core.node, range: asked, part_len });
+        let parts = match core.meta.ask_within(&ask, PAGE_TIMEOUT).await {
+            Ok((MetaReply::Background(BackgroundReply::Summaries(parts)), _)) if !parts.is_empty() => parts,
+            Ok((other, _)) => return Err(unexpected(&other)),
+            Err(RpcError::Refused { .. }) => {
+                found.push(Difference { range: asked, block_count: u64::MAX, surplus_count: 0 });
+                continue;
+            }
+            Err(error) => return Err(error),
+        };
+        worker.listed(parts.len());
+        let mut rest = Some(asked);
+        for part in parts {
+            let Some(left) = rest.filter(|left| left.after < Some(part.last) && part.last <= left.last)
+            else {
+                return Err(RpcError::Internal {
+                    reason: "a summary is outside the range that was asked".into(),
+                });
+            };
+            rest = left.behind(part.last);
+            let range = IdRange { last: part.last, ..left };
+            let (stored, disputed) = add_up(core, range).await;
+            let first_damaged = damaged.get(damaged.partition_point(|id| Some(*id) <= range.after));
+            let (candidates, others) = match wanted {
+                Wanted::Lacking => (part.expected.count, stored.count),
+                Wanted::Surplus => (stored.count, part.expected.count),
+            };
+            if stored == part.expected && first_damaged.is_none_or(|id| *id > range.last) {
+                // The namespace has confirmed the bytes of these blocks.
+                if wanted == Wanted::Lacking && core.whole.lock().absences == absences {
+                    for id in disputed {
+                        core.disputed.lock().remove(&id);
+                    }
+                }
+            } else if candidates > 0 && others > 0 && part.is_divisible && part_len > 0 {
+                open.push((range, part.block_count.min(part_len) / PART_COUNT));
+            } else if candidates > 0 {
+                let surplus_count = stored.count.saturating_sub(part.expected.count);
+                found.push(Difference { range, block_count: part.block_count, surplus_count });
+            }
+        }
+        open.extend(rest.map(|rest| (rest, part_len)));
+    }
+    Ok(joined(found))
+}
+
+/// The ids of the blocks whose replica or shard is known to be damaged, in order.
+fn damaged(store: &BlockStore) -> Vec<BlockId> {
+    let mut ids = Vec::from_iter(store.corrupt(usize::MAX).into_iter().map(BlockId::whole));
+    ids.sort_unstable();
+    ids
+}
+
+/// The summary of the stored blocks in `range`, and those of them that are disputed.
+async fn add_up(core: &Core, range: IdRange) -> (Summary, Vec<BlockId>) {
+    let (mut summary, mut disputed) = (Summary::default(), Vec::new());
+    for page in stored_in(&core.store, range) {
+        page.iter().for_each(|block| summary += Summary::of_stored(block.id, block.len, block.checksum));
+        {
+            let all = core.disputed.lock();
+            disputed.extend(page.iter().map(|block| block.id).filter(|id| all.contains(id)));
+        }
+        runtime::yield_now().await;
+    }
+    (summary, disputed)
+}
+
+/// Sorts the ranges, and joins those that touch.
+fn joined(mut found: Vec<Difference>) -> Vec<Difference> {
+    found.sort_unstable_by_key(|difference| difference.range.last);
+    found.dedup_by(|next, first| {
+        let touches = next.range.after == Some(first.range.last);
+        if touches {
+            first.range.last = next.range.last;
+            first.block_count = first.block_count.saturating_add(next.block_count);
+            first.surplus_count += next.surplus_count;
+        }
+        touches
+    });
+    found
+}
+
+/// The stored replicas and shards in the ranges, in pages that are not empty. Each is read when it is due.
+pub(super) fn pages(
+    store: &BlockStore,
+    of: Vec<Difference>,
+) -> impl Iterator<Item = Vec<StoredBlock>> + Send {
+    of.into_iter().flat_map(move |difference| stored_in(store, difference.range))
+}
+
+fn stored_in(store: &BlockStore, range: IdRange) -> impl Iterator<Item = Vec<StoredBlock>> + Send {
+    // `None` at the end.
+    let mut after = Some(range.after);
+    std::iter::from_fn(move || {
+        loop {
+            let mut page = store.list(after?, PAGE);
+            let last = page.last()?.id;
+            after = if range.contains(last) { Some(last) } else { range.skip(last) }.map(Some);
+            page.retain(|block| range.contains(block.id));
+            if !page.is_empty() {
+                return Some(page);
+            }
+        }
+    })
+}

@@ -1,0 +1,132 @@
+//! Composes a new block from ranges of stored ones, and stores it on its keepers (decision 0068).
+//!
+//! `service` calls this for the rewriter, which has a server's key. Holds: each source is verified by the
+//! server that stores it; the answer comes only when every keeper has its replica or shard durably.
+//! Not here: second attempts and the pace, which are the rewriter's; it also gives up a failed block.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+
+use super::core::Core;
+use super::{search, shards};
+use crate::placement::coding;
+use crate::runtime::{self, Buffer, HEAD_ROOM};
+use crate::types::{BlockRef, Checksum, Level, NodeId};
+use crate::wire::RpcError;
+use crate::wire::compose::{Composed, Composition, Destination, Span, copy_pieces};
+use crate::wire::message::{DataReply, DataRequest};
+
+/// The maximum number of simultaneous reads for one block. Most are short if there are several.
+const READS_IN_FLIGHT: usize = 4;
+/// Clients keep a server busy if they move this many bytes a second for each of its disks: a spinning disk
+/// then spends a third of its time on small reads.
+const BUSY_RATE: f64 = 262_144.0;
+
+/// Carries out `order`. `put_here` stores the share of this server.
+pub(super) async fn compose<F: Future<Output = Result<(), RpcError>>>(
+    core: &Arc<Core>,
+    order: Composition,
+    payload: Bytes,
+    put_here: impl Fn(BlockRef, Bytes, bool) -> F,
+) -> Result<Composed, RpcError> {
+    if !order.is_valid(payload.len()) {
+        return Err(RpcError::Refused {
+            reason: format!("the ranges or keepers of block {} do not fit", order.id),
+        });
+    }
+    let Composition { id, len, spans, inline, destination: Destination { group, keepers, may_borrow } } =
+        order;
+    let mut whole = Buffer::new(len as usize, 0, HEAD_ROOM);
+    // The buffer may have held another block.
+    whole[..len as usize].fill(0);
+    copy_pieces(&inline, &payload, &mut whole);
+    let read = |Span { block, range, pieces }| async move { (read(core, block, range).await, pieces) };
+    let mut reads = stream::iter(spans).map(read).buffer_unordered(READS_IN_FLIGHT);
+    while let Some((bytes, pieces)) = reads.next().await {
+        copy_pieces(&pieces, &bytes?, &mut whole);
+    }
+    let (bytes, count) = (whole.freeze(len as usize), keepers.len());
+    let (checksum, shares) = runtime::blocking("encode", move || {
+        let block = BlockRef { id, group, len, checksum: Checksum::of(&bytes) };
+        (block.checksum, shares(block, bytes, count))
+    })
+    .await;
+    let put_here = &put_here;
+    let put = |(keeper, (share, bytes))| async move {
+        if keeper == core.node {
+            put_here(share, bytes, may_borrow).await
+        } else {
+            send(core, keeper, share, bytes, may_borrow).await
+        }
+    };
+    // All puts end before the answer, so that none arrives after the rewriter has given the block up.
+    join_all(keepers.into_iter().zip(shares?).map(put)).await.into_iter().collect::<Result<(), _>>()?;
+    Ok(answer(core, checksum))
+}
+
+async fn read(core: &Core, block: BlockRef, range: Range<u32>) -> Result<Bytes, RpcError> {
+    let (offset, len) = (range.start, range.end - range.start);
+    if block.code().is_some() {
+        return shards::read(core, block, offset, len).await;
+    }
+    let bytes = match shards::read_here(core, block, range).await {
+        Ok(bytes) => bytes,
+        Err(error) => search::relay(core, block, offset, len).await?.ok_or(error)?,
+    };
+    if len == block.len { shards::verified(block, bytes) } else { Ok(bytes) }
+}
+
+/// What each of the `count` keepers stores.
+fn shares(block: BlockRef, bytes: Bytes, count: usize) -> Result<Vec<(BlockRef, Bytes)>, RpcError> {
+    if block.code().is_none() {
+        return Ok(vec![(block, bytes); count]);
+    }
+    Ok(block.shards().zip(coding::encode(&block, &bytes).map_err(shards::internal)?).collect())
+}
+
+/// Only servers of the map get bytes.
+async fn send(
+    core: &Core,
+    to: NodeId,
+    block: BlockRef,
+    bytes: Bytes,
+    may_borrow: bool,
+) -> Result<(), RpcError> {
+    let map = core.map();
+    let keeper = map
+        .data
+        .get(&to)
+        .ok_or_else(|| RpcError::NotReady { reason: format!("its map has no node {to}") })?;
+    let channel = core.peer(keeper);
+    channel.settle().await;
+    let request = if channel.peer_program().is_some_and(|program| program.levels.last >= Level::COMPOSING) {
+        DataRequest::PutComposed { block, may_borrow }
+    } else {
+        DataRequest::Put { id: block.id, checksum: block.checksum }
+    };
+    match search::call(core, keeper, &request, bytes, core.timeout()).await {
+        Ok((DataReply::Stored, _)) => Ok(()),
+        Ok((other, _)) => Err(search::bad_answer(keeper, &other)),
+        Err(RpcError::NoSpace) => Err(RpcError::NoSpace),
+        // The caller must not take the other server's error for one about its own key or connection.
+        Err(error) => {
+            Err(RpcError::NotReady { reason: format!("node {to} does not store the block: {error}") })
+        }
+    }
+}
+
+fn answer(core: &Core, checksum: Checksum) -> Composed {
+    let disks = u32::try_from(core.disk_count()).unwrap_or(u32::MAX);
+    let clients = core.server.traffic().rates;
+    Composed {
+        checksum,
+        // Each block occupies several disks, and as many of the requests that the servers take at a time.
+        parallel_max: (disks / 2 + 2).min(core.config.limits.in_flight / 8).max(1),
+        rate_max: core.rate_max.load(std::sync::atomic::Ordering::Relaxed),
+        is_busy: f64::from(clients.read_bytes + clients.write_bytes) >= BUSY_RATE * f64::from(disks),
+    }
+}

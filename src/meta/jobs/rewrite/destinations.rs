@@ -1,0 +1,96 @@
+//! Chooses the group for a rewritten block.
+//!
+//! Holds: a rewrite that frees more than it takes gets a group however full the servers are. Any other one
+//! leaves a margin to writers.
+
+use std::collections::BTreeMap;
+
+use parking_lot::Mutex;
+use tokio::sync::MutexGuard;
+
+use crate::namespace::rewrite::Rewrite;
+use crate::placement::{Demand, choose_in};
+use crate::runtime;
+use crate::types::{BlockRef, ClusterMap, DataNode, Group, GroupId, NodeId, StorageClass};
+use crate::wire::compose::Destination;
+
+/// The margin is a twentieth of a server's space, but no more than this many bytes.
+const MARGIN_MAX: u64 = 10 << 30;
+
+/// The choices of one round.
+pub(super) struct Destinations {
+    /// The map, with the free space at the start of the round.
+    pub(super) map: ClusterMap,
+    /// The bytes that each server has got since.
+    given: Mutex<BTreeMap<NodeId, u64>>,
+    /// The turn to borrow from each server.
+    loans: BTreeMap<NodeId, tokio::sync::Mutex<()>>,
+}
+
+impl Destinations {
+    pub(super) fn new(map: ClusterMap) -> Self {
+        let loans = map.data.keys().map(|node| (*node, ().into())).collect();
+        Self { map, given: Mutex::default(), loans }
+    }
+
+    /// The bytes that all data servers together store for `len` bytes of data in `class`.
+    pub(super) fn stored(&self, class: StorageClass, len: u64) -> u64 {
+        len * self.map.width(class) as u64 / class.needed() as u64
+    }
+
+    /// The place for `rewrite`, which reads from the group `source`, and frees the blocks `freed`.
+    pub(super) fn choose(
+        &self,
+        rewrite: &Rewrite,
+        source: Option<GroupId>,
+        freed: &[BlockRef],
+    ) -> Option<Destination> {
+        let (map, class, len) = (&self.map, rewrite.class, u64::from(rewrite.len));
+        let freed = freed.iter().filter(|block| block.group.class().tier() == class.tier());
+        let gain: u64 = freed.map(|block| self.stored(block.group.class(), block.len.into())).sum();
+        let (cost, mut given) = (self.stored(class, len), self.given.lock());
+        let lacks_room = |server: &&DataNode| {
+            let margin = if gain < cost { (server.capacity.total / 20).min(MARGIN_MAX) } else { 0 };
+            server.capacity.free < margin + len + given.get(&server.node).unwrap_or(&0)
+        };
+        let full = Vec::from_iter(map.data.values().filter(lacks_room).map(|server| server.node));
+        let may_borrow = gain > cost;
+        let group = match self.whole_group(class, &full) {
+            Some(group) => group,
+            // The servers that lend the room should be those that get it back.
+            None if may_borrow => source
+                .and_then(|source| map.groups.get(&source))
+                .filter(|source| source.group.class() == class && self.is_up(source))
+                .or_else(|| self.whole_group(class, &[]))?,
+            None => return None,
+        };
+        let keepers = map.stayers(group).to_vec();
+        keepers.iter().for_each(|node| *given.entry(*node).or_default() += len / class.needed() as u64);
+        Some(Destination { group: group.group, keepers, may_borrow })
+    }
+
+    /// Lets one block at a time borrow from each full keeper. Several could each take the last room on
+    /// another server, and none would be complete.
+    pub(super) async fn turn_to_borrow(&self, destination: &Destination) -> Vec<MutexGuard<'_, ()>> {
+        let mut turns = Vec::new();
+        for (node, loan) in &self.loans {
+            if destination.keepers.contains(node)
+                && self.given.lock().get(node) > Some(&self.map.data[node].capacity.free)
+            {
+                turns.push(loan.lock().await);
+            }
+        }
+        turns
+    }
+
+    fn whole_group(&self, class: StorageClass, avoid: &[NodeId]) -> Option<&Group> {
+        let choice =
+            choose_in(&self.map, Demand { class, write_rule: None }, 0, runtime::random_u64(), avoid)?;
+        choice.whole.then_some(choice.group)
+    }
+
+    fn is_up(&self, group: &Group) -> bool {
+        let stayers = self.map.stayers(group).iter().filter_map(|node| self.map.data.get(node));
+        stayers.filter(|server| server.state.takes_blocks()).count() == self.map.width(group.group.class())
+    }
+}
