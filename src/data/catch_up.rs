@@ -228,6 +228,11 @@ impl<'c> Round<'c> {
             Err(error) => {
                 tally.incomplete.insert(block.group);
                 tally.pass.failed += 1;
+                // If it is not for lack of room, the old members of a moving group have no good replica.
+                if may_be_freed && self.counts(&block) == 0 {
+                    tally.lacking += 1;
+                    core.whole.lock().found(self.absences, tally.lacking, true);
+                }
                 // Thousands of blocks may fail for the same reason.
                 if tally.pass.failed <= FAILURES_TOLD {
                     core.catch_up.failed(error);

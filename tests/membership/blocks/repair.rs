@@ -46,6 +46,21 @@ async fn blocks_survive_when_servers_are_lost_one_after_another_under_load() {
     cluster.same_state().await;
 }
 
+/// Neither a leaver nor a newcomer counts the blocks that it lacks, until a fetch fails.
+#[tokio::test(flavor = "multi_thread")]
+async fn health_names_blocks_that_are_lost_while_their_group_moves() {
+    let mut cluster = start(1, 1).await;
+    run(&cluster, "workers pause scrub").unwrap();
+    Files(2, 150_000).write(&cluster).await;
+    join(&mut cluster).await;
+    pause(&cluster, "catch_up").await;
+    run(&cluster, "cluster drain data-1 --no-wait").unwrap();
+    work(&cluster, "drain", |work| work.blocks_left > 0).await;
+    block_files(&cluster.nodes[1].dir).iter().for_each(|path| std::fs::remove_file(path).unwrap());
+    run(&cluster, "workers resume catch_up").unwrap();
+    reason(&cluster, "data-2 keeps failing to fetch").await;
+}
+
 /// The scrub finds and repairs damaged replicas by itself. After the damage, the test neither reads the files
 /// nor runs `check`, so nothing else can find it.
 #[tokio::test(flavor = "multi_thread")]
