@@ -14,7 +14,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rustix::process::{getegid, geteuid};
 
-use super::core::Core;
+use super::core::{Core, REMOVED};
 use super::store::{BlockStore, StoreError};
 use crate::runtime;
 use crate::types::Level;
@@ -59,6 +59,11 @@ fn note_change(core: &Core) {
 
 /// Carries out an order of `pohmelfs disk`, to its end even if the command is interrupted.
 pub(super) async fn order(core: &Arc<Core>, path: String, order: DiskOrder) -> Result<DiskAnswer, RpcError> {
+    if core.is_removed() {
+        let again = "For the fast disks of a machine, take `[fast]` out of its file, and run `pohmelfs init --join \
+                     HOST --fast-dirs DISK`";
+        return Err(RpcError::Refused { reason: format!("{REMOVED}. {again}") });
+    }
     let called = core.clone();
     let answer = move |store: &BlockStore| {
         let path = Path::new(&path);

@@ -17,6 +17,7 @@ pub(super) struct Adviser<'a> {
     host: &'a str,
     config_file: Option<&'a str>,
     is_fast: bool,
+    has_one_disk: bool,
 }
 
 /// The troubles of the store, given the state of its directories.
@@ -42,7 +43,13 @@ impl<'a> Adviser<'a> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let config_file =
             core.config_file.get().and_then(|file| file.to_str()).filter(|file| *file != MACHINE_FILE);
-        Self { name: &core.config.name, host, config_file, is_fast: core.config.tier == Tier::Fast }
+        Self {
+            name: &core.config.name,
+            host,
+            config_file,
+            is_fast: core.config.tier == Tier::Fast,
+            has_one_disk: core.store.configured().len() == 1,
+        }
     }
 
     fn command(&self, verb: &str, path: &str) -> String {
@@ -100,6 +107,11 @@ impl<'a> Adviser<'a> {
     fn of_state(&self, usage: &DirectoryUsage, is_configured: bool) -> Option<Trouble> {
         let path = &usage.path;
         let repair = "repair the disk or mount it again: the server then uses the directory again";
+        // A server cannot go on without its only disk.
+        let without = |of_disk, of_server| match self.has_one_disk && is_configured {
+            true => format!("`pohmelfs cluster {of_server} {}`", self.name),
+            false => self.command(of_disk, path),
+        };
         let (how, first) = match usage.state {
             DirectoryState::Healthy => return None,
             DirectoryState::Silent => (
@@ -111,7 +123,7 @@ impl<'a> Adviser<'a> {
                 "is read-only",
                 format!(
                     "its blocks are still read. Repair the disk and mount it writable, or move the blocks away with {}",
-                    self.command("remove", path)
+                    without("remove", "drain")
                 ),
             ),
             DirectoryState::Failed => ("has failed", repair.to_owned()),
@@ -125,7 +137,7 @@ impl<'a> Adviser<'a> {
             hint: format!(
                 "{first}. If the disk is lost for good, mount a new one in its place and {}; or go on without it: {}",
                 self.run("replace", path),
-                self.command("remove --lost", path)
+                without("remove --lost", "remove")
             ),
         })
     }
@@ -135,8 +147,13 @@ impl<'a> Adviser<'a> {
 mod tests {
     use super::*;
 
-    const ADVISER: Adviser<'_> =
-        Adviser { name: "data-1", host: "host1", config_file: Some("/my file"), is_fast: false };
+    const ADVISER: Adviser<'_> = Adviser {
+        name: "data-1",
+        host: "host1",
+        config_file: Some("/my file"),
+        is_fast: false,
+        has_one_disk: false,
+    };
 
     fn usage(state: DirectoryState, free: u64) -> DirectoryUsage {
         let (path, error) = ("/disk2".into(), Some("write: no luck".into()));
@@ -153,6 +170,9 @@ mod tests {
             hint.contains("`pohmelfs disk replace /disk2 --config '/my file'` as root on host1"),
             "{hint}"
         );
+        let alone =
+            Adviser { has_one_disk: true, ..ADVISER }.of_state(&usage(DirectoryState::Failed, 0), true);
+        assert!(alone.unwrap().hint.ends_with("`pohmelfs cluster remove data-1`"));
         assert!(of(DirectoryState::Silent).unwrap().what.ends_with("data-1 does not answer"));
     }
 

@@ -25,17 +25,18 @@ pub(super) struct ConfigFile {
 }
 
 impl ConfigFile {
-    /// Loads the data server that has `directory`. If none has, `is_fast` chooses.
+    /// Loads the data server that has one of `directories`. If none has, `is_fast` chooses.
     pub(super) fn load(
         path: &Path,
         set: &[(String, String)],
-        directory: &Path,
+        directories: [&Path; 2],
         is_fast: bool,
     ) -> Result<Self, Failure> {
         let mut servers = Self::servers(path, set)?;
-        let has_it =
-            |server: &Self| server.directory(directory).is_ok_and(|directory| server.has(&directory));
-        servers.sort_by_key(|server| !has_it(server));
+        let has_it = |server: &Self, directory| {
+            server.directory(directory).is_ok_and(|directory| server.has(&directory))
+        };
+        servers.sort_by_key(|server| directories.map(|directory| !has_it(server, directory)));
         servers.into_iter().find(|server| !is_fast || server.config.tier == Tier::Fast).ok_or_else(|| {
             let lack = if is_fast {
                 "fast disks: `pohmelfs init` with --fast-dirs adds the first one"

@@ -105,10 +105,22 @@ struct Loss {
     lost: bool,
 }
 
+impl Loss {
+    const fn advice(self) -> &'static str {
+        if self.lost {
+            ". It may have last copies: keep it until `pohmelfs check` finds no lost block"
+        } else {
+            ""
+        }
+    }
+}
+
 pub(super) async fn run(args: &DiskArgs) -> Result<ExitCode, Failure> {
     let (Command::Add { path, .. } | Command::Remove { path, .. } | Command::Replace { old: path, .. }) =
         &args.command;
-    let file = ConfigFile::load(&args.config, &args.set, path, args.fast)?;
+    // After a finished replacement, only the new path tells which server is meant.
+    let new = if let Command::Replace { new: Some(new), .. } = &args.command { new } else { path };
+    let file = ConfigFile::load(&args.config, &args.set, [path, new], args.fast)?;
     let disks = Disks { server: LocalServer::of(&file.config)?, file };
     match disks.carry_out(&args.command).await {
         Ok((true, effect)) => tell(&Ordered::Done, &effect, args.json),
@@ -137,8 +149,17 @@ impl Disks {
                 let path = self.file.directory(path)?;
                 let found = self.look(&path, &path).await?;
                 self.check_removal(&path, &found, *loss)?;
+                if self.file.config.directories == [Path::new(&path)] {
+                    return Err(Failure::new(format!(
+                        "{path} is the only disk of {name}: use `pohmelfs disk replace`, or take the server out \
+                         with `pohmelfs cluster remove {name}`"
+                    )));
+                }
                 let has_changed = self.remove(&path, &found, DirectoryOrder::Drain, *loss).await?;
-                Ok((has_changed, format!("{name} does not use {path}: its disk can be unmounted")))
+                Ok((
+                    has_changed,
+                    format!("{name} does not use {path}: its disk can be unmounted{}", loss.advice()),
+                ))
             }
             Command::Replace { old, new, sharing, loss } => {
                 let (new, old) =
@@ -152,7 +173,10 @@ impl Disks {
                 let removed = self.remove(&old, &found, DirectoryOrder::Replace(new.clone()), *loss).await;
                 let is_removed =
                     removed.map_err(|why| Failure::new(format!("{new} is in use, but: {why}")))?;
-                Ok((is_added || is_removed, format!("{name} stores blocks in {new}; {old} can be unmounted")))
+                Ok((
+                    is_added || is_removed,
+                    format!("{name} stores blocks in {new}; {old} can be unmounted{}", loss.advice()),
+                ))
             }
         }
     }

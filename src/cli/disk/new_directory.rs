@@ -56,7 +56,10 @@ impl NewDirectory {
         let beside = names.iter().map(PathBuf::as_path).filter(|_| !may_share);
         let mut owners = place.ancestors().chain(beside).filter_map(|dir| Some((dir, directory_owner(dir)?)));
         if let Some((dir, node)) = owners.find(|(_, node)| *node != config.node_id()) {
-            return refuse(&format!("is on the disk of data server {node}, which uses {}", dir.display()));
+            return refuse(&format!(
+                "is on the disk of data server {node}, which uses {} or has left it: if it has left, remove that directory",
+                dir.display()
+            ));
         }
         let mount = mount_point(place).map_err(cannot("look at", place))?;
         let mut others = config.directories.iter().map(|other| resolved(other)).filter(|other| other != path);

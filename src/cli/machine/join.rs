@@ -18,7 +18,7 @@ use crate::cli::{Failure, Global, text};
 use crate::config::draft::{Draft, are_on};
 use crate::config::{DataConfig, Host, MACHINE_FILE, Machine, MetaConfig, Peer, Plan, STATE_DIRECTORY};
 use crate::types::machines::{MachineRequest, ServerKind, Settings};
-use crate::types::{NodeAddress, NodeId};
+use crate::types::{Level, NodeAddress, NodeId};
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::status::ClusterStatus;
 use crate::{net, runtime};
@@ -73,6 +73,11 @@ impl Join<'_> {
         let status = operator.look().await?;
         let mut cluster = Cluster { operator, status: &status, host: &host, plan: &self.plan };
         cluster.check_host()?;
+        if !self.fast_disks.is_empty() && status.level < Level::TIERS.0 {
+            return Err(Failure::new(
+                "--fast-dirs needs a newer format level: see `pohmelfs cluster upgrade`",
+            ));
+        }
         let old = self.args.replace.as_deref().map(|word| Servers::on(&status, word)).transpose()?;
         // A machine with the address of a member takes over its ids, and nothing is left to retire.
         let old = old.filter(|old| !old.addresses().any(|address| host.has(address)));

@@ -51,7 +51,11 @@ fn spills(map: &ClusterMap, fast: &BTreeSet<NodeId>) -> Option<String> {
             .all(|class| choose_in(map, Demand { class, write_rule: class.width() }, len, 0, &[]).is_some())
     };
     if !takes(map.layout.block_len.into()) {
-        let cause = if takes(0) { "is full" } else { "lacks servers" };
+        let has_failed = fast
+            .iter()
+            .filter_map(|node| map.data.get(node))
+            .any(|s| s.state.answers() && s.capacity.total == 0);
+        let cause = if takes(0) && !has_failed { "is full" } else { "lacks servers or disks" };
         return Some(format!("the fast tier {cause}: new blocks spill over to standard servers"));
     }
     let groups = classes().flat_map(|class| map.groups_of(class));
