@@ -55,6 +55,20 @@ async fn kept(cluster: &Cluster, replicas: u64) -> GraceStatus {
     .await
 }
 
+async fn restart_without_grace(cluster: &mut Cluster) {
+    cluster.kill_all();
+    cluster.reshape(|shape| shape.meta_timers += "reclaim_grace_ms = 1\n");
+    // A data server that still finds the grace running looks again only after half a minute.
+    cluster.meta_indexes().for_each(|index| cluster.nodes[index].start());
+    until("the voters to agree on the new grace", async || {
+        let status = cluster.cluster_status().await?;
+        (status.leader.is_some() && status.grace.is_none()).then_some(()).ok_or_else(String::new)
+    })
+    .await;
+    cluster.start_all();
+    cluster.ready().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     let mut cluster = Cluster::of(Shape::default().with_short_sessions()).await;
@@ -131,17 +145,7 @@ async fn after_the_restore_of_an_old_dump_a_newer_dump_can_be_restored() {
     client.close().await;
 
     // After the grace period, blocks that were in neither dump are deleted.
-    cluster.kill_all();
-    cluster.reshape(|shape| shape.meta_timers += "reclaim_grace_ms = 1\n");
-    // A data server that still finds the grace running looks again only after half a minute.
-    cluster.meta_indexes().for_each(|index| cluster.nodes[index].start());
-    until("the voters to agree on the new grace", async || {
-        let status = cluster.cluster_status().await?;
-        (status.leader.is_some() && status.grace.is_none()).then_some(()).ok_or_else(String::new)
-    })
-    .await;
-    cluster.start_all();
-    cluster.ready().await;
+    restart_without_grace(&mut cluster).await;
     replicas_are(&cluster, "the late file's blocks to be gone", 9).await;
     assert_eq!(cluster.cluster_status().await.unwrap().grace, None);
     assert_files(&cluster, &["kept", "named", "new"]).await;

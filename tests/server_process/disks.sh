@@ -44,7 +44,7 @@ pohmelfs fs put content /file
 refused "not mounted" add bay2
 refused "mount its disk" add bay9/data
 refused "not a directory of data-1" remove bay2
-refused "1 to 120 directories" remove bay1
+refused "cluster remove data-1" remove bay1
 plug bay2
 chown 1234 bay2 && refused "belongs to user 1234" add bay2
 chown 0 bay2 && touch bay2/photo && refused "is not empty" add bay2
