@@ -19,7 +19,7 @@ const LEN: u32 = 1 << 20;
 async fn a_full_server_composes_valid_blocks_within_half_of_its_reserve() {
     let disk = Arc::new(MemoryDisk::new());
     disk.set_total(16 << 20);
-    let mut config = config(101, Path::new("/data"), &["127.0.0.1:1"]);
+    let mut config = config(101, Path::new("/"), &["127.0.0.1:1"]);
     config.reserve_bytes = 6 << 20;
     let server = DataServer::start_with_key(disk, config, None).await.unwrap();
     let caller = Caller::new(&server);

@@ -33,7 +33,7 @@ impl Handler for DataHandler {
         match fault {
             Fault::Silent => std::future::pending::<()>().await,
             Fault::Refuses => return Err(RpcError::StoreFailed { reason: "as asked".into() }),
-            Fault::Full => return Err(RpcError::NoSpace),
+            Fault::Full if !request.payload.is_empty() => return Err(RpcError::NoSpace),
             Fault::Late(ms) => runtime::sleep(Duration::from_millis(ms)).await,
             _ => {}
         }
