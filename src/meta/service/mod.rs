@@ -11,6 +11,7 @@
 mod background;
 mod blocks;
 mod dumps;
+mod entrance;
 mod feed;
 mod guarded;
 mod machines;
@@ -20,7 +21,6 @@ mod space;
 mod updates;
 mod work_division;
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,6 +29,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+pub use self::entrance::Entrance;
 use super::check;
 use super::coherence::claims::Claims;
 use super::coherence::delegations::{self, Delegations};
@@ -56,7 +57,7 @@ use super::state::State;
 use super::status::{Counts, MetaStatusSource, Observed};
 use super::updates::proposer::Proposer;
 use crate::namespace::{self, View, ViewError};
-use crate::net::{Handler, PeerInfo, Proof, Reply, Request};
+use crate::net::PeerInfo;
 use crate::runtime::{self, Instant};
 use crate::types::machines::{Setting, Settings};
 use crate::types::{
@@ -66,10 +67,9 @@ use crate::types::{
 use crate::wire::background::BackgroundRequest::SetRateAuto;
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
-use crate::wire::message::{ChangeRequest, Introduction, MetaReply, MetaRequest, PeerRequest, kind};
-use crate::wire::needs::Need;
+use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest};
 use crate::wire::status::{StatusSource, report_reply};
-use crate::wire::{Applied, Program, Role, RpcError};
+use crate::wire::{Applied, Program, RpcError};
 
 /// A newly elected server needs a moment to take over the leader's duties. A request waits at most this long
 /// for that.
@@ -563,38 +563,6 @@ impl Service {
     fn recovery(&self) -> Result<Arc<Recovery>, RpcError> {
         self.recovery.read().clone().ok_or(RpcError::NoLeader)
     }
-
-    async fn peer(self: &Arc<Self>, from: IpAddr, bytes: &[u8]) -> Result<Vec<u8>, RpcError> {
-        let request = codec::decode(bytes).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
-        match request {
-            PeerRequest::Forward(request) => {
-                let request = self.forwarded(&request)?;
-                // Never forward a request a second time. Finding the leader is the job of the server that the
-                // client asked first.
-                match self.consensus.leader() {
-                    Some(leader) if leader.node == self.node => encode(&Box::pin(self.lead(request)).await?),
-                    _ => Err(RpcError::NoLeader),
-                }
-            }
-            PeerRequest::ReadIndex => match self.consensus.leader() {
-                Some(leader) if leader.node == self.node => encode(&self.consensus.read_index().await?),
-                _ => Err(RpcError::NoLeader),
-            },
-            PeerRequest::Accepted => match self.consensus.accepted() {
-                Some(index) => encode(&index),
-                None => Err(RpcError::NotReady { reason: FORGETFUL.into() }),
-            },
-            PeerRequest::Status => encode(&MetaReply::Status(json(&self.status()?.for_peer())?)),
-            PeerRequest::Pulse(process) => {
-                encode(&self.peer_health.answer(process, from, &self.consensus, &self.peers))
-            }
-            PeerRequest::Introduce => encode(&Introduction {
-                server: self.own.clone(),
-                cluster: self.cluster(),
-                is_empty: self.consensus.is_empty(),
-            }),
-        }
-    }
 }
 
 /// The format level of the commands that a request leads to.
@@ -639,52 +607,4 @@ fn encode<T: serde::Serialize>(value: &T) -> Result<Vec<u8>, RpcError> {
 
 fn json<T: serde::Serialize>(value: &T) -> Result<String, RpcError> {
     serde_json::to_string(value).map_err(|e| RpcError::Internal { reason: e.to_string() })
-}
-
-/// The wrapper through which `net` hands requests to the service.
-#[derive(Clone)]
-pub struct Entrance(pub Arc<Service>);
-
-impl Handler for Entrance {
-    /// Keep-alives and status requests are exempt from the rate limit, so that a session does not end because
-    /// its client sends many requests.
-    fn is_urgent(&self, request: &Request) -> bool {
-        // The first byte of a request is the position of its variant in `MetaRequest` (`docs/protocol.md`).
-        request.kind == kind::META && matches!(request.meta.first(), Some(2 | 10))
-    }
-
-    async fn handle(&self, from: &PeerInfo, request: Request) -> Result<Reply, RpcError> {
-        let Self(service) = self;
-        if let Proof::Key(key) = &from.proof {
-            // For a `MetaRequest`, check only the caller's role here; the guard checks the request later.
-            // All other kinds need a server's key.
-            let is_meta = matches!(request.kind, kind::META | kind::LEASED);
-            if is_meta { Need::of_role(from.role) } else { Need::Server }.check(key)?;
-        }
-        if let (Role::Data, Some(node)) = (from.role, from.node) {
-            service.data_servers.note_caller(node, &from.program);
-        }
-        match request.kind {
-            kind::LEASED if !service.leads() => {
-                service.answer_on_sublease(from, request.meta, request.deadline).await
-            }
-            kind::META | kind::LEASED => service.meta(from, request.meta, request.deadline).await,
-            kind::PEER | kind::DIVISION | kind::RAFT_FIRST..=kind::RAFT_LAST if from.role != Role::Meta => {
-                Err(RpcError::Refused {
-                    reason: format!("a {} may not speak for a metadata server", from.role),
-                })
-            }
-            kind::DIVISION => Box::pin(service.divide(&request.meta)).await,
-            kind::PEER => {
-                let reply = service.peer(from.remote.ip(), &request.meta).await?;
-                Ok(Reply { meta: reply.into(), ..Reply::default() })
-            }
-            kind::RAFT_FIRST..=kind::RAFT_LAST => {
-                Box::pin(service.consensus.handle_peer(request.kind, request.meta, request.payload)).await
-            }
-            other => Err(RpcError::Refused {
-                reason: format!("kind {other:#x} is not known to a metadata server"),
-            }),
-        }
-    }
 }
