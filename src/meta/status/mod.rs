@@ -12,6 +12,7 @@ mod holdings;
 mod hosts;
 mod lags;
 mod lookup;
+mod members;
 mod observed;
 mod path_walk;
 mod peer_observations;
@@ -31,13 +32,14 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
 use self::figures::{data_line, heard};
+use self::members::{led_by, levels_of, meta_line, place};
 pub(super) use self::observed::{Counts, Observed};
 use self::peer_observations::{ForPeer, Observations};
 use self::readiness::{come_so_far, readiness, unheard};
 use self::reports::Reports;
 use super::operator_notes;
 use super::peer_health::{DOUBLE, Elsewhere};
-use super::raft::{Members, RaftState, RaftStatus};
+use super::raft::{RaftState, RaftStatus};
 use crate::config::MetaConfig;
 use crate::namespace::{self, ViewError};
 use crate::net::Server;
@@ -523,100 +525,6 @@ impl StatusSource for MetaStatusSource {
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {
         Box::pin(self.report_now(topic))
     }
-}
-
-/// The status of the leader, if it answered. If several servers say that they lead, the one with the newest
-/// term is taken.
-fn led_by(own: &ServerStatus, others: &[(NodeId, Result<ServerStatus, RpcError>)]) -> Option<MetaStatus> {
-    let answers = others.iter().filter_map(|(_, status)| status.as_ref().ok()).chain([own]);
-    let leaders =
-        answers.filter_map(|status| status.meta.as_ref()).filter(|meta| meta.raft_state == "leader");
-    leaders.max_by_key(|meta| meta.term).cloned()
-}
-
-/// Fills in the role of a server among the members, and how much of the log it lacks.
-fn place(line: &mut MetaNodeStatus, members: &Members, leader: Option<&MetaStatus>) {
-    line.role = match line.node {
-        node if members.leaving.contains(&node) => "leaving",
-        node if members.voters.contains(&node) => "voter",
-        node if members.addresses.contains_key(&node) => "learner",
-        node if members.removed.contains(&node) => "removed",
-        _ => "",
-    }
-    .to_owned();
-    if line.address.is_empty() {
-        line.address = members.addresses.get(&line.node).map(|a| a.0.clone()).unwrap_or_default();
-    }
-    line.lag = leader.and_then(|leader| {
-        let matched = leader.members.iter().find(|m| m.node == line.node)?.matched;
-        Some(if leader.leader == Some(line.node) { 0 } else { leader.last_log.saturating_sub(matched?) })
-    });
-}
-
-fn meta_line(map: &ClusterMap, node: NodeId, status: Result<ServerStatus, RpcError>) -> MetaNodeStatus {
-    let known = map.meta.get(&node);
-    let mut line = MetaNodeStatus {
-        node,
-        name: known.map(|k| k.name.clone()).unwrap_or_default(),
-        address: known.map(|k| k.address.0.clone()).unwrap_or_default(),
-        http: known.map(|k| k.http.0.clone()).unwrap_or_default(),
-        ..MetaNodeStatus::default()
-    };
-    match status {
-        Ok(status) => {
-            let meta = status.meta.unwrap_or_default();
-            // The map lists only voters, so a learner's name and address come from its own status.
-            if known.is_none() {
-                (line.name, line.address) = (status.name, status.address);
-            }
-            // The HTTP address is optional in `peers` of the configuration. If it is missing, take the
-            // address from the server's own status.
-            if line.http.is_empty() {
-                line.http = status.http;
-            }
-            line.reachable = true;
-            line.reason = status.reason;
-            line.raft_state = meta.raft_state;
-            line.term = Some(meta.term);
-            line.last_log = Some(meta.last_log);
-            line.applied = Some(meta.applied);
-            line.snapshot = Some(meta.snapshot);
-            (line.disk_free, line.disk_needed) = (Some(meta.disk_free), Some(meta.disk_needed));
-            line.disk_reserve = Some(meta.disk_reserve).filter(|reserve| *reserve > 0);
-            line.request_rate = Some(meta.request_rate);
-            line.resident_bytes = Some(status.resident_bytes);
-            line.version = status.version;
-            line.levels = Some(status.levels);
-        }
-        Err(e) => line.reason = e.to_string(),
-    }
-    line
-}
-
-/// The newest format level that every member knows (`None` unless all answer), and a note for the operator.
-fn levels_of(active: u16, meta: &[MetaNodeStatus]) -> (Option<u16>, Option<String>) {
-    let known = || meta.iter().filter_map(|line| Some((line, line.levels?.last)));
-    let newest = known().map(|(_, last)| last).max().unwrap_or(active);
-    let oldest = known().map(|(_, last)| last).min().unwrap_or(active);
-    let possible = (known().count() == meta.len()).then_some(oldest);
-    if newest <= active {
-        return (possible, None);
-    }
-    let older: Vec<&str> =
-        known().filter(|(_, last)| *last < newest).map(|(line, _)| line.name.as_str()).collect();
-    let note = if older.is_empty() {
-        format!(
-            "format level {newest} is known to every metadata server that answers: `pohmelfs cluster upgrade` raises it, and from then on \
-             older programs cannot come back"
-        )
-    } else {
-        format!(
-            "{} run an older program: the cluster works at format level {active} until they are upgraded too and \
-             `pohmelfs cluster upgrade` has raised it",
-            older.join(", ")
-        )
-    };
-    (possible, Some(note))
 }
 
 fn programs(callers: &BTreeMap<NodeId, (Program, Instant)>) -> Vec<ProgramStatus> {
