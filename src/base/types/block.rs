@@ -60,6 +60,11 @@ impl Checksum {
     /// The checksum of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
+        // Four times as fast with AVX-512 (decision 0078). The client alone keeps its few dependencies.
+        #[cfg(feature = "server")]
+        if bytes.len() >= PAGE_LEN as usize {
+            return Self(crc_fast::crc32_iscsi(bytes));
+        }
         Self(crc32c::crc32c(bytes))
     }
 }
@@ -103,5 +108,19 @@ impl BlockRef {
     pub fn chunk(&self, index: u32) -> Option<Range<u32>> {
         (self.len <= BLOCK_LEN_MAX && index < self.chunk_count())
             .then(|| index * CHUNK_LEN..self.len.min((index + 1) * CHUNK_LEN))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_and_short_bytes_get_the_same_kind_of_checksum() {
+        let bytes = Vec::from_iter((0..70_000_u32).map(|i| (i * 7 + i / 251).to_le_bytes()[0]));
+        for (from, len) in (0..70).zip((4090..).step_by(941)) {
+            let part = &bytes[from..from + len];
+            assert_eq!(Checksum::of(part).0, crc32c::crc32c(part), "{len} bytes from {from}");
+        }
     }
 }

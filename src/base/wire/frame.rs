@@ -19,7 +19,7 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use crate::types::codec;
+use crate::types::{Checksum, codec};
 
 /// First bytes of every frame.
 pub const MAGIC: [u8; 4] = *b"PHMF";
@@ -188,7 +188,7 @@ impl Header {
             meta_len,
             payload_len,
             meta_crc: crc32c::crc32c(meta),
-            payload_crc: payload_crc.unwrap_or_else(|| crc32c::crc32c(payload)),
+            payload_crc: payload_crc.unwrap_or_else(|| Checksum::of(payload).0),
         })
     }
 
@@ -344,7 +344,7 @@ impl Decoder {
         if crc32c::crc32c(&meta) != header.meta_crc {
             return Err(FrameError::MetaChecksum);
         }
-        if !self.leaves_payloads && crc32c::crc32c(&body) != header.payload_crc {
+        if !self.leaves_payloads && Checksum::of(&body).0 != header.payload_crc {
             return Err(FrameError::PayloadChecksum);
         }
         self.header = None;
