@@ -34,8 +34,14 @@ pub fn share(most: usize, part: u64) -> usize {
 /// The size of a table that has `full` entries or bytes on a roomy machine. It shrinks with the memory.
 #[must_use]
 pub fn fit(full: usize) -> usize {
-    let fitted = (full as u64).saturating_mul(memory().min(ROOMY)) / ROOMY;
-    usize::try_from(fitted).unwrap_or(full).max(1)
+    scale(full).min(full).max(1)
+}
+
+/// As [`fit`], for a cache: it also grows with the memory.
+#[doc(hidden)]
+#[must_use]
+pub fn scale(roomy: usize) -> usize {
+    usize::try_from(roomy as u128 * u128::from(memory()) / u128::from(ROOMY)).unwrap_or(usize::MAX).max(1)
 }
 
 /// How many more threads the control groups allow. `None` if they set no limit.

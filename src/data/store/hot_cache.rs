@@ -10,7 +10,7 @@ use quick_cache::sync::Cache;
 use crate::config::resources;
 use crate::types::{BlockId, Checksum, SECTOR_LEN};
 
-/// The memory for all parts.
+/// The memory for all parts, on a machine with 2 GiB.
 const LEN_MAX: usize = 32 << 20;
 /// The longest part: a small file may lie in two sectors.
 const PART_LEN_MAX: usize = 2 * SECTOR_LEN as usize;
@@ -43,7 +43,7 @@ impl Default for HotSectors {
     fn default() -> Self {
         Self {
             reads: Cache::new(COUNTED_MAX),
-            kept: Cache::with_weighter(COUNTED_MAX / 8, resources::fit(LEN_MAX) as u64, ByLength),
+            kept: Cache::with_weighter(COUNTED_MAX / 8, resources::scale(LEN_MAX) as u64, ByLength),
         }
     }
 }

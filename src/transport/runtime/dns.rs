@@ -52,9 +52,7 @@ pub async fn look_up(address: &str, or_last: bool) -> io::Result<Vec<SocketAddr>
     }
     let name = {
         let mut names = NAMES.lock();
-        if names.len() >= NAMES_MAX {
-            names.clear();
-        }
+        super::cache::evict_half(&mut names, NAMES_MAX, |name| !name.lock().last.is_empty());
         names.entry(address.to_owned()).or_default().clone()
     };
     let text = address.to_owned();

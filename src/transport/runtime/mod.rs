@@ -12,6 +12,8 @@ mod adaptive_timeout;
 mod addresses;
 mod backoff;
 mod buffers;
+#[doc(hidden)]
+pub mod cache;
 pub mod disk;
 mod dns;
 mod failures;

@@ -20,11 +20,21 @@ thread_local! {
     static DICE: RefCell<Option<StdRng>> = const { RefCell::new(None) };
     static WALL_CLOCK: Cell<Option<Timestamp>> = const { Cell::new(None) };
     static BLOCKED: Cell<Option<Instant>> = const { Cell::new(None) };
+    static TINY_CACHES: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Makes this thread a simulated one, whose random numbers come from `seed`.
 pub fn simulate(seed: u64) {
     DICE.set(Some(StdRng::seed_from_u64(seed)));
+}
+
+/// Chooses the [bounds](super::cache::bound) of the caches that this thread makes from now on.
+pub fn set_tiny_caches(are_tiny: bool) {
+    TINY_CACHES.set(are_tiny);
+}
+
+pub(super) fn has_tiny_caches() -> bool {
+    TINY_CACHES.get()
 }
 
 /// Whether this thread is simulated.
