@@ -72,7 +72,7 @@ pub(crate) struct Subleased {
     pub(crate) inodes: Vec<(Range, Mask)>,
     /// A state with this index has every change of these inodes.
     pub(crate) index: LogIndex,
-    /// False if the leader has no room for more leases: answers then come without one.
+    /// False if the leader has no room for more leases: the follower then gives none.
     pub(crate) has_room: bool,
 }
 

@@ -389,7 +389,8 @@ impl Service {
         // again while it is in progress. A step of a restore may have to wait until there is room for its
         // part of the dump.
         let is_long = matches!(request, MetaRequest::Members(_) | MetaRequest::Restore(_));
-        let caller_waits = deadline;
+        // A client that gets no records reads from a majority, which needs no leader.
+        let (caller_waits, is_optional) = (deadline, matches!(request, MetaRequest::Records(_)));
         let deadline =
             if is_long { deadline } else { deadline.min(runtime::now() + self.bounds.request_max) };
         let mut applied = Applied::No;
@@ -405,6 +406,7 @@ impl Service {
                         MetaRequest::Update(_) | MetaRequest::Change(_) | MetaRequest::Claims(_) => {
                             while_leading(&self.consensus, leader, asked).await
                         }
+                        _ if is_optional => while_leading(&self.consensus, leader, asked).await,
                         _ => asked.await,
                     };
                     match answer {
@@ -434,7 +436,7 @@ impl Service {
             if failed.applied() == Applied::Maybe {
                 applied = Applied::Maybe;
             }
-            if !worth_waiting(&failed) || runtime::now() + LEADER_POLL >= deadline {
+            if is_optional || !worth_waiting(&failed) || runtime::now() + LEADER_POLL >= deadline {
                 // The last error may say "not applied" although an earlier attempt, at another leader, may
                 // have taken effect. In that case, report that the outcome is unknown.
                 let is_open = applied == Applied::Maybe && failed.applied() == Applied::No;

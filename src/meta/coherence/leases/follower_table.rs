@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use crate::types::{InodeId, LogIndex};
+use crate::config::resources;
+use crate::types::LogIndex;
 use crate::work_division::{LeaseEpoch, Leases, Mask, Range, Subleased};
 
-/// Maximum number of leases in a table. The leader takes them over even if its own table is full.
-const LEASES_MAX: u32 = 250_000;
+/// Maximum number of entries, each for one client and range, for each 2 GiB of memory. The leader takes them
+/// over even if its own table is full.
+const ENTRIES_MAX: usize = 250_000;
 
 #[derive(Debug)]
 struct Sublease {
@@ -30,6 +32,8 @@ pub(super) enum Lack {
     Index(LogIndex),
     /// The leader has left an inode out of a sublease.
     Inode,
+    /// A table is full, and only the leader can evict.
+    Room,
 }
 
 #[derive(Debug, Default)]
@@ -37,7 +41,7 @@ pub(super) struct FollowerTable {
     pub(super) id: u64,
     pub(super) lease_epoch: LeaseEpoch,
     subleases: BTreeMap<Range, Sublease>,
-    lease_count: u32,
+    entry_count: usize,
     collection_count: u64,
 }
 
@@ -67,15 +71,14 @@ impl FollowerTable {
         }
     }
 
-    /// Gives leases on records that were read at the index `at`. Returns the inodes whose records are exact
-    /// but not leased, for lack of room.
+    /// Gives leases on records that were read at the index `at`.
     pub(super) fn grant(
         &mut self,
         client: u64,
         lease_epoch: LeaseEpoch,
         wanted: &BTreeMap<Range, Mask>,
         at: LogIndex,
-    ) -> Result<Vec<InodeId>, Lack> {
+    ) -> Result<(), Lack> {
         if lease_epoch != self.lease_epoch {
             return Err(Lack::LeaseEpoch);
         }
@@ -84,6 +87,7 @@ impl FollowerTable {
             match self.subleases.get(range) {
                 None => missing.push(*range),
                 Some(sublease) if inodes & !sublease.inodes != 0 => return Err(Lack::Inode),
+                Some(sublease) if !sublease.has_room => return Err(Lack::Room),
                 Some(sublease) => index = index.max(sublease.index),
             }
         }
@@ -93,22 +97,15 @@ impl FollowerTable {
         if index > at {
             return Err(Lack::Index(index));
         }
-        let mut refused = Vec::new();
-        for (range, inodes) in wanted {
-            match self
-                .subleases
-                .get_mut(range)
-                .filter(|sublease| sublease.has_room && self.lease_count < LEASES_MAX)
-            {
-                Some(sublease) => {
-                    let leased = sublease.leases.entry(client).or_default();
-                    self.lease_count += (inodes & !*leased).count_ones();
-                    *leased |= inodes;
-                }
-                None => refused.extend(range.inodes(*inodes)),
-            }
+        if self.entry_count >= resources::scale(ENTRIES_MAX) {
+            return Err(Lack::Room);
         }
-        Ok(refused)
+        for (range, inodes) in wanted {
+            let sublease = self.subleases.get_mut(range).ok_or(Lack::Inode)?;
+            self.entry_count += usize::from(!sublease.leases.contains_key(&client));
+            *sublease.leases.entry(client).or_default() |= inodes;
+        }
+        Ok(())
     }
 
     /// Ends subleases, and returns their leases. `None` if the subleases went to another table than this one.
@@ -122,7 +119,7 @@ impl FollowerTable {
             let Some(sublease) = self.subleases.remove(&range) else { continue };
             all.extend(sublease.leases.into_iter().map(|(client, inodes)| Leases { client, range, inodes }));
         }
-        self.lease_count -= all.iter().map(|leases| leases.inodes.count_ones()).sum::<u32>();
+        self.entry_count -= all.len();
         Some(all)
     }
 }
@@ -130,15 +127,17 @@ impl FollowerTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::InodeId;
 
     #[test]
-    fn a_full_table_answers_without_leases_until_it_is_collected() {
+    fn a_full_table_leaves_questions_to_the_leader_until_it_is_collected() {
         let (mut table, lease_epoch, index) = (FollowerTable::default(), LeaseEpoch::default(), LogIndex(1));
         let all = (Range::of(InodeId(1)).0, Mask::MAX);
-        for (has_room, expected) in [(true, LEASES_MAX.div_ceil(Mask::BITS) as usize), (false, 0)].repeat(2) {
+        table.entry_count = resources::scale(ENTRIES_MAX) - 5;
+        for (has_room, expected) in [(true, 5), (false, 0)].repeat(2) {
             table.enter(table.stamp(), Subleased { inodes: vec![all], index, has_room });
-            let leased = (0..3000)
-                .filter(|client| table.grant(*client, lease_epoch, &[all].into(), index).unwrap().is_empty());
+            let leased =
+                (0..9).filter(|client| table.grant(*client, lease_epoch, &[all].into(), index).is_ok());
             assert_eq!(leased.count(), expected);
             assert_eq!(table.hand_over(0, &[all.0]).unwrap().len(), expected);
         }

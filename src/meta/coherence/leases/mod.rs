@@ -22,6 +22,7 @@
 
 mod collector;
 mod follower_table;
+mod grants;
 mod subleases;
 mod sublessee;
 mod table;
@@ -50,6 +51,8 @@ use crate::work_division::{LeaseEpoch, Range, Subleased, Sublessee};
 
 /// Time between two searches for clients that have fallen silent.
 const FORGET_PERIOD: Duration = Duration::from_secs(5);
+/// A lease has one of this many lengths.
+const LEASE_STEPS: u32 = 4;
 
 /// The leases on records, and the updates on their way that touch leased records.
 pub(crate) struct Recalls {
@@ -135,16 +138,18 @@ impl Recalls {
         self.consensus.leader().map_or(0, |leader| leader.term)
     }
 
-    /// Prolongs the leases of a client so that they end [`Consensus::lease_max`] from now, if no other
-    /// server can lead before that time. Otherwise the end of the leases stays as it is.
+    /// Prolongs the leases of a client by up to [`Consensus::lease_max`], as far as no other server can lead.
+    /// Late followers so shorten the leases. Without any, each query of each client would come here.
     fn terms(&self, client: u64, life: u64, began: Instant) -> Terms {
-        let until = runtime::now() + self.consensus.lease_max();
-        let (leads, term) = (self.consensus.leads_until(until), self.term());
+        let (now, longest) = (runtime::now(), self.consensus.lease_max());
+        let mut ends = (1..=LEASE_STEPS).rev().map(|steps| now + longest * steps / LEASE_STEPS);
+        let (until, term) = (ends.find(|until| self.consensus.leads_until(*until)), self.term());
         let mut table = self.table.lock();
         let lease_epoch = table.lease_epoch(term, began);
-        let is_sure = leads && table.is_current(client, life, lease_epoch);
-        let span = if is_sure { until.saturating_duration_since(began) } else { Duration::ZERO };
-        let recalls = table.prolong(client, is_sure.then_some(until));
+        let until = until.filter(|_| table.is_current(client, life, lease_epoch));
+        let span = until.map_or(Duration::ZERO, |until| until.saturating_duration_since(began));
+        table.evict(client, now);
+        let recalls = table.prolong(client, until);
         Terms { life, span_ms: u32::try_from(span.as_millis()).unwrap_or(0), recalls }
     }
 
@@ -325,7 +330,13 @@ impl Recalls {
 /// Forgets clients that have fallen silent, and collects old subleases.
 pub(crate) async fn forget_silent(recalls: Arc<Recalls>, stop: runtime::StopSignal) {
     while stop.until(runtime::sleep(FORGET_PERIOD)).await.is_some() {
-        recalls.table.lock().forget_silent(runtime::now());
+        let clients = recalls.table.lock().tidy(runtime::now());
+        for client in clients {
+            let is_forgotten = recalls.table.lock().forget_if_silent(client, runtime::now());
+            if is_forgotten {
+                runtime::yield_now().await;
+            }
+        }
         recalls.collector.collect_old(recalls.term());
     }
 }

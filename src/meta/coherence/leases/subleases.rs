@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::config::resources;
 use crate::runtime::Instant;
 use crate::types::{InodeId, NodeId};
 use crate::work_division::{Mask, Range, Sublessee};
 
-/// Maximum number of ranges in the table: 16 million inodes.
+/// Maximum number of ranges in the table, for each 2 GiB of memory: 16 million inodes.
 const SUBLEASES_MAX: usize = 131_072;
 /// A range that an update has collected is not subleased for this long, so that a writer who goes through its
 /// inodes collects it once.
@@ -60,7 +61,8 @@ pub(super) struct Subleases {
 impl Subleases {
     /// Subleases a range, and returns the subleased inodes. A new sublease leaves out those in `busy`.
     pub(super) fn give(&mut self, to: Sublessee, range: Range, busy: Mask, now: Instant) -> Option<Mask> {
-        if self.ranges.len() >= SUBLEASES_MAX || self.barred.get(&to.node).is_some_and(|until| now < *until) {
+        let is_full = self.ranges.len() >= resources::scale(SUBLEASES_MAX);
+        if is_full || self.barred.get(&to.node).is_some_and(|until| now < *until) {
             return None;
         }
         let unused = Sublease {

@@ -21,8 +21,10 @@ use crate::wire::RpcError;
 use crate::wire::message::{Holder, RecordsReply, Terms};
 use crate::work_division::{Division, LeaseEpoch, Leases, Mask, RANGES_MAX, Range, Subleased, Sublessee};
 
-/// Longest wait for subleases and for the log. It ends before the client gives up on this server (50 ms).
-const PATIENCE: Duration = Duration::from_millis(40);
+/// Longest wait for the log. If this server lags more, the leader answers sooner.
+const LOG_PATIENCE: Duration = Duration::from_millis(40);
+/// Longest wait for subleases. It is longer, because a busy leader would get the declined question too.
+const PATIENCE: Duration = Duration::from_millis(200);
 /// Maximum number of attempts: one each may fail for the lease epoch, the subleases and the index.
 const ATTEMPTS_MAX: usize = 4;
 
@@ -50,7 +52,7 @@ impl FollowerLeases {
         epoch: Epoch,
         read: impl Fn() -> Result<(LogIndex, Epoch, Records), RpcError>,
     ) -> Result<Option<RecordsReply>, RpcError> {
-        let (lease_epoch, deadline) = (LeaseEpoch::of(holder.life), runtime::now() + PATIENCE);
+        let lease_epoch = LeaseEpoch::of(holder.life);
         let (mut as_of, mut own_epoch, mut records) = read()?;
         for _ in 0..ATTEMPTS_MAX {
             // No sublease is collected for a new map or a new inode, so this server may not know of them.
@@ -63,15 +65,17 @@ impl FollowerLeases {
             }
             let granted = self.table.lock().grant(holder.client, lease_epoch, &wanted, as_of);
             let lack = match granted {
-                Ok(refused) => {
+                Ok(()) => {
                     if own_epoch == epoch {
                         namespace::leave_out_groups(&mut records);
                     }
                     let terms = Terms { life: holder.life, span_ms: 0, recalls: Vec::new() };
+                    let refused = Vec::new();
                     return Ok(Some(RecordsReply { terms, records, refused, as_of, epoch: own_epoch }));
                 }
                 Err(lack) => lack,
             };
+            let deadline = runtime::now() + LOG_PATIENCE;
             let made_up = match &lack {
                 Lack::LeaseEpoch => self.open_table(lease_epoch).await,
                 Lack::Subleases(ranges) => {
@@ -80,7 +84,7 @@ impl FollowerLeases {
                         .map(drop)
                 }
                 Lack::Index(index) => self.consensus.wait_applied(*index, deadline).await.map_err(Into::into),
-                Lack::Inode => break,
+                Lack::Inode | Lack::Room => break,
             };
             if let Err(error) = made_up {
                 logs::debug!(?lack, %error, "a question for records is left to the leader");

@@ -7,34 +7,32 @@
 //! finds every client that relies on an inode that it touches. All tables are in memory only. Not here:
 //! waiting, and clocks: methods take `now`.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::grants::Grants;
 use super::subleases::Subleases;
-use crate::config::resources;
 use crate::namespace::Touched;
 use crate::runtime::{self, Instant};
 use crate::types::{Claim, InodeId, Name};
 use crate::wire::message::{self, Recall};
 use crate::work_division::{LeaseEpoch, Leases, Mask, Range, Sublessee};
 
-/// Maximum number of leases of all clients together; each takes about 100 bytes. Beyond this number, answers
-/// come without a lease.
-const LEASES_MAX: usize = 1_000_000;
 /// Maximum number of recalls that a client may leave unconfirmed. A client with more is forgotten once its
 /// leases have ended.
 const RECALLS_MAX: usize = 4096;
+/// No more leases of a client are evicted while it has this many recalls to confirm.
+const EVICTIONS_MAX: usize = RECALLS_MAX / 2;
 /// For this long after a recall, no client gets a lease on the inode, except [`Table::name_changers`].
 /// Otherwise readers would take new leases at once, and every update of a writer would wait for a recall.
 const COOLING: Duration = Duration::from_millis(250);
 /// A client that was silent for longer than this is forgotten.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// The same time while the table is more than half full. A client that walks a large tree takes a new id
-/// whenever its cache is full, and the leases of its old ids would leave no room for anybody.
+/// The same time for a client that exceeds its share of an overflowing table.
 const CROWDED_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// The leases of one client.
@@ -48,7 +46,6 @@ struct Holder {
     until: Instant,
     /// When the client last sent a request.
     heard: Instant,
-    inodes: HashSet<InodeId>,
     recalls: VecDeque<Recall>,
     /// Number of the newest recall.
     recalled: u64,
@@ -61,7 +58,6 @@ impl Holder {
     fn recall(&mut self, client: u64, inode: InodeId, now: Instant) -> Option<Wait> {
         self.recalled += 1;
         self.recalls.push_back(Recall { number: self.recalled, inode });
-        self.news.notify_one();
         (self.until > now).then_some(Wait { client, number: self.recalled, until: self.until })
     }
 }
@@ -104,9 +100,7 @@ pub(super) struct Table {
     old_until: Option<Instant>,
     pub(super) subleases: Subleases,
     holders: HashMap<u64, Holder>,
-    /// Holders by inode.
-    leases: HashMap<InodeId, Vec<u64>>,
-    lease_count: usize,
+    grants: Grants,
     /// Updates on their way, by inode.
     marked: HashMap<InodeId, Marked>,
     /// Hashes of the names that updates in flight may change. A hash collision only makes two updates take
@@ -116,6 +110,8 @@ pub(super) struct Table {
     /// Recalls that clients may not have confirmed yet, by inode. Every update of the inode waits for them,
     /// not only the update that caused them.
     unconfirmed: HashMap<InodeId, Vec<Wait>>,
+    /// The same for the recalls of evicted leases.
+    evicted: BTreeMap<Range, Vec<(Mask, Wait)>>,
     /// See [`COOLING`].
     cooling: HashMap<InodeId, Instant>,
     /// Clients that are exempt from [`COOLING`] for an inode, and until when. Such a client has recently
@@ -156,17 +152,13 @@ impl Table {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.lease_count < resources::fit(LEASES_MAX)
+        !self.grants.overflows()
     }
 
     /// Adds leases that a follower has given. A client that is unknown here has no valid lease any more.
     pub(super) fn take_over(&mut self, all: &[Leases]) {
-        for leases in all {
-            let Some(holder) = self.holders.get_mut(&leases.client) else { continue };
-            for inode in leases.range.inodes(leases.inodes).filter(|inode| holder.inodes.insert(*inode)) {
-                self.leases.entry(inode).or_default().push(leases.client);
-                self.lease_count += 1;
-            }
+        for leases in all.iter().filter(|leases| self.holders.contains_key(&leases.client)) {
+            self.grants.add(leases.client, (leases.range, leases.inodes));
         }
     }
 
@@ -185,7 +177,6 @@ impl Table {
             lease_epoch,
             until: now,
             heard: now,
-            inodes: HashSet::new(),
             recalls: VecDeque::new(),
             recalled: 0,
             news: Arc::default(),
@@ -219,21 +210,19 @@ impl Table {
         now: Instant,
     ) -> Vec<InodeId> {
         let mut refused = Vec::new();
+        // A client that confirms no evictions must not make the table grow without a bound.
+        let may_grow = self.holders.get(&client).is_some_and(|holder| {
+            holder.recalls.len() < EVICTIONS_MAX || self.has_room() || !self.grants.exceeds_share(client)
+        });
         for inode in inodes {
             let is_cooling = self.is_cooling(inode, client, now);
             let is_changing = self.marked.get(&inode).is_some_and(|marked| marked.by != Some(client));
-            match self.holders.get_mut(&client) {
-                // The client already has this lease, and keeps it. If another client had updated the inode,
-                // the lease would have been recalled.
-                Some(holder) if holder.inodes.contains(&inode) => {}
-                Some(holder)
-                    if !is_cooling && !is_changing && self.lease_count < resources::fit(LEASES_MAX) =>
-                {
-                    holder.inodes.insert(inode);
-                    self.leases.entry(inode).or_default().push(client);
-                    self.lease_count += 1;
-                }
-                _ => refused.push(inode),
+            // A client keeps a lease that it has. If another client had updated the inode, the lease would
+            // have been recalled.
+            if may_grow && !is_cooling && !is_changing {
+                self.grants.add(client, Range::of(inode));
+            } else if !self.grants.has(client, inode) {
+                refused.push(inode);
             }
         }
         refused
@@ -243,6 +232,20 @@ impl Table {
         let lasts = |until: &Instant| *until > now;
         self.cooling.get(&inode).is_some_and(lasts)
             && !self.name_changers.get(&(inode, client)).is_some_and(lasts)
+    }
+
+    /// Recalls the oldest leases of a client that exceeds its share. Call this before the client gets an
+    /// answer: the recalls then cost no message, and none piles up for an idle client.
+    pub(super) fn evict(&mut self, client: u64, now: Instant) {
+        let Some(holder) = self.holders.get_mut(&client) else { return };
+        while holder.recalls.len() < EVICTIONS_MAX
+            && let Some((range, inodes)) = self.grants.evict(client)
+        {
+            let last = range.inodes(inodes).fold(None, |_, inode| holder.recall(client, inode, now));
+            if let Some(wait) = last {
+                self.evicted.entry(range).or_default().push((inodes, wait));
+            }
+        }
     }
 
     /// Prolongs the leases of a client, if `until` is given. Returns the recalls that the client has to carry
@@ -324,17 +327,20 @@ impl Table {
                 waits.extend(&earlier);
                 self.unconfirmed.insert(*inode, earlier);
             }
-            let Some(clients) = self.leases.remove(inode) else { continue };
+            let (range, bit) = Range::of(*inode);
+            let evicted = self.evicted.get(&range).into_iter().flatten();
+            for (_, wait) in evicted.filter(|(inodes, wait)| inodes & bit != 0 && !self.is_over(wait, now)) {
+                // The next watch request brings the confirmation.
+                if let Some(holder) = self.holders.get(&wait.client) {
+                    holder.news.notify_one();
+                }
+                waits.push(*wait);
+            }
             let spared = own.filter(|(_, cares)| cares.contains(inode)).map(|(client, _)| client);
             let before = waits.len();
-            for client in clients {
-                if Some(client) == spared {
-                    self.leases.insert(*inode, vec![client]);
-                    continue;
-                }
+            for client in self.grants.revoke(*inode, spared) {
                 let Some(holder) = self.holders.get_mut(&client) else { continue };
-                holder.inodes.remove(inode);
-                self.lease_count -= 1;
+                holder.news.notify_one();
                 waits.extend(holder.recall(client, *inode, now));
             }
             if waits.len() > before {
@@ -350,7 +356,9 @@ impl Table {
 
     /// Tells a client to forget all its records. Its leases stay in the table.
     pub(super) fn recall_all(&mut self, client: u64, now: Instant) -> Option<Wait> {
-        self.holders.get_mut(&client)?.recall(client, Claim::ALL_INODES, now)
+        let holder = self.holders.get_mut(&client)?;
+        holder.news.notify_one();
+        holder.recall(client, Claim::ALL_INODES, now)
     }
 
     /// True once the client has carried out the recall, or its leases have ended.
@@ -362,39 +370,34 @@ impl Table {
         wait.until <= now || (is_confirmed && self.old_until.is_none_or(|until| until <= now))
     }
 
-    /// Forgets clients that were silent for long or have missed too many recalls, once their leases have
-    /// ended. Such a client begins anew when it comes back.
-    pub(super) fn forget_silent(&mut self, now: Instant) {
+    /// Forgets the waits that are over. Returns all clients, those with the longest silence first.
+    pub(super) fn tidy(&mut self, now: Instant) -> Vec<u64> {
         self.cooling.retain(|_, until| *until > now);
         self.name_changers.retain(|_, until| *until > now);
         self.unconfirmed.retain(|_, waits| waits.iter().any(|wait| wait.until > now));
-        let silence_max =
-            if self.lease_count > resources::fit(LEASES_MAX) / 2 { CROWDED_SILENCE_MAX } else { SILENCE_MAX };
-        let is_gone = |holder: &Holder| {
-            let is_silent = now.saturating_duration_since(holder.heard) > silence_max;
-            holder.until <= now && (is_silent || holder.recalls.len() > RECALLS_MAX)
-        };
-        let mut inodes = HashSet::new();
-        for (_, holder) in self.holders.extract_if(|_, holder| is_gone(holder)) {
-            self.lease_count -= holder.inodes.len();
-            inodes.extend(holder.inodes);
-        }
-        // Clean up once for each inode, not for each client: a thousand clients may have leased the same
-        // inodes.
-        for inode in inodes {
-            if let Some(clients) = self.leases.get_mut(&inode) {
-                clients.retain(|client| self.holders.contains_key(client));
-                if clients.is_empty() {
-                    self.leases.remove(&inode);
-                }
-            }
-        }
+        self.evicted.retain(|_, waits| {
+            waits.retain(|(_, wait)| wait.until > now);
+            !waits.is_empty()
+        });
+        let mut clients = Vec::from_iter(self.holders.iter().map(|(client, holder)| (holder.heard, *client)));
+        clients.sort_unstable();
+        clients.into_iter().map(|(_, client)| client).collect()
     }
 
-    /// The number of clients with leases, and the number of leases.
-    #[cfg(test)]
-    fn counts(&self) -> (usize, usize) {
-        (self.holders.values().filter(|holder| !holder.inodes.is_empty()).count(), self.lease_count)
+    /// Forgets a client that was silent for long or has missed too many recalls, once its leases have ended.
+    /// Such a client begins anew when it comes back. False if the client stays.
+    pub(super) fn forget_if_silent(&mut self, client: u64, now: Instant) -> bool {
+        let crowds = self.grants.overflows() && self.grants.exceeds_share(client);
+        let silence_max = if crowds { CROWDED_SILENCE_MAX } else { SILENCE_MAX };
+        let is_gone = self.holders.get(&client).is_some_and(|holder| {
+            let is_silent = now.saturating_duration_since(holder.heard) > silence_max;
+            holder.until <= now && (is_silent || holder.recalls.len() > RECALLS_MAX)
+        });
+        if is_gone {
+            self.holders.remove(&client);
+            self.grants.forget(client);
+        }
+        is_gone
     }
 }
 
@@ -463,7 +466,7 @@ mod tests {
         );
         assert_eq!(table.heard(&told(B, B + 1, 1), 1, LEASE_EPOCH, now), (B + 1, true));
         assert!(table.is_over(&waits[0], now));
-        assert_eq!(table.counts(), (1, 1));
+        assert_eq!([A, B].map(|client| table.grants.has(client, FILE)), [true, false]);
     }
 
     #[test]
@@ -577,26 +580,68 @@ mod tests {
         assert!(table.mark(&unlink("a"), None).is_some());
     }
 
+    /// All inodes of some ranges.
+    fn tree(ranges: std::ops::Range<u64>) -> impl Iterator<Item = InodeId> {
+        (ranges.start * 128..ranges.end * 128).map(InodeId)
+    }
+
+    /// A table that `A` has filled.
+    fn full(now: Instant) -> Table {
+        let mut table = Table { grants: Grants::within(40), ..shared(now) };
+        assert_eq!(table.grant(A, tree(0..40), now), []);
+        table
+    }
+
     #[test]
-    fn a_crowded_table_soon_forgets_clients_whose_leases_have_ended() {
+    fn a_newcomer_gets_its_share_of_a_full_table() {
         let now = crate::runtime::now();
-        let mut table = shared(now);
-        table.lease_count += resources::fit(LEASES_MAX) / 2;
-        table.prolong(B, Some(now + SILENCE_MAX));
-        table.forget_silent(now + 2 * CROWDED_SILENCE_MAX);
-        assert_eq!(table.leases[&FILE], [B]);
+        let mut table = full(now);
+        for range in 100..200 {
+            assert_eq!(table.grant(B, tree(range..range + 1), now), []);
+            for client in [B, A] {
+                table.evict(client, now);
+                table.heard(&told(client, client + 1, u64::MAX), 1, LEASE_EPOCH, now);
+            }
+        }
+        assert_eq!([A, B].map(|client| table.grants.len_of(client)), [20, 20]);
+        assert!(tree(180..200).all(|inode| table.grants.has(B, inode)), "the newest stay");
+    }
+
+    #[test]
+    fn an_update_waits_for_the_recall_of_an_evicted_lease() {
+        let now = crate::runtime::now();
+        let mut table = full(now);
+        table.grant(B, tree(50..51), now);
+        table.evict(A, now);
+        assert!(table.prolong(A, None).iter().map(|recall| recall.inode).eq(tree(0..1)));
+        table.tidy(now);
+        let marks = table.mark(&chmod(FILE), None).unwrap();
+        assert_eq!(
+            table.recall(&marks, None, now),
+            [Wait { client: A, number: 128, until: after(now, 300) }]
+        );
+    }
+
+    #[test]
+    fn a_client_that_confirms_no_eviction_harms_only_itself() {
+        let now = crate::runtime::now();
+        let mut table = full(now);
+        for range in 40..200 {
+            table.grant(A, tree(range..range + 1), now);
+            table.evict(A, now);
+        }
+        assert_eq!((table.grants.len_of(A), table.grant(B, [FILE], now)), (51, vec![]));
+        let later = now + 2 * CROWDED_SILENCE_MAX;
+        assert_eq!([B, A].map(|client| table.forget_if_silent(client, later)), [false, true]);
     }
 
     #[test]
     fn a_silent_client_is_forgotten_and_begins_anew() {
         let now = crate::runtime::now();
         let mut table = shared(now);
-        table.forget_silent(now + SILENCE_MAX);
-        assert_eq!(table.counts(), (2, 2));
+        assert!(!table.forget_if_silent(A, now + SILENCE_MAX));
         let later = now + SILENCE_MAX + Duration::from_secs(1);
-        table.forget_silent(later);
-        assert_eq!(table.counts(), (0, 0));
-        assert!(table.leases.is_empty());
+        assert!(table.forget_if_silent(A, later) && !table.grants.has(A, FILE));
         assert_eq!(
             table.heard(&told(A, A + 1, 0), 5, LEASE_EPOCH, later),
             (5, false),
