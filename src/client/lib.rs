@@ -306,6 +306,14 @@ impl Client {
         self.core.transfers.sectors.set_capacity(len);
     }
 
+    /// Lets the leased and the delegated records take `len` bytes each, if that is more than by default.
+    #[doc(hidden)]
+    pub fn set_record_memory(&self, len: u64) {
+        let len = usize::try_from(len).unwrap_or(usize::MAX);
+        self.core.records.set_memory(len);
+        self.core.delegations.set_memory(len);
+    }
+
     /// Adds a cache below the sector cache. Only the first call counts.
     #[doc(hidden)]
     pub fn attach_local_cache(&self, cache: Arc<dyn LocalCache>) {

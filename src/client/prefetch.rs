@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::runtime::Instant;
+use crate::runtime::{Instant, cache};
 use crate::types::{Cookie, InodeId};
 
 /// A run ends after this time without a miss or a use.
@@ -53,6 +53,8 @@ pub(crate) struct Miss {
     pub(crate) listed_count: usize,
     /// The number of names in the directory.
     pub(crate) size: u64,
+    /// How long the last miss may have waited for slow servers. That time does not end a run.
+    pub(crate) delay: Duration,
 }
 
 /// What a miss may fetch.
@@ -106,6 +108,8 @@ struct Run {
 
 #[derive(Debug, Default)]
 struct Progress {
+    /// The last miss or page.
+    seen: Option<Instant>,
     miss_count: u64,
     /// True after a miss in or below the directory.
     is_entered: bool,
@@ -147,14 +151,19 @@ impl Run {
 
 impl Prefetcher {
     /// Counts a miss. `None`: it should fetch nothing more.
-    pub(crate) fn miss(&self, Miss { mut path, listed_count, size }: Miss, now: Instant) -> Option<Window> {
+    pub(crate) fn miss(
+        &self,
+        Miss { mut path, listed_count, size, delay }: Miss,
+        now: Instant,
+    ) -> Option<Window> {
         let (mut run, dir) = (self.run.lock(), *path.first()?);
-        if run.last.is_none_or(|last| now >= last + GAP_MAX) || run.dirs.len() >= INODES_MAX {
+        if run.last.is_none_or(|last| now >= last + GAP_MAX + delay) {
             *run = Run { common: path.clone(), ..Run::default() };
         }
         if run.is_paused {
             return None;
         }
+        cache::evict_half(&mut run.dirs, INODES_MAX, |dir| dir.seen);
         run.earn(1, now);
         run.miss_count += 1;
         // Misses slowly make up for waste, so that a later program of an endless run gets its chance.
@@ -163,6 +172,7 @@ impl Prefetcher {
         let listed_count = listed_count.max(if size <= SMALL_DIR_MAX { run.enter(&path) } else { 0 });
         let progress = run.dirs.entry(dir).or_default();
         progress.miss_count += 1;
+        progress.seen = Some(now);
         let (here, is_listed) = (progress.miss_count, listed_count > 0);
         if run.miss_count <= MISSES_MIN || !(is_listed || here >= 2 + size / NAMES_PER_MISS) {
             return None;
@@ -223,9 +233,7 @@ impl Prefetcher {
         run.near_credit -= cost;
         run.far_credit = (run.far_credit - cost).max(-WASTE_MAX);
         run.waste += cost;
-        if run.unused.len() >= INODES_MAX {
-            run.unused.clear();
-        }
+        cache::evict_half(&mut run.unused, INODES_MAX, |cost| *cost);
         run.unused.extend(entry.map(|entry| (entry, cost)));
     }
 
@@ -233,6 +241,7 @@ impl Prefetcher {
     pub(crate) fn passed(&self, dir: InodeId, after: Option<Cookie>, now: Instant) {
         let mut run = self.run.lock();
         let progress = run.dirs.entry(dir).or_default();
+        progress.seen = Some(now);
         (progress.after, progress.finished) = after.map_or((0, Some(now)), |after| (after.0, None));
     }
 
@@ -283,7 +292,15 @@ mod tests {
         size: u64,
         now: Instant,
     ) -> Option<Window> {
-        prefetcher.miss(Miss { path: path.iter().copied().map(InodeId).collect(), listed_count, size }, now)
+        prefetcher.miss(
+            Miss {
+                path: path.iter().copied().map(InodeId).collect(),
+                listed_count,
+                size,
+                delay: Duration::ZERO,
+            },
+            now,
+        )
     }
 
     #[test]

@@ -69,6 +69,8 @@ pub enum Feature {
     LateReturn,
     /// The disk of a data server is replaced (`new_disks`). Not beside moves, which may lose replicas too.
     NewDisk,
+    /// The tables of leases, leased records and delegated records are so small that they evict all the time.
+    TinyCaches,
 }
 
 use Feature::*;
@@ -102,6 +104,7 @@ const CHANCES: &[(Feature, f64)] = &[
     (Tiers, 0.2),
     (LateReturn, 0.6),
     (NewDisk, 0.3),
+    (TinyCaches, 0.3),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload

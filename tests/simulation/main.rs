@@ -9,6 +9,7 @@
 //! the servers.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod cache_stories;
 mod cluster;
 mod delegation_outage;
 mod delegation_stories;

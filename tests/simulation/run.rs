@@ -173,6 +173,7 @@ pub struct Verdict {
 pub fn run(plan: &Plan) -> Verdict {
     super::seeded::hold(plan.seed);
     pohmelfs::runtime::simulated::simulate(plan.seed);
+    pohmelfs::runtime::simulated::set_tiny_caches(plan.has(TinyCaches));
     plan.has(Keys).then(keys::begin);
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
     let has_rewrites = plan.has(Rewrites);

@@ -59,7 +59,7 @@ pub fn mount(stage: &mut Stage) -> Client {
 }
 
 /// A cluster with the tree, and with a directory of 300 files.
-fn planted(seed: u64) -> (Stage, InodeId, InodeId) {
+pub fn planted(seed: u64) -> (Stage, InodeId, InodeId) {
     let mut stage = Stage::new(seed, [SHORT; 3]);
     stage.set_round_trip(2);
     let maker = mount(&mut stage);

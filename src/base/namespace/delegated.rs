@@ -7,7 +7,7 @@
 //! Not here: the log, and for how long the records are valid (`client/coherence/delegations`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Included};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
@@ -309,6 +309,12 @@ impl DelegatedRecords {
     #[must_use]
     pub fn has(&self, inode: InodeId) -> bool {
         self.inodes.contains(&inode)
+    }
+
+    /// The delegated inodes after `inode`, and then the others.
+    #[doc(hidden)]
+    pub fn inodes_after(&self, inode: InodeId) -> impl Iterator<Item = InodeId> {
+        self.inodes.range((Excluded(inode), Unbounded)).chain(self.inodes.range(..=inode)).copied()
     }
 
     /// True if the delegation has reserved this id for a new inode, and has not used it yet.

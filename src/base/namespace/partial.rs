@@ -11,8 +11,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included};
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 
@@ -28,11 +29,23 @@ use crate::types::{
 };
 
 /// A record, or the knowledge that there is none.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct CachedRecord {
     value: Option<Bytes>,
     /// The log index of the state from which the record was read.
     as_of: LogIndex,
+    /// [`Partial::learnt_len`] at the last use.
+    used: AtomicU64,
+}
+
+impl CachedRecord {
+    fn read(&self, learnt_len: u64) -> Option<&Bytes> {
+        // Compare first: a store by every query would bounce the cache line between cores.
+        if self.used.load(Relaxed) != learnt_len {
+            self.used.store(learnt_len, Relaxed);
+        }
+        self.value.as_ref()
+    }
 }
 
 /// The records of some inodes, and the cluster-wide records that queries need too.
@@ -46,6 +59,10 @@ pub struct Partial {
     cluster: BTreeMap<Key, Option<Bytes>>,
     /// Bytes of all keys and values.
     len: usize,
+    /// Bytes of all records so far. This is the clock by which records age.
+    learnt_len: u64,
+    /// The key at which the last eviction has stopped.
+    hand: Option<Key>,
     /// True if this part may also remember that an inode does not exist. That is correct only for a single
     /// answer, because the next new inode may get the missing inode's id.
     keeps_missing: bool,
@@ -73,6 +90,10 @@ pub enum Lacking {
 
 /// Memory overhead of a record, in addition to its bytes.
 const RECORD_OVERHEAD: usize = 96;
+/// Memory for the known ranges of an inode.
+const RANGES_OVERHEAD: usize = 256;
+/// An eviction frees at most this many bytes more than it must, because queries wait meanwhile.
+const EVICTED_LEN_MAX: usize = 1 << 20;
 
 fn weight(key: &[u8], value: Option<&Bytes>) -> usize {
     RECORD_OVERHEAD + key.len() + value.map_or(0, Bytes::len)
@@ -180,6 +201,49 @@ impl Partial {
         self.len
     }
 
+    /// Forgets records that no query has used lately, if the part takes more than `len_max` bytes. Returns
+    /// how many.
+    #[doc(hidden)]
+    pub fn evict(&mut self, len_max: usize) -> usize {
+        let memory = |part: &Self| part.len + part.whole.len() * RANGES_OVERHEAD;
+        if memory(self) <= len_max {
+            return 0;
+        }
+        let (goal, before) = (len_max - EVICTED_LEN_MAX.min(len_max / 16), self.records.len());
+        let (mut age_min, mut has_wrapped) = (len_max as u64 / 2, false);
+        while memory(self) > goal {
+            let mut rest = self.records.range((self.hand.take().map_or(Unbounded, Excluded), Unbounded));
+            let cold = rest.find(|(_, known)| self.learnt_len - known.used.load(Relaxed) >= age_min);
+            if let Some(key) = cold.map(|(key, _)| key.clone()) {
+                self.forget_record(&key);
+                self.hand = Some(key);
+                continue;
+            }
+            // No query reads a range without the record of its inode.
+            self.whole.retain(|inode, _| self.records.contains_key(&keys::inode(*inode)[..]));
+            if std::mem::replace(&mut has_wrapped, true) {
+                age_min /= 4;
+            }
+        }
+        before - self.records.len()
+    }
+
+    fn forget_record(&mut self, key: &[u8]) {
+        if let Some(known) = self.records.remove(key) {
+            self.len -= weight(key, known.value.as_ref());
+        }
+        let Some(inode) = subject(key) else { return };
+        if key[0] == keys::INODE {
+            self.forget(inode);
+        } else if let Some(whole) = self.whole.get_mut(&inode) {
+            // In a known range, a missing record would count as absent.
+            let at = whole.partition_point(|(_, end)| end.as_ref() <= key);
+            if whole.get(at).is_some_and(|(start, _)| start.as_ref() <= key) {
+                whole.remove(at);
+            }
+        }
+    }
+
     /// The number of inodes whose attributes are known.
     #[must_use]
     pub fn inode_count(&self) -> usize {
@@ -227,15 +291,17 @@ impl Partial {
 
     fn put(&mut self, key: Key, value: Option<Bytes>, as_of: LogIndex) {
         let weight_now = weight(&key, value.as_ref());
+        self.learnt_len += weight_now as u64;
+        let used = AtomicU64::new(self.learnt_len);
         match self.records.get_mut(&key) {
             Some(known) if known.as_of > as_of => {}
             Some(known) => {
                 self.len = self.len + weight_now - weight(&key, known.value.as_ref());
-                *known = CachedRecord { value, as_of };
+                *known = CachedRecord { value, as_of, used };
             }
             None => {
                 self.len += weight_now;
-                self.records.insert(key, CachedRecord { value, as_of });
+                self.records.insert(key, CachedRecord { value, as_of, used });
             }
         }
     }
@@ -389,7 +455,7 @@ impl View for Reader<'_> {
             }
         }
         if let Some(known) = self.part.records.get(key) {
-            return Ok(known.value.clone());
+            return Ok(known.read(self.part.learnt_len).cloned());
         }
         self.known_until(inode, key).map(|_| None).ok_or_else(|| self.lacking(Lacking::Inode))
     }
@@ -417,7 +483,7 @@ impl View for Reader<'_> {
         let Some(end) = self.known_until(inode, from) else { return Err(self.lacking(Lacking::Inode)) };
         let until = if end.as_ref() < to { end.as_ref() } else { to };
         for (key, known) in self.part.records.range::<[u8], _>((Included(from), Excluded(until))) {
-            if let Some(value) = &known.value
+            if let Some(value) = known.read(self.part.learnt_len)
                 && each(key, value).is_break()
             {
                 return Ok(());
@@ -428,169 +494,4 @@ impl View for Reader<'_> {
 }
 
 #[cfg(test)]
-mod tests {
-    use rand::rngs::StdRng;
-    use rand::{RngExt, SeedableRng};
-
-    use super::super::ops::fixture::{Bench, name};
-    use super::super::{Recorder, Touched, query};
-    use super::*;
-    use crate::types::{
-        FallocateMode, FileKind, Link, MakeNode, Publish, ROOT_INODE, RangeChange, Rename, RenameMode,
-        SetAttr, SetAttrs, SetXattr, Unlink, Update, XattrMode,
-    };
-
-    const NAMES: [&str; 4] = ["a", "b", "c", "d"];
-
-    struct Dice(StdRng);
-
-    impl Dice {
-        fn below(&mut self, n: u64) -> u64 {
-            self.0.random_range(0..n)
-        }
-
-        fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-            &from[self.0.random_range(0..from.len())]
-        }
-
-        fn name(&mut self) -> &'static str {
-            NAMES[self.0.random_range(0..NAMES.len())]
-        }
-    }
-
-    /// The records that a server would send to answer `question`.
-    fn read(bench: &Bench, cred: &Cred, question: &Query) -> Records {
-        let recorder = Recorder::new(&bench.view);
-        let _ = query(&recorder, cred, question).unwrap();
-        recorder.finish()
-    }
-
-    fn an_inode(dice: &mut Dice) -> InodeId {
-        InodeId(1 + dice.below(15))
-    }
-
-    fn a_question(dice: &mut Dice) -> Query {
-        let (inode, first) = (an_inode(dice), name(dice.name()));
-        match dice.below(10) {
-            0 => Query::GetAttr { inode },
-            1 => Query::Lookup { parent: inode, name: first },
-            2 => Query::Walk { start: ROOT_INODE, names: vec![first, name(dice.name())] },
-            3 => Query::Here { start: inode, names: vec![first] },
-            4 => Query::Steps { start: inode, names: vec![first, name(dice.name())] },
-            5 => Query::List { inode, after: Cookie(0), limit: 1 + u32::try_from(dice.below(5)).unwrap() },
-            6 => Query::ReadDir { inode, after: Cookie(0), limit: 9, with_attrs: false },
-            7 => Query::GetXattr { inode, name: Bytes::from_static(b"user.a") },
-            8 => Query::ListXattr { inode },
-            _ => Query::Extents { inode, offset: dice.below(9), len: 1 + dice.below(9), limit: 3 },
-        }
-    }
-
-    fn an_update(bench: &Bench, dice: &mut Dice) -> Update {
-        let (parent, inode, first) = (an_inode(dice), an_inode(dice), name(dice.name()));
-        let kind = *dice.pick(&[FileKind::File, FileKind::Dir, FileKind::Dir]);
-        match dice.below(10) {
-            0..3 => Update::Make(MakeNode { parent, kind, mode: 0o755, ..bench.file(dice.name()) }),
-            3 => Update::Link(Link { inode, parent, name: first }),
-            4 => Update::Unlink(Unlink { parent, name: first, dir: dice.below(2) == 0 }),
-            5 => Update::Rename(Rename {
-                from_parent: parent,
-                from_name: first,
-                to_parent: an_inode(dice),
-                to_name: name(dice.name()),
-                mode: *dice.pick(&[RenameMode::Replace, RenameMode::NoReplace, RenameMode::Exchange]),
-            }),
-            6 => {
-                let set = SetAttr { mode: Some(*dice.pick(&[0o700, 0o755])), ..SetAttr::default() };
-                Update::SetAttrs(SetAttrs { inode, set, by_handle: false })
-            }
-            7 => {
-                let (name, value) = (Bytes::from_static(b"user.a"), Bytes::from_static(b"v"));
-                Update::SetXattr(SetXattr { inode, name, value, mode: XattrMode::Any })
-            }
-            8 => {
-                let source = crate::types::ExtentSource::Inline(Bytes::from_static(b"some"));
-                let extents = vec![crate::types::Extent { offset: dice.below(9), len: 4, source }];
-                Update::Publish(Publish { inode, extents, grow_to: None, append: false, mtime: None })
-            }
-            _ => Update::Range(RangeChange { inode, offset: 1, len: 3, mode: FallocateMode::Punch }),
-        }
-    }
-
-    /// Applies an update. Returns its [`Touched`], the inodes that it lists, and whether it succeeded.
-    fn change(bench: &mut Bench, update: &Update) -> (Touched, Vec<InodeId>, bool) {
-        let touched = Touched::by(update);
-        let mut inodes = touched.inodes.clone();
-        inodes.extend(touched.find_targets(&bench.view).unwrap());
-        (touched, inodes, bench.update(update.clone()).is_ok())
-    }
-
-    /// A client that follows the rules for recalls and for its own updates never gives an answer that the
-    /// cluster would not give.
-    #[test]
-    fn a_partial_view_answers_like_the_whole_namespace_or_not_at_all() {
-        let stranger = Cred { uid: 7, gid: 7, groups: vec![] };
-        let (mut answered, mut asked) = (0, 0);
-        for seed in 0..60 {
-            let mut dice = Dice(StdRng::seed_from_u64(seed));
-            let mut bench = Bench::new();
-            if seed % 2 == 0 {
-                // Make many names collide, so that lookups have to follow chains.
-                bench.view.weaken_hash(2).unwrap();
-            }
-            let mut part = Partial::default();
-            for at in 1..600 {
-                if dice.below(6) > 0 {
-                    let cred = if dice.below(4) == 0 { stranger.clone() } else { Cred::root() };
-                    let question = a_question(&mut dice);
-                    let expected = query(&bench.view, &cred, &question).unwrap();
-                    match part.answer(&cred, &question) {
-                        Ok((answer, _)) => {
-                            assert_eq!(answer, expected, "seed {seed}, {question:?}");
-                            answered += 1;
-                        }
-                        Err(_) => {
-                            let records = read(&bench, &cred, &question);
-                            let once = Partial::for_one_answer(records.clone(), &part);
-                            assert_eq!(once.answer(&cred, &question).unwrap().0, expected, "seed {seed}");
-                            part.learn(records, LogIndex(at), |_| Cacheable::All);
-                            asked += 1;
-                        }
-                    }
-                    continue;
-                }
-                let update = an_update(&bench, &mut dice);
-                let is_own = dice.below(2) == 0;
-                let (touched, inodes, is_done) = change(&mut bench, &update);
-                inodes.iter().for_each(|inode| part.forget_but_names(*inode));
-                if !is_own {
-                    touched.names.iter().for_each(|(parent, _)| part.forget(*parent));
-                }
-                if is_own && is_done {
-                    for (start, name) in touched.names {
-                        let then = read(&bench, &Cred::root(), &Query::Here { start, names: vec![name] });
-                        part.learn(then, LogIndex(at), |_| Cacheable::All);
-                    }
-                }
-            }
-        }
-        assert!(answered > 1000 && asked > 1000, "{answered} answered here, {asked} asked");
-    }
-
-    #[test]
-    fn an_older_record_does_not_replace_a_newer_one() {
-        let mut bench = Bench::new();
-        let file = bench.make_file("a");
-        let question = Query::GetAttr { inode: file };
-        let old = read(&bench, &Cred::root(), &question);
-        bench.write(file, 0, b"some");
-        let new = read(&bench, &Cred::root(), &question);
-        let mut part = Partial::default();
-        part.learn(new, LogIndex(2), |_| Cacheable::Single);
-        part.learn(old, LogIndex(1), |_| Cacheable::Single);
-        assert_eq!(part.answer(&Cred::root(), &question).unwrap().0, bench.ask(&question));
-        let len = part.len();
-        part.forget(file);
-        assert!(part.len() < len && part.is_empty());
-        assert_eq!(part.answer(&Cred::root(), &question).unwrap_err(), Lacking::Inode);
-    }
-}
+mod tests;

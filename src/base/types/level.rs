@@ -95,6 +95,9 @@ impl Level {
     /// From this level on, the rate of background work follows the disks, unless an operator limits it.
     #[doc(hidden)]
     pub const AUTO_RATE: Self = Self(6);
+    /// A leader whose program knows this level evicts leases when its table is full.
+    #[doc(hidden)]
+    pub const LEASE_EVICTION: Self = Self(6);
     /// From this level on, the state has the shared settings, maintenance, and reserved ids.
     #[doc(hidden)]
     pub const MACHINES: Self = Self(6);

@@ -42,9 +42,7 @@ impl PolicyCache {
     pub(super) fn learn(&self, inode: InodeId, epoch: Epoch, policy: StoragePolicyOf) {
         let mut known = self.known.lock();
         known.uniform = policy.is_uniform.then_some((epoch, policy.effective()));
-        if known.single.len() >= KEPT_MAX {
-            known.single.clear();
-        }
+        runtime::cache::evict_half(&mut known.single, KEPT_MAX, |(_, at, _)| *at);
         known.single.insert(inode, (epoch, runtime::now(), policy.effective()));
     }
 }

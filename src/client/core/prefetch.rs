@@ -32,7 +32,7 @@ const ROUNDS_MAX: usize = 6;
 const DEPTH_MAX: usize = 32;
 /// A directory counts as listed for this long after a listing, or after a miss below it.
 const LISTED: Duration = Duration::from_secs(30);
-/// The pause after a request has failed. Older servers refuse every one.
+/// The pause after a request was refused. Older servers refuse every one.
 const FAILED_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -55,9 +55,7 @@ impl Core {
     pub(crate) async fn prefetch_for_listing(&self, dir: InodeId, after: Cookie) {
         {
             let mut listed = self.prefetchers.listed.lock();
-            if listed.len() >= INODES_MAX {
-                listed.clear();
-            }
+            runtime::cache::evict_half(&mut listed, INODES_MAX, |at| *at);
             listed.insert(dir, runtime::now());
         }
         // The pages of a large directory fill their requests anyway.
@@ -176,7 +174,7 @@ impl Core {
         let mut listed = self.prefetchers.listed.lock();
         let renew = |dir| listed.get_mut(dir).filter(|at| now < **at + LISTED).map(|at| *at = now);
         let listed_count = path.iter().map_while(renew).count();
-        prefetcher.miss(Miss { path, listed_count, size }, now)
+        prefetcher.miss(Miss { path, listed_count, size, delay: self.records.sources.delay() }, now)
     }
 
     /// Goes through the next entries until the window is spent, and returns those that have a cost. `cost`

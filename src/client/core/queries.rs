@@ -243,7 +243,7 @@ impl Core {
 
     fn fetch_records<'a>(
         &'a self,
-        asked: Asked,
+        mut asked: Asked,
         cred: &'a Cred,
         query: &'a Query,
     ) -> Boxed<'a, Option<FsResult<QueryReply>>> {
@@ -251,6 +251,13 @@ impl Core {
             if let Query::Extents { inode, .. } = query {
                 // If the file is delegated, only its tail is here. Under a lease, all of it can be cached.
                 self.delegations.release(std::iter::once(*inode));
+            }
+            if self.records.await_renewal(&asked, cred, query).await {
+                match self.answer_here(cred, query, false) {
+                    Local::Answer(reply, _) => return Some(reply),
+                    Local::Other => return None,
+                    Local::Ask(again) => asked = again,
+                }
             }
             let brought = self.records.fetch(&self.connection, &asked, cred, query).await?;
             if self.delegations.is_unprotected() {

@@ -81,7 +81,7 @@ impl Client {
         let query = Query::GetAttr { inode };
         match self.core.answer_from_here(&self.cred, &query) {
             Some(Ok(QueryReply::Found(found))) => Ok(found.attr),
-            _ => Box::pin(self.stat_or_peek(&query)).await,
+            _ => Box::pin(self.stat_or_peek(&query, self.core.deadline())).await,
         }
     }
 
@@ -94,13 +94,16 @@ impl Client {
         if access.0 & Access::WRITE.0 == 0 {
             return self.access(inode, access).await;
         }
-        Box::pin(self.stat_or_peek(&Query::Access { inode, access })).await
+        Box::pin(self.stat_or_peek(&Query::Access { inode, access }, self.core.deadline())).await
     }
 
     /// The attributes of the one inode that `query` finds.
-    pub(crate) async fn stat_or_peek(&self, query: &Query) -> Result<Attr, ClientError> {
+    pub(crate) async fn stat_or_peek(
+        &self,
+        query: &Query,
+        deadline: runtime::Instant,
+    ) -> Result<Attr, ClientError> {
         let only = |reply: QueryReply| reply.attrs().pop().cloned().ok_or_else(|| unexpected(&reply));
-        let deadline = self.core.deadline();
         let answer = self.core.query_past_delegations(&self.cred, query, None, false, deadline).await?;
         let writer = answer.claims.first().map(|claim| claim.session);
         let recalling =

@@ -490,13 +490,14 @@ impl Client {
     #[doc(hidden)]
     pub async fn child_with_ttl(&self, parent: InodeId, name: Name) -> Result<(Attr, Duration), ClientError> {
         let query = Query::Steps { start: parent, names: vec![name] };
+        let deadline = self.core.deadline();
         let mut shown = self.core.answer_kernel_locally(&self.cred, &query);
         if shown.is_none() {
             Box::pin(self.core.prefetch_for_lookup(parent, &query)).await;
             shown = self.core.answer_kernel_by_records(&self.cred, &query).await;
         }
         let Some((reply, ttl)) = shown else {
-            return Ok((Box::pin(self.stat_or_peek(&query)).await?, Duration::ZERO));
+            return Ok((Box::pin(self.stat_or_peek(&query, deadline)).await?, Duration::ZERO));
         };
         let attr = one(reply?)?;
         self.core.prefetchers.names.used([attr.inode], crate::runtime::now());
@@ -509,10 +510,13 @@ impl Client {
     /// Those of [`Client::getattr`].
     #[doc(hidden)]
     pub async fn attr_with_ttl(&self, inode: InodeId) -> Result<(Attr, Duration), ClientError> {
+        let deadline = self.core.deadline();
         match self.core.answer_kernel_by_records(&self.cred, &here(inode)).await {
             Some((reply, ttl)) => Ok((one(reply?)?, ttl)),
             // Use `GetAttr`, because older servers do not know `Query::Here`.
-            None => Ok((Box::pin(self.stat_or_peek(&Query::GetAttr { inode })).await?, Duration::ZERO)),
+            None => {
+                Ok((Box::pin(self.stat_or_peek(&Query::GetAttr { inode }, deadline)).await?, Duration::ZERO))
+            }
         }
     }
 
@@ -539,9 +543,9 @@ impl Client {
         after: Cookie,
         limit: u32,
     ) -> Result<(Vec<Listed>, bool), ClientError> {
-        let query = Query::List { inode, after, limit };
+        let (query, deadline) = (Query::List { inode, after, limit }, self.core.deadline());
         Box::pin(self.core.prefetch_for_listing(inode, after)).await;
-        let asked = self.core.query_past_delegations(&self.cred, &query, None, true, self.core.deadline());
+        let asked = self.core.query_past_delegations(&self.cred, &query, None, true, deadline);
         match Box::pin(asked).await?.result? {
             QueryReply::Listed { entries, end } => {
                 let inodes = entries.iter().map(|entry| entry.seen.attr.inode);

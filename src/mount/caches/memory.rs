@@ -9,6 +9,8 @@ use crate::runtime::{self, StopSignal};
 const PERIOD: Duration = Duration::from_secs(1);
 /// The cache keeps this much under any pressure: without it, each small read would fetch a sector.
 const LIMIT_MIN: u64 = 16 << 20;
+/// Names and attributes may take the limit divided by this number, in addition.
+const RECORDS_PART: u64 = 8;
 
 /// The memory of the machine or of a cgroup, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +40,7 @@ pub(super) async fn follow(client: Client, stop: StopSignal) {
             && limit.abs_diff(client.cache_max()) > limit / 16
         {
             client.set_cache_max(limit);
+            client.set_record_memory(limit / RECORDS_PART);
         }
         if runtime::timeout(PERIOD, stop.stopped()).await.is_ok() {
             return;

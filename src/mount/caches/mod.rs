@@ -38,6 +38,7 @@ pub struct Caches {
 impl Caches {
     /// Gives `client` these caches. Returns a warning if the disk cannot be used now.
     pub(crate) async fn start(self, client: &Client, tasks: &Tasks) -> Option<String> {
+        client.set_record_memory(client.cache_max());
         if self.follows_memory {
             tasks.spawn("mount-memory", memory::follow(client.clone(), tasks.stopping()));
         }

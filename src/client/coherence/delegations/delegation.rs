@@ -17,15 +17,18 @@ use crate::fencing::LockSet;
 use crate::namespace::DelegatedRecords;
 use crate::runtime::{self, Instant};
 use crate::types::{
-    Claim, Cred, Epoch, Extent, ExtentSource, FileKind, FsResult, INLINE_LEN_MAX, InodeId, Logged, Name,
-    Query, QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
+    Attr, Claim, Cred, Epoch, Extent, ExtentSource, FileKind, FsResult, INLINE_LEN_MAX, InodeId, Logged,
+    Name, OwnerUpdate, Query, QueryReply, Timestamp, Update, UpdateReply, UpdateResult, codec,
 };
 
 /// A delegation ends after this time without a change, so that nobody has to wait if an idle mount dies.
 const IDLE_MAX: Duration = Duration::from_secs(5);
-/// A delegation ends when its records take more bytes than this. Inodes that are still in use are then taken
-/// again.
+/// Memory for the records of a delegation in bytes, unless the client is given more.
 const MEMORY_MAX: usize = 64 << 20;
+/// Memory for an entry of [`Delegation::names`], roughly.
+const NAME_LEN: usize = 100;
+/// Maximum number of inodes that are evicted between two batches.
+const EVICTED_MAX: usize = OwnerUpdate::STEPS_MAX;
 
 #[derive(Debug)]
 pub(crate) struct Delegation {
@@ -40,6 +43,8 @@ pub(crate) struct Delegation {
     pub(super) id_count: u16,
     pub(super) recalls: u32,
     pub(super) is_ending: bool,
+    /// The inode that was evicted last.
+    evicted: InodeId,
     /// Inodes whose release is in the log.
     pub(super) leaving: BTreeSet<InodeId>,
     /// Open files that were made in directories outside the delegation (`piggyback_create`).
@@ -75,6 +80,7 @@ impl Delegation {
             id_count: 0,
             recalls: 0,
             is_ending: false,
+            evicted: InodeId(0),
             leaving: BTreeSet::new(),
             piggybacked: BTreeSet::new(),
             piggyback_wasted: None,
@@ -96,12 +102,46 @@ impl Delegation {
         claim == Claim::of_grant(self.session.id(), self.number, claim.inode)
     }
 
-    /// True if the delegation is idle or too large, or if its records are of a cluster map older than
-    /// `epoch`.
+    /// True if the delegation is idle, or if its records are of a cluster map older than `epoch`.
     pub(super) fn should_end(&self, epoch: Epoch) -> bool {
-        self.busy.elapsed() > IDLE_MAX
-            || self.records.memory() + self.packed_files.memory() > MEMORY_MAX
-            || self.epoch.is_some_and(|own| own < epoch)
+        self.busy.elapsed() > IDLE_MAX || self.epoch.is_some_and(|own| own < epoch)
+    }
+
+    /// Releases inodes that are not in use, while the records take more than [`MEMORY_MAX`] and than `memory`
+    /// bytes. A busy directory stays: once it is large, it cannot be taken again.
+    pub(super) fn evict(&mut self, memory: usize, log: &mut Log) {
+        let len_max = runtime::cache::bound(memory.max(MEMORY_MAX), 6000);
+        let is_full = |own: &Self| {
+            own.records.memory() + own.packed_files.memory() + own.names.len() * NAME_LEN > len_max
+        };
+        if self.is_ending || !is_full(self) {
+            return;
+        }
+        let logged = log.inodes();
+        let idle_ms = u64::try_from(IDLE_MAX.as_millis()).unwrap_or(u64::MAX);
+        for count in 0..EVICTED_MAX {
+            let is_busy =
+                |attr: Attr| attr.kind == FileKind::Dir && attr.ctime.plus_millis(idle_ms) > self.changed;
+            let is_used = |inode| {
+                logged.contains(&inode)
+                    || self.is_in_kernel(inode)
+                    || self.attr_of(inode).is_some_and(is_busy)
+            };
+            let unused = self.records.inodes_after(self.evicted).find(|inode| !is_used(*inode));
+            match unused.filter(|_| is_full(self)) {
+                Some(inode) => {
+                    // Reports need the directories above later changes.
+                    if self.kind_of(inode) != Some(FileKind::Dir) {
+                        self.names.remove(&inode);
+                    }
+                    self.release(inode, log);
+                    self.evicted = inode;
+                }
+                // What is in use does not fit.
+                None if count == 0 => return self.end(log),
+                None => return,
+            }
+        }
     }
 
     /// Sets the delegation's clock from a reply. The cluster's time was `at` at some moment between `sent`
@@ -198,8 +238,12 @@ impl Delegation {
 
     /// `None` if the inode is not delegated.
     pub(super) fn kind_of(&self, inode: InodeId) -> Option<FileKind> {
+        self.attr_of(inode).map(|attr| attr.kind)
+    }
+
+    fn attr_of(&self, inode: InodeId) -> Option<Attr> {
         let query = self.records.has(inode).then(|| Query::Here { start: inode, names: Vec::new() })?;
-        Some(self.records.answer(&Cred::root(), &query)?.ok()?.attrs().pop()?.kind)
+        self.records.answer(&Cred::root(), &query)?.ok()?.attrs().pop().cloned()
     }
 
     /// Notes that a kernel is about to get an answer. Returns how long the kernel may keep it.

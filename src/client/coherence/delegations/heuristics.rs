@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use crate::runtime::{Backoff, Instant};
+use crate::runtime::{Backoff, Instant, cache};
 use crate::types::{FileKind, InodeId, ROOT_INODE, Version};
 
 /// When the client changes an inode several times in a row, it sends this many of the changes to the cluster
@@ -88,7 +88,7 @@ pub(super) struct Heuristics {
     trials: BTreeMap<InodeId, Trial>,
     next_review: Option<Instant>,
     /// Directories that were taken after quick changes, and had hardly any more.
-    taken_in_vain: BTreeMap<InodeId, ()>,
+    taken_in_vain: BTreeMap<InodeId, Instant>,
     /// For delegated inodes: the number of logged changes, and the time of the first.
     logged: BTreeMap<InodeId, (u32, Instant)>,
     /// When an inode was given up, and for how long.
@@ -101,17 +101,19 @@ pub(super) struct Heuristics {
     unpacked_until: Option<Instant>,
 }
 
-/// The entry of an inode. A full table begins anew.
-fn slot<T>(table: &mut BTreeMap<InodeId, T>, inode: InodeId) -> Entry<'_, InodeId, T> {
-    if table.len() >= INODES_MAX {
-        table.clear();
-    }
+/// The entry of an inode. A full table keeps the entries with the highest `rank`.
+fn slot<T, R: Ord>(
+    table: &mut BTreeMap<InodeId, T>,
+    inode: InodeId,
+    rank: impl Fn(&T) -> R,
+) -> Entry<'_, InodeId, T> {
+    cache::evict_half(table, INODES_MAX, rank);
     table.entry(inode)
 }
 
 impl Heuristics {
     fn streak(&mut self, inode: InodeId) -> &mut Streak {
-        slot(&mut self.changes, inode).or_default()
+        slot(&mut self.changes, inode, |streak| streak.last).or_default()
     }
 
     /// See [`QUICK_GAP`]. The shortest update counts, because the others may have waited for a recall.
@@ -139,7 +141,8 @@ impl Heuristics {
     pub(super) fn changes(&mut self, dir: InodeId, now: Instant) -> bool {
         let (is_repeated, gap) = (self.streak(dir).add(1, GAP_MAX, now) > CHANGES_MIN, self.quick_gap());
         let needed = if self.taken_in_vain.contains_key(&dir) { WARY_CHANGES_MIN } else { CHANGES_MIN };
-        let is_quick = slot(&mut self.quick_changes, dir).or_default().add(1, gap, now) > needed;
+        let is_quick =
+            slot(&mut self.quick_changes, dir, |streak| streak.last).or_default().add(1, gap, now) > needed;
         is_quick || (is_repeated && self.is_new(dir, now))
     }
 
@@ -147,7 +150,7 @@ impl Heuristics {
     pub(super) fn took(&mut self, inode: InodeId, now: Instant) {
         if !self.is_new(inode, now) {
             let trial = Trial { since: now, change_count: 0, has_paid: false };
-            *slot(&mut self.trials, inode).or_insert(trial) = trial;
+            *slot(&mut self.trials, inode, |trial| trial.since).or_insert(trial) = trial;
         }
     }
 
@@ -179,7 +182,7 @@ impl Heuristics {
                 Some(FileKind::Dir) => {
                     let streak = self.quick_changes.remove(inode).unwrap_or_default();
                     if !trial.has_paid && streak.count > CHANGES_MIN {
-                        slot(&mut self.taken_in_vain, *inode).or_default();
+                        slot(&mut self.taken_in_vain, *inode, |at| *at).or_insert(now);
                     }
                     idle.push(*inode);
                 }
@@ -202,21 +205,22 @@ impl Heuristics {
     /// recalled.
     pub(super) fn saw_version(&mut self, dir: InodeId, version: Version, now: Instant) {
         let new = (version, self.streak(dir).count);
-        let (before, count) = std::mem::replace(slot(&mut self.versions, dir).or_insert(new), new);
+        let (before, count) =
+            std::mem::replace(slot(&mut self.versions, dir, |(_, count)| *count).or_insert(new), new);
         if new.1.wrapping_sub(count) == 1 && version.0.saturating_sub(before.0) > 1 {
-            *slot(&mut self.shared, dir).or_insert(now) = now;
+            *slot(&mut self.shared, dir, |at| *at).or_insert(now) = now;
         }
     }
 
     /// Notes a new directory, so that the client takes the directory at the first change in it.
     pub(super) fn made(&mut self, dir: InodeId, now: Instant) {
         self.streak(dir).add(CHANGES_MIN, GAP_MAX, now);
-        slot(&mut self.made, dir).or_insert(now);
+        slot(&mut self.made, dir, |at| *at).or_insert(now);
     }
 
     /// Counts a change of an inode that is not delegated. True for the first in a row.
     pub(super) fn misses_first(&mut self, inode: InodeId, now: Instant) -> bool {
-        slot(&mut self.misses, inode).or_default().add(1, GAP_MAX, now) == 1
+        slot(&mut self.misses, inode, |streak| streak.last).or_default().add(1, GAP_MAX, now) == 1
     }
 
     /// Counts a miss of any inode. True if the latest misses came quickly.
@@ -227,7 +231,7 @@ impl Heuristics {
 
     /// Counts a change of a delegated inode.
     pub(super) fn logged(&mut self, inode: InodeId, now: Instant) {
-        let (count, _) = slot(&mut self.logged, inode).or_insert((0, now));
+        let (count, _) = slot(&mut self.logged, inode, |logged| *logged).or_insert((0, now));
         *count = count.saturating_add(1);
         if let Some(trial) = self.trials.get_mut(&inode) {
             trial.change_count = trial.change_count.saturating_add(1);
@@ -273,7 +277,7 @@ impl Heuristics {
 
     fn avoid_for(&mut self, inode: InodeId, now: Instant, span: Duration) {
         self.logged.remove(&inode);
-        *slot(&mut self.avoided, inode).or_insert((now, span)) = (now, span);
+        *slot(&mut self.avoided, inode, |(since, _)| *since).or_insert((now, span)) = (now, span);
     }
 
     fn avoided_until(&self, inode: InodeId) -> Option<Instant> {

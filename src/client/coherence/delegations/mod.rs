@@ -85,6 +85,8 @@ pub(crate) struct Delegations {
 #[derive(Debug, Default)]
 struct State {
     delegation: Option<Delegation>,
+    /// See [`Delegation::evict`].
+    memory: usize,
     last_number: u64,
     /// The number of the last delegation that this client has lost. The cluster may still keep that
     /// delegation, or an earlier one.
@@ -126,6 +128,12 @@ impl State {
         let Some(delegation) = delegation.filter(|_| !self.log.is_overdue()) else { return };
         for inode in self.heuristics.review(|inode| delegation.kind_of(inode), runtime::now()) {
             delegation.release(inode, &mut self.log);
+        }
+    }
+
+    fn evict(&mut self) {
+        if let Some(delegation) = &mut self.delegation {
+            delegation.evict(self.memory, &mut self.log);
         }
     }
 
@@ -175,6 +183,10 @@ impl Delegations {
 
     pub(crate) fn set_on(&self, is_on: bool) {
         self.is_on.store(is_on, Ordering::Relaxed);
+    }
+
+    pub(crate) fn set_memory(&self, len: usize) {
+        self.state.write().memory = len;
     }
 
     /// The number of the latest delegation. `None` while the client has or wants inodes, or has a log.

@@ -93,6 +93,7 @@ impl Sender {
                 }) {
                     state.end();
                 }
+                state.evict();
                 // A walk is about to reach the entries that were taken ahead.
                 if !self.delegations.prefetcher.pays(now) {
                     state.release_idle();

@@ -1,6 +1,6 @@
 //! Fetches records from a server (`metadata/sources`), and receives the leader's recalls.
 //!
-//! Holds: a request for records goes to a server once, with a short timeout. If there is no leader, or the
+//! Holds: a request for records goes to a server once, however slow it is. If there is no leader, or the
 //! leader gives no leases, the query goes to the cluster in the ordinary way. While records are in use, one
 //! watch request is always open at the leader: its reply delivers recalls at once and extends the leases. An
 //! idle client lets its leases end, so that no update waits for it.
@@ -10,31 +10,27 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::runtime::{self, StopSignal};
-use crate::types::{Cred, Epoch, Query, codec};
+use crate::types::{Cred, Epoch, Level, Query, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest, RecordsReply, RecordsRequest, Terms, kind};
 
-use super::{Asked, RecordCache};
+use super::{Asked, DROPPED_MAX, RecordCache};
 use crate::connection::Connection;
 
-/// Longest wait for records, besides the lag of the link: the leader only has to read them from memory. After
-/// this time, the client answers the query by a majority read instead.
-const PATIENCE: Duration = Duration::from_millis(50);
-/// If a request for records is answered too late or not at all, the client asks for no records for this long.
-/// The reason: an election may be under way.
+/// If a request for records fails, the client asks for none for this long: an election may be under way.
 const SILENT_PAUSE: Duration = Duration::from_millis(500);
 /// If the cluster refuses to give records, the client asks for none for this long. The cluster refuses if one
 /// of its servers runs an older version, or if the format of the records is too new for this program. The
-/// client pauses as long if a lease has ended before it arrives: it would only delay the updates of others.
+/// client pauses as long if it is so far away that leases end on their way: they would only delay others.
 const REFUSED_PAUSE: Duration = Duration::from_secs(5);
 
 /// How long a watch request waits at the leader: a third of a lease, so that the lease survives one lost
 /// request.
 const WATCH_SPAN: Duration = Duration::from_millis(100);
-/// A lease must outlast two round trips and the wait at the leader between them. So a far client lets its
-/// watch request wait only for what these round trips leave of this time.
+/// A lease must outlast two round trips and the wait at the leader between them. So a watch request waits
+/// only for what these round trips leave of this time. Slow answers still make the requests no more frequent.
 const RENEWAL_SPAN: Duration = Duration::from_millis(250);
-/// Longest wait for the reply to a watch request, besides the lag of the link.
+/// Longest wait for the reply to a watch request, besides the lag of the link and of the servers.
 const WATCH_PATIENCE: Duration = Duration::from_millis(300);
 /// Pause after a watch request failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -47,6 +43,13 @@ impl Asked {
 }
 
 impl RecordCache {
+    /// Waits for a late renewal, if `query` lacks nothing else. True if the cache is worth another look.
+    pub(crate) async fn await_renewal(&self, asked: &Asked, cred: &Cred, query: &Query) -> bool {
+        !asked.is_leased
+            && self.read_unleased(|part| part.answer(cred, query).is_ok())
+            && self.renewal.wait(self.sources.delay()).await
+    }
+
     /// Asks a server for the records that answer `query`. Pass them to [`RecordCache::take`].
     pub(crate) async fn fetch(
         &self,
@@ -61,32 +64,58 @@ impl RecordCache {
         }
         let (holder, epoch) = (asked.holder, asked.epoch);
         let request = RecordsRequest { holder, cred: cred.clone(), query: query.clone(), epoch };
-        let meta = codec::encode(&MetaRequest::Records(request)).ok()?;
-        match self.sources.ask(&connection.servers, meta, asked.suits_follower(), PATIENCE).await {
-            Ok(reply) => {
-                let Ok(MetaReply::Records(brought)) = codec::decode(&reply.meta) else { return None };
-                connection.saw_epoch(brought.epoch);
-                let span = Duration::from_millis(brought.terms.span_ms.into());
-                if !span.is_zero() && asked.at.elapsed() > span && connection.servers.lag() > span {
+        self.request(connection, asked, request)
+            .await
+            .inspect_err(|error| {
+                if is_refusal(error) {
                     self.pause(REFUSED_PAUSE);
                 }
-                Some(brought)
-            }
-            Err(error) => {
-                let is_refused = matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. })
-                    || error.denial().is_some();
-                self.pause(if is_refused { REFUSED_PAUSE } else { SILENT_PAUSE });
-                logs::debug!(%error, "cannot fetch records");
-                None
-            }
-        }
+            })
+            .ok()
     }
+
+    pub(super) async fn request(
+        &self,
+        connection: &Connection,
+        asked: &Asked,
+        request: RecordsRequest,
+    ) -> Result<RecordsReply, RpcError> {
+        let (servers, unfit) = (&connection.servers, |reason| RpcError::Internal { reason });
+        let meta = codec::encode(&MetaRequest::Records(request)).map_err(|e| unfit(e.to_string()))?;
+        let (suspected, patience) = (|| connection.probe_wanted.notify_one(), self.sources.patience(servers));
+        let reply = self.sources.ask(servers, meta, asked.suits_follower(), &suspected).await;
+        let reply = reply.inspect_err(|error| {
+            logs::debug!(%error, "cannot fetch records");
+            // Uncached queries would add to the load. After a probe has ended a wait, another server is next.
+            let may_be_load = error.is_busy()
+                || (matches!(error, RpcError::TimedOut { .. }) && asked.at.elapsed() < patience / 2);
+            if !may_be_load && !is_refusal(error) {
+                self.pause(SILENT_PAUSE);
+            }
+        })?;
+        let Ok(MetaReply::Records(brought)) = codec::decode(&reply.meta) else {
+            return Err(unfit("the reply has no records".into()));
+        };
+        connection.saw_epoch(brought.epoch);
+        let span = Duration::from_millis(brought.terms.span_ms.into());
+        if !span.is_zero() && asked.at.elapsed() > span && 2 * servers.distance() > span.max(RENEWAL_SPAN) {
+            self.pause(REFUSED_PAUSE);
+        }
+        Ok(brought)
+    }
+}
+
+pub(super) fn is_refusal(error: &RpcError) -> bool {
+    matches!(error, RpcError::Refused { .. } | RpcError::LevelTooLow { .. }) || error.denial().is_some()
 }
 
 /// Carries out recalls, and extends the leases for as long as the cached records are in use.
 pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>, stop: StopSignal) {
-    let mut used = 0;
+    let (mut used, mut round_trip) = (0, None);
     loop {
+        if records.state.read().dropped > DROPPED_MAX && connection.servers.any_lacks(Level::LEASE_EVICTION) {
+            records.state.write().begin();
+        }
         let Some((asked, wait)) = records.leased() else {
             tokio::select! {
                 () = stop.stopped() => return,
@@ -94,27 +123,40 @@ pub(crate) async fn watch(connection: Arc<Connection>, records: Arc<RecordCache>
             }
         };
         let usage = records.usage();
-        let prolongs = usage.answered + usage.asked > used;
+        let prolongs = usage.answered + usage.asked > used || records.sources.is_asking();
         used = usage.answered + usage.asked;
         // The client can confirm a recall only when the kernel's cached copy of the records has expired.
         // `wait` is the time until then. Round it up, so that the next watch request can carry the
         // confirmation.
-        let wait = wait.min(WATCH_SPAN).min(RENEWAL_SPAN.saturating_sub(connection.servers.lag()));
+        let lag = round_trip.map_or_else(|| connection.servers.lag(), |took: Duration| 2 * took);
+        let wait = wait.min(WATCH_SPAN).min(RENEWAL_SPAN.saturating_sub(lag));
         let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(0) + 1;
         let request = MetaRequest::Watch { holder: asked.holder, wait_ms, prolongs };
+        if prolongs {
+            records.renewal.begin(asked.at + wait);
+        }
         // If a reply is lost, the leader repeats its recalls in the next reply.
-        let Some(told) = stop.until(ask(&connection, &request)).await else { return };
-        match told {
-            Some(terms) => records.told(&asked, &terms),
-            None => runtime::sleep(RETRY_PAUSE).await,
+        let patience = WATCH_PATIENCE + records.sources.delay();
+        let Some(told) = stop.until(ask(&connection, &request, patience)).await else { return };
+        if let Some(terms) = &told {
+            records.told(&asked, terms);
+            // A recall ends the wait at an unknown moment.
+            if let Some(took) = asked.at.elapsed().checked_sub(wait).filter(|_| terms.recalls.is_empty()) {
+                records.sources.note_answer(took);
+                round_trip = Some(took);
+            }
+        }
+        records.renewal.end();
+        if told.is_none() {
+            runtime::sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-async fn ask(connection: &Connection, request: &MetaRequest) -> Option<Terms> {
+async fn ask(connection: &Connection, request: &MetaRequest, patience: Duration) -> Option<Terms> {
     let meta = codec::encode(request).ok()?;
     let server = connection.servers.pick(connection.servers.start_of_update(), 0);
-    match server.channel().call_waiting(kind::META, meta, WATCH_PATIENCE + server.lag()).await {
+    match server.channel().call_waiting(kind::META, meta, patience + server.lag()).await {
         Ok(reply) => match codec::decode(&reply.meta) {
             Ok(MetaReply::Watched(terms)) => Some(terms),
             _ => None,

@@ -19,6 +19,7 @@ pub(crate) mod kernel;
 pub(crate) mod kernel_ttl;
 mod own_updates;
 mod prefetch;
+mod renewal;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -38,23 +39,21 @@ use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateReq
 pub(crate) use self::ask::watch;
 use self::kernel_ttl::KernelAnswers;
 use self::own_updates::{OwnUpdates, Touching};
+use self::renewal::Renewal;
 use crate::connection::Observer;
 use crate::connection::metadata::sources::Sources;
 
 /// A shorter sleep of the machine is within the margin of a lease.
 const SLEEP_MIN: Duration = Duration::from_millis(4);
 
-/// Maximum memory for records, in bytes. Beyond that, all records are forgotten, and those in use are fetched
-/// again.
+/// Memory for records in bytes, unless the client is given more.
 const LEN_MAX: usize = 64 << 20;
 /// The client remembers the last change of each inode, to decide whether a reply that is still in flight may
-/// be cached. It does so for at most this many inodes. Beyond that, it treats all inodes as changed.
+/// be cached. It does so for at most this many inodes. Beyond that, it caches no reply to an old request.
 const CHANGES_MAX: usize = 16_384;
-/// After the client has unlinked, renamed or taken this many inodes, it forgets its records and picks a new
-/// client id. The reason: no update ever recalls the lease on a removed inode, so the leader keeps such a
-/// lease for as long as the client id is in use. With a new id, the leader can drop the old leases, and its
-/// table stays small.
-const REMOVED_MAX: usize = 32_768;
+/// The leader keeps the leases on evicted, removed and taken inodes, and one of an older release never evicts
+/// them. With such servers, the client takes a new id after this many, so that the old leases can go.
+const DROPPED_MAX: usize = 32_768;
 /// The maximum clock drift: one clock may run faster than another by the fraction `1 / DRIFT`.
 const DRIFT: u32 = 64;
 
@@ -65,6 +64,7 @@ pub(crate) struct RecordCache {
     pub(crate) sources: Sources,
     /// Notified when records are used: [`watch`] then prolongs their leases.
     wanted: Notify,
+    renewal: Renewal,
     /// Number of queries answered from the cache; `misses` counts those that went to the leader.
     hits: AtomicU64,
     misses: AtomicU64,
@@ -73,6 +73,7 @@ pub(crate) struct RecordCache {
 #[derive(Debug, Default)]
 struct State {
     part: Partial,
+    len_max: usize,
     /// The client's newest session. A cached record is not used for answers if another session has claimed
     /// its file.
     session: SessionId,
@@ -98,9 +99,11 @@ struct State {
     /// The number of an event (see `clock`). If a request was sent before that event, no record in its reply
     /// is cached, as if every inode had changed meanwhile.
     all_changed: u64,
+    /// The last event in which records were evicted.
+    evicted: u64,
     own: OwnUpdates,
-    /// See [`REMOVED_MAX`].
-    removed: usize,
+    /// See [`DROPPED_MAX`].
+    dropped: usize,
     /// The answers that kernels may still cache.
     in_kernel: Mutex<KernelAnswers>,
     /// Recalls that the client cannot confirm yet, because a kernel may still cache their records. Each entry
@@ -160,7 +163,7 @@ impl State {
 
     /// Forgets everything, and takes a new client id.
     fn begin(&mut self) {
-        self.removed = 0;
+        self.dropped = 0;
         self.forget_all();
         self.holder = Holder { client: runtime::random_u64(), level: Level::NEWEST, ..Holder::default() };
     }
@@ -178,9 +181,9 @@ impl State {
         let changes = if only_names { &mut self.renamed } else { &mut self.changed };
         changes.insert(inode, self.clock);
         if self.changed.len() + self.renamed.len() > CHANGES_MAX {
-            self.changed.clear();
-            self.renamed.clear();
-            self.all_changed = self.clock;
+            self.all_changed = self.clock - CHANGES_MAX as u64 / 2;
+            self.changed.retain(|_, at| *at > self.all_changed);
+            self.renamed.retain(|_, at| *at > self.all_changed);
         }
     }
 
@@ -235,7 +238,8 @@ impl State {
             if is_changed || self.own.touch(*inode) || brought.refused.contains(inode) {
                 Cacheable::Nothing
             } else if since(&self.renamed, inode) || self.own.touch_names(*inode) {
-                Cacheable::Single
+                // Only a newer copy of a record keeps an outdated one out, and that copy may be evicted.
+                if asked.clock < self.evicted { Cacheable::Nothing } else { Cacheable::Single }
             } else {
                 Cacheable::All
             }
@@ -254,20 +258,25 @@ impl State {
         self.follow_map(brought.epoch);
         let cacheable = |inode| cacheable.get(&inode).copied().unwrap_or(Cacheable::Nothing);
         self.part.learn(brought.records, brought.as_of, cacheable);
-        if self.part.len() > LEN_MAX || self.removed > REMOVED_MAX {
-            self.begin();
+        // The leases stay, so the kernel hears of changes of evicted inodes too.
+        let evicted_count = self.part.evict(self.len_max);
+        if evicted_count > 0 {
+            self.clock += 1;
+            self.evicted = self.clock;
+            self.dropped += evicted_count;
         }
     }
 }
 
 impl Default for RecordCache {
     fn default() -> Self {
-        let mut state = State::default();
+        let mut state = State { len_max: runtime::cache::bound(LEN_MAX, 2000), ..State::default() };
         state.begin();
         Self {
             state: RwLock::new(state),
             sources: Sources::default(),
             wanted: Notify::new(),
+            renewal: Renewal::default(),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
         }
@@ -360,7 +369,7 @@ impl RecordCache {
             state.part.forget(*inode);
             state.note(*inode, false);
         }
-        state.removed += inodes.len();
+        state.dropped += inodes.len();
     }
 
     /// Forgets all records if the machine has slept since the last call: its leases then seem to hold,
@@ -372,6 +381,11 @@ impl RecordCache {
         if state.clocks.replace(now).is_some_and(|(since, wall)| wall.plus_millis(awake_ms(since)) < now.1) {
             state.forget_all();
         }
+    }
+
+    /// Lets the records take `len` bytes, if that is more than [`LEN_MAX`].
+    pub(crate) fn set_memory(&self, len: usize) {
+        self.state.write().len_max = len.max(LEN_MAX);
     }
 
     /// Stops asking the leader for records until `so_long` has passed.
@@ -409,7 +423,7 @@ impl RecordCache {
             .map(|(_, over)| over.saturating_duration_since(asked.at))
             .filter(|w| !w.is_zero())
             .min();
-        state.until.is_some_and(|until| asked.at < until).then_some((asked, wait.unwrap_or(Duration::MAX)))
+        asked.is_leased.then_some((asked, wait.unwrap_or(Duration::MAX)))
     }
 
     /// True if a kernel may be keeping attributes of an inode.
@@ -512,7 +526,7 @@ impl Updating {
             state.note(*dir, is_brought);
         }
         if !self.touching.slots.is_empty() {
-            state.removed += self.touching.inodes.len();
+            state.dropped += self.touching.inodes.len();
         }
         if let Some((brought, cacheable)) = cacheable {
             state.learn(brought, &cacheable);

@@ -4,17 +4,14 @@
 //! caller as an answer.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use super::RecordCache;
+use super::ask::is_refusal;
 use crate::connection::Connection;
 use crate::namespace::Partial;
-use crate::types::{Cred, Query, codec};
+use crate::types::{Cred, Query};
 use crate::wire::RpcError;
-use crate::wire::message::{MetaReply, MetaRequest, RecordsRequest};
-
-/// Longest wait for records that no call needs yet.
-const PATIENCE: Duration = Duration::from_millis(500);
+use crate::wire::message::RecordsRequest;
 
 impl RecordCache {
     /// Reads the records, which may be outdated.
@@ -22,7 +19,8 @@ impl RecordCache {
         read(&self.state.read().part)
     }
 
-    /// Fetches and keeps the records of a [`Query::Ahead`]. False if the client asks for no records now.
+    /// Fetches and keeps the records of a [`Query::Ahead`]. False if there are none now; an error if the
+    /// servers refuse the query.
     pub(crate) async fn prefetch_records(
         &self,
         connection: &Connection,
@@ -34,10 +32,10 @@ impl RecordCache {
         }
         self.misses.fetch_add(1, Ordering::Relaxed);
         let request = RecordsRequest { holder: asked.holder, cred: Cred::root(), query, epoch: asked.epoch };
-        let Ok(meta) = codec::encode(&MetaRequest::Records(request)) else { return Ok(false) };
-        let reply = self.sources.ask(&connection.servers, meta, asked.suits_follower(), PATIENCE).await?;
-        let Ok(MetaReply::Records(brought)) = codec::decode(&reply.meta) else { return Ok(false) };
-        connection.saw_epoch(brought.epoch);
+        let brought = match self.request(connection, &asked, request).await {
+            Ok(brought) => brought,
+            Err(error) => return if is_refusal(&error) { Err(error) } else { Ok(false) },
+        };
         let mut state = self.state.write();
         if state.take_terms(&asked, &brought.terms) {
             let cacheable = state.cacheable(&asked, &brought);

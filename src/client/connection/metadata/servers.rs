@@ -426,6 +426,18 @@ impl MetaServers {
         self.list.read().iter().filter(|s| s.node().is_some()).map(|s| s.lag()).min().unwrap_or_default()
     }
 
+    /// The shortest round trip of a connect. Unlike [`Self::lag`], it does not grow with a server's load.
+    pub(crate) fn distance(&self) -> Duration {
+        let list = self.list.read();
+        let channels = list.iter().flat_map(|server| &server.home.channels);
+        channels.filter(|channel| channel.is_connected()).map(Channel::round_trip).min().unwrap_or_default()
+    }
+
+    /// True if the program of some server does not know `level`.
+    pub(crate) fn any_lacks(&self, level: Level) -> bool {
+        self.list().iter().filter_map(|s| s.of_peer(Channel::peer_program)).any(|of| !of.levels.has(level))
+    }
+
     /// The current list of servers.
     pub(crate) fn list(&self) -> Arc<Vec<Arc<MetaServer>>> {
         self.list.read().clone()

@@ -2,16 +2,20 @@
 //!
 //! The servers take turns, except those that fail, decline, or answer much more slowly than another.
 //! Holds: a follower is asked only while the client's leases hold. What it does not answer goes to the
-//! leader. Not here: what is asked, and what becomes of the records (`records`).
+//! leader. A request leaves a silent server, but not a slow one.
+//! Not here: what is asked, and what becomes of the records (`records`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::super::link::Lately;
+use super::liveness::unless_silent;
 use super::servers::{MetaServer, MetaServers};
 use crate::net::Reply;
 use crate::runtime::{self, Instant};
@@ -29,6 +33,10 @@ const REST: Duration = Duration::from_secs(2);
 const RESTS_MAX: u32 = 15;
 /// A server that keeps declining misses twice as many turns each time, up to this number.
 const MISSED_MAX: u32 = 64;
+/// Longest wait for a server that shows signs of life, besides [`Sources::delay`].
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The same for a suspect server.
+const SUSPECT_PATIENCE: Duration = Duration::from_millis(50);
 
 /// What became of a question.
 #[derive(Clone, Copy, Debug)]
@@ -106,21 +114,44 @@ impl Turns {
 
 /// The servers as sources of records.
 #[derive(Debug, Default)]
-pub(crate) struct Sources(Mutex<Turns>);
+pub(crate) struct Sources {
+    turns: Mutex<Turns>,
+    answer_time: Lately,
+    /// Each request in flight has a clone.
+    asking: Arc<()>,
+}
 
 impl Sources {
-    /// Sends an encoded request for records. Each server that is asked has `patience` to answer, plus the lag
-    /// of its link.
+    /// How late an answer may be without surprise, because earlier ones were slow too.
+    pub(crate) fn delay(&self) -> Duration {
+        4 * self.answer_time.get().unwrap_or_default()
+    }
+
+    pub(crate) fn note_answer(&self, took: Duration) {
+        self.answer_time.note(took);
+    }
+
+    pub(crate) fn is_asking(&self) -> bool {
+        Arc::strong_count(&self.asking) > 1
+    }
+
+    /// Longest wait for one server. It leaves most of a call's time to the query that follows a failure.
+    pub(crate) fn patience(&self, servers: &MetaServers) -> Duration {
+        (PATIENCE + self.delay()).min(servers.patience() / 8).max(SUSPECT_PATIENCE)
+    }
+
+    /// Sends an encoded request for records. Calls `suspected` if a server is newly found to be silent.
     pub(crate) async fn ask(
         &self,
         servers: &MetaServers,
         meta: Vec<u8>,
         may_ask_follower: bool,
-        patience: Duration,
+        suspected: &(dyn Fn() + Sync),
     ) -> Result<Reply, RpcError> {
+        let _asking = self.asking.clone();
         let unfit = |error: crate::types::codec::CodecError| RpcError::Refused { reason: error.to_string() };
         let meta = servers.tokens.attach(meta).map_err(unfit)?;
-        let reply = self.ask_in_turn(servers, meta, may_ask_follower, patience).await?;
+        let reply = self.ask_in_turn(servers, meta, may_ask_follower, suspected).await?;
         servers.tokens.learn(&reply.payload).map_err(unfit)?;
         Ok(reply)
     }
@@ -130,21 +161,18 @@ impl Sources {
         servers: &MetaServers,
         meta: Vec<u8>,
         may_ask_follower: bool,
-        patience: Duration,
+        suspected: &(dyn Fn() + Sync),
     ) -> Result<Reply, RpcError> {
         let leader = servers.pick(servers.start_of_update(), 0);
         if may_ask_follower && let Some((node, server)) = self.pick(servers) {
             let began = runtime::now();
-            let reply = server
-                .channel()
-                .call(kind::LEASED, meta.clone(), Bytes::new(), patience + server.lag())
-                .await;
+            let reply = self.call(servers, &server, (kind::LEASED, meta.clone()), suspected).await;
             let outcome = match &reply {
                 Ok(reply) if reply.meta.is_empty() => Outcome::Declined,
                 Ok(_) => Outcome::Answered(began.elapsed()),
                 Err(_) => Outcome::Failed,
             };
-            self.0.lock().note(node, outcome, runtime::now());
+            self.turns.lock().note(node, outcome, runtime::now());
             match outcome {
                 Outcome::Answered(_) => return reply,
                 Outcome::Failed if Arc::ptr_eq(&server, &leader) => return reply,
@@ -153,11 +181,33 @@ impl Sources {
                 }
             }
         }
-        leader.channel().call(kind::META, meta, Bytes::new(), patience + leader.lag()).await
+        self.call(servers, &leader, (kind::META, meta), suspected).await
+    }
+
+    async fn call(
+        &self,
+        servers: &MetaServers,
+        server: &Arc<MetaServer>,
+        (kind, meta): (u16, Vec<u8>),
+        suspected: &(dyn Fn() + Sync),
+    ) -> Result<Reply, RpcError> {
+        let patience = if server.is_suspect() { SUSPECT_PATIENCE } else { self.patience(servers) };
+        let (channel, began, delay) = (server.channel(), runtime::now(), self.delay());
+        let mut call = pin!(channel.call(kind, meta, Bytes::new(), patience + server.lag()));
+        // Probes are requests too, so they begin only when an answer is slower than the last ones.
+        let early = if delay.is_zero() { None } else { runtime::timeout(delay, &mut call).await.ok() };
+        let reply = match early {
+            Some(reply) => reply,
+            None => unless_silent(servers, server, suspected, call).await,
+        };
+        if matches!(reply, Ok(_) | Err(RpcError::TimedOut { .. })) {
+            self.note_answer(began.elapsed());
+        }
+        reply
     }
 
     fn pick(&self, servers: &MetaServers) -> Option<(NodeId, Arc<MetaServer>)> {
-        let (list, mut turns) = (servers.list(), self.0.lock());
+        let (list, mut turns) = (servers.list(), self.turns.lock());
         // A writer mostly asks about what it is changing, and subleases would only delay its next update.
         if turns.chosen.is_none() && servers.has_updated_lately() {
             return None;
@@ -206,7 +256,7 @@ impl Sources {
                 io::Error::new(io::ErrorKind::InvalidInput, text)
             })
         };
-        *self.0.lock() = Turns { chosen: word.map(find).transpose()?, ..Turns::default() };
+        *self.turns.lock() = Turns { chosen: word.map(find).transpose()?, ..Turns::default() };
         Ok(())
     }
 }
