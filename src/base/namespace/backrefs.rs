@@ -7,11 +7,12 @@
 //! After an upgrade a crawl visits the dentries in the order of their keys.
 //! Holds: exactly the names that the crawl has passed have backrefs.
 
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use serde::{Deserialize, Serialize};
 
+use super::checker::{Checker, Ledger, hold};
+use super::lookup::inode_of;
 use super::policies::NO_DIR;
 use super::store::records::{Inode, Record, Slot, read, records};
 use super::store::view::{corrupt, page, scan};
@@ -204,48 +205,65 @@ pub(super) fn crawl(txn: &mut Txn<'_>) -> Result<(), ViewError> {
     }
 }
 
-/// A line for each backref that the dentries contradict.
-pub(super) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
-    let (crawl, mut surplus) =
-        (Crawl::of(view)?.unwrap_or_default(), BTreeMap::<(InodeId, Backref), i64>::new());
-    scan(view, &keys::all_dentries().until(&keys::dentry(crawl.0, crawl.1)), |key, slot| {
-        if let (Crawl(dir, cookie), Some(entry)) = (Crawl::at(key)?, Slot::decode(slot)?.entry) {
-            *surplus.entry((entry.inode, (dir, hint(cookie)))).or_default() -= 1;
+/// The names that an inode's own record promises, until the check has seen them.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Expected {
+    own: Option<Backref>,
+    parent: Option<InodeId>,
+}
+
+impl Expected {
+    pub(super) fn of(inode: &Inode) -> Self {
+        let own = inode.hint.map(|hint| (inode.parent, hint));
+        Self { own, parent: has_several(inode).then_some(inode.parent) }
+    }
+}
+
+/// Reports each backref that the dentries contradict.
+pub(super) struct Verifier<'c> {
+    check: &'c Checker<'c>,
+    crawl: Crawl,
+    surplus: Ledger<(InodeId, Backref), i64>,
+}
+
+impl<'c> Verifier<'c> {
+    pub(super) fn new(check: &'c Checker<'c>) -> Result<Self, ViewError> {
+        Ok(Self { check, crawl: Crawl::of(check.view)?.unwrap_or_default(), surplus: check.ledger() })
+    }
+
+    /// Counts a dentry of the inode `id`.
+    pub(super) fn name(
+        &mut self,
+        id: InodeId,
+        (dir, cookie): (InodeId, Cookie),
+        expected: &mut Expected,
+    ) -> Result<(), ViewError> {
+        let backref = (dir, hint(cookie));
+        expected.parent.take_if(|parent| *parent == dir);
+        if Crawl(dir, cookie) < self.crawl && expected.own.take_if(|own| *own == backref).is_none() {
+            self.surplus.add((id, backref), -1)?;
         }
-        Ok(ControlFlow::Continue(()))
-    })?;
-    let (mut linked, mut bad) = (Vec::new(), Vec::new());
-    scan(view, &keys::all_inodes(), |key, inode| {
-        let (id, inode) = (keys::subject(key).unwrap_or_default(), Inode::decode(inode)?);
-        if has_several(&inode) {
-            linked.push(id);
-            let is_there =
-                surplus.range((id, (inode.parent, 0))..=(id, (inode.parent, u16::MAX))).next().is_some();
-            bad.extend(
-                (crawl == Crawl::DONE && !is_there).then(|| format!("inode {id} has no name in its parent")),
-            );
-        }
-        if let Some(hint) = inode.hint {
-            *surplus.entry((id, (inode.parent, hint))).or_default() += 1;
-        }
-        Ok(ControlFlow::Continue(()))
-    })?;
-    scan(view, &keys::Range::prefix(&[keys::BACKREF]), |key, count| {
-        let id = InodeId(keys::first(key).unwrap_or_default());
-        bad.extend(
-            linked
-                .binary_search(&id)
-                .is_err()
-                .then(|| format!("inode {id} is in the table of further names")),
-        );
-        *surplus.entry((id, backref_in(key)?)).or_default() += i64::from(NameCount::decode(count)?.0);
-        Ok(ControlFlow::Continue(()))
-    })?;
-    surplus.retain(|_, surplus| *surplus != 0);
-    bad.extend(
-        surplus
-            .iter()
-            .map(|((id, (dir, _)), by)| format!("inode {id} miscounts its names in directory {dir} by {by}")),
-    );
-    Ok(bad)
+        Ok(())
+    }
+
+    /// Takes what is still expected after all dentries of an inode.
+    pub(super) fn unmet(&mut self, id: InodeId, expected: Expected) -> Result<(), ViewError> {
+        let is_in_parent = expected.parent.is_none() || self.crawl != Crawl::DONE;
+        hold!(self.check, is_in_parent, "inode {id} has no name in its parent");
+        expected.own.map_or(Ok(()), |own| self.surplus.add((id, own), 1))
+    }
+
+    pub(super) fn finish(self) -> Result<(), ViewError> {
+        let Self { check, mut surplus, .. } = self;
+        check.each(&keys::Range::prefix(&[keys::BACKREF]), |key, count| {
+            let id = InodeId(keys::first(key).unwrap_or_default());
+            let is_linked = inode_of(check.view, id)?.as_ref().is_some_and(has_several);
+            hold!(check, is_linked, "inode {id} is in the table of further names");
+            surplus.add((id, backref_in(key)?), NameCount::decode(count)?.0.into())
+        })?;
+        surplus.unbalanced(|(id, (dir, _)), by| {
+            check.report(format_args!("inode {id} miscounts its names in directory {dir} by {by}"));
+            Ok(())
+        })
+    }
 }

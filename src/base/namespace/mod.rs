@@ -11,6 +11,7 @@ mod audit;
 mod backrefs;
 mod backups;
 mod check;
+mod checker;
 #[doc(hidden)]
 pub mod clients;
 mod command;
@@ -67,6 +68,8 @@ pub use apply::apply;
 #[doc(hidden)]
 pub use backups::{Backups, Completed};
 pub use check::check;
+#[doc(hidden)]
+pub use check::check_with;
 pub use command::{BackupStep, Command, Op, Reply};
 pub use confinement::{Verdict, delegations_on_the_way, judge, told_by_answer, told_by_update};
 #[doc(hidden)]

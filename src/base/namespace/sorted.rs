@@ -9,14 +9,11 @@
 //! and `dentry` keeps the records true from the first step on.
 //! Holds: each sorted name has its dentry, and each dentry up to the progress has its sorted name.
 
-use std::collections::BTreeMap;
-use std::ops::ControlFlow;
-
 use serde::{Deserialize, Serialize};
 
+use super::checker::{Checker, hold};
 use super::store::keys;
 use super::store::records::{Entry, Record, Slot, read, records};
-use super::store::view::scan;
 use super::{View, ViewError};
 use crate::types::{Cookie, FileKind, InodeId, Name};
 
@@ -52,30 +49,31 @@ pub(super) fn key(dir: InodeId, entry: &Entry) -> Vec<u8> {
     keys::sorted(dir, &form(&entry.name, entry.kind))
 }
 
-/// A line for each violation of what this module holds.
-pub(super) fn check(view: &dyn View) -> Result<Vec<String>, ViewError> {
-    let (mut dirs, mut names, mut bad) = (Vec::new(), BTreeMap::new(), Vec::new());
-    scan(view, &keys::all_sorted(), |key, value| {
-        match keys::first(key).filter(|_| key.len() == 9) {
-            Some(dir) => dirs.push((InodeId(dir), Progress::decode(value)?)),
-            None => drop(names.insert(key.to_vec(), Target::decode(value)?.0)),
-        }
-        Ok(ControlFlow::Continue(()))
+/// Reports each violation of what this module holds.
+pub(super) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
+    let dir_in = |key: &[u8]| keys::first(key).filter(|_| key.len() == 9).map(InodeId);
+    let mut names = check.sorter();
+    check.each(&keys::all_sorted(), |at, value| {
+        let Some(dir) = dir_in(at) else { return Ok(()) };
+        let Progress(until) = Progress::decode(value)?;
+        hold!(check, check.view.get(&keys::inode(dir))?.is_some(), "directory {dir} is sorted, but missing");
+        check.each(&keys::dentries(dir), |at, value| {
+            let Some(entry) = Slot::decode(value)?.entry else { return Ok(()) };
+            Ok(names.push(key(dir, &entry), (entry.inode, keys::second(at) <= Some(until.0)))?)
+        })
     })?;
-    for (dir, Progress(until)) in dirs {
-        if view.get(&keys::inode(dir))?.is_none() {
-            bad.push(format!("directory {dir} is sorted, but missing"));
-        }
-        scan(view, &keys::dentries(dir), |at, value| {
-            if let Some(entry) = Slot::decode(value)?.entry {
-                let is_due = keys::second(at) <= Some(until.0);
-                if names.remove(&key(dir, &entry)).map_or(is_due, |inode| inode != entry.inode) {
-                    bad.push(format!("dentry {dir}/{} is not among the sorted names", entry.name));
-                }
+    check.join(names, &keys::all_sorted(), |at, dentry, stored| {
+        let target =
+            stored.filter(|_| dir_in(at).is_none()).map(|value| Target::decode(value)).transpose()?;
+        match dentry {
+            Some((inode, is_due)) if target.map_or(is_due, |target| target.0 != inode) => {
+                let (dir, name) = (keys::first(at).unwrap_or_default(), String::from_utf8_lossy(&at[9..]));
+                let name = name.trim_end_matches('/').escape_debug();
+                check.report(format_args!("dentry {dir}/{name} is not among the sorted names"));
             }
-            Ok(ControlFlow::Continue(()))
-        })?;
-    }
-    bad.extend(names.keys().map(|key| format!("the sorted name {} has no dentry", key.escape_ascii())));
-    Ok(bad)
+            Some(_) => {}
+            None => hold!(check, target.is_none(), "the sorted name {} has no dentry", at.escape_ascii()),
+        }
+        Ok(())
+    })
 }

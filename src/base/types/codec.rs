@@ -45,6 +45,12 @@ pub fn encode_into<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), Cod
     options().serialize_into(out, value).map_err(error::<T>("encode"))
 }
 
+/// The number of bytes of `value`.
+pub(super) fn encoded_len<T: Serialize>(value: &T) -> Result<usize, CodecError> {
+    let len = options().serialized_size(value).map_err(error::<T>("encode"))?;
+    Ok(usize::try_from(len).unwrap_or(usize::MAX))
+}
+
 /// The value in `bytes`, which must contain nothing else.
 ///
 /// # Errors

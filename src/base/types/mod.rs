@@ -42,6 +42,8 @@ mod resend;
 pub mod sessions;
 mod shard;
 pub mod snapshots;
+#[doc(hidden)]
+pub mod sorter;
 pub mod space;
 mod state_hash;
 #[doc(hidden)]

@@ -1,13 +1,12 @@
 //! Checks the tables of snapshots, for `check` and before a restore.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::ControlFlow;
 
+use super::super::ViewError;
 use super::super::backrefs::{self, NameCount};
+use super::super::checker::{Checker, hold};
 use super::super::store::keys::{self, Range};
 use super::super::store::records::{Inode, Record, Slot};
-use super::super::store::view::scan;
-use super::super::{View, ViewError};
 use super::records::{
     ENTRY, Era, HEAD, Head, List, OLD, Old, REBUILDS, REMOVED, Rebuilds, SCHEDULE, SNAPSHOT, STATE, Settings,
     State, TIES, Ties, old_key, saved_for, snapshot_key, split_old, wrong,
@@ -44,35 +43,31 @@ pub(crate) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
     if fits { Ok(()) } else { Err(wrong(key)) }
 }
 
-/// The block of each old extent.
-pub(crate) fn old_blocks(view: &dyn View) -> Result<Vec<BlockRef>, ViewError> {
-    let mut blocks = Vec::new();
-    scan(view, &Range::prefix(&[OLD, keys::EXTENT]), |key, value| {
-        blocks.extend(Old::decode(value)?.contents(&split_old(key)?.0)?.1);
-        Ok(ControlFlow::Continue(()))
-    })?;
-    Ok(blocks)
+/// Visits the block of each old extent.
+pub(crate) fn old_blocks(
+    check: &Checker<'_>,
+    mut visit: impl FnMut(BlockRef) -> Result<(), ViewError>,
+) -> Result<(), ViewError> {
+    check.each(&Range::prefix(&[OLD, keys::EXTENT]), |key, value| {
+        Old::decode(value)?.contents(&split_old(key)?.0)?.1.map_or(Ok(()), &mut visit)
+    })
 }
 
-/// A line for each contradiction among snapshots, lists and old records.
-pub(crate) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
-    let (state, mut bad) = (State::of(view)?, Vec::new());
-    let (mut lists, mut heads, mut entries) = (BTreeSet::new(), BTreeMap::new(), BTreeMap::new());
+/// Reports each contradiction among snapshots, lists and old records. The number of snapshots has a limit, so
+/// the heads of their lists are kept in memory.
+pub(crate) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
+    let state = State::of(check.view)?;
+    let (mut lists, mut heads, mut entries) = (BTreeSet::new(), BTreeMap::new(), check.sorter());
     let mut counted = BTreeMap::<List, (u64, u64)>::new();
-    scan(view, &Range { from: vec![SNAPSHOT], to: vec![SCHEDULE + 1] }, |key, value| {
+    check.each(&Range { from: vec![SNAPSHOT], to: vec![SCHEDULE + 1] }, |key, value| {
         validate(key, value)?;
         match key[0] {
             SNAPSHOT => lists.extend(List::both(&Snapshot::decode(value)?)),
             HEAD => heads.extend([(List::split(key)?.0, Head::decode(value)?)]),
-            ENTRY => entries.extend([(key.to_vec(), Era::decode(value)?.0)]),
             OLD => {
                 let ((of, era), old) = (split_old(key)?, Old::decode(value)?);
                 for list in &old.lists {
-                    if entries.remove(&list.entry(&of)) != Some(era)
-                        || !(list.number..=state.era).contains(&era)
-                    {
-                        bad.push(format!("the old record {key:02x?} has no fitting entry in {list:?}"));
-                    }
+                    entries.push(list.entry(&of), era)?;
                     let sums = counted.entry(*list).or_default();
                     *sums = (sums.0 + 1, sums.1.saturating_add(old.contents(&of)?.0));
                 }
@@ -80,27 +75,33 @@ pub(crate) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
             REMOVED => _ = counted.remove(&List::decode(value)?),
             _ => {}
         }
-        Ok(ControlFlow::Continue(()))
+        Ok(())
     })?;
-    if !heads.keys().eq(&lists) || lists.len() != 2 * state.count as usize {
-        bad.push(format!(
-            "{} snapshots are counted, but {} exist, with {} lists",
-            state.count,
-            lists.len() / 2,
-            heads.len()
-        ));
-    }
+    check.join(entries, &Range::prefix(&[ENTRY]), |key, era, stored| {
+        let Some(era) = era else {
+            check.report(format_args!("the entry {key:02x?} has no old record"));
+            return Ok(());
+        };
+        let ((list, of), stored) = (List::split(key)?, stored.map(|era| Era::decode(era)).transpose()?);
+        let fits = stored == Some(Era(era)) && (list.number..=state.era).contains(&era);
+        hold!(check, fits, "the old record {:02x?} has no fitting entry in {list:?}", old_key(of, era));
+        Ok(())
+    })?;
+    hold!(
+        check,
+        heads.keys().eq(&lists) && lists.len() == 2 * state.count as usize,
+        "{} snapshots are counted, but {} exist, with {} lists",
+        state.count,
+        lists.len() / 2,
+        heads.len()
+    );
     for (list, Head { entry_count, bytes, .. }) in heads {
         let found = counted.remove(&list).unwrap_or_default();
-        if found != (entry_count, bytes) {
-            bad.push(format!("{list:?} counts {entry_count} entries and {bytes} bytes, but has {found:?}"));
-        }
+        let is_exact = found == (entry_count, bytes);
+        hold!(check, is_exact, "{list:?} counts {entry_count} entries and {bytes} bytes, but has {found:?}");
     }
-    bad.extend(
-        counted
-            .iter()
-            .map(|(list, sums)| format!("snapshot {} is gone, but keeps {} records", list.number, sums.0)),
-    );
-    bad.extend(entries.keys().map(|key| format!("the entry {key:02x?} has no old record")));
-    Ok(bad)
+    for (list, (count, _)) in counted {
+        check.report(format_args!("snapshot {} is gone, but keeps {count} records", list.number));
+    }
+    Ok(())
 }

@@ -1,157 +1,184 @@
 //! The invariants of sums, reservations and the trash, for `check`.
 
 use std::collections::BTreeMap;
-use std::ops::ControlFlow;
 
+use super::super::checker::{Checker, hold};
 use super::super::lookup::inode_of;
-use super::super::store::keys;
+use super::super::store::keys::{self, Range};
 use super::super::store::records::{Inode, Record};
-use super::super::store::view::scan;
-use super::super::{Txn, View, ViewError, backrefs};
+use super::super::{ViewError, backrefs};
 use super::attributes;
-use super::charges::Charge;
+use super::charges::{Charge, place};
 use super::records::{
     self, Attributes, Expiry, Item, Loose, Reservation, Reserved, Rule, State, Sums, TrashedInode,
     account_in, expiry_key, item_key, last,
 };
-use super::sums::Moves;
 use crate::types::space::{Account, Amount, Limit};
 use crate::types::{InodeId, SessionId};
 
-/// Returns one line for each violation. The directories must form a tree.
-pub(crate) fn verify(view: &dyn View) -> Result<Vec<String>, ViewError> {
-    let (state, mut bad) = (State::of(view)?, Vec::new());
-    sums(view, &state, &mut bad)?;
-    shares(view, &mut bad)?;
-    reservations(view, &mut bad)?;
-    settings(view, &state, &mut bad)?;
-    trash(view, &state, &mut bad)?;
-    Ok(bad)
+/// Reports each violation.
+pub(crate) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
+    let state = State::of(check.view)?;
+    sums(check, &state)?;
+    shares(check)?;
+    reservations(check)?;
+    settings(check, &state)?;
+    trash(check, &state)
 }
 
-fn all<T: Record>(view: &dyn View, table: &[u8]) -> Result<Vec<(Vec<u8>, T)>, ViewError> {
-    records::page(view, table, None, usize::MAX)
+fn each<T: Record>(
+    check: &Checker<'_>,
+    table: &[u8],
+    mut visit: impl FnMut(&[u8], T) -> Result<(), ViewError>,
+) -> Result<(), ViewError> {
+    check.each(&Range::prefix(table), |key, value| visit(key, T::decode(value)?))
 }
 
-fn sums(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), ViewError> {
-    let (mut txn, mut moves) = (Txn::new(view), Moves::default());
-    scan(view, &keys::all_inodes().until(&keys::inode(state.counted_below)), |key, value| {
-        moves.count(&mut txn, InodeId(last(key)?), &Inode::decode(value)?).map(ControlFlow::Continue)
+/// The sums of a directory must be the charges of its own entries, plus the stored sums of its
+/// subdirectories. If that holds everywhere in a tree, all sums are right, and no way to the root is walked.
+fn sums(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
+    let (view, mut lack) = (check.view, check.ledger::<Account, Sums>());
+    let report = |account, rest: Sums| {
+        hold!(check, rest == Sums::default(), "the sums of {account:?} lack {rest:?}");
+        Ok(())
+    };
+    check.each(&keys::all_inodes().until(&keys::inode(state.counted_below)), |key, value| {
+        let charge = Charge::stored(view, InodeId(last(key)?), Inode::decode(value)?)?;
+        let Some(Charge { dir, owner: (uid, gid), sums }) = charge else { return Ok(()) };
+        let mut accounts = [Account::User(uid), Account::Group(gid)].into_iter().chain(dir.map(Account::Dir));
+        accounts.try_for_each(|account| lack.add(account, sums))
     })?;
-    for (key, stored) in all::<Sums>(view, records::SUMS)? {
-        *moves.sums.entry(account_in(&key)?).or_default() += -stored;
-    }
-    let wrong = moves.sums.iter().filter(|(_, rest)| **rest != Sums::default());
-    bad.extend(wrong.map(|(account, rest)| format!("the sums of {account:?} lack {rest:?}")));
-    for (key, _) in all::<Loose>(view, records::LOOSE)? {
-        let id = InodeId(last(&key)?);
-        if inode_of(view, id)?.is_none_or(|inode| inode.nlink > 0) {
-            bad.push(format!("inode {id} counts as a file without a name, but is none"));
+    each(check, records::SUMS, |key, stored: Sums| {
+        let account = account_in(key)?;
+        if let Account::Dir(id) = account {
+            let Some(dir) = inode_of(view, id)? else { return report(account, -stored) };
+            place(id, &dir).map_or(Ok(()), |parent| lack.add(Account::Dir(parent), stored))?;
         }
-    }
-    Ok(())
+        lack.add(account, -stored)
+    })?;
+    lack.unbalanced(|account, rest| match account {
+        // An open file may outlive the directory in which it has counted.
+        Account::Dir(id) if inode_of(view, id)?.is_none() => Ok(()),
+        _ => report(account, rest),
+    })?;
+    each(check, records::LOOSE, |key, _: Loose| {
+        let id = InodeId(last(key)?);
+        let is_loose = inode_of(view, id)?.is_some_and(|inode| inode.nlink == 0);
+        hold!(check, is_loose, "inode {id} counts as a file without a name, but is none");
+        Ok(())
+    })
 }
 
-fn shares(view: &dyn View, bad: &mut Vec<String>) -> Result<(), ViewError> {
-    let mut linked = BTreeMap::<u64, Sums>::new();
-    for (key, link_charge) in all::<Sums>(view, records::LINK_CHARGE)? {
-        let id = InodeId(keys::first(&key[1..]).unwrap_or_default());
+fn shares(check: &Checker<'_>) -> Result<(), ViewError> {
+    let (view, mut linked) = (check.view, check.ledger::<u64, Sums>());
+    each(check, records::LINK_CHARGE, |key, link_charge: Sums| {
+        let (id, dir) = (InodeId(keys::first(&key[1..]).unwrap_or_default()), last(key)?);
         let file = inode_of(view, id)?.filter(backrefs::has_several);
         let charge = file.map(|file| Charge::stored(view, id, file)).transpose()?.flatten();
-        if charge.map(|charge| charge.sums) != Some(link_charge) {
-            bad.push(format!("inode {id} has a wrong link charge in the quota of directory {}", last(&key)?));
-        }
-        *linked.entry(last(&key)?).or_default() += link_charge;
-    }
-    for (key, stored) in all::<Sums>(view, records::LINKED)? {
-        *linked.entry(last(&key)?).or_default() += -stored;
-    }
-    linked.retain(|_, rest| *rest != Sums::default());
-    bad.extend(linked.iter().map(|(dir, rest)| format!("the linked sums of directory {dir} lack {rest:?}")));
-    for (key, Attributes(counted)) in all(view, records::ATTRIBUTES)? {
-        let id = InodeId(last(&key)?);
-        if attributes::excess(view, id)? != counted {
-            bad.push(format!("inode {id} miscounts its extended attributes"));
-        }
-    }
-    Ok(())
+        let is_right = charge.map(|charge| charge.sums) == Some(link_charge);
+        hold!(check, is_right, "inode {id} has a wrong link charge in the quota of directory {dir}");
+        linked.add(dir, link_charge)
+    })?;
+    each(check, records::LINKED, |key, stored: Sums| linked.add(last(key)?, -stored))?;
+    linked.unbalanced(|dir, rest| {
+        check.report(format_args!("the linked sums of directory {dir} lack {rest:?}"));
+        Ok(())
+    })?;
+    each(check, records::ATTRIBUTES, |key, Attributes(counted)| {
+        let id = InodeId(last(key)?);
+        hold!(
+            check,
+            attributes::excess(view, id)? == counted,
+            "inode {id} miscounts its extended attributes"
+        );
+        Ok(())
+    })
 }
 
-fn reservations(view: &dyn View, bad: &mut Vec<String>) -> Result<(), ViewError> {
+/// Reservations grow with the clients and not with the files, so they are added up in memory.
+fn reservations(check: &Checker<'_>) -> Result<(), ViewError> {
     let mut reserved = BTreeMap::<Account, [Amount; 2]>::new();
-    for (key, reservation) in all::<Reservation>(view, records::RESERVATION)? {
-        let session = SessionId(keys::first(&key).unwrap_or_default());
-        if view.get(&keys::session(session))?.is_none() {
-            bad.push(format!("session {session} has ended, but still has a reservation"));
-        }
+    each(check, records::RESERVATION, |key, reservation: Reservation| {
+        let session = SessionId(keys::first(key).unwrap_or_default());
+        let is_open = check.view.get(&keys::session(session))?.is_some();
+        hold!(check, is_open, "session {session} has ended, but still has a reservation");
         for account in reservation.accounts {
             let [sum, _] = reserved.entry(account).or_default();
             sum.bytes = sum.bytes.saturating_add(reservation.amount.bytes);
             sum.inodes = sum.inodes.saturating_add(reservation.amount.inodes);
         }
+        Ok(())
+    })?;
+    each(check, records::RESERVED, |key, stored: Reserved| {
+        reserved.entry(account_in(key)?).or_default()[1] = stored.amount;
+        Ok(())
+    })?;
+    for (account, [sum, stored]) in reserved {
+        hold!(check, sum == stored, "{account:?} has reserved {sum:?}, but counts {stored:?}");
     }
-    for (key, stored) in all::<Reserved>(view, records::RESERVED)? {
-        reserved.entry(account_in(&key)?).or_default()[1] = stored.amount;
-    }
-    let wrong = reserved.iter().filter(|(_, [sum, stored])| sum != stored);
-    bad.extend(
-        wrong.map(|(account, [sum, stored])| {
-            format!("{account:?} has reserved {sum:?}, but counts {stored:?}")
-        }),
-    );
     Ok(())
 }
 
-fn settings(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), ViewError> {
-    let (mut dirs, mut counts) = (Vec::new(), [0; 3]);
-    for (key, _) in all::<Limit>(view, records::LIMIT)? {
-        if let Account::Dir(dir) = account_in(&key)? {
-            dirs.push(dir);
+fn settings(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
+    let governed = |dir: InodeId| -> Result<(), ViewError> {
+        let is_dir = inode_of(check.view, dir)?.is_some_and(|inode| inode.is_dir());
+        hold!(check, is_dir, "inode {dir} has a quota or a trash, but is no directory");
+        Ok(())
+    };
+    let mut counts = [0; 3];
+    each(check, records::LIMIT, |key, _: Limit| {
+        if let Account::Dir(dir) = account_in(key)? {
             counts[0] += 1;
-        } else {
-            counts[1] += 1;
+            return governed(dir);
         }
-    }
-    for (key, _) in all::<Rule>(view, records::RULE)? {
-        dirs.push(InodeId(last(&key)?));
+        counts[1] += 1;
+        Ok(())
+    })?;
+    each(check, records::RULE, |key, _: Rule| {
         counts[2] += 1;
-    }
-    if counts != [state.dir_limit_count, state.owner_limit_count, state.rule_count] {
-        bad.push(format!("there are {counts:?} quotas and rules of the trash, which contradicts {state:?}"));
-    }
-    for dir in dirs {
-        if !inode_of(view, dir)?.is_some_and(|inode| inode.is_dir()) {
-            bad.push(format!("inode {dir} has a quota or a trash, but is no directory"));
-        }
-    }
+        governed(InodeId(last(key)?))
+    })?;
+    let is_exact = counts == [state.dir_limit_count, state.owner_limit_count, state.rule_count];
+    hold!(check, is_exact, "there are {counts:?} quotas and rules of the trash, which contradicts {state:?}");
     Ok(())
 }
 
-fn trash(view: &dyn View, state: &State, bad: &mut Vec<String>) -> Result<(), ViewError> {
-    let mut index = BTreeMap::from_iter(all::<Expiry>(view, records::EXPIRY)?);
-    let (mut counts, mut bytes) = (BTreeMap::<InodeId, u64>::new(), 0_u64);
-    for (key, item) in all::<Item>(view, records::ITEM)? {
-        *counts.entry(item.inode).or_default() += 1;
-        let expiry = Expiry { due_ms: item.due_ms, item: item.id };
-        if index.remove(&expiry_key(&item)) != Some(expiry) || key != item_key(item.id) {
-            bad.push(format!("inode {} is in the trash, but never expires", item.inode));
+fn trash(check: &Checker<'_>, state: &State) -> Result<(), ViewError> {
+    let (mut expiries, mut surplus) = (check.sorter(), check.ledger::<InodeId, i128>());
+    let (mut inodes, mut bytes) = (0, 0_u64);
+    each(check, records::ITEM, |key, item: Item| {
+        inodes += 1;
+        let expiry = (key == item_key(item.id)).then_some(Expiry { due_ms: item.due_ms, item: item.id });
+        expiries.push(expiry_key(&item), (item.inode, expiry))?;
+        surplus.add(item.inode, 1)
+    })?;
+    check.join(expiries, &Range::prefix(records::EXPIRY), |key, item, stored| {
+        let stored = stored.map(|value| Expiry::decode(value)).transpose()?;
+        match item {
+            Some((_, expiry @ Some(_))) if expiry == stored => {}
+            Some((id, _)) => check.report(format_args!("inode {id} is in the trash, but never expires")),
+            None => check.report(format_args!("the expiry {key:02x?} belongs to nothing in the trash")),
         }
-    }
-    let inodes: u64 = counts.values().sum();
-    for (key, kept) in all::<TrashedInode>(view, records::TRASHED_INODE)? {
-        let id = InodeId(last(&key)?);
+        Ok(())
+    })?;
+    each(check, records::TRASHED_INODE, |key, kept: TrashedInode| {
+        let id = InodeId(last(key)?);
         bytes = bytes.wrapping_add(kept.bytes);
-        if inode_of(view, id)?.is_none_or(|inode| inode.nlink > 0 && (inode.is_dir() || kept.bytes > 0)) {
-            bad.push(format!("inode {id} is in the trash, but is missing or has a name"));
+        let fits = |inode: Inode| inode.nlink == 0 || (!inode.is_dir() && kept.bytes == 0);
+        let is_there = inode_of(check.view, id)?.is_some_and(fits);
+        hold!(check, is_there, "inode {id} is in the trash, but is missing or has a name");
+        // A record without items is wrong too, so it must not balance.
+        surplus.add(id, if kept.item_count == 0 { 1 } else { -i128::from(kept.item_count) })
+    })?;
+    surplus.unbalanced(|id, _| {
+        if records::is_in_trash(check.view, id)? {
+            check.report(format_args!("inode {id} miscounts its items in the trash"));
+        } else {
+            check.report(format_args!("inode {id} is in the trash, but is not kept"));
         }
-        if counts.remove(&id) != Some(kept.item_count) {
-            bad.push(format!("inode {id} miscounts its items in the trash"));
-        }
-    }
-    bad.extend(counts.keys().map(|id| format!("inode {id} is in the trash, but is not kept")));
-    bad.extend(index.keys().map(|key| format!("the expiry {key:02x?} belongs to nothing in the trash")));
-    if (inodes, bytes) != (state.trash.inodes, state.trash.bytes) {
-        bad.push(format!("the trash has {inodes} inodes and {bytes} bytes, but counts {:?}", state.trash));
-    }
+        Ok(())
+    })?;
+    let is_exact = (inodes, bytes) == (state.trash.inodes, state.trash.bytes);
+    hold!(check, is_exact, "the trash has {inodes} inodes and {bytes} bytes, but counts {:?}", state.trash);
     Ok(())
 }

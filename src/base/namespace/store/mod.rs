@@ -4,5 +4,6 @@ pub(super) mod key;
 pub(super) mod keys;
 pub(super) mod level_record;
 pub(super) mod memory;
+pub(super) mod read_ahead;
 pub(super) mod records;
 pub(super) mod view;
