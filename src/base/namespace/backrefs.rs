@@ -267,3 +267,49 @@ impl<'c> Verifier<'c> {
         })
     }
 }
+
+#[cfg(test)]
+pub(super) fn former(view: &dyn View) -> Result<Vec<String>, ViewError> {
+    let (crawl, mut surplus) =
+        (Crawl::of(view)?.unwrap_or_default(), std::collections::BTreeMap::<(InodeId, Backref), i64>::new());
+    scan(view, &keys::all_dentries().until(&keys::dentry(crawl.0, crawl.1)), |key, slot| {
+        if let (Crawl(dir, cookie), Some(entry)) = (Crawl::at(key)?, Slot::decode(slot)?.entry) {
+            *surplus.entry((entry.inode, (dir, hint(cookie)))).or_default() -= 1;
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    let (mut linked, mut bad) = (Vec::new(), Vec::new());
+    scan(view, &keys::all_inodes(), |key, inode| {
+        let (id, inode) = (keys::subject(key).unwrap_or_default(), Inode::decode(inode)?);
+        if has_several(&inode) {
+            linked.push(id);
+            let is_there =
+                surplus.range((id, (inode.parent, 0))..=(id, (inode.parent, u16::MAX))).next().is_some();
+            bad.extend(
+                (crawl == Crawl::DONE && !is_there).then(|| format!("inode {id} has no name in its parent")),
+            );
+        }
+        if let Some(hint) = inode.hint {
+            *surplus.entry((id, (inode.parent, hint))).or_default() += 1;
+        }
+        Ok(ControlFlow::Continue(()))
+    })?;
+    scan(view, &keys::Range::prefix(&[keys::BACKREF]), |key, count| {
+        let id = InodeId(keys::first(key).unwrap_or_default());
+        bad.extend(
+            linked
+                .binary_search(&id)
+                .is_err()
+                .then(|| format!("inode {id} is in the table of further names")),
+        );
+        *surplus.entry((id, backref_in(key)?)).or_default() += i64::from(NameCount::decode(count)?.0);
+        Ok(ControlFlow::Continue(()))
+    })?;
+    surplus.retain(|_, surplus| *surplus != 0);
+    bad.extend(
+        surplus
+            .iter()
+            .map(|((id, (dir, _)), by)| format!("inode {id} miscounts its names in directory {dir} by {by}")),
+    );
+    Ok(bad)
+}

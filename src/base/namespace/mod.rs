@@ -24,6 +24,8 @@ mod extents;
 #[doc(hidden)]
 pub mod feed;
 #[cfg(test)]
+mod former;
+#[cfg(test)]
 mod golden;
 mod holdings;
 mod inspect;
