@@ -189,6 +189,19 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     /// Any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
+    /// Gives a short, durable file that never changes the new name `to` as well: by a hard link if possible,
+    /// and else by a copy. The name is not durable.
+    ///
+    /// # Errors
+    /// Any I/O error.
+    #[doc(hidden)]
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        if self.is_the_systems() && std::fs::hard_link(from, to).is_ok() {
+            return Ok(());
+        }
+        self.replace(to, &to.with_extension("tmp"), &self.read(from)?)
+    }
+
     /// Removes a name. A crash may bring it back until its directory is synced.
     ///
     /// # Errors
