@@ -197,8 +197,8 @@ pub struct MetaLimits {
     pub keep_entries: u64,
     /// The maximum size of the log on disk; on a small disk, the limit is an eighth of that disk. If the log
     /// is larger, the server removes the entries that a snapshot covers. If that is not enough, it builds a
-    /// snapshot at once. An entry has at most 512 KiB. Under load, most have 5 to 50 KiB. Above 256 MiB, a
-    /// log is also cut when it is two and a half times as large as the snapshot.
+    /// snapshot at once. An entry has at most 512 KiB. Under load, most have 5 to 50 KiB. From format level 6
+    /// on, a log is also cut to about 64 MiB, and to less at rest.
     pub log_bytes: u64,
 }
 

@@ -102,6 +102,13 @@ impl Room {
     }
 }
 
+/// The messages that bring a follower to a checkpoint. They depend on what the follower has.
+#[doc(hidden)]
+pub trait Difference: Send {
+    /// The next message, given the answer to the last one. `None` once the follower has everything.
+    fn next(&mut self, answer: &[u8]) -> Result<Option<Bytes>, StoreError>;
+}
+
 /// The replicated state machine as consensus sees it. All methods may block on the disk: `raft` calls the
 /// slow ones (`build_snapshot`, `install_snapshot`) from a blocking thread.
 pub trait Machine: Send + Sync + 'static {
@@ -163,6 +170,44 @@ pub trait Machine: Send + Sync + 'static {
     /// # Errors
     /// When the directory cannot be written.
     fn incoming_path(&self, id: &str) -> Result<PathBuf, StoreError>;
+
+    /// True if new snapshots are checkpoints, which cost only what has changed.
+    #[doc(hidden)]
+    fn has_checkpoints(&self) -> Result<bool, StoreError> {
+        Ok(false)
+    }
+
+    /// Says whether the files of checkpoints must be stored twice, because no leader could replace them.
+    #[doc(hidden)]
+    fn set_mirrored(&self, _is_mirrored: bool) {}
+
+    /// Verifies files after a failed read, and frees the space of outdated records. Called every few seconds.
+    #[doc(hidden)]
+    fn tend(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
+    /// The messages for sending snapshot `id`. `None` if the file at `path` is to be sent as it is.
+    #[doc(hidden)]
+    fn difference(
+        &self,
+        _id: &str,
+        _path: &std::path::Path,
+    ) -> Result<Option<Box<dyn Difference>>, StoreError> {
+        Ok(None)
+    }
+
+    /// Answers a message of the leader's [`Difference`]. The state does not change.
+    #[doc(hidden)]
+    fn receive(&self, id: &str, _message: Bytes) -> Result<Vec<u8>, StoreError> {
+        Err(StoreError::new(format!("receiving snapshot {id:?}"), "this state has no checkpoints"))
+    }
+
+    /// The file to install, if snapshot `id` has come through [`Machine::receive`].
+    #[doc(hidden)]
+    fn received(&self, _id: &str) -> Result<Option<PathBuf>, StoreError> {
+        Ok(None)
+    }
 
     /// Keeps a copy of the state for an operator, because a leader's snapshot is about to replace it.
     ///

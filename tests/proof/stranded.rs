@@ -70,7 +70,8 @@ fn with_suffix(dir: &Path, suffix: &str) -> Vec<PathBuf> {
 
 fn damage(path: &Path) {
     let mut bytes = fs::read(path).unwrap();
-    bytes[200] ^= 1;
+    let at = 200.min(bytes.len() - 1);
+    bytes[at] ^= 1;
     fs::write(path, bytes).unwrap();
 }
 
@@ -94,7 +95,7 @@ async fn with_purged_log() -> (Cluster, PathBuf) {
     let (mut cluster, dir) = alone(Shape::default().with_snapshots(100, 1)).await;
     for count in 1..=2 {
         mkdirs(&cluster, &format!("more{count}"), 105).await;
-        let are_there = || with_suffix(&dir.join("state/snapshots"), "snap").len() >= count;
+        let are_there = || cluster.nodes[0].log_text().matches("snapshot built").count() >= count;
         until("a snapshot", async || are_there().then_some(()).ok_or("none".into())).await;
     }
     mkdirs(&cluster, "last", 5).await;
@@ -155,6 +156,18 @@ async fn a_damaged_snapshot_is_replaced_before_the_view_is_lost() {
     cluster.kill_all();
     distrust_view(&dir);
     starts_whole(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_table_is_mended_from_its_mirror() {
+    let (mut cluster, dir) = with_purged_log().await;
+    let table = with_suffix(&dir.join("state/tables"), "table").remove(0);
+    damage(&table);
+    let damaged = fs::read(&table).ok();
+    assert!(!dump(&cluster, 0).contains("may be missing"));
+    starts_whole(&mut cluster).await;
+    let is_mended = || fs::read(&table).ok() != damaged;
+    until("a whole table", async || is_mended().then_some(()).ok_or("none".into())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -93,7 +93,7 @@ impl RaftConfig {
             log_keep: 20_000,
             log_len_max: 4 << 30,
             cache_len: Self::CACHE_LEN,
-            segment_len: 64 << 20,
+            segment_len: 8 << 20,
         }
     }
 

@@ -6,7 +6,8 @@
 //! before it builds a snapshot, and the status shows the room.
 //!
 //! Holds: a log longer than [`super::RaftConfig::log_len_max`] is cut as far as a snapshot covers it; if no
-//! snapshot covers any entry of that log, a snapshot is built.
+//! snapshot covers any entry of that log, a snapshot is built. Checkpoints are cheap, so with them the log is
+//! kept much shorter: a start reads all of it.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -32,8 +33,25 @@ const SNAPSHOT_PACE: u64 = 1 << 20;
 /// `SEGMENT_LEN_MIN` bytes.
 const SEGMENTS: u64 = 64;
 const SEGMENT_LEN_MIN: u32 = 256 << 10;
-/// However small the state is, its log may have four usual segments.
+/// However small the state is, its log may have this many bytes.
 const LEN_USEFUL_MIN: u64 = 256 << 20;
+
+/// With checkpoints: after how many bytes of log one is built, and how many bytes stay for followers.
+const CHECKPOINT_LEN: u64 = 64 << 20;
+const KEPT_LEN: u64 = 64 << 20;
+/// The same at rest, which is when the log has grown by less than `REST_LEN` in the last `REST`.
+const CHECKPOINT_LEN_AT_REST: u64 = 256 << 10;
+const KEPT_LEN_AT_REST: u64 = 12 << 20;
+const REST: Duration = Duration::from_secs(10);
+const REST_LEN: u64 = 32 << 10;
+
+/// What one check leaves for the next.
+struct Looks {
+    /// The moment of the last request for a snapshot.
+    asked: Instant,
+    /// When the log had last grown by `REST_LEN`, and up to which entry.
+    grown: (Instant, u64),
+}
 
 /// The length of log segments on a disk of `total` bytes.
 pub(super) fn segment_len(configured: u32, total: u64) -> u32 {
@@ -107,10 +125,10 @@ impl Consensus {
     /// Calls `look_at_room` again and again, as long as this node takes part in consensus.
     pub(super) async fn watch_room(self) {
         let stopping = self.shared.tasks.stopping();
-        let mut asked = runtime::now();
+        let mut looks = Looks { asked: runtime::now(), grown: (runtime::now(), 0) };
         loop {
             tokio::select! {
-                () = self.look_at_room(&mut asked) => {}
+                () = self.look_at_room(&mut looks) => {}
                 () = stopping.stopped() => return,
             }
             tokio::select! {
@@ -120,9 +138,30 @@ impl Consensus {
         }
     }
 
-    /// Measures the room, and cuts the log if it is too long. `asked` is the moment of the last request for a
-    /// snapshot.
-    async fn look_at_room(&self, asked: &mut Instant) {
+    /// Decides how to keep a log short whose snapshots are checkpoints.
+    fn cut_early(&self, looks: &mut Looks, snapshot: u64, purged: u64, applied: u64) -> Cut {
+        let log = &self.shared.log;
+        if log.len_after(looks.grown.1) >= REST_LEN {
+            looks.grown = (runtime::now(), applied);
+        }
+        let (every, kept) = if looks.grown.0.elapsed() < REST {
+            (CHECKPOINT_LEN, KEPT_LEN)
+        } else {
+            (CHECKPOINT_LEN_AT_REST, KEPT_LEN_AT_REST)
+        };
+        match log.last_before(kept).map(|last| last.min(snapshot)) {
+            _ if log.len_after(snapshot) > log.len_after(applied) + every
+                && looks.asked.elapsed() > 2 * LOOK =>
+            {
+                Cut::Snapshot
+            }
+            Some(upto) if upto > purged => Cut::Purge(upto),
+            _ => Cut::Nothing,
+        }
+    }
+
+    /// Measures the room, and tells those who wait for it.
+    async fn measure_room(&self) -> Option<Room> {
         let shared = &self.shared;
         let (node, machine) = (shared.config.node, shared.machine.clone());
         let reserve = shared.disk_reserve.load(Ordering::Relaxed);
@@ -155,6 +194,13 @@ impl Consensus {
                  some space, or this server will stop accepting log entries"
             );
         }
+        room
+    }
+
+    /// Measures the room, and cuts the log if it is too long.
+    async fn look_at_room(&self, looks: &mut Looks) {
+        let (shared, room) = (&self.shared, self.measure_room().await);
+        let (node, is_short) = (shared.config.node, room.is_some_and(Room::is_short));
         let Ok(raft) = self.raft() else { return };
         let (snapshot, purged, applied) = {
             let metrics = raft.metrics();
@@ -167,8 +213,13 @@ impl Consensus {
         let len_max = len_max(&shared.config, room, is_low);
         shared.network.snapshot_sends.hurry(len / 2 > len_max);
         let pause = Duration::from_secs(room.map_or(0, |room| room.needed / SNAPSHOT_PACE)).min(SNAPSHOT_LOW);
-        let is_due = is_low && applied > snapshot && runtime::now().saturating_duration_since(*asked) > pause;
-        let done = match cut(len, len_max.min(len_useful(room)), snapshot, purged) {
+        let is_due = is_low && applied > snapshot && looks.asked.elapsed() > pause;
+        let cut = match shared.machine.has_checkpoints() {
+            Ok(true) if len <= len_max => self.cut_early(looks, snapshot, purged, applied),
+            // A state that cannot be read ends the server.
+            _ => cut(len, len_max.min(len_useful(room)), snapshot, purged),
+        };
+        let done = match cut {
             Cut::Nothing if !is_due => return,
             // This purges the entries that `log_keep` holds for followers that are away for a moment. Such a
             // follower will get the snapshot instead.
@@ -177,7 +228,7 @@ impl Consensus {
             // already being built: openraft then ignores the request.
             Cut::Nothing | Cut::Snapshot if is_short => return,
             Cut::Nothing | Cut::Snapshot => {
-                *asked = runtime::now();
+                looks.asked = runtime::now();
                 raft.trigger().snapshot().await
             }
         };

@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::messages::{
-    Appended, Candidacy, Compared, History, Probed, SnapshotBegin, SnapshotEnd, SnapshotPart, SnapshotTurn,
-    pack, pack_append, unpack, unpack_append,
+    Appended, Candidacy, Compared, History, Probed, SnapshotBegin, SnapshotEnd, SnapshotPart, SnapshotStep,
+    SnapshotTurn, pack, pack_append, unpack, unpack_append,
 };
 use super::types::{Commands, LogId, RaftEntryOf, TypeConfig, Vote, read_position};
 use crate::Position;
@@ -49,6 +49,7 @@ pub fn message(input: &[u8]) {
     again::<Compared>(meta);
     again::<SnapshotBegin>(meta);
     again::<SnapshotPart>(meta);
+    again::<SnapshotStep>(meta);
     again::<SnapshotEnd>(meta);
     again::<SnapshotTurn>(meta);
     drop(read_position(&Position { index: LogIndex(1), raft: Bytes::copy_from_slice(meta) }));

@@ -46,8 +46,11 @@ pub mod kind {
     pub const ROSTER: u16 = RAFT_FIRST + 9;
     /// Asks whether the receiver has the same history as the sender.
     pub const COMPARE: u16 = RAFT_FIRST + 10;
+    /// Compares or brings ranges of a checkpoint, in place of `SNAPSHOT_BEGIN` and `SNAPSHOT_PART`.
+    #[doc(hidden)]
+    pub const SNAPSHOT_STEP: u16 = RAFT_FIRST + 11;
 
-    const _: () = assert!(COMPARE <= RAFT_LAST);
+    const _: () = assert!(SNAPSHOT_STEP <= RAFT_LAST);
 }
 
 /// Version of these layouts.
@@ -198,6 +201,13 @@ pub(super) struct SnapshotPart {
     pub(super) id: String,
     pub(super) offset: u64,
     pub(super) crc: u32,
+}
+
+/// The payloads of this message and its answer belong to the state. The answer is a higher vote, or none.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SnapshotStep {
+    pub(super) vote: Vote,
+    pub(super) id: String,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -443,6 +453,8 @@ mod tests {
         let history = History { log, hashes: vec![(LogIndex(7), StateHash(0x0102))] };
         frozen(all_ref, "COMPARE", &history);
         frozen(all_ref, "COMPARE, answer", &Compared { conflict: Some(LogIndex(7)), history });
+        frozen(all_ref, "SNAPSHOT_STEP", &SnapshotStep { vote, id: name() });
+        frozen(all_ref, "SNAPSHOT_STEP, answer", &Some(vote));
         check("consensus", all);
     }
 

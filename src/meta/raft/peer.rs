@@ -12,7 +12,8 @@ use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use super::log::Standing;
 use super::machine::Snapshot;
 use super::messages::{
-    Appended, Candidacy, SnapshotBegin, SnapshotEnd, SnapshotTurn, kind, pack, unpack, unpack_append,
+    Appended, Candidacy, SnapshotBegin, SnapshotEnd, SnapshotStep, SnapshotTurn, kind, pack, unpack,
+    unpack_append,
 };
 use super::types::{TypeConfig, Vote};
 use super::{Consensus, Leader, RaftOf};
@@ -97,6 +98,7 @@ impl Consensus {
                 self.shared.heard.note();
                 reply(&self.shared.receiver.part(unpack(&meta)?, payload).await?)
             }
+            kind::SNAPSHOT_STEP => self.snapshot_step(raft, unpack(&meta)?, payload).await,
             kind::SNAPSHOT_END => {
                 let SnapshotEnd { vote, id, meta } = unpack(&meta)?;
                 self.admit(vote).await?;
@@ -109,6 +111,24 @@ impl Consensus {
             }
             other => Err(RpcError::Refused { reason: format!("no consensus message has kind {other:#x}") }),
         }
+    }
+
+    async fn snapshot_step(
+        &self,
+        raft: &RaftOf,
+        step: SnapshotStep,
+        message: Bytes,
+    ) -> Result<Reply, RpcError> {
+        self.admit(step.vote).await?;
+        let own = own_vote(raft).await?;
+        if own > step.vote {
+            return reply(&Some(own));
+        }
+        self.shared.heard.note();
+        let machine = self.shared.machine.clone();
+        let answer =
+            runtime::blocking("receive snapshot", move || machine.receive(&step.id, message)).await?;
+        Ok(Reply { payload: answer.into(), ..reply(&None::<Vote>)? })
     }
 
     /// Decodes the request of a candidate. An error if the candidate has another history.

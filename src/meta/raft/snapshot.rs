@@ -1,5 +1,5 @@
 //! Sends a snapshot file from the leader to a follower, in parts with checksums. A transfer that broke off
-//! continues where it stopped.
+//! continues where it stopped. For a checkpoint, the two states exchange messages of their own instead.
 //!
 //! `network` sends, `peer` receives. Holds: a part is written in its place or not at all; the state gets a
 //! file only when all its bytes are there and synced; the state verifies the whole file.
@@ -14,14 +14,20 @@ use parking_lot::Mutex;
 use super::super::{Machine, StoreError};
 use super::config::Timers;
 use super::machine::{Snapshot, SnapshotFileRef};
-use super::messages::{PART_LEN, SnapshotBegin, SnapshotEnd, SnapshotPart, SnapshotTurn, kind, pack, unpack};
+use super::messages::{
+    PART_LEN, SnapshotBegin, SnapshotEnd, SnapshotPart, SnapshotStep, SnapshotTurn, kind, pack, unpack,
+};
 use super::types::{TypeConfig, Vote};
+use crate::machine::Difference;
 use crate::net::Channel;
 use crate::runtime;
 use crate::runtime::disk::{Disk, DiskFile};
 use crate::wire::RpcError;
 
 type Response = openraft::raft::SnapshotResponse<TypeConfig>;
+
+/// A follower loads a snapshot of one file without a sign of progress. It gets a second for so many bytes.
+const INSTALL_PACE: u64 = 1 << 20;
 
 fn store_failed(reason: impl ToString) -> RpcError {
     RpcError::StoreFailed { reason: reason.to_string() }
@@ -38,7 +44,54 @@ pub(super) async fn send(
     vote: Vote,
     snapshot: Snapshot,
 ) -> Result<Response, RpcError> {
-    let Snapshot { meta, snapshot: SnapshotFileRef { id, path, len } } = snapshot;
+    let Snapshot { meta, snapshot: file } = snapshot;
+    let end = pack(&SnapshotEnd { vote, id: file.id.clone(), meta })?;
+    let deadline = timers.snapshot + Duration::from_secs(file.len / INSTALL_PACE);
+    let (state, named) = (machine.clone(), file.clone());
+    let higher =
+        match runtime::blocking("open snapshot", move || state.difference(&named.id, &named.path)).await? {
+            Some(difference) => {
+                send_difference(channel, timers, SnapshotStep { vote, id: file.id }, difference).await?
+            }
+            None => send_file(machine, disk, channel, timers, vote, file).await?,
+        };
+    match higher {
+        Some(vote) => Ok(Response::new(vote)),
+        None => unpack(&channel.call(kind::SNAPSHOT_END, end, Bytes::new(), deadline).await?.meta),
+    }
+}
+
+/// Returns the peer's vote if that is higher.
+async fn send_difference(
+    channel: &Channel,
+    timers: &Timers,
+    step: SnapshotStep,
+    mut difference: Box<dyn Difference>,
+) -> Result<Option<Vote>, RpcError> {
+    // A peer that is away must not hold up new snapshots, so its first answer is due soon.
+    let (mut answer, mut deadline) = (Bytes::new(), timers.append);
+    loop {
+        let message;
+        (message, difference) =
+            runtime::blocking("read snapshot", move || (difference.next(&answer), difference)).await;
+        let Some(message) = message? else { return Ok(None) };
+        let reply = channel.call(kind::SNAPSHOT_STEP, pack(&step)?, message, deadline).await?;
+        if let Some(higher) = unpack(&reply.meta)? {
+            return Ok(Some(higher));
+        }
+        (answer, deadline) = (reply.payload, timers.snapshot);
+    }
+}
+
+/// Returns the peer's vote if that is higher.
+async fn send_file(
+    machine: &Arc<dyn Machine>,
+    disk: Arc<dyn Disk>,
+    channel: &Channel,
+    timers: &Timers,
+    vote: Vote,
+    SnapshotFileRef { id, path, len }: SnapshotFileRef,
+) -> Result<Option<Vote>, RpcError> {
     let begin = pack(&SnapshotBegin { vote, id: id.clone(), len })?;
     let mut turn = ask(channel, kind::SNAPSHOT_BEGIN, begin, Bytes::new(), timers.append).await?;
     if matches!(turn, SnapshotTurn::From(_)) {
@@ -56,8 +109,8 @@ pub(super) async fn send(
     let file: Arc<dyn DiskFile> = file.into();
     loop {
         let offset = match turn {
-            SnapshotTurn::Outvoted(vote) => return Ok(Response::new(vote)),
-            SnapshotTurn::From(offset) if offset >= len => break,
+            SnapshotTurn::Outvoted(vote) => return Ok(Some(vote)),
+            SnapshotTurn::From(offset) if offset >= len => return Ok(None),
             SnapshotTurn::From(offset) => offset,
         };
         let part_len = usize::try_from(len - offset).unwrap_or(PART_LEN).min(PART_LEN);
@@ -71,9 +124,6 @@ pub(super) async fn send(
         let head = pack(&SnapshotPart { id: id.clone(), offset, crc: crc32c::crc32c(&part) })?;
         turn = ask(channel, kind::SNAPSHOT_PART, head, part, timers.snapshot).await?;
     }
-    let end = pack(&SnapshotEnd { vote, id, meta })?;
-    let reply = channel.call(kind::SNAPSHOT_END, end, Bytes::new(), timers.snapshot).await?;
-    unpack(&reply.meta)
 }
 
 async fn ask(
@@ -152,11 +202,14 @@ impl Receiver {
 
     /// Ends the transfer: returns the complete and synced file, to be installed.
     pub(super) async fn end(&self, id: String) -> Result<SnapshotFileRef, RpcError> {
-        let incoming = self.incoming.clone();
+        let (machine, disk, incoming) = (self.machine.clone(), self.disk.clone(), self.incoming.clone());
         runtime::blocking("sync snapshot", move || {
             let mut incoming = incoming.lock();
-            let whole =
-                incoming.take_if(|half| half.id == id && half.have == half.len).ok_or_else(unknown)?;
+            let Some(whole) = incoming.take_if(|half| half.id == id && half.have == half.len) else {
+                let path = machine.received(&id)?.ok_or_else(unknown)?;
+                let len = disk.open(&path).and_then(|file| file.length()).map_err(store_failed)?;
+                return Ok(SnapshotFileRef { id, path, len });
+            };
             whole.file.sync().map_err(store_failed)?;
             Ok(SnapshotFileRef { id: whole.id, path: whole.path, len: whole.len })
         })

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use super::super::{Machine, StoreError};
 use super::Consensus;
-use super::types::log_index;
-use crate::runtime;
+use super::types::{log_index, read_position};
+use crate::runtime::{self, Failures};
 use crate::types::LogIndex;
 use crate::wire::message::Trouble;
 
@@ -28,6 +28,8 @@ fn is_covered(machine: &dyn Machine, purged: LogIndex, reads: bool) -> Result<bo
 }
 
 fn renew(machine: &dyn Machine, purged: LogIndex, reads: bool) -> Result<(), StoreError> {
+    // A server that has lost its state does not vote, so the others must be a majority without it.
+    machine.set_mirrored(matches!(read_position(&machine.position())?.1.voter_ids().count(), 1 | 2));
     // A state that is behind the log is about to be replaced, and an empty one has nothing to save.
     if machine.position().index < purged.max(LogIndex(1)) {
         return Ok(());
@@ -70,13 +72,19 @@ impl Consensus {
 
     /// Looks after the snapshot for as long as this node takes part in consensus.
     pub(super) async fn watch_snapshot(self) {
-        let mut read = runtime::now();
+        let (mut read, failures) = (runtime::now(), Failures::new());
         loop {
             runtime::sleep(LOOK).await;
             let reads = read.elapsed() >= READ_AGAIN;
             self.repair_snapshot(reads).await;
             if reads && self.shared.snapshot_trouble.lock().is_none() {
                 read = runtime::now();
+            }
+            let machine = self.shared.machine.clone();
+            if let Err(error) = runtime::blocking("tend state", move || machine.tend()).await
+                && let Some(failures) = failures.failed(&error)
+            {
+                logs::warn!(%error, failures, "the tables of the state cannot be verified or merged");
             }
         }
     }

@@ -148,6 +148,16 @@ fn a_view_that_cannot_be_rebuilt_stays_until_a_peer_has_the_state() {
 }
 
 #[test]
+fn a_lost_table_is_fetched_from_the_leader() {
+    let root = TempDir::new().unwrap();
+    let all = configs(root.path());
+    run(&all, "precious");
+    fs::remove_file(files(&all[0].directory.join("state/tables")).pop_first().unwrap().0).unwrap();
+    run(&all, "later");
+    assert!(dump_has(&all[0].directory, "precious") && dump_has(&all[0].directory, "later"));
+}
+
+#[test]
 fn a_start_on_a_busy_port_changes_nothing() {
     let root = TempDir::new().unwrap();
     let mut config = configs(root.path()).remove(0);

@@ -6,6 +6,7 @@
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 
@@ -42,7 +43,8 @@ impl<'a> Batch<'a> {
     }
 
     /// Writes changes, whose keys ascend.
-    pub(super) fn change(&mut self, mut changes: &[Record<'_>]) -> Result<(), StoreError> {
+    pub(super) fn change(&mut self, all: &[Record<'_>]) -> Result<(), StoreError> {
+        let mut changes = all;
         while let Some((key, _)) = changes.first() {
             let at = part_of(&self.engine.parts.read(), &Key::from(*key));
             let (mut layers, own) = self.take(at, &mut changes);
@@ -66,12 +68,18 @@ impl<'a> Batch<'a> {
             let parts = self.write_bases(&out.finish(), Caching::Keep)?;
             self.replace(at..end, parts, replaced);
         }
+        self.engine.gaps.trim(all);
         Ok(())
     }
 
     /// Adds a record whose key is above all others, to fill a new view.
     pub(super) fn append(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
-        self.appended.add((key, Some(value)));
+        self.append_record((key, Some(value)))
+    }
+
+    /// As [`Batch::append`], also for a deleted key.
+    pub(super) fn append_record(&mut self, record: Record<'_>) -> Result<(), StoreError> {
+        self.appended.add(record);
         if self.appended.full.len() < BASE_PAGES_MAX {
             return Ok(());
         }
@@ -117,7 +125,7 @@ impl<'a> Batch<'a> {
         (parts.get(at).map(|part| part.layers.to_vec()).unwrap_or_default(), own)
     }
 
-    /// Writes the records of `layers` with `changes` to `out`. Deleted keys matter only above an older layer.
+    /// Writes the records of `layers` with `changes` to `out`. Deleted keys matter only above older records.
     fn join(
         &self,
         layers: &[Arc<Layer>],
@@ -126,6 +134,7 @@ impl<'a> Batch<'a> {
         out: &mut PageWriter,
     ) -> Result<(), StoreError> {
         let mut changes = changes.iter().copied().peekable();
+        let has_older = has_older || self.engine.keeps_deleted.load(Ordering::SeqCst);
         let mut add = |record: Record<'_>| {
             if has_older || record.1.is_some() {
                 out.add(record);

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //! snapshot_work   one build, install or close at a time
+//! incoming        the transfer of a leader's checkpoint
 //! applier         one run of entries, or the swap to an installed snapshot, at a time;
 //!                 this lock also guards the `Memo`, which passes what one run has learnt to the next run
 //! disk            one step of the writer, or that swap, at a time
@@ -23,21 +24,25 @@ use tokio::sync::{Notify, watch};
 
 use super::super::{Position, Room, SnapshotFile, StoreError};
 use super::copy::{self, Contents, Failure};
+use super::engine::Engine;
 use super::frozen::Frozen;
 use super::lock_watch::LockWatch;
 use super::manifest::{DirLock, Manifest};
 use super::memory::{ApplyView, Memory};
 use super::packing::Packing;
+use super::prefetch::Prefetcher;
 use super::record::{self, KEY_LEN_MAX, Stamp, VALUE_LEN_MAX, show};
 use super::recover::{self, Opened};
 use super::snapshot::{RECORD_HEAD_LEN, SnapshotWriter, verify};
 use super::snapshots::Snapshots;
+use super::tables::Tables;
+use super::transfer::Incoming;
 use super::writer::{self, Ended, Queue};
-use super::{StateConfig, quarantine};
+use super::{StateConfig, quarantine, updater};
 use crate::namespace::feed::Backlog;
 use crate::namespace::rewrite::Changed;
 use crate::namespace::summaries::Summaries;
-use crate::namespace::{ChangeSet, Memo, Published};
+use crate::namespace::{self, ChangeSet, Memo, Published};
 use crate::runtime;
 
 /// While entries are applied, the building of a snapshot rests after each slice of work. All servers build
@@ -49,6 +54,9 @@ const SNAPSHOT_REST: Duration = Duration::from_millis(90);
 pub(super) struct Core {
     pub config: StateConfig,
     pub snapshots: Snapshots,
+    pub tables: Arc<Tables>,
+    pub incoming: Mutex<Option<Incoming>>,
+    pub prefetcher: Prefetcher,
     /// What the last snapshot of this view has.
     pub snapshot_work: Mutex<Contents>,
     pub applier: Mutex<Memo>,
@@ -72,10 +80,10 @@ pub(super) struct Core {
     /// Notified when damage was found, after the manifest says so.
     damage: Notify,
     /// The number of dumps and checks that wait for `snapshot_work`.
-    copies_waiting: AtomicU64,
+    pub copies_waiting: AtomicU64,
     /// By how many bytes the records have grown since the last snapshot. What an earlier process added is
     /// estimated.
-    growth: AtomicI64,
+    pub growth: AtomicI64,
     /// Bytes of the view's files when the room was last measured.
     pub view_len: AtomicU64,
     /// How many times apply had to wait for the writer.
@@ -88,18 +96,30 @@ pub(super) struct Core {
 
 impl Core {
     /// Makes the shared part from what recovery found.
-    pub(super) fn new(config: StateConfig, opened: Opened, snapshots: Snapshots, lock: DirLock) -> Self {
+    pub(super) fn new(
+        config: StateConfig,
+        opened: Opened,
+        snapshots: Snapshots,
+        tables: Arc<Tables>,
+        lock: DirLock,
+    ) -> Self {
         let Opened { engine, stamp, manifest, rebuilt } = opened;
         let (len, count) = engine.extent();
         // Outdated records are taken to be as long as the others. A snapshot has three more bytes for each.
         let each = len.checked_div(count).map_or(0, |each| each + 3);
-        let growth = snapshots.growth(&stamp, each.saturating_mul(stamp.tally.records));
-        let view_len = AtomicU64::new(engine.layers.store.disk_bytes());
+        let growth = match engine.base {
+            Some(_) => len,
+            None => snapshots.growth(&stamp, each.saturating_mul(stamp.tally.records)),
+        };
+        let view_len = AtomicU64::new(engine.disk_bytes());
         let memory = Memory::new(engine, stamp.clone());
         let queue = Queue::new(config.overlay_bytes_max, config.disk.has_threads());
         Self {
             config,
             snapshots,
+            tables,
+            incoming: Mutex::default(),
+            prefetcher: Prefetcher::default(),
             snapshot_work: Mutex::default(),
             applier: Mutex::default(),
             backlog: watch::Sender::new(Backlog::after(stamp.position.index)),
@@ -168,7 +188,7 @@ impl Core {
         first
     }
 
-    fn usable(&self) -> Result<(), StoreError> {
+    pub(super) fn usable(&self) -> Result<(), StoreError> {
         match &*self.failure.lock() {
             Some(reason) => Err(StoreError::new(
                 format!("the state in {}", self.config.dir.display()),
@@ -178,7 +198,11 @@ impl Core {
         }
     }
 
-    fn ended(&self, Ended: Ended) -> StoreError {
+    pub(super) fn engine(&self) -> Result<Arc<Engine>, StoreError> {
+        self.memory.read().engine.clone().ok_or_else(|| StoreError::new("the state", "it is shut down"))
+    }
+
+    pub(super) fn ended(&self, Ended: Ended) -> StoreError {
         self.usable()
             .err()
             .unwrap_or_else(|| StoreError::new("waiting for the database", "the writer has ended"))
@@ -195,17 +219,12 @@ impl Core {
         if writer::wait_for_room(self).map_err(|e| self.ended(e))? {
             self.waits.fetch_add(1, Ordering::Relaxed);
         }
-        let (engine, mut stamp) = {
-            let memory = self.memory.read();
-            let engine =
-                memory.engine.clone().ok_or_else(|| StoreError::new("applying", "the state is shut down"))?;
-            (engine, memory.stamp.clone())
-        };
+        let mut stamp = self.memory.read().stamp.clone();
         if position.index <= stamp.position.index {
             let reason = format!("index {} does not follow {}", position.index.0, stamp.position.index.0);
             return Err(StoreError::new("applying to the state", reason));
         }
-        let (result, changes, learnt) = decide(&ApplyView { core: self, engine }, std::mem::take(&mut memo))?;
+        let (result, changes, learnt) = decide(&ApplyView { core: self }, std::mem::take(&mut memo))?;
         // If a read within `decide` failed, discard the result of `decide`, which may have overlooked the
         // failure.
         self.usable()?;
@@ -242,6 +261,11 @@ impl Core {
     /// call.
     pub(super) fn build_snapshot(&self, packing: Packing) -> Result<SnapshotFile, StoreError> {
         let mut last = self.snapshot_work.lock();
+        if self.base().is_some() {
+            // A checkpoint has come while this call waited.
+            drop(last);
+            return self.build_checkpoint();
+        }
         let covered = self.growth.load(Ordering::Relaxed);
         let (file, contents) = self.copy(
             (packing, &last),
@@ -279,6 +303,10 @@ impl Core {
     /// Writes the applied state into a folder of the quarantine, and returns that folder.
     pub(super) fn quarantine(&self) -> Result<PathBuf, StoreError> {
         let last = self.snapshot_work.lock();
+        if self.base().is_some() {
+            drop(last);
+            return self.quarantine_checkpoint();
+        }
         self.copy(
             (Packing::Lz4, &last),
             &mut || (),
@@ -289,39 +317,6 @@ impl Core {
             },
         )
         .map(|(folder, _)| folder)
-    }
-
-    /// Makes a copy of the applied state, to be read while the state changes. The copy may include entries
-    /// that are applied during this call. Building or installing a snapshot must wait while the copy is made,
-    /// but not while it is read.
-    pub(super) fn freeze(&self) -> Result<Frozen, StoreError> {
-        self.copies_waiting.fetch_add(1, Ordering::Relaxed);
-        let last = self.snapshot_work.lock();
-        self.copies_waiting.fetch_sub(1, Ordering::Relaxed);
-        let room = self.room()?;
-        if room.is_short() {
-            let reason = format!(
-                "the copy and the log may need {} MiB, but only {} MiB are free: free some space on the \
-                 disk of this metadata server",
-                room.needed >> 20,
-                room.free >> 20
-            );
-            return Err(StoreError::new(
-                format!("copying the state in {}", self.config.dir.display()),
-                reason,
-            ));
-        }
-        // Always pack the copy, whatever the format level is: no older program will ever read this file.
-        self.copy(
-            (Packing::Lz4, &last),
-            &mut || (),
-            |_| self.snapshots.frozen_path(),
-            |out, _, path| {
-                out.finish_for_now()?;
-                Frozen::open(&*self.config.disk, path).map_err(|fault| fault.into_error("reading", path))
-            },
-        )
-        .map(|(frozen, _)| frozen)
     }
 
     /// Writes a cut of the state to a file. The closure `place` chooses the path. The closure `end` finishes
@@ -335,9 +330,7 @@ impl Core {
     ) -> Result<(R, Contents), StoreError> {
         self.usable()?;
         writer::wait_until_written(self).map_err(|e| self.ended(e))?;
-        let Some(engine) = self.memory.read().engine.clone() else {
-            return Err(StoreError::new("building a snapshot", "the state is shut down"));
-        };
+        let engine = self.engine()?;
         let (stamp, parts) = engine.cut()?;
         let (disk, path) = (&*self.config.disk, place(&stamp));
         let written = SnapshotWriter::create(disk, &path, &stamp, packing).and_then(|mut out| {
@@ -365,8 +358,14 @@ impl Core {
         let mut last = self.snapshot_work.lock();
         self.usable()?;
         let disk = &*self.config.disk;
-        let (stamp, level) =
-            verify(disk, received).map_err(|fault| fault.into_error("verifying", received))?;
+        let (stamp, level) = match self.checkpoint_at(received)?.map(Frozen::of) {
+            Some(state) => {
+                let (level, _) =
+                    namespace::level(&state).map_err(|e| StoreError::new("installing a snapshot", e))?;
+                (state.stamp, level)
+            }
+            None => verify(disk, received).map_err(|fault| fault.into_error("verifying", received))?,
+        };
         let known = self.config.levels;
         if !known.has(level) {
             let doing = format!("installing snapshot {}", received.display());
@@ -382,7 +381,9 @@ impl Core {
         self.replace_by(&file.path).inspect_err(|e| {
             self.fail(&e.to_string());
         })?;
-        Ok(file)
+        drop(memo);
+        *self.incoming.lock() = None;
+        self.remove_unused_tables().map(|()| file)
     }
 
     /// Loads a snapshot into a new view next to the running one, and swaps them. The caller holds `applier`.
@@ -390,7 +391,7 @@ impl Core {
         let mut manifest = self.manifest.lock().clone();
         recover::remove_views(&*self.config.disk, &self.config.dir, Some(manifest.view))?;
         manifest.view += 1;
-        let (engine, stamp) = recover::load(&self.config, manifest.view, path)?
+        let (engine, stamp) = recover::load(&self.config, &self.tables, manifest.view, path)?
             .map_err(|fault| fault.into_error("loading", path))?;
         let mut disk = self.disk.lock();
         manifest.write(&*self.config.disk, &self.config.dir)?;
@@ -425,9 +426,22 @@ impl Core {
             (memory.engine.clone(), memory.overlay.bytes(), memory.stamp.tally.records)
         };
         let (view_len, written) =
-            engine.map_or((0, 0), |engine| (engine.layers.store.disk_bytes(), engine.extent().0));
-        self.view_len.store(view_len, Ordering::Relaxed);
-        self.snapshots.room(view_len, written + unwritten + count * RECORD_HEAD_LEN, growth)
+            engine.as_ref().map_or((0, 0), |engine| (engine.layers.store.disk_bytes(), engine.extent().0));
+        let (newest, records_len) = match engine.as_ref().and_then(|engine| engine.base.as_ref()) {
+            Some(base) => {
+                let stored = base.sections.disk_bytes();
+                self.view_len.store(view_len + stored, Ordering::Relaxed);
+                let heads = base.stamp.tally.records * RECORD_HEAD_LEN;
+                let now = (base.sections.weight() - heads)
+                    .saturating_add_signed(self.growth.load(Ordering::Relaxed));
+                (stored.min(updater::budget(&self.tables, &base.sections)), now)
+            }
+            None => {
+                self.view_len.store(view_len, Ordering::Relaxed);
+                (self.snapshots.newest_len()?, written + unwritten)
+            }
+        };
+        self.snapshots.room(newest, view_len, records_len + count * RECORD_HEAD_LEN, growth)
     }
 
     /// Closes sled cleanly, and marks the view as clean in the manifest unless something failed before. The

@@ -1,4 +1,5 @@
 //! The view: the records that have left the overlay, in a store (decision 0005).
+//! Above a checkpoint, the store has only the later changes, and the checkpoint answers for all other keys.
 //!
 //! The keys are divided into *parts*. A part has a base layer of up to 256 KiB, and a few short layers with
 //! later changes. The *root* has the stamp, and vouches for everything else:
@@ -15,24 +16,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use super::super::StoreError;
+use super::checkpoint::Checkpoint;
 use super::filter::Probe;
+use super::gaps::Gaps;
 use super::layer::{Caching, HEADS, Layer, LayerId, Layers};
 use super::merge::merge;
-use super::record::{Stamp, Tally, seal, unseal};
+use super::page::Record;
+use super::record::{KEY_LEN_MAX, Stamp, Tally, seal, unseal};
+use super::section::Each;
 use super::store::Store;
+use super::table::Pages;
 use crate::namespace::{Key, ViewError};
 use crate::types::codec;
 
 pub(super) const ROOT: &[u8] = &[0x80];
 
-/// Takes a record, and says whether it wants the next one.
-pub(super) type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+/// Above a checkpoint, the layers get the cache divided by this number, and the tables the rest.
+pub(super) const LAYERS_SHARE: u64 = 4;
 
 /// Says which layers are the state. Writing it ends a batch.
 #[derive(Default, Serialize, Deserialize)]
@@ -42,16 +49,16 @@ pub(super) struct Root {
     pub next: LayerId,
     /// Layers that were replaced, and may still be in the store.
     pub replaced: BTreeSet<LayerId>,
-    /// The wrapping sum of the checksums of all other layers.
+    /// The wrapping sum of the checksums of all other layers, and of the checkpoint below them.
     pub sum: u64,
 }
 
 impl Root {
     /// Reads the root. An empty store gets one, so that a missing root always means damage.
-    fn read(store: &dyn Store) -> Result<Self, String> {
+    fn read(store: &dyn Store, empty: Self) -> Result<Self, String> {
         let Some(stored) = store.get(ROOT)? else {
             store.each(b"", &mut |_, _| Err("its root is missing".into()))?;
-            return Self::default().write(store).map(|()| Self::default());
+            return empty.write(store).map(|()| empty);
         };
         codec::decode(unseal(ROOT, &stored).ok_or("its root is damaged")?).map_err(|e| e.to_string())
     }
@@ -99,6 +106,10 @@ pub(super) struct Engine {
     pub layers: Layers,
     pub parts: RwLock<Vec<Part>>,
     pub ledger: Mutex<Ledger>,
+    pub base: Option<Checkpoint>,
+    /// True if a checkpoint is below the layers, or is being built from them.
+    pub keeps_deleted: AtomicBool,
+    pub gaps: Gaps,
     /// Where [`Engine::read_ahead`] continues; `None` once it has read everything.
     unread: Mutex<Option<Key>>,
     dir: PathBuf,
@@ -110,11 +121,14 @@ impl Engine {
         store: Box<dyn Store>,
         dir: &Path,
         cache_bytes: u64,
+        base: Option<Checkpoint>,
     ) -> Result<(Self, Stamp), StoreError> {
         let failed = |reason: String| StoreError::new(format!("opening the view {}", dir.display()), reason);
-        let root = Root::read(&*store).map_err(failed)?;
+        let stamp = base.as_ref().map(|base| base.stamp.clone()).unwrap_or_default();
+        let sum = base.as_ref().map_or(0, |_| xxhash_rust::xxh3::xxh3_64(&stamp.tally.trailer(0)));
+        let root = Root::read(&*store, Root { stamp, sum, ..Root::default() }).map_err(failed)?;
         let mut ledger =
-            Ledger { stamp: Some(root.stamp.clone()), next: root.next, replaced: Vec::new(), sum: 0 };
+            Ledger { stamp: Some(root.stamp.clone()), next: root.next, replaced: Vec::new(), sum };
         let mut by_base = BTreeMap::<LayerId, Vec<Arc<Layer>>>::new();
         let mut note = |key: &[u8], stored: &[u8]| {
             let layer = Arc::new(Layer::decode(key, stored)?);
@@ -135,7 +149,10 @@ impl Engine {
         let mut parts: Vec<Part> = by_base.into_values().map(Part::of).collect();
         parts.sort_by(|a, b| a.first.cmp(&b.first));
         let engine = Self {
-            layers: Layers::new(store, cache_bytes),
+            layers: Layers::new(store, if base.is_some() { cache_bytes / LAYERS_SHARE } else { cache_bytes }),
+            keeps_deleted: AtomicBool::new(base.is_some()),
+            base,
+            gaps: Gaps::default(),
             parts: RwLock::new(parts),
             ledger: Mutex::new(ledger),
             unread: Mutex::new(Some(Key::default())),
@@ -151,6 +168,11 @@ impl Engine {
         layers.fold((0, 0), |(len, count), layer| (len + layer.len as u64, count + layer.record_count as u64))
     }
 
+    /// Bytes of the files of the store, and of the tables below it.
+    pub(super) fn disk_bytes(&self) -> u64 {
+        self.layers.store.disk_bytes() + self.base.as_ref().map_or(0, |base| base.sections.disk_bytes())
+    }
+
     /// The part for `key`, and where the next part begins.
     fn find(&self, key: &Key) -> Option<(Part, Option<Key>)> {
         let parts = self.parts.read();
@@ -160,37 +182,79 @@ impl Engine {
 
     /// The value under `key`. It is a copy, which keeps no page in memory.
     pub(super) fn get(&self, key: &Key) -> Result<Option<Bytes>, ViewError> {
-        let Some((part, _)) = self.find(key) else { return Ok(None) };
+        self.get_through(key, None)
+    }
+
+    /// As [`Engine::get`], with `pages` in place of the cache of the tables.
+    pub(super) fn get_through(
+        &self,
+        key: &Key,
+        pages: Option<&dyn Pages>,
+    ) -> Result<Option<Bytes>, ViewError> {
+        let part = self.find(key);
         let probe = Probe::of(key);
-        for layer in part.layers.iter().rev() {
+        for layer in part.iter().flat_map(|(part, _)| part.layers.iter().rev()) {
             let index = layer.page_of(key);
-            if layer.pages[index].filter.may_hold(probe) {
+            if probe.passes(layer.pages[index].filter.bytes()) {
                 let page = self.layers.page(layer, index, Caching::Keep).map_err(|e| self.unreadable(&e))?;
                 if let Some((_, value)) = page.find(key, probe) {
                     return Ok(value.map(Bytes::copy_from_slice));
                 }
             }
         }
-        Ok(None)
+        let Some(base) = &self.base else { return Ok(None) };
+        base.sections
+            .get(pages.unwrap_or(&base.tables.cache), key)
+            .map_err(|e| ViewError { reason: e.to_string() })
     }
 
     /// Calls `each` for the records with `from <= key < to`. A key that a batch changes meanwhile has its old
     /// or its new value.
     pub(super) fn scan(&self, from: &[u8], to: &[u8], each: Each<'_>) -> Result<(), ViewError> {
-        let mut from = Key::from(from);
-        let mut within = |(key, value): (&[u8], Option<&[u8]>)| match value {
-            _ if key >= to => ControlFlow::Break(()),
-            Some(value) => each(key, value),
-            None => ControlFlow::Continue(()),
+        let (mut next, mut run) = (Some(Key::from(from)), self.gaps.begin_scan());
+        while let Some(from) = next.take().filter(|from| from[..] < *to) {
+            let scanned = self.scan_all(from, to, &mut |(key, value)| {
+                if let Some(value) = value {
+                    run.end(key);
+                    return each(key, value);
+                }
+                next = run.pass(key);
+                if next.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            });
+            scanned.map_err(|e| ViewError { reason: e.to_string() })?;
+        }
+        run.end(to);
+        Ok(())
+    }
+
+    /// As [`Engine::scan`], with the deleted keys.
+    fn scan_all(
+        &self,
+        mut from: Key,
+        to: &[u8],
+        each: &mut dyn FnMut(Record<'_>) -> ControlFlow<()>,
+    ) -> Result<(), StoreError> {
+        let below = self.base.as_ref().map(|base| base.sections.cursor(&base.tables.cache, &from, Some(to)));
+        let mut below = below.transpose()?;
+        let mut pass = |newer: Option<Record<'_>>| match &mut below {
+            Some(below) => below.merge(newer, &mut |record| Ok(each(record))),
+            None => Ok(newer.map_or(ControlFlow::Continue(()), &mut *each)),
         };
+        let mut passed = Ok(ControlFlow::Continue(()));
         while let Some((part, next)) = self.find(&from) {
-            let flow = merge(&self.layers, &part.layers, &from, Caching::Keep, &mut within);
-            match (flow.map_err(|e| self.unreadable(&e))?, next) {
+            let flow = merge(&self.layers, &part.layers, &from, Caching::Keep, &mut |record| {
+                if record.0 >= to {
+                    return ControlFlow::Break(());
+                }
+                passed = pass(Some(record));
+                *passed.as_ref().unwrap_or(&ControlFlow::Break(()))
+            });
+            match (flow.map_err(|e| self.failed("reading", e))?, next) {
                 (ControlFlow::Continue(()), Some(next)) if next[..] < *to => from = next,
                 _ => break,
             }
         }
-        Ok(())
+        if passed?.is_continue() { pass(None).map(drop) } else { Ok(()) }
     }
 
     /// The state between two batches. It can be read for as long as the parts are held.
@@ -225,14 +289,12 @@ impl Engine {
 
     /// Reads all records, and compares their sum with the stamp.
     pub(super) fn verify(&self) -> Result<(), StoreError> {
-        let ((stamp, parts), mut tally) = (self.cut()?, Tally::default());
-        for part in &parts {
-            let read = self.read_part(part, &mut |key, value| {
-                tally.add(key, value);
-                ControlFlow::Continue(())
-            });
-            read.map_err(|e| self.failed("verifying", e.reason))?;
-        }
+        let (stamp, mut tally) = (self.cut()?.0, Tally::default());
+        let read = self.scan(b"", &[u8::MAX; KEY_LEN_MAX + 1], &mut |key, value| {
+            tally.add(key, value);
+            ControlFlow::Continue(())
+        });
+        read.map_err(|e| self.failed("verifying", e.reason))?;
         stamp.check(tally).map_err(|e| self.failed("verifying", e))
     }
 

@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Bits for each key. With the 70 keys of a usual page, one in thirty absent keys passes.
 const PROBES: u32 = 4;
+pub(super) const FILTER_LEN: usize = 64;
 
 /// 512 bits. They are bytes, because the codec would lengthen numbers.
 #[derive(Default, Serialize, Deserialize)]
@@ -27,6 +28,11 @@ impl Probe {
         self.0.to_be_bytes()[0]
     }
 
+    /// False if the filter with these bytes lacks the key.
+    pub(super) fn passes(self, filter: &[u8]) -> bool {
+        self.bits().all(|(byte, mask)| filter[byte] & mask != 0)
+    }
+
     /// The bits of the key, each as the index of a byte and a mask.
     fn bits(self) -> impl Iterator<Item = (usize, u8)> {
         (0..PROBES).map(move |i| self.0 >> (9 * i)).map(|bits| (((bits >> 3) & 63) as usize, 1 << (bits & 7)))
@@ -34,11 +40,14 @@ impl Probe {
 }
 
 impl Filter {
-    pub(super) fn add(&mut self, probe: Probe) {
-        probe.bits().for_each(|(byte, mask)| self.0.as_flattened_mut()[byte] |= mask);
+    pub(super) fn of<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Self {
+        let mut filter = Self::default();
+        keys.flat_map(|key| Probe::of(key).bits())
+            .for_each(|(byte, mask)| filter.0.as_flattened_mut()[byte] |= mask);
+        filter
     }
 
-    pub(super) fn may_hold(&self, probe: Probe) -> bool {
-        probe.bits().all(|(byte, mask)| self.0.as_flattened()[byte] & mask != 0)
+    pub(super) fn bytes(&self) -> &[u8] {
+        self.0.as_flattened()
     }
 }

@@ -15,7 +15,7 @@ use quick_cache::sync::Cache;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::filter::{Filter, Probe};
+use super::filter::Filter;
 use super::page::{PAGE_LEN, Page};
 use super::record::{seal, show, unseal};
 use super::store::Store;
@@ -93,10 +93,10 @@ pub(super) enum Caching {
 }
 
 #[derive(Clone)]
-struct ByLength;
+pub(super) struct ByLength;
 
-impl Weighter<(LayerId, usize), Page> for ByLength {
-    fn weight(&self, _: &(LayerId, usize), page: &Page) -> u64 {
+impl<K> Weighter<K, Page> for ByLength {
+    fn weight(&self, _: &K, page: &Page) -> u64 {
         page.len() as u64 + CACHE_OVERHEAD
     }
 }
@@ -149,10 +149,8 @@ impl Layers {
     ) -> Result<Layer, String> {
         let packed: Vec<Vec<u8>> = pages.iter().map(Page::pack).collect();
         let outlines = pages.iter().zip(&packed).map(|(page, packed)| {
-            let mut filter = Filter::default();
-            page.records().for_each(|(key, _)| filter.add(Probe::of(key)));
-            let first = page.record(0).map(|(key, _)| Key::from(key)).unwrap_or_default();
-            Outline { first, checksum: xxh3_64(packed), filter }
+            let filter = Filter::of(page.records().map(|(key, _)| key));
+            Outline { first: Key::from(page.first_key()), checksum: xxh3_64(packed), filter }
         });
         let (len, record_count) = (pages.iter().map(Page::len).sum(), pages.iter().map(Page::count).sum());
         let layer = Layer { id, base, len, record_count, pages: outlines.collect(), checksum: 0 };

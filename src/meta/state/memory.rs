@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! apply ──> overlay ──(writer, in batches)──> sled + cache
-//! read  ──> overlay, else cache, else sled
+//! read  ──> overlay, else cache, else sled, else the tables of the checkpoint
 //! ```
 
 use std::ops::ControlFlow;
@@ -107,8 +107,24 @@ impl View for ReadView<'_> {
 pub(super) struct ApplyView<'a> {
     /// The caller holds the `applier` lock of this core.
     pub core: &'a Core,
-    /// The engine for the whole run: only the holder of the applier lock replaces it.
-    pub engine: Arc<Engine>,
+}
+
+impl ApplyView<'_> {
+    /// The value in the overlay, or else the one that `stored` finds. A checkpoint may replace the engine
+    /// between two calls.
+    pub(super) fn get_or(
+        &self,
+        key: &Key,
+        stored: impl FnOnce(&Engine) -> Result<Option<Bytes>, ViewError>,
+    ) -> Result<Option<Bytes>, ViewError> {
+        let memory = self.core.memory.read();
+        if let Some(value) = memory.overlay.get(key) {
+            return Ok(value.clone());
+        }
+        let engine = memory.engine()?.clone();
+        drop(memory);
+        stored(&engine)
+    }
 }
 
 impl View for ApplyView<'_> {
@@ -117,10 +133,7 @@ impl View for ApplyView<'_> {
             return self.core.memory.read().single(tag, self.core);
         }
         let key = &Key::from(key);
-        if let Some(value) = self.core.memory.read().overlay.get(key) {
-            return Ok(value.clone());
-        }
-        self.engine.get(key).inspect_err(|e| self.core.damaged(&e.reason))
+        self.get_or(key, |engine| engine.get(key)).inspect_err(|e| self.core.damaged(&e.reason))
     }
 
     fn scan(
@@ -133,16 +146,17 @@ impl View for ApplyView<'_> {
         while from < to {
             // Read the overlay first, then sled. A record that moves into sled between the two reads is then
             // seen twice, and never missed.
-            let mut chunk: Vec<(Key, Option<Bytes>)> = {
+            let (mut chunk, engine): (Vec<(Key, Option<Bytes>)>, _) = {
                 let memory = self.core.memory.read();
                 let range = memory.overlay.range(from.clone()..to.clone());
-                range.take(SCAN_CHUNK).map(|(key, value)| (key.clone(), value.clone())).collect()
+                let chunk = range.take(SCAN_CHUNK).map(|(key, value)| (key.clone(), value.clone()));
+                (chunk.collect(), memory.engine()?.clone())
             };
             // The last key of a full chunk begins the next chunk.
             let next = if chunk.len() == SCAN_CHUNK { chunk.pop() } else { None };
             let end = next.map_or_else(|| to.clone(), |(key, _)| key);
             let entries = chunk.iter().map(|(key, value)| (key, value));
-            let flow = merge_scan(entries, &self.engine, (&from[..], &end[..]), each)
+            let flow = merge_scan(entries, &engine, (&from[..], &end[..]), each)
                 .inspect_err(|e| self.core.damaged(&e.reason))?;
             if flow.is_break() {
                 break;

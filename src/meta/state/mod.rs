@@ -1,15 +1,19 @@
 //! The state of a metadata server. The newest changes are in an ordered overlay in memory; all other records
-//! are in sled, behind a bounded cache. This module also keeps the snapshots and the state hash. On a disk
-//! that is not the operating system's, such as a simulated one, a journal takes sled's place.
+//! are in sled, or in the tables of the checkpoint below it, behind a bounded cache. This module also keeps
+//! the snapshots and the state hash. On a disk that is not the operating system's, such as a simulated one, a
+//! journal takes sled's place.
 //!
 //! `raft` applies entries and installs snapshots, `service` reads. Holds: a reader sees one applied position;
 //! sled always holds the state at one log index; every value read from a file is checked before it is used.
 //! Not here: what the records mean (`namespace`), when to take a snapshot or purge the log (`raft`).
 //!
 //! Reading order: `record`, `memory` (how reads find a record), `overlay`, `engine`, `layer`, `page`,
-//! `writer`, `batch`, `snapshot` and `copy`, `recover`, `core`.
+//! `writer`, `batch`, `snapshot` and `copy`, `recover`, `core`. For checkpoints: `table`, `section`,
+//! `checkpoint`, `updater`, `transfer`, `upkeep`.
 
 mod batch;
+mod cache;
+mod checkpoint;
 mod copy;
 mod core;
 mod database;
@@ -18,6 +22,7 @@ mod filter;
 mod frozen;
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod gaps;
 mod journal;
 mod layer;
 mod legacy;
@@ -28,15 +33,22 @@ mod merge;
 mod overlay;
 mod packing;
 mod page;
+mod prefetch;
 mod quarantine;
 mod record;
 mod recover;
 mod salvage;
+mod section;
 mod snapshot;
 mod snapshots;
 mod store;
+mod table;
+mod tables;
 #[cfg(test)]
 mod tests;
+mod transfer;
+mod updater;
+mod upkeep;
 mod writer;
 
 use std::path::{Path, PathBuf};
@@ -44,6 +56,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -55,11 +68,17 @@ use self::memory::ReadView;
 use self::packing::Packing;
 pub(super) use self::recover::{Needed, OpenError};
 use self::snapshots::Snapshots;
+use self::tables::Tables;
+use self::transfer::Outgoing;
 use super::{Entry, Machine, Position, Room, SnapshotFile, StateHash, StoreError};
+use crate::machine::Difference;
 use crate::namespace::{self, ChangeSet, Command, Memo, Reply, Txn, View, ViewError};
 use crate::runtime::disk::{Disk, RealDisk};
 use crate::runtime::{self, Task};
 use crate::types::{Level, LevelRange, LogIndex, codec};
+
+/// From this level on, snapshots are checkpoints, which earlier releases can neither open nor receive.
+const CHECKPOINTS: Level = Level(6);
 
 /// Where the state lives and how much memory it may take.
 #[derive(Clone, Debug)]
@@ -121,7 +140,7 @@ pub struct StateStatus {
     pub overlay_waits: u64,
     /// Bytes in the read cache, with overhead.
     pub cache_bytes: u64,
-    /// Bytes of sled's files.
+    /// Bytes of sled's files, and of the tables below it.
     pub sled_disk_bytes: u64,
     /// Names of the snapshots, newest first.
     pub snapshots: Vec<String>,
@@ -191,7 +210,9 @@ impl State {
     pub(super) fn open_with(config: StateConfig, needed: Needed) -> Result<Self, OpenError> {
         let boot = config.boot_id.clone().unwrap_or_else(|| config.disk.boot_id());
         recover::check(&config, &boot, needed)?;
-        Self::start(config, |config, snapshots| recover::open(config, &boot, snapshots, needed))
+        Self::start(config, |config, snapshots, tables| {
+            recover::open(config, &boot, snapshots, tables, needed)
+        })
     }
 
     /// Copies the newest whole state in `from` to the empty directory `config.dir`, and opens the copy.
@@ -201,21 +222,23 @@ impl State {
         from: &Path,
         notes: &mut Vec<String>,
     ) -> Result<Self, StoreError> {
-        Self::start(config, |config, _| salvage::copy(config, from, notes))
+        Self::start(config, |config, _, tables| salvage::copy(config, tables, from, notes))
     }
 
     /// Locks the directory, gets a view from `open`, and starts the writer.
     fn start<E: From<StoreError>>(
         config: StateConfig,
-        open: impl FnOnce(&StateConfig, &Snapshots) -> Result<recover::Opened, E>,
+        open: impl FnOnce(&StateConfig, &Snapshots, &Arc<Tables>) -> Result<recover::Opened, E>,
     ) -> Result<Self, E> {
         let dir = &config.dir;
         let disk = &config.disk;
         disk.make_dirs(dir).map_err(|e| StoreError::new(format!("making {}", dir.display()), e))?;
         let lock = DirLock::take(&**disk, dir)?;
         let snapshots = Snapshots::open(disk.clone(), dir.join("snapshots"))?;
-        let opened = open(&config, &snapshots)?;
-        let core = Arc::new(Core::new(config, opened, snapshots, lock));
+        let tables =
+            Arc::new(Tables::at(disk, dir, config.cache_bytes - config.cache_bytes / engine::LAYERS_SHARE)?);
+        let opened = open(&config, &snapshots, &tables)?;
+        let core = Arc::new(Core::new(config, opened, snapshots, tables, lock));
         let writer = match core.queue.woken() {
             Some(woken) => {
                 Writer::Task(runtime::spawn("view-writer", writer::run_as_task(Arc::downgrade(&core), woken)))
@@ -235,6 +258,8 @@ impl State {
             Ok((level, _)) => return Err(StoreError::new(of_state(), levels.unknown(level)).into()),
             Err(e) => return Err(StoreError::new(of_state(), e).into()),
         }
+        state.core().keep_remains()?;
+        state.core().remove_unused_tables()?;
         Ok(state)
     }
 
@@ -326,7 +351,7 @@ impl State {
     pub fn status(&self) -> StateStatus {
         let core = self.core();
         let engine = core.memory.read().engine.clone();
-        let sled_disk_bytes = engine.map_or(0, |engine| engine.layers.store.disk_bytes());
+        let sled_disk_bytes = engine.map_or(0, |engine| engine.disk_bytes());
         let names = core.snapshots.files().unwrap_or_default();
         let name = |path: &PathBuf| path.file_stem().map(|name| name.to_string_lossy().into_owned());
         StateStatus { sled_disk_bytes, snapshots: names.iter().filter_map(name).collect(), ..self.figures() }
@@ -343,7 +368,7 @@ impl State {
                 memory.stamp.clone(),
                 memory.overlay.bytes(),
                 memory.overlay.record_count(),
-                engine.map_or(0, |e| e.layers.cache_bytes()),
+                engine.map_or(0, |e| e.layers.cache_bytes()) + core.tables.cache.len(),
             )
         };
         StateStatus {
@@ -427,19 +452,26 @@ impl Machine for State {
         let unreadable = |e: ViewError| StoreError::new("applying entries", e);
         let mut events = Vec::with_capacity(entries.len());
         let replies = self.core().apply(last.position.clone(), |view, memo| {
+            let decode = |entry: &Entry| match &entry.commands {
+                Some(bytes) => commands(bytes, self.core().config.levels)
+                    .map_err(|e| StoreError::new(format!("applying entry {}", entry.position.index.0), e)),
+                None => Ok(Vec::new()),
+            };
+            let decoded: Vec<Vec<Command>> = entries.iter().map(decode).collect::<Result<_, _>>()?;
+            let (prefetcher, waits) = (&self.core().prefetcher, &self.core().tables.cache.slow_reads);
+            if prefetcher.is_on() {
+                prefetch::run(view, decoded.iter().flatten().collect());
+            }
+            let waits_before = waits.load(Ordering::Relaxed);
             let mut txn = Txn::knowing(view, memo);
             let mut replies = Vec::with_capacity(entries.len());
-            for entry in entries {
-                let commands = match &entry.commands {
-                    Some(bytes) => commands(bytes, self.core().config.levels).map_err(|e| {
-                        StoreError::new(format!("applying entry {}", entry.position.index.0), e)
-                    })?,
-                    None => Vec::new(),
-                };
+            for (entry, commands) in entries.iter().zip(&decoded) {
                 let run = commands.iter().map(|command| namespace::apply(&mut txn, command));
                 replies.push(run.collect::<Result<_, _>>().map_err(unreadable)?);
                 events.push((entry.position.index, txn.take_events()));
             }
+            prefetcher
+                .note(decoded.iter().flatten().count() as u64, waits.load(Ordering::Relaxed) - waits_before);
             let (changes, memo) = txn.finish_knowing();
             Ok((replies, changes, memo))
         })?;
@@ -452,6 +484,9 @@ impl Machine for State {
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFile, StoreError> {
+        if self.has_checkpoints()? {
+            return self.core().build_checkpoint();
+        }
         // Every member must be able to read the snapshot, so the packing depends on the cluster's format
         // level. That level only goes up, so the snapshot stays readable.
         let level =
@@ -465,7 +500,42 @@ impl Machine for State {
     }
 
     fn is_whole(&self, snapshot: &Path) -> Result<bool, StoreError> {
-        self.core().snapshots.is_whole(snapshot)
+        let is_whole = self.core().snapshots.is_whole(snapshot)?;
+        self.core().verify_tables().map(|()| is_whole)
+    }
+
+    fn has_checkpoints(&self) -> Result<bool, StoreError> {
+        let (level, _) =
+            self.read(namespace::level).map_err(|e| StoreError::new("reading the format level", e))?;
+        Ok(level >= CHECKPOINTS || self.core().base().is_some())
+    }
+
+    fn set_mirrored(&self, is_mirrored: bool) {
+        let tables = &self.core().tables;
+        if !tables.is_mirrored.swap(is_mirrored, Ordering::Relaxed) && is_mirrored {
+            // Verifying the tables makes their mirrors.
+            tables.folder.is_suspect.store(true, Ordering::Relaxed);
+        }
+    }
+
+    fn tend(&self) -> Result<(), StoreError> {
+        self.core().tend(self.has_checkpoints()?)
+    }
+
+    fn difference(&self, id: &str, path: &Path) -> Result<Option<Box<dyn Difference>>, StoreError> {
+        let checkpoint = match self.core().base().filter(|base| Snapshots::id(&base.stamp) == id) {
+            None => self.core().checkpoint_at(path)?,
+            base => base,
+        };
+        Ok(checkpoint.map(|checkpoint| Box::new(Outgoing::new(checkpoint)) as _))
+    }
+
+    fn receive(&self, id: &str, message: Bytes) -> Result<Vec<u8>, StoreError> {
+        self.core().receive(id, message)
+    }
+
+    fn received(&self, id: &str) -> Result<Option<PathBuf>, StoreError> {
+        self.core().received(id)
     }
 
     fn incoming_path(&self, id: &str) -> Result<PathBuf, StoreError> {

@@ -64,6 +64,10 @@ impl Page {
         Some((key, (head & DELETED == 0).then_some(value)))
     }
 
+    pub(super) fn first_key(&self) -> &[u8] {
+        self.record(0).map(|(key, _)| key).unwrap_or_default()
+    }
+
     pub(super) fn records(&self) -> impl Iterator<Item = Record<'_>> {
         (0..self.count()).map_while(|index| self.record(index))
     }

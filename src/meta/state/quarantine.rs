@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::super::StoreError;
 use super::StateConfig;
+use super::section::Sections;
 
 const FOLDER: &str = "aside";
 /// A server that falls behind once or twice more must not lose the state that mattered.
@@ -23,6 +24,21 @@ pub(super) fn keep(config: &StateConfig, file: &Path, id: &str) -> Result<PathBu
         .and_then(|()| disk.sync_dir(&snapshots))
         .map_err(|e| StoreError::of_disk(format!("making {}", folder.display()), &e))?;
     remove_but(config, KEPT).map(|()| folder)
+}
+
+/// Gives the tables of the state `id` second names in its folder.
+pub(super) fn link_tables(config: &StateConfig, sections: &Sections, id: &str) -> Result<(), StoreError> {
+    let (disk, dir) = (&config.disk, config.dir.join(FOLDER).join(id).join("state/tables"));
+    let failed = |e: io::Error| StoreError::of_disk(format!("making {}", dir.display()), &e);
+    // An interrupted installation may have left other tables of the same state, which the server still has.
+    if disk.list(&dir).is_ok() {
+        disk.remove_tree(&dir).map_err(failed)?;
+    }
+    disk.make_dirs(&dir).map_err(failed)?;
+    for path in sections.tables().map(|table| table.path()) {
+        disk.link(&path, &dir.join(path.file_name().unwrap_or_default())).map_err(failed)?;
+    }
+    disk.sync_dir(&dir).map_err(failed)
 }
 
 /// Removes all states but the newest `kept`.

@@ -18,9 +18,11 @@
 //! between the view and the newest snapshot.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use super::super::StoreError;
 use super::batch::Batch;
+use super::checkpoint::{Checkpoint, Listing};
 use super::database::Database;
 use super::engine::Engine;
 use super::journal::Journal;
@@ -29,6 +31,7 @@ use super::record::Stamp;
 use super::snapshot::{Fault, SnapshotReader, verify};
 use super::snapshots::Snapshots;
 use super::store::Store;
+use super::tables::Tables;
 use super::{StateConfig, legacy};
 use crate::runtime::disk::Disk;
 use crate::types::LogIndex;
@@ -36,6 +39,10 @@ use crate::types::LogIndex;
 /// Parts that are read before the first answer: up to 64 MiB, in a fraction of a second. Damage in them is
 /// repaired by this start; damage that is found later needs another one.
 const PARTS_AT_START: usize = if cfg!(test) { 8 } else { 256 };
+/// The same for the tables of a checkpoint, in bytes. After damage was found, a start reads all of them.
+const TABLES_AT_START: usize = if cfg!(test) { 4 << 10 } else { 2 << 20 };
+/// The file in a view's directory with a copy of the checkpoint below the view.
+const BASE: &str = "base";
 /// The maximum number of attempts to remove a view.
 const REMOVE_TRIES: u32 = 10;
 /// Pause between two attempts to remove a view.
@@ -98,9 +105,14 @@ fn check_rebuild(config: &StateConfig, needed: Needed, why: &str) -> Result<(), 
         Needed::UpTo(index) => {
             let mut lack = format!("no snapshot reaches log index {index}, after which the log begins");
             let snapshots = Snapshots::at(config.disk.clone(), config.dir.join("snapshots"));
+            let tables = Arc::new(Tables::at(&config.disk, &config.dir, 0)?);
             for path in snapshots.after(LogIndex(index.0 - 1))? {
-                match verify(&*config.disk, &path) {
-                    Ok(_) => return Ok(()),
+                let verified = checkpoint_in(config, &tables, &path).and_then(|found| match found {
+                    Some(_) => Ok(()),
+                    None => verify(&*config.disk, &path).map(drop),
+                });
+                match verified {
+                    Ok(()) => return Ok(()),
                     Err(fault) if !fault.is_of_file() => {
                         return Err(fault.into_error("reading", &path).into());
                     }
@@ -123,6 +135,7 @@ pub(super) fn open(
     config: &StateConfig,
     boot: &str,
     snapshots: &Snapshots,
+    tables: &Arc<Tables>,
     needed: Needed,
 ) -> Result<Opened, OpenError> {
     let (disk, dir) = (&*config.disk, &*config.dir);
@@ -148,7 +161,7 @@ pub(super) fn open(
                 // Clear `clean` first: from here on, the view changes without being fsynced.
                 manifest.write(disk, dir)?;
             }
-            match keep(config, &mut manifest.view, snapshots) {
+            match keep(config, &mut manifest.view, snapshots, tables) {
                 Ok((engine, stamp)) => {
                     if is_legacy || manifest.view != number {
                         manifest.write(disk, dir)?;
@@ -170,7 +183,7 @@ pub(super) fn open(
     let newest = views(disk, dir)?.into_iter().map(|(number, _)| number).max();
     manifest.view = newest.unwrap_or(number).max(number) + 1;
     remove_views(disk, dir, None)?;
-    let (engine, stamp) = rebuild(config, manifest.view, snapshots)?;
+    let (engine, stamp) = rebuild(config, manifest.view, snapshots, tables)?;
     manifest.write(disk, dir)?;
     Ok(Opened { engine, stamp, manifest, rebuilt: Some(reason) })
 }
@@ -193,8 +206,9 @@ fn keep(
     config: &StateConfig,
     number: &mut u64,
     snapshots: &Snapshots,
+    tables: &Arc<Tables>,
 ) -> Result<(Engine, Stamp), StoreError> {
-    let (engine, stamp) = open_or_convert(config, number)?;
+    let (engine, stamp) = open_or_convert(config, tables, number)?;
     (0..PARTS_AT_START).try_for_each(|_| engine.read_ahead().map(drop))?;
     let behind = |newest: LogIndex| newest > stamp.position.index;
     // Give up the view for a newer snapshot only if that snapshot is undamaged. That check reads the whole
@@ -213,9 +227,14 @@ fn keep(
 }
 
 /// Makes view `number` from the newest snapshot that verifies, or an empty one if there is none.
-fn rebuild(config: &StateConfig, number: u64, snapshots: &Snapshots) -> Result<(Engine, Stamp), StoreError> {
+fn rebuild(
+    config: &StateConfig,
+    number: u64,
+    snapshots: &Snapshots,
+    tables: &Arc<Tables>,
+) -> Result<(Engine, Stamp), StoreError> {
     for path in snapshots.files()? {
-        match load(config, number, &path) {
+        match load(config, tables, number, &path) {
             Ok(Ok(loaded)) => return Ok(loaded),
             Ok(Err(fault)) => snapshots.quarantine(&path, fault)?,
             Err(e) => return Err(e),
@@ -229,9 +248,15 @@ fn rebuild(config: &StateConfig, number: u64, snapshots: &Snapshots) -> Result<(
 /// interrupted load leaves an empty state.
 pub(super) fn load(
     config: &StateConfig,
+    tables: &Arc<Tables>,
     number: u64,
     path: &Path,
 ) -> Result<Result<(Engine, Stamp), Fault>, StoreError> {
+    match checkpoint_in(config, tables, path) {
+        Ok(Some(base)) => return Ok(Ok((view_above(config, number, &base)?, base.stamp))),
+        Ok(None) => {}
+        Err(fault) => return Ok(Err(fault)),
+    }
     let mut reader = match SnapshotReader::open(&*config.disk, path) {
         Ok(reader) => reader,
         Err(fault) => return Ok(Err(fault)),
@@ -249,13 +274,41 @@ pub(super) fn load(
     Ok(Ok((engine, reader.stamp)))
 }
 
+/// Opens the checkpoint in the file `path`. `None` if the file has none.
+fn checkpoint_in(
+    config: &StateConfig,
+    tables: &Arc<Tables>,
+    path: &Path,
+) -> Result<Option<Checkpoint>, Fault> {
+    let Some(listing) = Listing::read(&*config.disk, path)? else { return Ok(None) };
+    let is_salvaged = tables.folder.dir.parent() != Some(&config.dir);
+    let was_damaged = Manifest::read(&*config.disk, &config.dir).is_some_and(|found| found.bad.is_some());
+    listing.open(tables, if was_damaged || is_salvaged { usize::MAX } else { TABLES_AT_START }).map(Some)
+}
+
+/// Makes view `number`, which must not exist yet, with the state of `base`.
+pub(super) fn view_above(config: &StateConfig, number: u64, base: &Checkpoint) -> Result<Engine, StoreError> {
+    let (store, dir) = (open_store(config, number)?, view_dir(&config.dir, number));
+    base.write(&dir.join(BASE))?;
+    Engine::open(store, &dir, config.cache_bytes, Some(base.clone())).map(|(engine, _)| engine)
+}
+
 /// Opens view `number`. A view of an earlier release is copied into a new one, and `number` becomes that of
 /// the copy.
-pub(super) fn open_or_convert(config: &StateConfig, number: &mut u64) -> Result<(Engine, Stamp), StoreError> {
+pub(super) fn open_or_convert(
+    config: &StateConfig,
+    tables: &Arc<Tables>,
+    number: &mut u64,
+) -> Result<(Engine, Stamp), StoreError> {
     let (store, dir) = (open_store(config, *number)?, view_dir(&config.dir, *number));
     let failed = |reason: String| StoreError::new(format!("reading the view {}", dir.display()), reason);
     if !legacy::is_in(&*store).map_err(failed)? {
-        return Engine::open(store, &dir, config.cache_bytes);
+        // The root of the view tells whether a checkpoint is missing.
+        let base = match checkpoint_in(config, tables, &dir.join(BASE)) {
+            Err(Fault::Io(e)) if e.kind() == std::io::ErrorKind::NotFound => None,
+            found => found.map_err(|fault| failed(fault.to_string()))?,
+        };
+        return Engine::open(store, &dir, config.cache_bytes, base);
     }
     logs::info!(dir = %dir.display(), "the view of an earlier release is converted");
     *number = views(&*config.disk, &config.dir)?.iter().fold(*number, |most, view| most.max(view.0)) + 1;
@@ -271,7 +324,7 @@ pub(super) fn open_or_convert(config: &StateConfig, number: &mut u64) -> Result<
 }
 
 pub(super) fn open_engine(config: &StateConfig, number: u64) -> Result<(Engine, Stamp), StoreError> {
-    Engine::open(open_store(config, number)?, &view_dir(&config.dir, number), config.cache_bytes)
+    Engine::open(open_store(config, number)?, &view_dir(&config.dir, number), config.cache_bytes, None)
 }
 
 /// Opens or makes the store of view `number`: sled on the system's disks, and a journal on any other.

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::super::StoreError;
 use super::StateConfig;
@@ -12,6 +13,7 @@ use super::manifest::Manifest;
 use super::record::Stamp;
 use super::recover::{self, Opened};
 use super::snapshots::Snapshots;
+use super::tables::Tables;
 use crate::runtime::disk::Disk;
 
 /// Bytes that are copied at a time.
@@ -19,8 +21,15 @@ const PIECE_LEN: usize = 1 << 20;
 
 /// Makes a view in `config.dir` from the newest view or snapshot in `from` that verifies, or an empty view.
 /// Adds a note for each one that does not verify.
-pub(super) fn copy(config: &StateConfig, from: &Path, notes: &mut Vec<String>) -> Result<Opened, StoreError> {
+pub(super) fn copy(
+    config: &StateConfig,
+    own: &Tables,
+    from: &Path,
+    notes: &mut Vec<String>,
+) -> Result<Opened, StoreError> {
     let disk = &*config.disk;
+    let tables = Arc::new(Tables::at(&config.disk, from, config.cache_bytes)?);
+    own.number_after(&tables);
     let opened =
         |number, engine, stamp| Opened { engine, stamp, manifest: Manifest::new(number, ""), rebuilt: None };
     let mut number = 0;
@@ -31,7 +40,7 @@ pub(super) fn copy(config: &StateConfig, from: &Path, notes: &mut Vec<String>) -
         let to = recover::view_dir(&config.dir, number);
         let verified = copy_tree(disk, &path, &to)
             .map_err(|e| StoreError::of_disk(format!("copying the view to {}", to.display()), &e))
-            .and_then(|()| recover::open_or_convert(config, &mut number))
+            .and_then(|()| recover::open_or_convert(config, &tables, &mut number))
             .and_then(|(engine, stamp)| engine.verify().map(|()| opened(number, engine, stamp)));
         match verified {
             Ok(view) if view.stamp.position.index > best.stamp.position.index => best = view,
@@ -42,7 +51,7 @@ pub(super) fn copy(config: &StateConfig, from: &Path, notes: &mut Vec<String>) -
     }
     for path in Snapshots::at(config.disk.clone(), from.join("snapshots")).after(best.stamp.position.index)? {
         number += 1;
-        match recover::load(config, number, &path)? {
+        match recover::load(config, &tables, number, &path)? {
             Ok((engine, stamp)) => return Ok(opened(number, engine, stamp)),
             Err(fault) => notes.push(format!("{} cannot be used: {fault}", path.display())),
         }

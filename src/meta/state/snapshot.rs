@@ -209,8 +209,8 @@ impl SnapshotWriter {
         file.sync().map_err(|e| Fault::Io(e).into_error("syncing", &path))
     }
 
-    /// Ends a file that need not survive a crash.
-    pub(super) fn finish_for_now(mut self) -> Result<Box<dyn DiskFile>, StoreError> {
+    /// Ends the file without syncing it.
+    fn finish_for_now(mut self) -> Result<Box<dyn DiskFile>, StoreError> {
         self.end_block()?;
         self.put(&self.tally.trailer(self.blocks))?;
         let path = self.path;
@@ -258,16 +258,6 @@ impl SnapshotReader {
         let at = (header.len() + body.len() + 4) as u64;
         let (level, tally) = (Level::FIRST, Tally::default());
         Ok(Self { file, stamp, packing, level, tally, blocks: 0, last_key: Bytes::new(), at })
-    }
-
-    /// How the blocks of this snapshot are packed.
-    pub(super) fn packing(&self) -> Packing {
-        self.packing
-    }
-
-    /// Where the next block begins.
-    pub(super) fn at(&self) -> u64 {
-        self.at
     }
 
     /// The records of the next block. Returns `None` at the end of the file, after checking that the count
@@ -331,37 +321,6 @@ fn payload(file: &mut impl Read, head: &[u8], number: u32, packing: Packing) -> 
 /// The records in a payload.
 fn records(payload: &Bytes, number: u32) -> Result<Vec<(Bytes, Bytes)>, Fault> {
     unpack_records(payload).ok_or_else(|| Fault::Damaged(format!("a record does not fit block {number}")))
-}
-
-/// The records of block `number`, which begins at offset `at` of a verified file.
-pub(super) fn block_at(
-    file: &dyn DiskFile,
-    packing: Packing,
-    at: u64,
-    number: usize,
-) -> Result<Vec<(Bytes, Bytes)>, Fault> {
-    let payload = payload_at(file, packing, at, number)?;
-    records(&payload, u32::try_from(number).unwrap_or(u32::MAX))
-}
-
-/// As [`block_at`], but does not split the block into records. Returns its verified and decompressed bytes:
-/// the records one after the other, as a dump stores them.
-pub(super) fn payload_at(
-    file: &dyn DiskFile,
-    packing: Packing,
-    at: u64,
-    number: usize,
-) -> Result<Bytes, Fault> {
-    let mut head = [0; 12];
-    file.read_exact_at(&mut head, at)?;
-    let mut bytes = vec![0; (u32_at(&head, 0) as usize).min(packing.len_max())];
-    file.read_exact_at(&mut bytes, at + 12)?;
-    let number = u32::try_from(number).map_err(|e| Fault::Damaged(e.to_string()))?;
-    let mut rest = head[8..].chain(&bytes[..]);
-    match payload(&mut rest, &head[..8], number, packing)? {
-        Some(payload) => packing.unpack(payload).map_err(Fault::Damaged),
-        None => Ok(Bytes::new()),
-    }
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> u32 {

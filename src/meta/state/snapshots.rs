@@ -2,8 +2,10 @@
 //!
 //! Holds: a file called `<index>-<hash>.snap` was complete and durable when it got that name. Temporary files
 //! that a crash has left are removed when the directory is opened. Two snapshots are kept, so that damage to
-//! the newest does no harm; on a nearly full disk only the newest is kept.
+//! the newest does no harm; on a nearly full disk only the newest is kept. So it is after a checkpoint, which
+//! shares its tables with the older one.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::super::{Room, SnapshotFile, StoreError};
+use super::checkpoint::Listing;
 use super::record::Stamp;
 use super::snapshot::{Fault, measure, verify, verify_checksums};
 use crate::runtime::disk::Disk;
@@ -41,6 +44,8 @@ pub(super) struct Snapshots {
     incoming: AtomicU64,
     /// True if a snapshot was quarantined, and none has been added since.
     has_lost: AtomicBool,
+    /// Held while files are replaced, and from listing them to opening one.
+    names: Mutex<()>,
 }
 
 impl Snapshots {
@@ -53,6 +58,8 @@ impl Snapshots {
                 disk.unlink(&dir.join(entry.name)).map_err(failed)?;
             }
         }
+        // An earlier process may have ended before it synced the name of its newest snapshot.
+        disk.sync_dir(&dir).map_err(failed)?;
         Ok(Self::at(disk, dir))
     }
 
@@ -64,6 +71,7 @@ impl Snapshots {
             known: Mutex::default(),
             incoming: AtomicU64::new(0),
             has_lost: AtomicBool::new(false),
+            names: Mutex::default(),
         }
     }
 
@@ -77,21 +85,23 @@ impl Snapshots {
     }
 
     /// Returns three amounts of disk space: what is free, what the next snapshot needs, and what the server
-    /// needs so that users can remove all their files. The next snapshot is assumed to be about as long as
-    /// the newest, but no longer than `records_len`, the most that the records take now. `view_len` is the
+    /// needs so that users can remove all their files. The next snapshot is assumed to write about
+    /// `newest`, but no longer than `records_len`, the most that the records take now. `view_len` is the
     /// size of the view in bytes. If the records have gained `growth` bytes, the next snapshot will raise all
     /// needs, and the reserve has to cover that beforehand.
     ///
     /// When users remove files, the disk gets fuller at first: the log grows, and the view writes the changed
     /// records anew. Space is freed only after the next snapshot, which lacks those files and allows the log
     /// to be cut. sled's own files do not shrink; sled reuses the space in them.
-    pub(super) fn room(&self, view_len: u64, records_len: u64, growth: u64) -> Result<Room, StoreError> {
+    pub(super) fn room(
+        &self,
+        newest: u64,
+        view_len: u64,
+        records_len: u64,
+        growth: u64,
+    ) -> Result<Room, StoreError> {
         let failed =
             |e: std::io::Error| StoreError::new(format!("looking for room in {}", self.dir.display()), e);
-        let newest = match self.files()?.first() {
-            Some(path) => self.disk.open(path).and_then(|file| file.length()).map_err(failed)?,
-            None => 0,
-        };
         let space = self.disk.space(&self.dir).map_err(failed)?;
         let needed_after = |len: u64| len.min(records_len) * 5 / 2 + LOG_ROOM.min(space.total / 16);
         let needed = needed_after(newest);
@@ -119,9 +129,40 @@ impl Snapshots {
         self.dir.join(format!("building-{id}{TEMPORARY}"))
     }
 
-    /// Path of a temporary copy of the state. The copy is read right after it is written, and is not kept.
-    pub(super) fn frozen_path(&self) -> PathBuf {
-        self.dir.join(format!("frozen{TEMPORARY}"))
+    /// Bytes of the newest file.
+    pub(super) fn newest_len(&self) -> Result<u64, StoreError> {
+        let _names = self.names.lock();
+        self.files()?.first().map_or(Ok(0), |path| self.len_of(path))
+    }
+
+    fn len_of(&self, path: &Path) -> Result<u64, StoreError> {
+        let len = self.disk.open(path).and_then(|file| file.length());
+        len.map_err(|e| StoreError::new(format!("reading {}", path.display()), e))
+    }
+
+    /// The tables of all whole checkpoints, including one that is about to be installed.
+    pub(super) fn table_ids(&self) -> Result<BTreeSet<u64>, StoreError> {
+        let mut ids = BTreeSet::new();
+        for path in self.files()?.into_iter().chain(self.named(TEMPORARY)?) {
+            match Listing::read(&*self.disk, &path) {
+                Ok(listing) => ids.extend(listing.iter().flat_map(Listing::ids)),
+                Err(Fault::Damaged(_)) => {}
+                Err(Fault::Io(e)) if e.kind() == ErrorKind::NotFound => {}
+                Err(fault) => self.quarantine(&path, fault)?,
+            }
+        }
+        Ok(ids)
+    }
+
+    /// The checkpoint that was quarantined, if its own file is whole.
+    pub(super) fn damaged_checkpoint(&self) -> Result<Option<Listing>, StoreError> {
+        Ok(self.named(DAMAGED)?.iter().find_map(|path| Listing::read(&*self.disk, path).ok()?))
+    }
+
+    /// Compares the checksums of one file, but not those of a checkpoint's tables.
+    fn stamp_in(&self, path: &Path) -> Result<Stamp, Fault> {
+        Listing::read(&*self.disk, path)?
+            .map_or_else(|| verify_checksums(&*self.disk, path), |listing| Ok(listing.stamp))
     }
 
     /// Path of a snapshot that is arriving. `id` becomes part of the file name and comes from another node.
@@ -142,6 +183,8 @@ impl Snapshots {
     pub(super) fn adopt(&self, from: &Path, stamp: &Stamp) -> Result<SnapshotFile, StoreError> {
         let path = self.dir.join(Self::id(stamp) + SUFFIX);
         let failed = |e: std::io::Error| StoreError::of_disk(format!("naming {}", path.display()), &e);
+        let listing = Listing::read(&*self.disk, from).map_err(|fault| fault.into_error("reading", from))?;
+        let (kept, _names) = (if listing.is_some() { 1 } else { KEPT }, self.names.lock());
         if from != path {
             self.disk.rename(from, &path).map_err(failed)?;
             self.disk.sync_parent(&path).map_err(failed)?;
@@ -149,7 +192,7 @@ impl Snapshots {
         let file = self.describe(&path, stamp)?;
         *self.known.lock() = Some(file.clone());
         self.has_lost.store(false, Ordering::Relaxed);
-        for old in self.files()?.into_iter().skip(KEPT).filter(|old| *old != path) {
+        for old in self.files()?.into_iter().skip(kept).filter(|old| *old != path) {
             self.disk.unlink(&old).map_err(|e| StoreError::new(format!("removing {}", old.display()), e))?;
         }
         Ok(file)
@@ -157,6 +200,7 @@ impl Snapshots {
 
     /// Removes all snapshots except the newest, if that one is known to be whole.
     pub(super) fn keep_newest(&self) -> Result<(), StoreError> {
+        let _names = self.names.lock();
         let known = self.known.lock().as_ref().map(|known| known.path.clone());
         let files = self.files()?;
         for old in files.iter().skip(1).filter(|_| files.first() == known.as_ref()) {
@@ -167,8 +211,7 @@ impl Snapshots {
     }
 
     fn describe(&self, path: &Path, stamp: &Stamp) -> Result<SnapshotFile, StoreError> {
-        let len = self.disk.open(path).and_then(|file| file.length());
-        let len = len.map_err(|e| StoreError::new(format!("reading {}", path.display()), e))?;
+        let len = self.len_of(path)?;
         Ok(SnapshotFile {
             id: Self::id(stamp),
             position: stamp.position.clone(),
@@ -203,12 +246,13 @@ impl Snapshots {
     /// The newest snapshot that verifies. Verifying reads the whole file, unless this process has done so
     /// before. Damaged snapshots are quarantined.
     pub(super) fn newest(&self) -> Result<Option<SnapshotFile>, StoreError> {
+        let _names = self.names.lock();
         for path in self.files()? {
             let known = self.known.lock().clone();
             if let Some(known) = known.filter(|known| known.path == path) {
                 return Ok(Some(known));
             }
-            match verify_checksums(&*self.disk, &path) {
+            match self.stamp_in(&path) {
                 Ok(stamp) => {
                     let file = self.describe(&path, &stamp)?;
                     *self.known.lock() = Some(file.clone());
@@ -224,8 +268,11 @@ impl Snapshots {
 
     /// Reads a snapshot whole. If it is damaged, quarantines it.
     pub(super) fn is_whole(&self, path: &Path) -> Result<bool, StoreError> {
-        match verify(&*self.disk, path) {
-            Ok(_) => Ok(true),
+        let listing = Listing::read(&*self.disk, path);
+        match listing
+            .and_then(|found| if found.is_some() { Ok(()) } else { verify(&*self.disk, path).map(drop) })
+        {
+            Ok(()) => Ok(true),
             Err(fault) => self.quarantine(path, fault).map(|()| false),
         }
     }
@@ -239,7 +286,7 @@ impl Snapshots {
     /// Quarantines a snapshot that is damaged, or that cannot be read a second time either. After any other
     /// I/O error the file stays, and the error is returned.
     pub(super) fn quarantine(&self, path: &Path, fault: Fault) -> Result<(), StoreError> {
-        let fails_again = || verify_checksums(&*self.disk, path).is_err_and(|again| again.is_of_file());
+        let fails_again = || self.stamp_in(path).is_err_and(|again| again.is_of_file());
         let reason = match fault {
             Fault::Damaged(reason) => reason,
             fault if fault.is_of_file() && fails_again() => format!("it cannot be read: {fault}"),

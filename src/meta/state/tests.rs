@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tempfile::TempDir;
 
+mod checkpoints;
 mod crash;
 mod dumps;
 mod golden;
@@ -371,8 +372,7 @@ fn a_frozen_copy_stays_as_it_is_while_the_state_changes() {
             })
             .unwrap();
         model.assert_equals(&state);
-        let left = place.names("snapshots").into_iter();
-        let left: Vec<_> = left.filter(|name| name.contains("frozen")).collect();
+        let left = place.names("tables");
         assert!(left.is_empty(), "{left:?}");
     });
 }

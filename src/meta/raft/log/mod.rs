@@ -11,6 +11,7 @@
 
 #[cfg(feature = "fuzz")]
 pub mod fuzz;
+mod lengths;
 mod outline;
 mod probe;
 mod read;

@@ -56,7 +56,7 @@ impl Store for Recording {
 
 impl Recording {
     fn open(&self) -> Result<Engine, StoreError> {
-        Engine::open(Box::new(self.clone()), Path::new("view"), 64 << 10).map(|(engine, _)| engine)
+        Engine::open(Box::new(self.clone()), Path::new("view"), 64 << 10, None).map(|(engine, _)| engine)
     }
 
     fn copy(&self) -> Self {

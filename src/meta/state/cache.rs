@@ -1,0 +1,66 @@
+//! A bounded cache of the unpacked pages of tables.
+//!
+//! Requests share one. Each pass over many records has a small one of its own, so that it neither evicts
+//! their pages nor takes memory in proportion to the state.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quick_cache::sync::Cache;
+
+use super::super::StoreError;
+use super::layer::ByLength;
+use super::page::{PAGE_LEN, Page};
+use super::table::{Pages, Pointer, Table};
+use crate::runtime;
+
+/// Bytes of the cache of one pass.
+const PASS_LEN: u64 = 4 << 20;
+/// A read that takes longer has waited for the disk; the kernel's page cache answers in a few microseconds.
+const SLOW_READ: Duration = Duration::from_micros(60);
+
+pub(super) struct PageCache {
+    pages: Cache<(u64, u64), Page, ByLength>,
+    /// Counts the reads that have waited for the disk.
+    pub slow_reads: AtomicU64,
+}
+
+impl PageCache {
+    pub(super) fn new(len: u64) -> Self {
+        let count = usize::try_from(len).unwrap_or(usize::MAX) / PAGE_LEN;
+        Self { pages: Cache::with_weighter(count.max(1), len, ByLength), slow_reads: AtomicU64::new(0) }
+    }
+
+    pub(super) fn for_one_pass() -> Self {
+        Self::new(PASS_LEN)
+    }
+
+    pub(super) fn len(&self) -> u64 {
+        self.pages.weight()
+    }
+
+    pub(super) fn cached(&self, table: &Table, pointer: Pointer) -> Option<Page> {
+        self.pages.get(&(table.name.id, pointer.at))
+    }
+
+    /// Drops the pages of all other tables.
+    pub(super) fn keep_only(&self, ids: &BTreeSet<u64>) {
+        self.pages.retain(|(id, _), _| ids.contains(id));
+    }
+}
+
+impl Pages for PageCache {
+    fn page(&self, table: &Table, pointer: Pointer) -> Result<Page, StoreError> {
+        if let Some(page) = self.cached(table, pointer) {
+            return Ok(page);
+        }
+        let began = runtime::now();
+        let page = table.read_page(pointer)?;
+        if began.elapsed() > SLOW_READ {
+            self.slow_reads.fetch_add(1, Ordering::Relaxed);
+        }
+        self.pages.insert((table.name.id, pointer.at), page.clone());
+        Ok(page)
+    }
+}

@@ -1,0 +1,99 @@
+//! Asks the disk for the pages that a run of commands will read, all at once.
+//!
+//! Commands are applied one after the other, so each miss of the cache would wait for the disk alone. Here
+//! each command is tried until its first miss, which is only announced to the kernel. The next round reads
+//! those pages, and gets one miss further. Holds: nothing changes but the caches.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::super::StoreError;
+use super::memory::ApplyView;
+use super::page::Page;
+use super::table::{Pages, Pointer, Table};
+use crate::namespace::{self, Command, Key, Txn, View, ViewError};
+
+/// Enough for a directory, a name in it, and that name's inode.
+const ROUNDS: usize = 3;
+/// Trying a command costs as much as applying it. That pays if one in so many commands waits for the disk.
+const COMMANDS_FOR_A_WAIT: u64 = 4;
+/// Prefetching hides the waits that justify it, so it goes on for this many runs.
+const RUNS: u64 = 32;
+
+/// Decides which runs are prefetched.
+#[derive(Default)]
+pub(super) struct Prefetcher {
+    runs_left: AtomicU64,
+}
+
+impl Prefetcher {
+    pub(super) fn is_on(&self) -> bool {
+        self.runs_left.load(Ordering::Relaxed) > 0
+    }
+
+    /// Notes how many reads have waited for the disk during a run of commands.
+    pub(super) fn note(&self, command_count: u64, wait_count: u64) {
+        let pays = wait_count > 1 && wait_count * COMMANDS_FOR_A_WAIT >= command_count;
+        let left = if pays { RUNS } else { self.runs_left.load(Ordering::Relaxed).saturating_sub(1) };
+        self.runs_left.store(left, Ordering::Relaxed);
+    }
+}
+
+/// Returns the number of pages that were asked for.
+pub(super) fn run(view: &ApplyView<'_>, mut commands: Vec<&Command>) -> usize {
+    let mut trial = Trial { view, round: 0, asked: Mutex::default() };
+    while trial.round < ROUNDS && commands.len() > 1 {
+        commands.retain(|command| namespace::apply(&mut Txn::new(&trial), command).is_err());
+        trial.round += 1;
+    }
+    trial.asked.into_inner().len()
+}
+
+/// A view whose lookups fail instead of waiting for a page that no earlier round has asked for.
+struct Trial<'a> {
+    view: &'a ApplyView<'a>,
+    round: usize,
+    /// The round in which each page was asked for.
+    asked: Mutex<BTreeMap<(u64, u64), usize>>,
+}
+
+impl Pages for Trial<'_> {
+    fn page(&self, table: &Table, pointer: Pointer) -> Result<Page, StoreError> {
+        let cache = &self.view.core.tables.cache;
+        if let Some(page) = cache.cached(table, pointer) {
+            return Ok(page);
+        }
+        let round = *self.asked.lock().entry((table.name.id, pointer.at)).or_insert_with(|| {
+            table.prefetch(pointer);
+            self.round
+        });
+        if round < self.round {
+            cache.page(table, pointer)
+        } else {
+            Err(StoreError::new("a page", "not yet"))
+        }
+    }
+}
+
+impl View for Trial<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        if key.len() == 1 {
+            return self.view.get(key);
+        }
+        let key = &Key::from(key);
+        self.view.get_or(key, |engine| engine.get_through(key, Some(self)))
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), ViewError> {
+        self.view.scan(from, to, each)
+    }
+}

@@ -1,0 +1,291 @@
+//! A *table*: a file of pages with ascending keys, which never changes.
+//!
+//! Holds: checksums lead from the [`TableName`] to each page, so damage gives an error and never a wrong
+//! record. The file stays open, so a reader may outlast its name. Opening reads nothing.
+//!
+//! ```text
+//! file         (page of records* | index page)* | top
+//! index page   a page whose records are: first key of a page -> its filter (64 bytes) | pointer (bincode)
+//! top          the first key and the pointer of each index page (bincode)
+//! ```
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::super::StoreError;
+use super::filter::{FILTER_LEN, Filter, Probe};
+use super::page::{Page, PageWriter, Record};
+use super::snapshot::{Fault, RECORD_HEAD_LEN};
+use crate::runtime::disk::{Disk, DiskFile};
+use crate::types::codec;
+
+pub(super) const SUFFIX: &str = "table";
+/// The suffix of a table's second copy, which the servers of a small cluster keep.
+pub(super) const MIRROR: &str = "mirror";
+
+/// Bytes that a record counts for: as many as it takes in a dump.
+pub(super) fn weight((key, value): Record<'_>) -> u64 {
+    RECORD_HEAD_LEN + (key.len() + value.map_or(0, <[u8]>::len)) as u64
+}
+
+/// Bytes of a table's file.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Pointer {
+    pub at: u64,
+    pub len: usize,
+    checksum: u64,
+}
+
+impl Pointer {
+    fn to(bytes: &[u8], at: usize) -> Self {
+        Self { at: at as u64, len: bytes.len(), checksum: xxh3_64(bytes) }
+    }
+
+    fn read(self, file: &dyn DiskFile) -> Result<Vec<u8>, Fault> {
+        let bytes = file.read_at(self.at, self.len)?;
+        let is_whole = xxh3_64(&bytes) == self.checksum;
+        is_whole.then_some(bytes).ok_or_else(|| Fault::Damaged(format!("wrong checksum at byte {}", self.at)))
+    }
+}
+
+/// What a checkpoint says of a table.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct TableName {
+    pub id: u64,
+    /// The [`weight`] of its records.
+    pub weight: u64,
+    pub file: Pointer,
+    top: Pointer,
+}
+
+/// The directory that has the tables.
+pub(super) struct Folder {
+    pub disk: Arc<dyn Disk>,
+    pub dir: PathBuf,
+    /// Set when a read fails, so that the tables are soon verified.
+    pub is_suspect: AtomicBool,
+}
+
+impl Folder {
+    pub(super) fn path(&self, id: u64, suffix: &str) -> PathBuf {
+        self.dir.join(format!("{id:016x}.{suffix}"))
+    }
+}
+
+/// Gives the pages of tables, usually through a cache.
+pub(super) trait Pages {
+    fn page(&self, table: &Table, pointer: Pointer) -> Result<Page, StoreError>;
+}
+
+/// An open table.
+pub(super) struct Table {
+    pub name: TableName,
+    folder: Arc<Folder>,
+    file: RwLock<Box<dyn DiskFile>>,
+    top: OnceLock<Vec<(Bytes, Pointer)>>,
+}
+
+impl Table {
+    pub(super) fn open(folder: &Arc<Folder>, name: TableName) -> Result<Self, Fault> {
+        let path = folder.path(name.id, SUFFIX);
+        let file = folder.disk.open(&path).or_else(|error| {
+            folder.is_suspect.store(true, Ordering::Relaxed);
+            folder.disk.open(&folder.path(name.id, MIRROR)).map_err(|_| match error.kind() {
+                io::ErrorKind::NotFound => Fault::Damaged(format!("{} is missing", path.display())),
+                _ => Fault::Io(error),
+            })
+        })?;
+        Ok(Self { name, folder: folder.clone(), file: RwLock::new(file), top: OnceLock::new() })
+    }
+
+    pub(super) fn path(&self) -> PathBuf {
+        self.folder.path(self.name.id, SUFFIX)
+    }
+
+    fn read_copy(&self, suffix: &str, pointer: Pointer) -> Result<Vec<u8>, Fault> {
+        pointer.read(&*self.folder.disk.open(&self.folder.path(self.name.id, suffix))?)
+    }
+
+    /// Reads from the open file. If that fails, tries it once more by its name, and then the mirror.
+    pub(super) fn read(&self, pointer: Pointer) -> Result<Vec<u8>, Fault> {
+        let read = pointer.read(&**self.file.read());
+        read.or_else(|fault| {
+            self.folder.is_suspect.store(true, Ordering::Relaxed);
+            [SUFFIX, MIRROR].iter().find_map(|suffix| self.read_copy(suffix, pointer).ok()).ok_or(fault)
+        })
+    }
+
+    /// Reads the whole file.
+    pub(super) fn verify(&self) -> Result<Vec<u8>, Fault> {
+        self.read(self.name.file).map_err(|fault| match fault {
+            Fault::Damaged(_) => Fault::Damaged(format!("{} fails its checksum", self.path().display())),
+            fault if fault.is_of_file() => Fault::Damaged(format!("{}: {fault}", self.path().display())),
+            fault => fault,
+        })
+    }
+
+    /// Verifies the copy with `suffix`, and writes it anew from another one unless it is whole.
+    pub(super) fn mend(&self, suffix: &str) -> Result<(), Fault> {
+        let Err(fault) = self.read_copy(suffix, self.name.file) else { return Ok(()) };
+        let (disk, path) = (&self.folder.disk, self.folder.path(self.name.id, suffix));
+        disk.replace(&path, &path.with_extension("tmp"), &self.verify()?)?;
+        if suffix == SUFFIX {
+            *self.file.write() = disk.open(&path)?;
+        }
+        if suffix == SUFFIX || fault.is_of_file() {
+            logs::warn!(path = %path.display(), %fault, "a table is written anew: check this disk");
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_page(&self, pointer: Pointer) -> Result<Page, StoreError> {
+        Page::unpack(self.read(pointer).map_err(|e| self.failed(e))?.into()).map_err(|e| self.failed(e))
+    }
+
+    /// Asks the disk for a page, and does not wait for it.
+    pub(super) fn prefetch(&self, pointer: Pointer) {
+        self.file.read().prefetch(pointer.at, pointer.len);
+    }
+
+    fn top(&self) -> Result<&[(Bytes, Pointer)], StoreError> {
+        if let Some(top) = self.top.get() {
+            return Ok(top);
+        }
+        let bytes = self.read(self.name.top).map_err(|e| self.failed(e))?;
+        let top = codec::decode(&bytes).map_err(|e| self.failed(e))?;
+        Ok(self.top.get_or_init(|| top))
+    }
+
+    /// The filter and the pointer in record `slot` of an index page.
+    fn entry<'a>(&self, index: &'a Page, slot: usize) -> Result<(&'a [u8; FILTER_LEN], Pointer), StoreError> {
+        let entry = index.record(slot).and_then(|(_, value)| value?.split_first_chunk());
+        let entry = entry.and_then(|(filter, pointer)| Some((filter, codec::decode(pointer).ok()?)));
+        entry.ok_or_else(|| self.failed("an index page is malformed"))
+    }
+
+    /// The number of the index page for `key`, that page, and the slot in it.
+    fn locate(&self, pages: &dyn Pages, key: &[u8]) -> Result<(usize, Page, usize), StoreError> {
+        let top = self.top()?;
+        let number = top.partition_point(|(first, _)| first[..] <= *key).saturating_sub(1);
+        let index = pages.page(self, top.get(number).ok_or_else(|| self.failed("it has no pages"))?.1)?;
+        let slot = index.seek(key);
+        let is_first = index.record(slot).is_some_and(|(first, _)| first == key);
+        Ok((number, index, if is_first { slot } else { slot.saturating_sub(1) }))
+    }
+
+    /// `None` if an older table must answer, and `Some(None)` if the key was deleted.
+    pub(super) fn get(
+        &self,
+        pages: &dyn Pages,
+        key: &[u8],
+        probe: Probe,
+    ) -> Result<Option<Option<Bytes>>, StoreError> {
+        let (_, index, slot) = self.locate(pages, key)?;
+        let (filter, pointer) = self.entry(&index, slot)?;
+        if !probe.passes(filter) {
+            return Ok(None);
+        }
+        Ok(pages.page(self, pointer)?.find(key, probe).map(|(_, value)| value.map(Bytes::copy_from_slice)))
+    }
+
+    fn failed(&self, reason: impl ToString) -> StoreError {
+        StoreError::new(format!("reading {}", self.path().display()), reason)
+    }
+}
+
+/// A place in a table.
+pub(super) struct TableCursor<'a> {
+    table: &'a Table,
+    index_number: usize,
+    index: Page,
+    slot: usize,
+    page: Page,
+    at: usize,
+}
+
+impl<'a> TableCursor<'a> {
+    /// At the first record whose key is not below `from`.
+    pub(super) fn seek(table: &'a Table, pages: &dyn Pages, from: &[u8]) -> Result<Self, StoreError> {
+        let (index_number, index, slot) = table.locate(pages, from)?;
+        let page = pages.page(table, table.entry(&index, slot)?.1)?;
+        let mut cursor = Self { table, index_number, index, slot, at: page.seek(from), page };
+        cursor.turn_page(pages).map(|()| cursor)
+    }
+
+    pub(super) fn record(&self) -> Option<Record<'_>> {
+        self.page.record(self.at)
+    }
+
+    pub(super) fn advance(&mut self, pages: &dyn Pages) -> Result<(), StoreError> {
+        self.at += 1;
+        self.turn_page(pages)
+    }
+
+    fn turn_page(&mut self, pages: &dyn Pages) -> Result<(), StoreError> {
+        if self.at < self.page.count() {
+            return Ok(());
+        }
+        self.slot += 1;
+        if self.slot >= self.index.count() {
+            self.index_number += 1;
+            let Some((_, next)) = self.table.top()?.get(self.index_number) else { return Ok(()) };
+            (self.index, self.slot) = (pages.page(self.table, *next)?, 0);
+        }
+        (self.page, self.at) = (pages.page(self.table, self.table.entry(&self.index, self.slot)?.1)?, 0);
+        Ok(())
+    }
+}
+
+/// Makes the bytes of a table from records with ascending keys.
+#[derive(Default)]
+pub(super) struct TableWriter {
+    pub weight: u64,
+    records: PageWriter,
+    index: PageWriter,
+    top: Vec<(Bytes, Pointer)>,
+    bytes: Vec<u8>,
+}
+
+impl TableWriter {
+    pub(super) fn add(&mut self, record: Record<'_>) {
+        self.weight += weight(record);
+        self.records.add(record);
+        if let Some(page) = self.records.full.pop() {
+            self.put_records(&page);
+        }
+    }
+
+    fn put(&mut self, bytes: &[u8]) -> Pointer {
+        self.bytes.extend_from_slice(bytes);
+        Pointer::to(bytes, self.bytes.len() - bytes.len())
+    }
+
+    fn put_records(&mut self, page: &Page) {
+        let mut entry = Filter::of(page.records().map(|(key, _)| key)).bytes().to_vec();
+        entry.extend(codec::encode(&self.put(&page.pack())).expect("three numbers can be encoded"));
+        self.index.add((page.first_key(), Some(&entry)));
+        if let Some(index) = self.index.full.pop() {
+            self.put_index(&index);
+        }
+    }
+
+    fn put_index(&mut self, index: &Page) {
+        let pointer = self.put(&index.pack());
+        self.top.push((Bytes::copy_from_slice(index.first_key()), pointer));
+    }
+
+    pub(super) fn finish(mut self, id: u64) -> Result<(TableName, Vec<u8>), StoreError> {
+        std::mem::take(&mut self.records).finish().iter().for_each(|page| self.put_records(page));
+        std::mem::take(&mut self.index).finish().iter().for_each(|index| self.put_index(index));
+        let top = codec::encode(&self.top).map_err(|e| StoreError::new("writing a table", e))?;
+        let top = self.put(&top);
+        Ok((TableName { id, weight: self.weight, file: Pointer::to(&self.bytes, 0), top }, self.bytes))
+    }
+}

@@ -1,0 +1,139 @@
+//! The directory of tables: writes new ones, makes their names durable, and removes unused ones.
+//!
+//! Holds: no file is overwritten in place. Not here: which tables are in use (`upkeep`).
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use super::super::StoreError;
+use super::cache::PageCache;
+use super::snapshot::Fault;
+use super::table::{Folder, MIRROR, SUFFIX, Table, TableWriter};
+use crate::runtime::disk::Disk;
+
+/// A section with more bytes of records is split. Each takes a few open files, and is rewritten as a whole.
+const SECTION_LEN_MAX: u64 = 16 << 20;
+/// The same on a simulated disk, where few records should make many sections.
+const SIMULATED_SECTION_LEN_MAX: u64 = 16 << 10;
+
+/// Whether a table must survive its process.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lifetime {
+    Durable,
+    /// The file loses its name at once.
+    Temporary,
+}
+
+pub(super) struct Tables {
+    pub folder: Arc<Folder>,
+    /// The cache for requests.
+    pub cache: PageCache,
+    /// True if no other server could replace a damaged table, so that each one is stored twice.
+    pub is_mirrored: AtomicBool,
+    next: AtomicU64,
+}
+
+impl Tables {
+    /// The tables of the state in `state_dir`. Changes nothing.
+    pub(super) fn at(disk: &Arc<dyn Disk>, state_dir: &Path, cache_len: u64) -> Result<Self, StoreError> {
+        let folder = Folder { disk: disk.clone(), dir: state_dir.join("tables"), is_suspect: false.into() };
+        let (folder, cache) = (Arc::new(folder), PageCache::new(cache_len));
+        let this = Self { folder, cache, is_mirrored: false.into(), next: 0.into() };
+        let files = this.files()?;
+        let next = files.last().map_or(0, |(id, _)| id.saturating_add(1));
+        let is_mirrored = files.iter().any(|(id, path)| *path == this.folder.path(*id, MIRROR));
+        Ok(Self { next: next.into(), is_mirrored: is_mirrored.into(), ..this })
+    }
+
+    /// Gives new tables other ids than those of `other`, so that one cache can have pages of both.
+    pub(super) fn number_after(&self, other: &Self) {
+        self.next.fetch_max(other.next.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+
+    pub(super) fn section_len_max(&self) -> u64 {
+        if self.folder.disk.is_the_systems() { SECTION_LEN_MAX } else { SIMULATED_SECTION_LEN_MAX }
+    }
+
+    /// The suffixes of the copies that each table should have.
+    fn copies(&self) -> &'static [&'static str] {
+        if self.is_mirrored.load(Ordering::Relaxed) { &[SUFFIX, MIRROR] } else { &[SUFFIX] }
+    }
+
+    fn failed(&self, error: &io::Error) -> StoreError {
+        StoreError::of_disk(format!("the tables in {}", self.folder.dir.display()), error)
+    }
+
+    fn files(&self) -> Result<BTreeSet<(u64, PathBuf)>, StoreError> {
+        let entries = match self.folder.disk.list(&self.folder.dir) {
+            Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
+            listed => listed.map_err(|e| self.failed(&e))?,
+        };
+        let files = entries.iter().filter_map(|entry| {
+            let id = u64::from_str_radix(entry.name.to_str()?.split_once('.')?.0, 16).ok()?;
+            Some((id, self.folder.dir.join(&entry.name)))
+        });
+        Ok(files.collect())
+    }
+
+    pub(super) fn make_dir(&self) -> Result<(), StoreError> {
+        self.folder.disk.make_dirs(&self.folder.dir).map_err(|e| self.failed(&e))
+    }
+
+    /// Stores a table. Its name becomes durable with [`Tables::secure`].
+    pub(super) fn write(&self, writer: TableWriter, lifetime: Lifetime) -> Result<Arc<Table>, StoreError> {
+        let (name, bytes) = writer.finish(self.next.fetch_add(1, Ordering::Relaxed))?;
+        let path = self.folder.path(name.id, SUFFIX);
+        let file = self.folder.disk.create(&path).map_err(|e| self.failed(&e))?;
+        file.write_at(&bytes, 0).map_err(|e| self.failed(&e))?;
+        let table = Table::open(&self.folder, name).map_err(|fault| fault.into_error("opening", &path))?;
+        match lifetime {
+            Lifetime::Durable => file.sync().map_err(|e| self.failed(&e))?,
+            Lifetime::Temporary => self.remove(name.id)?,
+        }
+        Ok(Arc::new(table))
+    }
+
+    /// Makes sure that all copies of `tables` have durable names.
+    pub(super) fn secure<'a>(&self, tables: impl Iterator<Item = &'a Arc<Table>>) -> Result<(), StoreError> {
+        let files = self.files()?;
+        for table in tables {
+            for suffix in self.copies() {
+                let file = (table.name.id, self.folder.path(table.name.id, suffix));
+                if !files.contains(&file) {
+                    table.mend(suffix).map_err(|fault| fault.into_error("writing", &file.1))?;
+                }
+            }
+        }
+        self.folder.disk.sync_dir(&self.folder.dir).map_err(|e| self.failed(&e))
+    }
+
+    /// Verifies and mends the copies of `table`. Only then a mirror is removed that is no longer needed.
+    pub(super) fn mend(&self, table: &Table) -> Result<(), Fault> {
+        let copies = self.copies();
+        copies.iter().try_for_each(|suffix| table.mend(suffix))?;
+        if !copies.contains(&MIRROR)
+            && let Err(e) = self.folder.disk.unlink(&self.folder.path(table.name.id, MIRROR))
+            && e.kind() != ErrorKind::NotFound
+        {
+            return Err(e.into());
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(&self, id: u64) -> Result<(), StoreError> {
+        self.folder.disk.unlink(&self.folder.path(id, SUFFIX)).map_err(|e| self.failed(&e))
+    }
+
+    /// Removes the files of all tables but `used`.
+    pub(super) fn keep_only(&self, used: &BTreeSet<u64>) -> Result<(), StoreError> {
+        for (id, path) in self.files()? {
+            if !used.contains(&id) || path == self.folder.path(id, "tmp") {
+                self.folder.disk.unlink(&path).map_err(|e| self.failed(&e))?;
+            }
+        }
+        Ok(())
+    }
+}
