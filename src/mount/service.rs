@@ -226,7 +226,7 @@ impl Service {
             warnings.extend(unmount::missing_helper());
         }
         if is_wanted && !write_back {
-            warnings.push("-o writeback has no effect: it needs a key that may change all files".into());
+            warnings.push("-o writeback has no effect: the key is read-only".into());
         }
         let behind = if let Some(joined) = joined {
             let (with, pid) = (joined.with.display(), joined.pid);

@@ -117,8 +117,13 @@ pub(super) struct Bounds<'v> {
 impl<'v> Bounds<'v> {
     /// `None` if the key's directory is missing.
     pub(super) fn of(view: &'v dyn View, key: &KeyInfo) -> Step<Option<Self>> {
-        let (way, top) = follow(view, key)?;
-        Ok(top.map(|top| Self { view, users: key.users, way, inside: [top].into(), climbed: 0 }))
+        Self::new(view, key.path.as_deref().unwrap_or("/"), key.users)
+    }
+
+    /// As [`Bounds::of`], for any key with this path and these users.
+    pub(super) fn new(view: &'v dyn View, path: &str, users: KeyUsers) -> Step<Option<Self>> {
+        let (way, top) = follow_path(view, path)?;
+        Ok(top.map(|top| Self { view, users, way, inside: [top].into(), climbed: 0 }))
     }
 
     pub(super) fn judge(&mut self, id: InodeId, used: Use<'_>, has_token: bool) -> Step<Verdict> {
@@ -176,10 +181,17 @@ pub(super) fn permits(users: KeyUsers, inode: &Inode, used: Use<'_>) -> bool {
 /// True if one of `users` has the permission `access`. The inode's owner always has it, as in NFS: an open
 /// file stays usable after a chmod, and the owner could change the mode anyway.
 pub(super) fn may(users: KeyUsers, inode: &Inode, access: Access) -> bool {
-    let permits = |uid, gid| {
-        let cred = users.map(&Cred { uid, gid, groups: Vec::new() });
-        access::owns(inode, &cred) || access::may(inode, &cred, access)
-    };
+    any_user(users, inode, |cred| access::owns(inode, cred) || access::may(inode, cred, access))
+}
+
+/// True if one of `users` owns an inode, or is root.
+pub(super) fn owns(users: KeyUsers, inode: &Inode) -> bool {
+    any_user(users, inode, |cred| access::owns(inode, cred))
+}
+
+/// True if one of `users` passes a check of the permissions of an inode.
+pub(super) fn any_user(users: KeyUsers, inode: &Inode, passes: impl Fn(&Cred) -> bool) -> bool {
+    let permits = |uid, gid| passes(&users.map(&Cred { uid, gid, groups: Vec::new() }));
     // The client may claim to be any user, but the inode's permissions tell only a few users apart. So try
     // one of each: root, the owner, each user in the access list, and a member of each group in it.
     permits(0, 0)

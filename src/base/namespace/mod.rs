@@ -19,6 +19,8 @@ mod confinement;
 mod delegated;
 mod delegations;
 mod dentry;
+mod departures;
+mod disclosure;
 mod events;
 mod extents;
 #[doc(hidden)]
@@ -79,6 +81,8 @@ pub use delegated::Basis;
 pub use delegated::{DelegatedRecords, delegated_records};
 pub use delegations::{DelegationFinder, checked_delegations, delegation_of, delegation_on, needed_by};
 #[doc(hidden)]
+pub use departures::Departures;
+#[doc(hidden)]
 pub use holdings::HoldingsSearch;
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
@@ -112,8 +116,7 @@ pub use store::key::Key;
 pub use store::keys::counting_key_len;
 pub use store::memory::MemoryView;
 pub use store::view::{Change, ChangeSet, View, ViewError};
-#[doc(hidden)]
-pub use tenancy::{Departures, Tenancy};
+pub use tenancy::Tenancy;
 pub use touched::Touched;
 #[doc(hidden)]
 pub use trash_usage::{TrashUsage, is_being_freed, trash_usage};

@@ -1,25 +1,28 @@
-//! Keeps the leases and delegations of a *tenant* within its directory. A tenant's key is bound to a
-//! directory, but not to users, so it may read every record there (decision 0060).
+//! Keeps the leases and delegations of a *tenant*, a client with a confined key, within the key's bounds
+//! (decisions 0060 and 0079).
 //!
 //! `meta/rights/guard` narrows a tenant's requests before they run, and the records in their answers.
-//! Holds: only inodes that the key may use enter its delegation; no step names a moved-out directory.
-//! Not here: which inodes a key may use (`confinement`); what a batch may change (`ops/delegation`).
+//! Holds: only inodes that the key may use and own enter its delegation; no step names a directory that
+//! the key has lost, or an inode that its users may not write.
+//! Not here: which inodes a key may use (`confinement`); which records its users may see
+//! (`disclosure`); what a batch may change (`ops/delegation`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::confinement::{self, Bounds, DEPTH_MAX, Verdict};
+use super::confinement::{self, Bounds, Verdict};
 use super::delegated::CLUSTER_TABLES;
-use super::lookup::{hash_rule, inode_of};
+use super::lookup::inode_of;
+use super::policies::NO_DIR;
 use super::routes::Routes;
 use super::store::keys;
 use super::store::records::{Inode, Record, Slot};
 use super::txn::{Step, for_caller};
-use super::{View, ViewError, delegation_on, dentry, extents};
+use super::{View, ViewError, delegation_on, disclosure, extents};
 use crate::types::{
-    ExtentSource, FileKind, InodeId, KeyInfo, Logged, Name, OwnerUpdate, Query, ROOT_INODE, Records,
-    RenameMode, Resend, Scope, SessionId, Update, Use, codec,
+    Access, ExtentSource, FileKind, InodeId, KeyInfo, KeyUsers, Logged, OwnerUpdate, Query, Records, Resend,
+    Scope, SessionId, Update, Use, codec,
 };
 
 /// Maximum number of ids that a take reserves. Each comes with a token.
@@ -32,12 +35,13 @@ pub struct Tenancy<'v> {
     view: &'v dyn View,
     /// `None` if the key's directory is missing.
     bounds: Option<Bounds<'v>>,
+    users: KeyUsers,
     /// The files for which the caller has shown tokens.
     reached: &'v BTreeSet<InodeId>,
 }
 
 /// `None` for an error of the namespace.
-fn found<T>(step: Step<T>) -> Result<Option<T>, ViewError> {
+pub(super) fn found<T>(step: Step<T>) -> Result<Option<T>, ViewError> {
     Ok(for_caller(step)?.ok())
 }
 
@@ -62,7 +66,7 @@ impl<'v> Tenancy<'v> {
     /// Finds the key's directory.
     pub fn new(view: &'v dyn View, key: &KeyInfo, reached: &'v BTreeSet<InodeId>) -> Result<Self, ViewError> {
         let bounds = found(Bounds::of(view, key))?.flatten();
-        Ok(Self { view, bounds, reached })
+        Ok(Self { view, bounds, users: key.users, reached })
     }
 
     fn judge(&mut self, id: InodeId, used: Use<'_>, is_reached: bool) -> Result<bool, ViewError> {
@@ -86,8 +90,25 @@ impl<'v> Tenancy<'v> {
     }
 
     /// Leaves out the queries whose records the key may not have.
-    pub fn narrow_queries(&mut self, queries: &mut Vec<Query>) -> Result<(), ViewError> {
+    fn narrow_queries(&mut self, queries: &mut Vec<Query>) -> Result<(), ViewError> {
         retain(queries, |query| self.allows_records(query))
+    }
+
+    /// Narrows the queries that go with an update. The leader runs them as root, so a key that is bound to
+    /// users may look up only one name in each, in a directory that they may search.
+    pub fn narrow_follow_ups(&mut self, queries: &mut Vec<Query>) -> Result<(), ViewError> {
+        self.narrow_queries(queries)?;
+        let mut are_allowed = true;
+        for query in queries.iter().filter(|_| self.users != KeyUsers::Any) {
+            are_allowed &= match query {
+                Query::Here { names, .. } if names.is_empty() => true,
+                Query::Here { start, names } if names.len() == 1 => inode_of(self.view, *start)?
+                    .is_some_and(|dir| disclosure::grants(self.users, &dir, Access::EXEC)),
+                _ => false,
+            };
+        }
+        queries.retain(|_| are_allowed);
+        Ok(())
     }
 
     /// Leaves out the guesses of a [`Query::Ahead`] that lead outside.
@@ -96,12 +117,16 @@ impl<'v> Tenancy<'v> {
         pages.truncate(Query::AHEAD_MAX as usize);
         files.truncate(Query::AHEAD_MAX as usize);
         retain(pages, |(dir, ..)| self.allows(&[(*dir, Use::Read)]))?;
-        self.narrow_inodes(files)
+        retain(files, |file| self.allows(&[(*file, Use::Read)]))
     }
 
-    /// Leaves out the inodes that the key may not use.
+    /// Leaves out the inodes that must not be delegated to the key.
     pub fn narrow_inodes(&mut self, inodes: &mut Vec<InodeId>) -> Result<(), ViewError> {
-        retain(inodes, |id| self.allows(&[(*id, Use::Checked)]))
+        retain(inodes, |id| {
+            let is_foreign = self.users != KeyUsers::Any
+                && inode_of(self.view, *id)?.is_some_and(|inode| !confinement::owns(self.users, &inode));
+            Ok(!is_foreign && self.allows(&[(*id, Use::Checked)])?)
+        })
     }
 
     /// Narrows an update of a holder. False if it must not run. Other updates stay as they are.
@@ -164,14 +189,14 @@ impl<'v> Tenancy<'v> {
     fn holds(&mut self, session: SessionId, id: InodeId) -> Result<bool, ViewError> {
         let is_reached = self.view.get(&keys::inode(id))?.is_none()
             || delegation_on(self.view, id)?.is_some_and(|delegation| delegation.session == session);
-        self.judge(id, Use::Checked, is_reached)
+        self.judge(id, Use::Write, is_reached)
     }
 
     /// Ends the changes before the first one that leads outside. The client takes that one for a conflict.
     fn narrow_resend(&mut self, session: SessionId, resend: &mut Resend) -> Result<bool, ViewError> {
         for resent in std::mem::take(&mut resend.changes) {
             let Some(update) = resent.update() else { break };
-            let uses = Vec::from_iter(update.uses().into_iter().map(|(id, _)| (id, Use::Checked)));
+            let uses = Vec::from_iter(update.uses().into_iter().map(|(id, _)| (id, Use::Write)));
             if !self.allows(&uses)? {
                 break;
             }
@@ -183,9 +208,60 @@ impl<'v> Tenancy<'v> {
         Ok(true)
     }
 
-    /// Takes the records of allowed queries or delegated inodes. Leaves out those that say more than an
-    /// answer would, and returns the scopes of the files and bytes in the rest.
-    pub fn show(&self, records: &mut Records) -> Result<Vec<Scope>, ViewError> {
+    /// Takes the records of `queries`. Leaves out those that say more than answers would, and returns the
+    /// scopes of the files and bytes in the rest. `None` if the key gets no record at all.
+    pub fn show_leased(
+        &mut self,
+        queries: &[Query],
+        records: &mut Records,
+    ) -> Result<Option<Vec<Scope>>, ViewError> {
+        let mut is_allowed = true;
+        for query in queries {
+            is_allowed &= self.allows_records(query)?;
+        }
+        // The other records may have been found through a hidden one.
+        if !is_allowed || !disclosure::hidden(self.users, queries, records)?.is_empty() {
+            *records = Records::default();
+            return Ok(None);
+        }
+        self.redact(records, 1)?;
+        self.show(records).map(Some)
+    }
+
+    /// The same for delegated inodes. A holder needs all records of an inode, and gives back one without any.
+    pub fn show_delegated(&mut self, records: &mut Records) -> Result<Vec<Scope>, ViewError> {
+        let hidden = disclosure::hidden(self.users, &[], records)?;
+        let is_shown = |key: &[u8]| keys::subject(key).is_none_or(|id| !hidden.contains(&id));
+        records.single.retain(|(key, _)| is_shown(key));
+        records.ranges.retain(|range| is_shown(&range.from));
+        self.redact(records, u16::MAX)?;
+        self.show(records)
+    }
+
+    /// Clears the fields of inodes that no answer tells the key's users: the place of a name that they may
+    /// not list, and the number of extended attributes beyond `xattr_count_max`.
+    fn redact(&mut self, records: &mut Records, xattr_count_max: u16) -> Result<(), ViewError> {
+        if self.users == KeyUsers::Any {
+            return Ok(());
+        }
+        let single = records.single.iter_mut().filter_map(|(key, value)| Some((key, value.as_mut()?)));
+        let ranged =
+            records.ranges.iter_mut().flat_map(|range| &mut range.records).map(|(key, value)| (key, value));
+        let mut listable = BTreeSet::new();
+        for (_, record) in single.chain(ranged).filter(|(key, _)| key.first() == Some(&keys::INODE)) {
+            let mut inode = Inode::decode(record)?;
+            if listable.contains(&inode.parent) || self.judge(inode.parent, Use::Read, false)? {
+                listable.insert(inode.parent);
+            } else {
+                (inode.hint, inode.parent) = (None, if inode.is_dir() { inode.parent } else { NO_DIR });
+            }
+            inode.xattr_count = inode.xattr_count.min(xattr_count_max);
+            *record = inode.encode();
+        }
+        Ok(())
+    }
+
+    fn show(&self, records: &mut Records) -> Result<Vec<Scope>, ViewError> {
         let Some(bounds) = &self.bounds else {
             *records = Records::default();
             return Ok(Vec::new());
@@ -242,72 +318,4 @@ impl<'v> Tenancy<'v> {
         scopes.truncate(SCOPES_MAX);
         Ok(scopes)
     }
-}
-
-/// The directories that an update moves.
-#[derive(Debug, Default)]
-pub struct Departures {
-    moved: BTreeSet<InodeId>,
-    /// The directories that are above a moved one before the update, but not after it.
-    left: BTreeSet<InodeId>,
-    /// The names that earlier steps of a batch have given to directories.
-    renamed: BTreeMap<(InodeId, Name), InodeId>,
-}
-
-impl Departures {
-    /// `None` if the update moves no directory.
-    pub fn by(view: &dyn View, update: &Update) -> Result<Option<Self>, ViewError> {
-        let mut all = Self::default();
-        let mut add = |update: &Update| found(all.add(view, update)).map(drop);
-        match (update, update.of_holder()) {
-            (_, Some(OwnerUpdate::Batch { steps, .. })) => {
-                for step in steps {
-                    if let Logged::Change { update, .. } = step
-                        && let Ok(update) = codec::decode(update)
-                    {
-                        add(&update)?;
-                    }
-                }
-            }
-            (Update::Resend(resend), _) => resend.updates().try_for_each(|update| add(&update))?,
-            _ => add(update)?,
-        }
-        Ok((!all.moved.is_empty()).then_some(all))
-    }
-
-    fn add(&mut self, view: &dyn View, update: &Update) -> Step<()> {
-        let (Update::Rename(rename) | Update::RenameWithWhiteout(rename)) = update else { return Ok(()) };
-        let old = (rename.from_parent, rename.from_name.clone());
-        let new = (rename.to_parent, rename.to_name.clone());
-        let back = (rename.mode == RenameMode::Exchange).then_some((&new, &old));
-        let mut arrivals = Vec::new();
-        for (from, to) in [(&old, &new)].into_iter().chain(back) {
-            let entry = dentry::find(view, hash_rule(view)?, from.0, &from.1)?.map(|(_, entry)| entry);
-            let stored = entry.filter(|entry| entry.kind == FileKind::Dir).map(|entry| entry.inode);
-            let Some(dir) = self.renamed.remove(from).or(stored) else { continue };
-            self.moved.insert(dir);
-            arrivals.push((to.clone(), dir));
-            if from.0 != to.0 {
-                self.left.extend(upward(view, from.0)?.difference(&upward(view, to.0)?));
-            }
-        }
-        self.renamed.extend(arrivals);
-        Ok(())
-    }
-
-    /// True if a key that is bound to `path` loses a directory, perhaps its own.
-    pub fn concern(&self, view: &dyn View, path: &str) -> Result<bool, ViewError> {
-        let Some((way, Some(top))) = found(confinement::follow_path(view, path))? else { return Ok(false) };
-        let mut dirs = way.iter().map(|(dir, _)| dir).chain([&top]);
-        Ok(self.left.contains(&top) || dirs.any(|dir| self.moved.contains(dir)))
-    }
-}
-
-/// A directory and those above it, without the root.
-fn upward(view: &dyn View, mut dir: InodeId) -> Result<BTreeSet<InodeId>, ViewError> {
-    let mut all = BTreeSet::new();
-    while dir != ROOT_INODE && all.len() < DEPTH_MAX && all.insert(dir) {
-        dir = inode_of(view, dir)?.map_or(ROOT_INODE, |inode| inode.parent);
-    }
-    Ok(all)
 }

@@ -73,7 +73,7 @@ impl fmt::Display for KeyRole {
 }
 
 /// The users for whom the holder of a key may act.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum KeyUsers {
     /// Every user, root too.
     Any,

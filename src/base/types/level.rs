@@ -62,6 +62,9 @@ impl Level {
     /// From this level on, a key that is bound to a directory gets leases and delegations.
     #[doc(hidden)]
     pub const TENANTS: Self = Self(5);
+    /// From this level on, a key that is bound to users gets them too.
+    #[doc(hidden)]
+    pub const USER_TENANTS: Self = Self(6);
     /// A data server whose program knows this level takes blocks in chunks, whatever the cluster's level is.
     #[doc(hidden)]
     pub const CHUNKS: Self = Self(5);

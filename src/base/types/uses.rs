@@ -6,7 +6,7 @@
 //! Not here: the uses of updates (`description`).
 
 use super::space::{Account, SpaceQuery, SpaceUpdate};
-use super::{Cred, InodeId, KeyInfo, KeyUsers, Name, Query};
+use super::{Cred, InodeId, KeyInfo, KeyUsers, Level, Name, Query};
 
 /// What a request does with an inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,12 +92,11 @@ impl KeyInfo {
         self.path.is_some() || self.users != KeyUsers::Any
     }
 
-    /// True if the key is bound to a directory, but not to users. It may then read every record below that
-    /// directory.
+    /// The format level from which this key, if it is confined, gets leases and delegations.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_tenant(&self) -> bool {
-        self.path.is_some() && self.users == KeyUsers::Any
+    pub const fn tenant_level(&self) -> Level {
+        if matches!(self.users, KeyUsers::Any) { Level::TENANTS } else { Level::USER_TENANTS }
     }
 }
 

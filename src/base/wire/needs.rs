@@ -122,7 +122,7 @@ impl Need {
     }
 
     /// What a request about leases or delegations needs of a tenant's key, in place of [`Need::of_meta`]. The
-    /// server must keep such a request within the key's directory. `None` for all other requests.
+    /// server must keep such a request within the key's bounds. `None` for all other requests.
     #[doc(hidden)]
     #[must_use]
     pub fn of_tenant(request: &MetaRequest) -> Option<Self> {

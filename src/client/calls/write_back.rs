@@ -15,7 +15,7 @@ impl Client {
     /// return before they are durable; other clients still see them at once. They are durable after
     /// [`File::sync`](crate::File::sync) or [`Client::sync_changes`], and usually within 0.2 s.
     ///
-    /// False if the mode stays off, because the client's key is read-only or bound to users.
+    /// False if the mode stays off, because the client's key is read-only.
     #[doc(hidden)]
     pub fn start_write_back(&self) -> bool {
         let may = self.may_own();
@@ -24,16 +24,17 @@ impl Client {
     }
 
     fn may_own(&self) -> bool {
-        self.core.connection.tokens.gets_records() && self.core.connection.require(Need::Write).is_ok()
+        self.core.connection.require(Need::Write).is_ok()
     }
 
     /// True if the configuration of the cluster asks mounts to write back, and the client's key allows it.
+    /// That default is not for keys that are bound to users: their mounts must ask for write-back.
     ///
     /// # Errors
     /// If no server answers.
     #[doc(hidden)]
     pub async fn cluster_writes_back(&self) -> Result<bool, ClientError> {
-        if !self.may_own() {
+        if !self.may_own() || self.core.connection.tokens.maps_users() {
             return Ok(false);
         }
         let request = MetaRequest::Owner(OwnerRequest::WritesBack);

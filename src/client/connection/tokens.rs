@@ -4,6 +4,7 @@
 //! sent only if the key has the role of a client; their number is bounded. Not here: asking for tokens
 //! (`connection`).
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -12,7 +13,8 @@ use parking_lot::Mutex;
 
 use crate::namespace;
 use crate::types::{
-    BlockRef, ExtentSource, InodeId, KeyInfo, KeyRole, QueryReply, Scope, SessionId, Token, Update, codec,
+    BlockRef, Cred, ExtentSource, InodeId, KeyInfo, KeyRole, KeyUsers, QueryReply, Scope, SessionId, Token,
+    Update, codec,
 };
 use crate::wire::RpcError;
 use crate::wire::message::{ChangeRequest, DataRequest, MetaRequest};
@@ -129,9 +131,20 @@ impl Tokens {
         self.key.as_deref().is_some_and(KeyInfo::is_confined)
     }
 
-    /// False if the key is bound to users: it gets neither leases nor delegations.
-    pub(crate) fn gets_records(&self) -> bool {
-        self.key.as_deref().is_none_or(|key| key.is_tenant() || !key.is_confined())
+    /// True if the key is bound to users.
+    pub(crate) fn maps_users(&self) -> bool {
+        self.key.as_deref().is_some_and(|key| key.users != KeyUsers::Any)
+    }
+
+    /// The credentials that a server would use for `cred`. All that the client decides by itself needs them.
+    pub(crate) fn mapped<'c>(&self, cred: &'c Cred) -> Cow<'c, Cred> {
+        let key = self.key.as_deref().filter(|_| self.maps_users());
+        key.map_or(Cow::Borrowed(cred), |key| Cow::Owned(key.users.map(cred)))
+    }
+
+    /// The credentials for the client's own calls on behalf of `caller`: root's, if the key allows that.
+    pub(crate) fn root_or(&self, caller: &Cred) -> Cred {
+        if self.maps_users() { caller.clone() } else { Cred::root() }
     }
 
     /// True if the client has the tokens that a server would send with this answer.

@@ -212,8 +212,17 @@ impl Core {
 
     /// An answer from memory counts only with its tokens. Otherwise a server must answer, and sends them.
     fn answer_here(&self, cred: &Cred, query: &Query, for_kernel: bool) -> Local {
-        match self.answer_from_memory(cred, query, for_kernel) {
-            Local::Answer(Ok(reply), _) if !self.connection.tokens.back(&reply) => Local::Other,
+        let tokens = &self.connection.tokens;
+        match self.answer_from_memory(&tokens.mapped(cred), query, for_kernel) {
+            Local::Answer(Ok(reply), _) if !tokens.back(&reply) => Local::Other,
+            // A kernel would let root use the name, whatever the key makes of root.
+            Local::Answer(Ok(QueryReply::Steps(steps)), _)
+                if tokens.maps_users()
+                    && matches!(query, Query::Steps { .. })
+                    && steps.iter().any(|step| !step.open) =>
+            {
+                Local::Answer(Ok(QueryReply::Steps(steps)), Duration::ZERO)
+            }
             local => local,
         }
     }
@@ -252,6 +261,7 @@ impl Core {
                 // If the file is delegated, only its tail is here. Under a lease, all of it can be cached.
                 self.delegations.release(std::iter::once(*inode));
             }
+            let cred = &*self.connection.tokens.mapped(cred);
             if self.records.await_renewal(&asked, cred, query).await {
                 match self.answer_here(cred, query, false) {
                     Local::Answer(reply, _) => return Some(reply),

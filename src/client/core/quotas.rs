@@ -43,6 +43,7 @@ impl Core {
     /// Charges an update and logs it, if both is possible without waiting for the cluster.
     pub(crate) fn log_now(&self, session: &Session, cred: &Cred, update: &Update) -> Option<UpdateResult> {
         is_loggable(update).then_some(())?;
+        let cred = &*self.connection.tokens.mapped(cred);
         let _reservation = self.charge_now(session, Charge::Logged(cred, update), true).ok()?;
         let result = self.delegations.log_now(&self.connection, session, cred, update)?;
         Some(result.inspect(|reply| self.follow_payer(update, reply)))
@@ -58,6 +59,7 @@ impl Core {
         let is_delegated =
             || crate::namespace::needed_by(update).inodes.first().is_some_and(|id| self.delegations.has(*id));
         let may_log = !self.has_no_quotas() && is_loggable(update) && is_delegated();
+        let cred = &*self.connection.tokens.mapped(cred);
         Ok(may_log && self.charge(session, Charge::Logged(cred, update), false).await?.is_err())
     }
 

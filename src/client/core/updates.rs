@@ -78,7 +78,7 @@ impl Core {
     ) -> Boxed<'a, Result<UpdateReply, ClientError>> {
         Box::pin(async move {
             if !self.delegations.is_on() {
-                self.tell_loss(&update).await?;
+                self.tell_loss(cred, &update).await?;
             } else if let Some(reply) =
                 Box::pin(self.update_as_holder(session, cred, &update, Some(deadline))).await?
             {
@@ -128,14 +128,14 @@ impl Core {
     ) -> Result<Option<UpdateReply>, ClientError> {
         for may_take in [true, false] {
             self.delegations.wait_for_room(&self.connection.uplink, deadline).await?;
-            self.tell_loss(update).await?;
+            self.tell_loss(cred, update).await?;
             if self.lacks_reservation(session, cred, update).await? {
                 break;
             }
             if let Some(result) = self.log_now(session, cred, update) {
                 return Ok(Some(result?));
             }
-            if !may_take || !self.take_for(update).await {
+            if !may_take || !self.take_for(cred, update).await {
                 break;
             }
         }
@@ -147,16 +147,16 @@ impl Core {
         }
         self.delegations.release_for(update);
         self.delegations.flush_log(deadline).await?;
-        self.tell_loss(update).await.map(|()| None)
+        self.tell_loss(cred, update).await.map(|()| None)
     }
 
     /// Fails a rename or a link of a file that lacks lost changes, once.
-    async fn tell_loss(&self, update: &Update) -> Result<(), ClientError> {
+    async fn tell_loss(&self, cred: &Cred, update: &Update) -> Result<(), ClientError> {
         let has_incomplete = self.losses.read().has_incomplete();
         let named = match update {
             Update::Link(link) => Some(link.inode),
             Update::Rename(rename) | Update::RenameWithWhiteout(rename) if has_incomplete => {
-                Box::pin(self.inode_behind(rename.from_parent, rename.from_name.clone())).await?
+                Box::pin(self.inode_behind(cred, rename.from_parent, rename.from_name.clone())).await?
             }
             _ => None,
         };
@@ -165,8 +165,16 @@ impl Core {
 
     /// The inode with this name. `None` if the lookup is refused: the update that uses the name then reports
     /// why.
-    async fn inode_behind(&self, parent: InodeId, name: Name) -> Result<Option<InodeId>, ClientError> {
-        match self.query(&Cred::root(), Query::Steps { start: parent, names: vec![name] }).await {
+    async fn inode_behind(
+        &self,
+        cred: &Cred,
+        parent: InodeId,
+        name: Name,
+    ) -> Result<Option<InodeId>, ClientError> {
+        match self
+            .query(&self.connection.tokens.root_or(cred), Query::Steps { start: parent, names: vec![name] })
+            .await
+        {
             Ok(reply) => Ok(reply.attrs().first().map(|attr| attr.inode)),
             Err(e) if e.fs().is_some() => Ok(None),
             Err(e) => Err(e),
@@ -175,14 +183,14 @@ impl Core {
 
     /// Takes the inodes that an update needs, if that seems worthwhile. False if the client did not try, or
     /// the cluster did not answer in time.
-    async fn take_for(&self, update: &Update) -> bool {
-        let Some(inodes) = self.worth_taking(update).await else { return false };
+    async fn take_for(&self, cred: &Cred, update: &Update) -> bool {
+        let Some(inodes) = self.worth_taking(cred, update).await else { return false };
         let taken = self.delegations.request_take(inodes);
         runtime::timeout_at(self.deadline(), taken).await.is_ok()
     }
 
     /// The inodes to take for an update. `None`: the update is better sent as usual.
-    async fn worth_taking(&self, update: &Update) -> Option<Vec<InodeId>> {
+    async fn worth_taking(&self, cred: &Cred, update: &Update) -> Option<Vec<InodeId>> {
         let namespace::Touched { mut inodes, names, .. } = namespace::needed_by(update);
         let appends = matches!(update, Update::Publish(publish) if publish.append);
         // Other writes count by their claim: their publish may not fit into the log.
@@ -197,7 +205,7 @@ impl Core {
         for (parent, name) in names {
             // If the lookup fails, take no inodes. The update is then sent to the cluster as usual, and its
             // reply reports the error.
-            inodes.extend(self.inode_behind(parent, name).await.ok()?);
+            inodes.extend(self.inode_behind(cred, parent, name).await.ok()?);
         }
         self.delegations.still_to_take(inodes, neighbours)
     }

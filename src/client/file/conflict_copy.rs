@@ -37,8 +37,8 @@ impl File {
         let tokens = &self.core().connection.tokens;
         // A key that is bound to users cannot make a directory of root.
         if saved.as_ref().is_err_and(|error| !error.is_outage())
-            && tokens.gets_records()
-            && let Some(dir) = lost_and_found(self, tokens.path(), &writer).await?
+            && !tokens.maps_users()
+            && let Some(dir) = lost_and_found(self, tokens, &writer).await?
         {
             let copied = self.copy_writes(state, &writer, dir.inode, name.clone()).await;
             saved = copied.map(|()| format!("lost+found/{}/{name}", writer.uid));

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use crate::ClientError;
+use crate::connection::tokens::Tokens;
 use crate::types::{
     Attr, Cred, FileKind, InodeId, MakeNode, NAME_LEN_MAX, Name, ROOT_INODE, SetAttr, SetAttrs, Update,
 };
@@ -15,7 +16,7 @@ const LOST_AND_FOUND: &str = "lost+found";
 pub(crate) const PARTIAL_ADVICE: &str = "the saved file has only the bytes that were not stored yet, and zeros \
                                          before and between them: do not put it in the place of the other";
 
-/// Calls as root. That the namespace refuses one is no error.
+/// Calls as root, or as the user if the key is bound to users. That the namespace refuses one is no error.
 pub(crate) trait RootCalls {
     async fn find(&self, dir: InodeId, name: Name) -> Result<Option<Attr>, ClientError>;
     async fn attempt(&self, update: Update) -> Result<(), ClientError>;
@@ -44,16 +45,21 @@ pub(crate) const fn make(parent: InodeId, name: Name, kind: FileKind, mode: u32)
 }
 
 /// The user's directory in `lost+found` of the key's directory, which only that user can enter. `None` if
-/// others have taken the names.
+/// others have taken the names. A key that is bound to users cannot make a directory of root, so it uses
+/// `lost+found.UID`.
 pub(crate) async fn lost_and_found(
     calls: &impl RootCalls,
-    key_path: Option<&str>,
+    key: &Tokens,
     user: &Cred,
 ) -> Result<Option<Attr>, ClientError> {
     let mut home = ROOT_INODE;
-    for name in key_path.unwrap_or("/").split('/').filter(|name| !name.is_empty()) {
+    for name in key.path().unwrap_or("/").split('/').filter(|name| !name.is_empty()) {
         let Some(dir) = calls.find(home, Name::new(name)?).await? else { return Ok(None) };
         home = dir.inode;
+    }
+    if key.maps_users() {
+        let own = directory(calls, home, Name::new(format!("{LOST_AND_FOUND}.{}", user.uid))?, 0o700).await?;
+        return Ok(own.filter(|own| own.uid == user.uid));
     }
     let top = directory(calls, home, Name::new(LOST_AND_FOUND)?, 0o755).await?;
     let Some(top) = top.filter(|top| top.uid == 0) else { return Ok(None) };

@@ -3,7 +3,7 @@
 //!
 //! A delegation is recalled like a claim (`claims`). If a query reads a delegated inode, most clients recall
 //! the delegation themselves. The server does the recalls for all updates, and for the queries of older
-//! clients and of keys that are bound to users.
+//! clients.
 //! Holds: an answer that rests on a delegated inode names the delegation, and comes without a lease.
 //! (Decision 0031.)
 
@@ -30,7 +30,7 @@ use crate::wire::owners::{OwnerReply, OwnerRequest};
 /// possible holder must: the server would recall the caller's own delegation too.
 pub(crate) fn recalls_by_itself(caller: &PeerInfo) -> bool {
     match &caller.proof {
-        Proof::Key(key) if key.is_confined() => key.is_tenant() && caller.program.levels.has(Level::TENANTS),
+        Proof::Key(key) if key.is_confined() => caller.program.levels.has(key.tenant_level()),
         _ => caller.program.levels.has(Level::OWNERS),
     }
 }

@@ -1,5 +1,5 @@
-//! Which sessions and leases belong to keys that are bound to a directory, so that they can be recalled when
-//! a directory moves out (decision 0060).
+//! Which sessions and leases belong to confined keys, so that they can be recalled when such a key loses a
+//! directory, by a move or a change of permissions (decisions 0060 and 0079).
 //!
 //! ```text
 //! mv /ann/x /old ──> the delegations of /ann end ──> the move ──> the leases of /ann end ──> done
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use crate::namespace::{self, Departures};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
-use crate::types::{Claim, OwnerUpdate, SessionId, Update};
+use crate::types::{Claim, KeyUsers, OwnerUpdate, SessionId, Update};
 use crate::wire::RpcError;
 use crate::wire::message::{ChangeRequest, MetaRequest};
 use crate::wire::needs::sessions_of;
@@ -25,13 +25,20 @@ use crate::wire::owners::OwnerRequest;
 
 /// A client that was silent for this long is forgotten. The table of leases has forgotten it before.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
-/// Maximum number of holders for one path: clients choose these ids themselves.
+/// Maximum number of holders for one bound: clients choose these ids themselves.
 const HOLDERS_MAX: usize = 16_384;
 /// For this long after the check of a move, holders take nothing. Nor do they get records: their take may
 /// have overtaken the move.
 const CLOSED_FOR: Duration = Duration::from_secs(1);
 
-/// The clients whose keys have one path, each with the time of its last request.
+/// The directory and the users of a key.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Bound {
+    pub(crate) path: String,
+    pub(crate) users: KeyUsers,
+}
+
+/// The clients whose keys have one bound, each with the time of its last request.
 #[derive(Default)]
 struct Clients {
     sessions: BTreeMap<SessionId, Instant>,
@@ -41,7 +48,7 @@ struct Clients {
 
 #[derive(Default)]
 struct Table {
-    paths: BTreeMap<String, Clients>,
+    bounds: BTreeMap<Bound, Clients>,
     tidied: Option<Instant>,
 }
 
@@ -49,7 +56,7 @@ impl Table {
     fn forget_silent(&mut self, now: Instant) {
         if self.tidied.is_none_or(|at| now >= at + SILENCE_MAX) {
             self.tidied = Some(now);
-            self.paths.retain(|_, clients| {
+            self.bounds.retain(|_, clients| {
                 clients.sessions.retain(|_, at| now < *at + SILENCE_MAX);
                 clients.holders.retain(|_, at| now < *at + SILENCE_MAX);
                 !clients.sessions.is_empty() || !clients.holders.is_empty()
@@ -66,7 +73,7 @@ pub(crate) struct Tenants {
 /// The tenants from which an update takes a directory.
 #[derive(Default)]
 pub(crate) struct Losers {
-    pub(crate) paths: Vec<String>,
+    pub(crate) bounds: Vec<Bound>,
     /// Their delegations, each as a whole.
     pub(crate) delegations: Vec<Claim>,
 }
@@ -76,11 +83,11 @@ impl Tenants {
         Self { reader, table: Mutex::default() }
     }
 
-    /// Notes a request whose key is bound to `path`. Refuses takes and their records during a move.
-    pub(crate) fn note(&self, path: String, request: &MetaRequest) -> Result<(), RpcError> {
+    /// Notes a request whose key has this `bound`. Refuses takes and their records during a move.
+    pub(crate) fn note(&self, bound: Bound, request: &MetaRequest) -> Result<(), RpcError> {
         let (mut table, now) = (self.table.lock(), runtime::now());
         table.forget_silent(now);
-        let clients = table.paths.entry(path).or_default();
+        let clients = table.bounds.entry(bound).or_default();
         clients.sessions.extend(sessions_of(request).first().map(|session| (*session, now)));
         if Some(now) < clients.closed_until && takes(request) {
             return Err(RpcError::Refused { reason: "a directory is moving out of bounds".into() });
@@ -101,14 +108,12 @@ impl Tenants {
     /// Call this right before an update of `session` is proposed.
     pub(crate) fn losers(&self, session: SessionId, update: &Update) -> Result<Losers, RpcError> {
         let mut losers = Losers::default();
-        if !matches!(update, Update::Rename(_) | Update::RenameWithWhiteout(_) | Update::Resend(_))
-            && update.of_holder().is_none()
-        {
+        if !Departures::may_follow(update) {
             return Ok(losers);
         }
         self.reader.read(|view, _| {
             // The steps of a batch are decoded only in a cluster with tenants.
-            let is_unheard = update.of_holder().is_some() && self.table.lock().paths.is_empty();
+            let is_unheard = update.of_holder().is_some() && self.table.lock().bounds.is_empty();
             if is_unheard && namespace::checked_delegations(view)?.is_empty() {
                 return Ok(losers);
             }
@@ -117,12 +122,12 @@ impl Tenants {
             losers
                 .delegations
                 .retain(|delegation| delegation.session != session && !self.knows(delegation.session));
-            for path in self.paths_beside(session) {
-                if departures.concern(view, &path)? {
-                    for holder in self.close(&path) {
+            for bound in self.bounds_beside(session) {
+                if departures.concern(view, &bound.path, bound.users)? {
+                    for holder in self.close(&bound) {
                         losers.delegations.extend(namespace::delegation_of(view, holder)?);
                     }
-                    losers.paths.push(path);
+                    losers.bounds.push(bound);
                 }
             }
             Ok(losers)
@@ -130,28 +135,28 @@ impl Tenants {
     }
 
     fn knows(&self, session: SessionId) -> bool {
-        self.table.lock().paths.values().any(|clients| clients.sessions.contains_key(&session))
+        self.table.lock().bounds.values().any(|clients| clients.sessions.contains_key(&session))
     }
 
-    /// A tenant cannot move a directory out of its own bounds.
-    fn paths_beside(&self, mover: SessionId) -> Vec<String> {
+    /// A tenant cannot take a directory from itself: the owner of a directory always passes it.
+    fn bounds_beside(&self, mover: SessionId) -> Vec<Bound> {
         let table = self.table.lock();
-        let others = table.paths.iter().filter(|(_, clients)| !clients.sessions.contains_key(&mover));
-        others.map(|(path, _)| path.clone()).collect()
+        let others = table.bounds.iter().filter(|(_, clients)| !clients.sessions.contains_key(&mover));
+        others.map(|(bound, _)| bound.clone()).collect()
     }
 
-    /// Begins the time of [`CLOSED_FOR`], and returns the sessions of a path.
-    fn close(&self, path: &str) -> Vec<SessionId> {
-        self.table.lock().paths.get_mut(path).map_or_else(Vec::new, |clients| {
+    /// Begins the time of [`CLOSED_FOR`], and returns the sessions of a bound.
+    fn close(&self, bound: &Bound) -> Vec<SessionId> {
+        self.table.lock().bounds.get_mut(bound).map_or_else(Vec::new, |clients| {
             clients.closed_until = Some(runtime::now() + CLOSED_FOR);
             clients.sessions.keys().copied().collect()
         })
     }
 
-    /// The clients that may have leases below `paths`.
-    pub(crate) fn holders(&self, paths: &[String]) -> Vec<u64> {
+    /// The clients that may have leases within `bounds`.
+    pub(crate) fn holders(&self, bounds: &[Bound]) -> Vec<u64> {
         let table = self.table.lock();
-        let all = paths.iter().filter_map(|path| table.paths.get(path));
+        let all = bounds.iter().filter_map(|bound| table.bounds.get(bound));
         all.flat_map(|clients| clients.holders.keys().copied()).collect()
     }
 }

@@ -16,8 +16,8 @@ use crate::reads::reader::StateReader;
 use crate::runtime::Instant;
 use crate::types::past::PastAnswer;
 use crate::types::{
-    ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, OwnerOutcome, OwnerUpdate,
-    Query, QueryReply, Records, Scope, SessionId, Signing, Token, Update, UpdateReply,
+    Cred, ExtentSource, FsError, InodeId, KeyInfo, KeyRole, KeySerial, KeyUsers, Level, Logged, OwnerOutcome,
+    OwnerUpdate, Query, QueryReply, Records, Scope, SessionId, Signing, Token, Update, UpdateReply,
 };
 use crate::wire::RpcError;
 use crate::wire::claims::ClaimsRequest;
@@ -99,7 +99,7 @@ impl Guard {
         {
             return Err(Denial::Forbidden.of(key, HIDDEN_QUOTAS));
         }
-        let of_tenant = key.is_tenant().then(|| Need::of_tenant(request)).flatten();
+        let of_tenant = key.is_confined().then(|| Need::of_tenant(request)).flatten();
         of_tenant.unwrap_or_else(|| Need::of_meta(request)).check(key)?;
         if key.role != KeyRole::Client {
             return Ok(mark_opener(request, key.serial));
@@ -119,6 +119,9 @@ impl Guard {
         }
         if let MetaRequest::Rights(RightsRequest::Tokens(session)) = request {
             return Box::pin(self.renew(key, *session, tokens, deadline)).await;
+        }
+        if key.users != KeyUsers::Any {
+            map_users(key.users, request);
         }
         match mark_opener(request, key.serial) {
             _ if of_tenant.is_some() => Box::pin(self.admit_tenant(key, request, tokens, deadline)).await,
@@ -176,11 +179,6 @@ impl Guard {
         tokens: &[Token],
         deadline: Instant,
     ) -> Result<Admitted, RpcError> {
-        match request {
-            MetaRequest::Space { cred, .. } | MetaRequest::Query { cred, .. } => *cred = key.users.map(cred),
-            MetaRequest::Update(update) => update.cred = key.users.map(&update.cred),
-            _ => {}
-        }
         if uses_of(request).is_some_and(|uses| uses.is_empty()) {
             return Ok(Admitted::Changed);
         }
@@ -210,7 +208,7 @@ impl Guard {
         if matches!(request, MetaRequest::Watch { .. } | MetaRequest::Owner(OwnerRequest::WritesBack)) {
             return Ok(Admitted::Changed);
         }
-        self.membership.allow(Level::TENANTS, deadline).await?;
+        self.membership.allow(key.tenant_level(), deadline).await?;
         if let MetaRequest::Records(asked) = request {
             return self.admit_records(key, &mut asked.query, tokens);
         }
@@ -222,7 +220,7 @@ impl Guard {
             }
             MetaRequest::Change(change) => {
                 change.then.truncate(ChangeRequest::THEN_MAX);
-                self.within(&pass, |tenancy| tenancy.narrow_queries(&mut change.then))?;
+                self.within(&pass, |tenancy| tenancy.narrow_follow_ups(&mut change.then))?;
                 pass.leased.clone_from(&change.then);
             }
             _ => {}
@@ -402,7 +400,7 @@ impl Guard {
         match &mut reply {
             MetaReply::Records(brought) => scopes = self.show(pass, brought, deadline).await?,
             MetaReply::Owner(OwnerReply::Records(records, _)) => {
-                scopes = self.within(pass, |tenancy| tenancy.show(records))?;
+                scopes = self.within(pass, |tenancy| tenancy.show_delegated(records))?;
             }
             MetaReply::Changed { then, .. } => {
                 // The update is done, so a failure only leaves the records out.
@@ -429,14 +427,11 @@ impl Guard {
             self.linearizer.linearize(deadline).await?;
         }
         let is_revoked = self.reader.read(|view, _| namespace::is_revoked(view, pass.key.serial))?;
-        self.within(pass, |tenancy| {
-            let mut allowed = pass.leased.clone();
-            tenancy.narrow_queries(&mut allowed)?;
-            if is_revoked || allowed.len() < pass.leased.len() {
-                (brought.records, brought.refused) = (Records::default(), Vec::new());
-            }
-            tenancy.show(&mut brought.records)
-        })
+        let scopes = self.within(pass, |tenancy| tenancy.show_leased(&pass.leased, &mut brought.records))?;
+        Ok(scopes.filter(|_| !is_revoked).unwrap_or_else(|| {
+            (brought.records, brought.refused) = (Records::default(), Vec::new());
+            Vec::new()
+        }))
     }
 }
 
@@ -444,6 +439,32 @@ const fn update_in(request: &mut MetaRequest) -> Option<&mut UpdateRequest> {
     match request {
         MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. }) => Some(update),
         _ => None,
+    }
+}
+
+/// Replaces all credentials in a request by those that the key allows. The queries of snapshots and of the
+/// feed get the key itself.
+fn map_users(users: KeyUsers, request: &mut MetaRequest) {
+    let map = |cred: &mut Cred| *cred = users.map(cred);
+    match request {
+        MetaRequest::Space { cred, .. } | MetaRequest::Query { cred, .. } => map(cred),
+        MetaRequest::Records(asked) => map(&mut asked.cred),
+        _ => {}
+    }
+    let Some(UpdateRequest { cred, update, .. }) = update_in(request) else { return };
+    map(cred);
+    let of_holder = match update {
+        Update::Owner(update) => update,
+        Update::MakeOwned { batch, .. } => &mut **batch,
+        Update::Resend(resend) => return resend.changes.iter_mut().for_each(|change| map(&mut change.cred)),
+        _ => return,
+    };
+    if let OwnerUpdate::Batch { steps, .. } = of_holder {
+        for step in steps {
+            if let Logged::Change { cred, .. } = step {
+                map(cred);
+            }
+        }
     }
 }
 

@@ -8,10 +8,11 @@ use bytes::Bytes;
 
 use super::{Service, encode, feed, level_of, space};
 use crate::admission;
+use crate::coherence::tenants::Bound;
 use crate::net::{PeerInfo, Proof, Reply};
 use crate::rights::guard::{Admitted, Pass};
 use crate::runtime::Instant;
-use crate::types::{Level, Token, codec};
+use crate::types::{KeyUsers, Level, Token, codec};
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::rights::detach;
@@ -57,14 +58,21 @@ impl Service {
         with_tokens(&reply, &tokens)
     }
 
-    /// Encodes a request as it is forwarded. The leader must know the path of a tenant, so it follows.
+    /// Encodes a request as it is forwarded. The leader must know the bounds of a tenant, so they follow.
     fn for_leader(&self, caller: &PeerInfo, request: &MetaRequest) -> Result<Bytes, RpcError> {
         if let Proof::Key(key) = &caller.proof
-            && let Some(path) = key.path.as_ref().filter(|_| key.is_tenant())
-            && self.level()? >= Level::TENANTS
+            && key.is_confined()
+            && self.level()? >= key.tenant_level()
         {
-            self.tenants.note(path.clone(), request)?;
-            return Ok(encode(&(request, path))?.into());
+            let path = key.path.as_deref().unwrap_or("/");
+            self.tenants.note(Bound { path: path.into(), users: key.users }, request)?;
+            // A leader of format level 5 expects only a path.
+            let encoded = if key.users == KeyUsers::Any {
+                encode(&(request, path))
+            } else {
+                encode(&(request, path, key.users))
+            };
+            return Ok(encoded?.into());
         }
         Ok(encode(request)?.into())
     }
@@ -72,9 +80,11 @@ impl Service {
     /// Decodes a request that another server has forwarded.
     pub(super) fn forwarded(&self, bytes: &[u8]) -> Result<MetaRequest, RpcError> {
         codec::decode(bytes).or_else(|error| {
-            let (request, path) =
-                codec::decode(bytes).map_err(|_| RpcError::Refused { reason: error.to_string() })?;
-            self.tenants.note(path, &request).map(|()| request)
+            let (request, path, users) = codec::decode(bytes)
+                .map(|(request, path)| (request, path, KeyUsers::Any))
+                .or_else(|_| codec::decode(bytes))
+                .map_err(|_| RpcError::Refused { reason: error.to_string() })?;
+            self.tenants.note(Bound { path, users }, &request).map(|()| request)
         })
     }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 
 use super::Service;
 use crate::coherence::leases::{Own, Turn};
+use crate::coherence::tenants::Bound;
 use crate::leader::Leader;
 use crate::namespace;
 use crate::reads::reader::RESTORING;
@@ -77,13 +78,13 @@ impl Service {
         Ok((result, epoch))
     }
 
-    /// Recalls the leases and delegations that are in the way of an update. Also returns the paths of the
+    /// Recalls the leases and delegations that are in the way of an update. Also returns the bounds of the
     /// tenants that lose a directory. `None`: that took too long, and the client must send the update again.
     async fn clear_the_way(
         &self,
         request: &UpdateRequest,
         own: Own<'_>,
-    ) -> Result<Option<(Option<Turn>, Vec<String>)>, RpcError> {
+    ) -> Result<Option<(Option<Turn>, Vec<Bound>)>, RpcError> {
         let mut until = None;
         loop {
             let turn = self.recalls.recall(&request.update, own).await?;
@@ -92,7 +93,7 @@ impl Service {
             // A batch waits for tenants only once: its moves have returned, and its log must go on.
             let is_due = delegations.is_none() && request.update.of_holder().is_some();
             if delegations.is_none() && (losers.delegations.is_empty() || (is_due && until.is_some())) {
-                return Ok(Some((turn, losers.paths)));
+                return Ok(Some((turn, losers.bounds)));
             }
             drop(turn);
             let until = *until.get_or_insert_with(|| runtime::now() + ClaimsRequest::WAIT_MAX);

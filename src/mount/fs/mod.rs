@@ -181,7 +181,15 @@ impl MountFs {
 
     /// A clone of the filesystem that asks with the caller's own rights. `None` if the mount may ask as root.
     fn acting_for(&self, request: &Request) -> Option<Self> {
-        let is_checked = self.shared.maps_users && !matches!(request.op, Op::Read { .. } | Op::Write { .. });
+        let is_checked = self.shared.maps_users
+            && !matches!(
+                request.op,
+                Op::Read { .. }
+                    | Op::Write { .. }
+                    | Op::Getattr { .. }
+                    | Op::Flush { .. }
+                    | Op::Release { .. }
+            );
         is_checked.then(|| Self {
             shared: self.shared.clone(),
             acting: Some(self.shared.client.with_cred(caller::cred(&request.caller))),

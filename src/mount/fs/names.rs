@@ -63,7 +63,7 @@ impl MountFs {
 
     /// An entry that the kernel may cache, given that no other client changes it for `ttl`.
     pub(super) fn cached_entry(&self, attr: &Attr, ttl: Duration) -> Entry {
-        Entry { entry_ttl: ttl, attr_ttl: self.ttl_of(attr, ttl), ..self.entry(attr) }
+        Entry { entry_ttl: self.name_ttl(ttl), attr_ttl: self.ttl_of(attr, ttl), ..self.entry(attr) }
     }
 
     /// `attr` with this mount's unpublished writes to the inode.

@@ -77,7 +77,7 @@ fn may_write(inode: &Inode, cred: &Cred, name: &[u8]) -> Result<(), FsError> {
 }
 
 /// Checks whether `cred` may read an attribute. An attribute that is hidden from `cred` gives ENODATA.
-fn may_read(inode: &Inode, cred: &Cred, name: &[u8]) -> Result<(), FsError> {
+pub(crate) fn may_read(inode: &Inode, cred: &Cred, name: &[u8]) -> Result<(), FsError> {
     match space(name)? {
         Space::Trusted if !cred.is_root() => Err(FsError::NoXattr),
         Space::User if !matches!(inode.kind, FileKind::File | FileKind::Dir) => Err(FsError::NoXattr),

@@ -59,9 +59,6 @@ impl RecordCache {
         query: &Query,
     ) -> Option<RecordsReply> {
         self.misses.fetch_add(1, Ordering::Relaxed);
-        if !connection.tokens.gets_records() {
-            return None;
-        }
         let (holder, epoch) = (asked.holder, asked.epoch);
         let request = RecordsRequest { holder, cred: cred.clone(), query: query.clone(), epoch };
         self.request(connection, asked, request)

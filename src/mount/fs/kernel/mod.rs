@@ -21,6 +21,7 @@ mod nodes;
 mod owner_cache;
 mod page_cache;
 mod pinned_reads;
+mod search_rights;
 mod serve;
 mod size_limit;
 mod sizes;
@@ -74,6 +75,7 @@ pub(super) struct Workarounds {
     owner_cache: owner_cache::OwnerCache,
     page_cache: page_cache::PageCache,
     pinned_reads: pinned_reads::PinnedReads,
+    search_rights: search_rights::SearchRights,
     size_limits: size_limit::SizeLimits,
 }
 
@@ -156,8 +158,8 @@ impl KernelCache {
         !state.answers.is_empty() || state.long_ttls.until(runtime::now()).is_some()
     }
 
-    /// Gives an entry the long life, after [`Call::end`] or [`KernelCache::list`] has noted it. Only a client
-    /// that has had no recall for a while gives more than a tick, so waits for such names are rare.
+    /// Gives an entry the long life, after [`Call::end`] or [`KernelCache::list`] has noted it. Only a
+    /// directory without recent recalls gets more than a tick, so waits for such names are rare.
     pub(super) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
         let mut state = self.state.lock();
         if entry.attr_ttl > TICK

@@ -40,6 +40,7 @@ impl MountFs {
             Op::Write { handle, data, from_cache, .. } => Some((*handle, data.len(), *from_cache)),
             _ => None,
         };
+        let closing = self.closing_dirs(&request);
         let call = self.shared.kernel.begin(&request);
         call.pass_outdated().await;
         let (arrival, node) = (call.arrival, request.inode);
@@ -47,6 +48,9 @@ impl MountFs {
             Some(error) => Err(error),
             None => self.answer(request, arrival, interrupt).await,
         };
+        for dir in closing {
+            Box::pin(self.await_closed(dir)).await;
+        }
         if let (Err(error), Some(write)) = (&answer, write) {
             answer = self.write_failed(thread, write, *error);
         } else if let Ok(

@@ -18,7 +18,8 @@ use crate::losses::Loss;
 use crate::losses::conflict_copies::{PARTIAL_ADVICE, RootCalls, conflict_name, lost_and_found, make};
 use crate::namespace::Touched;
 use crate::types::{
-    Attr, Cookie, Cred, FileKind, FsError, InodeId, Name, Query, QueryReply, RenameMode, Update, UpdateReply,
+    Access, Attr, Cookie, Cred, FileKind, FsError, InodeId, Name, Query, QueryReply, RenameMode, Update,
+    UpdateReply,
 };
 
 impl Resender<'_> {
@@ -33,7 +34,7 @@ impl Resender<'_> {
         let places = Touched::by(&update).names;
         let is_source_gone = match &update {
             Update::Unlink(_) | Update::UnlinkBy(..) | Update::Rename(_) => {
-                self.lookup(&places[0]).await?.is_none()
+                self.lookup(&places[0]).await?.is_none() && !self.is_closed(places[0].0).await?
             }
             _ => false,
         };
@@ -82,6 +83,13 @@ impl Resender<'_> {
         Ok(())
     }
 
+    /// True for a directory that the first change's user may no longer search: its names only seem to be gone.
+    async fn is_closed(&self, inode: InodeId) -> Result<bool, ClientError> {
+        Ok(self.connection.tokens.maps_users()
+            && self.attr(Query::Access { inode, access: Access::EXEC }).await?.is_none()
+            && self.attr(Query::GetAttr { inode }).await?.is_some())
+    }
+
     /// Call this when contents are lost. The rest of the log then leaves all older files alone, because one
     /// of them may be the original of the lost file.
     fn spare_old_files(&mut self) {
@@ -117,7 +125,7 @@ impl Resender<'_> {
             let change = &self.changes[0];
             let dir = match change.redirects {
                 0 => self.attr(Query::GetAttr { inode: place.0 }).await?.filter(|dir| dir.nlink > 0),
-                1 => lost_and_found(self, self.connection.tokens.path(), &change.cred).await?,
+                1 => lost_and_found(self, &self.connection.tokens, &change.cred).await?,
                 _ => return Ok(None),
             };
             let mut found = None;
@@ -202,7 +210,7 @@ impl RootCalls for Resender<'_> {
     }
 
     async fn attempt(&self, update: Update) -> Result<(), ClientError> {
-        self.update(&Cred::root(), update).await.map(drop)
+        self.update(&self.own_cred(), update).await.map(drop)
     }
 }
 

@@ -271,7 +271,13 @@ impl<'c> Resender<'c> {
         }
     }
 
-    /// Asks the cluster, without waiting for this client's log. `None` if the inode or name is missing.
+    /// The credentials for the calls that find a place for the first change.
+    fn own_cred(&self) -> Cred {
+        self.changes.front().map_or_else(Cred::root, |change| self.connection.tokens.root_or(&change.cred))
+    }
+
+    /// Asks the cluster, without waiting for this client's log. `None` if the inode or name is missing, or
+    /// hidden from the key.
     async fn ask(&self, query: Query) -> Result<Option<QueryReply>, ClientError> {
         let deadline = self.connection.deadline();
         let ask = || Box::pin(self.ask_past_delegations(&query, deadline));
@@ -284,7 +290,7 @@ impl<'c> Resender<'c> {
             answer = ask().await?;
         }
         match answer.result {
-            Err(FsError::NotFound | FsError::Stale | FsError::NotDir) => Ok(None),
+            Err(FsError::NotFound | FsError::Stale | FsError::NotDir | FsError::Denied) => Ok(None),
             other => Ok(Some(other?)),
         }
     }
@@ -293,7 +299,7 @@ impl<'c> Resender<'c> {
     async fn ask_past_delegations(&self, query: &Query, deadline: Instant) -> Result<Answer, ClientError> {
         let mut recalls = DelegationRecalls::new(self.connection, query, false);
         loop {
-            let mut answer = self.connection.query(&Cred::root(), query, None, deadline).await?;
+            let mut answer = self.connection.query(&self.own_cred(), query, None, deadline).await?;
             let (delegations, _) = recalls.due(&mut answer.claims);
             if delegations.is_empty() {
                 return Ok(answer);
