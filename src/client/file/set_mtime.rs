@@ -4,7 +4,7 @@
 //! Programs that unpack archives write a file and then set its time. Holds: the writes and the time are
 //! durable and visible on return, as after two separate updates.
 
-use crate::types::{Attr, Extent, Publish, RangeClaim, Timestamp};
+use crate::types::{Attr, Cred, Extent, Publish, RangeClaim, Timestamp};
 
 use super::super::ClientError;
 use super::File;
@@ -22,14 +22,19 @@ impl File {
     }
 
     /// Flushes with `mtime` as the modification time and returns the attributes. Returns `None` if there were
-    /// no writes to publish, the writes were lost, or other clients write too; the caller must then set the
-    /// time itself. This function does not check who owns the file, so call it only on behalf of root.
+    /// no writes to publish, the writes were lost, other clients write too, or `cred` is neither the owner
+    /// nor root; the caller must then set the time itself.
     ///
     /// # Errors
     /// Those of [`File::flush`]. The bytes are kept for the next flush. That flush also sets `mtime`, unless
     /// the file is written again before it.
     #[doc(hidden)]
-    pub async fn flush_stamped(&self, mtime: Timestamp) -> Result<Option<Attr>, ClientError> {
+    pub async fn flush_stamped(&self, cred: &Cred, mtime: Timestamp) -> Result<Option<Attr>, ClientError> {
+        // The cluster checks no owner for a publish. Another client's chown first recalls the writes.
+        let uid = self.core().connection.tokens.mapped(cred).uid;
+        if uid != 0 && (self.overlay().is_empty() || self.attr().await?.uid != uid) {
+            return Ok(None);
+        }
         let mut state = self.0.state.lock().await;
         // An update in flight cannot carry the new time, so wait for its answer first. That update may
         // publish all remaining writes.
@@ -67,11 +72,13 @@ mod tests {
         let client = fake.client().await;
         let file = client.open("/a", OpenOptions::writing()).await.unwrap();
         let time = Timestamp::from_parts(12, 34);
-        assert_eq!(file.flush_stamped(time).await.unwrap(), None, "nothing was written");
+        assert_eq!(file.flush_stamped(&Cred::root(), time).await.unwrap(), None, "nothing was written");
         let updates = || fake.world.update_count.load(Ordering::Relaxed);
         let before = updates();
         file.write_at(0, "text".into()).await.unwrap();
-        let attr = file.flush_stamped(time).await.unwrap().unwrap();
+        let stranger = Cred { uid: 7, gid: 7, groups: Vec::new() };
+        assert_eq!(file.flush_stamped(&stranger, time).await.unwrap(), None);
+        let attr = file.flush_stamped(&Cred::root(), time).await.unwrap().unwrap();
         assert_eq!((attr.size, attr.mtime, updates() - before), (4, time, 1));
         file.write_at(4, "more".into()).await.unwrap();
         file.flush().await.unwrap();
@@ -95,7 +102,7 @@ mod tests {
         fake.meta[0].set(Fault::None);
         let time = Timestamp::from_parts(12, 34);
         let stamped = loop {
-            if let Ok(stamped) = file.flush_stamped(time).await {
+            if let Ok(stamped) = file.flush_stamped(&Cred::root(), time).await {
                 break stamped;
             }
         };

@@ -210,8 +210,9 @@ impl MountFs {
             self.shared.notifier.drop_pages(self.number(inode)).await?;
         }
         // Publish earlier writes first. Otherwise a later flush would undo the change.
-        if let (Some(file), Some(mtime), 0) = (&file, only_mtime(&set), caller.uid)
-            && let Some(attr) = file.flush_stamped(mtime).await.map_err(|e| errno(&e))?
+        if let (Some(file), Some(mtime)) = (&file, only_mtime(&set))
+            && let Some(attr) =
+                file.flush_stamped(&caller::bare_cred(&caller), mtime).await.map_err(|e| errno(&e))?
         {
             return Ok(attr);
         }
