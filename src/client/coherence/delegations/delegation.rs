@@ -254,12 +254,16 @@ impl Delegation {
         {
             return Duration::ZERO;
         }
+        let inodes = reply.attrs().into_iter().map(|attr| attr.inode).chain(query.subject());
+        let mut inodes = inodes.filter(|inode| self.records.has(*inode)).peekable();
+        if inodes.peek().is_none() {
+            return Duration::MAX;
+        }
         let now = runtime::now();
         let ttl = self.session.surely_lives_until().and_then(|valid| self.adaptive.lock().ttl(valid, now));
         let Some(ttl) = ttl else { return Duration::ZERO };
         let (until, mut in_kernel) = (now + ttl + SLACK, self.in_kernel.lock());
-        let inodes = reply.attrs().into_iter().map(|attr| attr.inode).chain(query.subject());
-        for inode in inodes.filter(|inode| self.records.has(*inode)) {
+        for inode in inodes {
             // Never shorten the noted time: an earlier answer may have had a longer time to live.
             in_kernel.entry(inode).and_modify(|earlier| *earlier = until.max(*earlier)).or_insert(until);
         }

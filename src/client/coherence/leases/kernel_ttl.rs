@@ -5,17 +5,15 @@
 //! locks that other calls hold. So the client lets the answers expire instead: it confirms a recall only when
 //! their time to live is over.
 //!
-//! For a while after a recall, the kernel must not cache any name or attribute from the directory of the
-//! recalled inode. Otherwise, when two clients take turns changing the directory, every update would wait
-//! until the answers in the other client's kernel have expired.
-//!
-//! A client that only reads, and gets no recalls, gives the kernel a longer time to live ([`AdaptiveTtl`]).
+//! If a recall has had to wait, its directory becomes *quiet* for a while: the kernel must not cache its
+//! names. Otherwise, when two clients take turns changing the directory, every update would wait until the
+//! answers in the other client's kernel have expired. Other directories keep their time to live.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::runtime::Instant;
-use crate::types::{InodeId, Query, QueryReply};
+use crate::runtime::{self, Instant};
+use crate::types::{Attr, FileKind, InodeId, Query, QueryReply};
 
 /// The shortest time to live that a kernel gets for an answer. It is long enough to outlast one system call.
 const TTL_MIN: Duration = Duration::from_millis(10);
@@ -28,8 +26,8 @@ const TTL_MAX: Duration = Duration::from_millis(100);
 pub const SLACK: Duration = Duration::from_millis(15);
 /// The longest time for which a kernel may really keep an answer.
 pub(crate) const CACHED_MAX: Duration = TTL_MAX.saturating_add(SLACK);
-/// After this many answers in a row, the time to live rises from [`TTL_MIN`] to [`TTL_MAX`]. A recall, or a
-/// change that this client makes as a holder, restarts the count.
+/// After this many answers in a row, the time to live rises from [`TTL_MIN`] to [`TTL_MAX`]. For
+/// delegated inodes, a release or a change restarts the count.
 const RAISE_AFTER: u32 = 256;
 /// After other clients have changed a directory, the kernel must not cache names or attributes from it for
 /// this long.
@@ -39,8 +37,8 @@ const QUIET: Duration = Duration::from_secs(5);
 const INODES_MAX: usize = 1 << 16;
 
 /// Chooses the time to live of answers. With a long time, the kernel seldom has to ask the mount. But a
-/// recall has to wait until that time is over. So after a recall, all answers get [`TTL_MIN`] until the time
-/// [`QUIET`] has passed.
+/// recall has to wait until that time is over. A release holds up the whole log meanwhile, so after one,
+/// all delegated inodes get [`TTL_MIN`] until the time [`QUIET`] has passed.
 #[derive(Debug, Default)]
 pub(crate) struct AdaptiveTtl {
     /// Answers since the last call of `changed` or `recalled`.
@@ -65,7 +63,7 @@ impl AdaptiveTtl {
         self.answer_count = 0;
     }
 
-    /// Notes that this client has to give up a lease or an inode.
+    /// Notes that this client has to release an inode.
     pub(crate) const fn recalled(&mut self, now: Instant) {
         (self.answer_count, self.recalled) = (0, Some(now));
     }
@@ -74,13 +72,26 @@ impl AdaptiveTtl {
 /// The answers that a kernel may still have in its cache.
 #[derive(Debug, Default)]
 pub(super) struct KernelAnswers {
-    /// For each inode: until when a kernel may cache an answer about it, and the directory in which the inode
-    /// was shown.
-    until: HashMap<InodeId, (Instant, InodeId)>,
-    /// Inodes that were recalled lately, and their directories. The kernel may cache answers about them again
-    /// only from the given moment on.
+    shown: HashMap<InodeId, Shown>,
+    /// Inodes that other clients keep changing, and the directories of such files. The kernel may cache
+    /// answers about them again only from the given moment on.
     quiet: HashMap<InodeId, Instant>,
     adaptive: AdaptiveTtl,
+}
+
+/// What a kernel was told about one inode.
+#[derive(Clone, Copy, Debug)]
+struct Shown {
+    /// Until when the kernel may cache an answer about the inode.
+    until: Instant,
+    /// For all but directories: the directory in which the inode was found.
+    dir: Option<InodeId>,
+    /// Until this moment, answers get [`TTL_MIN`]: the inode was new in a directory that others change.
+    new_until: Option<Instant>,
+}
+
+fn is_new(attr: &Attr) -> bool {
+    u128::from(runtime::wall_clock().0.abs_diff(attr.btime.0)) < QUIET.as_nanos()
 }
 
 impl KernelAnswers {
@@ -93,51 +104,79 @@ impl KernelAnswers {
         leased: Instant,
         now: Instant,
     ) -> Duration {
-        let Some(dir) = query.subject() else { return Duration::ZERO };
-        let Some(ttl) = self.adaptive.ttl(leased, now) else { return Duration::ZERO };
-        let is_quiet = |inode| self.quiet.get(&inode).is_some_and(|until| *until > now);
+        let Some(subject) = query.subject() else { return Duration::ZERO };
+        let Some(longest) = self.adaptive.ttl(leased, now) else { return Duration::ZERO };
         let attrs = reply.attrs();
-        if is_quiet(dir) || attrs.iter().any(|attr| is_quiet(attr.inode)) {
-            return Duration::ZERO;
-        }
-        if self.until.len() + attrs.len() > INODES_MAX {
-            self.until.retain(|_, (until, _)| *until > now);
-            if self.until.len() + attrs.len() > INODES_MAX {
+        if self.shown.len() + attrs.len() > INODES_MAX {
+            self.shown.retain(|_, shown| shown.until > now);
+            if self.shown.len() + attrs.len() > INODES_MAX {
                 return Duration::ZERO;
             }
         }
-        let until = now + ttl + SLACK;
-        for inode in attrs.iter().map(|attr| attr.inode).chain([dir]) {
-            // Never shorten `until`: an earlier answer may have had a longer time to live.
-            let in_kernel = self.until.entry(inode).or_insert((until, dir));
-            *in_kernel = (until.max(in_kernel.0), dir);
+        let ttl_max = self.ttl_max(subject, now);
+        let ttl =
+            attrs.iter().map(|attr| self.ttl_max(attr.inode, now)).fold(longest.min(ttl_max), Duration::min);
+        let until = if ttl.is_zero() { now } else { now + ttl + SLACK };
+        self.show(subject, until);
+        for attr in attrs.iter().filter(|attr| attr.inode != subject) {
+            let shown = self.show(attr.inode, until);
+            shown.dir = (attr.kind != FileKind::Dir).then_some(subject);
+            shown.new_until = (ttl_max < TTL_MAX && is_new(attr)).then(|| now + QUIET);
         }
         ttl
     }
 
+    fn show(&mut self, inode: InodeId, until: Instant) -> &mut Shown {
+        let shown = self.shown.entry(inode).or_insert(Shown { until, dir: None, new_until: None });
+        // An earlier answer may have had a longer time to live.
+        shown.until = until.max(shown.until);
+        shown
+    }
+
+    fn is_quiet(&self, inode: InodeId, now: Instant) -> bool {
+        self.quiet.get(&inode).is_some_and(|until| *until > now)
+    }
+
+    /// The longest time to live for an answer about an inode.
+    fn ttl_max(&self, inode: InodeId, now: Instant) -> Duration {
+        let may_be_next = |shown: &Shown| {
+            shown.new_until > Some(now) || shown.dir.is_some_and(|dir| self.is_quiet(dir, now))
+        };
+        if self.is_quiet(inode, now) {
+            Duration::ZERO
+        } else if self.shown.get(&inode).is_some_and(may_be_next) {
+            TTL_MIN
+        } else {
+            TTL_MAX
+        }
+    }
+
     /// True if a kernel may still cache an answer about an inode.
     pub(super) fn is_cached(&self, inode: InodeId, now: Instant) -> bool {
-        self.until.get(&inode).is_some_and(|(until, _)| *until > now)
+        self.shown.get(&inode).is_some_and(|shown| shown.until > now)
     }
 
     /// Notes that the records of an inode were recalled. If a kernel may still cache answers about the inode,
     /// returns the moment at which they expire.
     pub(super) fn recall(&mut self, inode: InodeId, now: Instant) -> Option<Instant> {
-        self.adaptive.recalled(now);
         if self.quiet.len() >= INODES_MAX {
             self.quiet.retain(|_, until| *until > now);
         }
-        self.quiet.insert(inode, now + QUIET);
-        let (until, dir) = self.until.remove(&inode)?;
-        self.quiet.insert(dir, now + QUIET);
-        (until > now).then_some(until)
+        let is_busy = self.is_cached(inode, now) || self.ttl_max(inode, now) < TTL_MAX;
+        let shown = self.shown.remove(&inode);
+        // A recall that delays nobody, such as for an access time, is no reason to cache less.
+        if is_busy {
+            let inodes = shown.and_then(|shown| shown.dir).into_iter().chain([inode]);
+            self.quiet.extend(inodes.map(|inode| (inode, now + QUIET)));
+        }
+        shown.map(|shown| shown.until).filter(|until| *until > now)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Attr, FileKind, Found, Timestamp, Version};
+    use crate::types::{Found, Timestamp, Version};
 
     const KEPT: Duration = TTL_MIN.saturating_add(SLACK);
 
@@ -214,8 +253,34 @@ mod tests {
         let note_answer =
             |in_kernel: &mut KernelAnswers| in_kernel.note_answer(&query, &found(7), now + QUIET, now);
         assert_eq!((0..=RAISE_AFTER).map(|_| note_answer(&mut in_kernel)).max(), Some(TTL_MAX));
-        assert_eq!(in_kernel.recall(InodeId(8), now), None);
-        assert_eq!(note_answer(&mut in_kernel), TTL_MIN);
+        assert_eq!(in_kernel.note_answer(&query, &found(7), now + KEPT, now), TTL_MIN);
         assert_eq!(in_kernel.recall(InodeId(7), now), Some(now + CACHED_MAX));
+    }
+
+    #[test]
+    fn a_change_in_one_directory_shortens_no_time_to_live_in_another() {
+        let (mut in_kernel, now) = (KernelAnswers::default(), crate::runtime::now());
+        in_kernel.adaptive.answer_count = RAISE_AFTER;
+        // The root has the directories 2 and 3, and these have the files 20, 21 and 30.
+        let ttls = |in_kernel: &mut KernelAnswers, now| {
+            [(1, 2), (2, 20), (2, 21), (1, 3), (3, 30)].map(|(dir, inode)| {
+                let QueryReply::Found(mut child) = found(inode) else { unreachable!() };
+                child.attr.kind = if dir == 1 { FileKind::Dir } else { FileKind::File };
+                let lookup =
+                    Query::Lookup { parent: InodeId(dir), name: crate::types::Name::new("a").unwrap() };
+                in_kernel.note_answer(&lookup, &QueryReply::Found(child), now + QUIET, now).as_millis()
+            })
+        };
+        assert_eq!(ttls(&mut in_kernel, now), [100; 5]);
+        assert!([20, 2].iter().all(|inode| in_kernel.recall(InodeId(*inode), now).is_some()));
+        assert_eq!(ttls(&mut in_kernel, now), [0, 0, 0, 100, 100]);
+        assert_eq!(in_kernel.ttl_max(InodeId(21), now), TTL_MIN);
+        assert!([21, 30].iter().all(|inode| in_kernel.recall(InodeId(*inode), now + QUIET / 2).is_none()));
+        assert_eq!(
+            ttls(&mut in_kernel, now + QUIET),
+            [0, 0, 0, 100, 100],
+            "a recall without a wait only prolongs"
+        );
+        assert_eq!(ttls(&mut in_kernel, now + 2 * QUIET), [100; 5]);
     }
 }
