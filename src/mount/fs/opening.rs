@@ -132,7 +132,10 @@ impl MountFs {
             && self.refresh_pages(&opening.file, &kernel).await.is_ok();
         let reads_pages = self.choose_pages(&attr, flags);
         let mut opened = opening.finish((caller.pid, cred), flags, reads_pages);
-        opened.flags.keep_cache = (reads_pages && self.keeps_pages(&attr, flags, opened.handle)) || is_fresh;
+        opened.flags.keep_cache = (reads_pages && self.keeps_pages(&attr, opened.handle)) || is_fresh;
+        if reads_pages && opened.flags.keep_cache && flags & flag::NO_ATIME == 0 {
+            self.note_read(&attr);
+        }
         self.end_create_race(caller.pid);
         Ok(Answer::Open(opened))
     }

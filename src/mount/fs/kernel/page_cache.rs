@@ -1,5 +1,5 @@
-//! `-o pagecache`: programs that only read a file at rest use the kernel's pages, which outlive the open.
-//! The kernel also keeps names and attributes of such files for longer (`kernel/long_ttl`).
+//! A program at rest runs from the kernel's pages, which outlive the open. With `-o pagecache`, all that only
+//! read a file at rest use them, and the kernel keeps its name and attributes for longer (`kernel/long_ttl`).
 //!
 //! Holds: an open keeps the pages only if the file has not changed since the kernel last dropped them. A read
 //! asks for the attributes when their life is over, and the kernel drops the pages if it sees another size or
@@ -74,6 +74,7 @@ impl MountFs {
     pub(in crate::fs) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
         let inode = self.inode(entry.inode);
         if self.shared.workarounds.page_cache.is_on()
+            && !self.shared.maps_users
             && (entry.attr.kind, entry.attr.nlink) == (FileKind::File, 1)
             && is_at_rest(entry.attr.ctime)
             && self.shared.inodes.get(inode).is_none()
@@ -110,10 +111,12 @@ impl MountFs {
         client.has_lease(None) || (ask().await.is_ok() && client.has_lease(None))
     }
 
-    /// Decides whether an open reads through the kernel's pages.
+    /// Decides whether an open reads through the kernel's pages. The kernel opens a program only to map it,
+    /// and a mapping is owed fresh bytes only at an open.
     pub(in crate::fs) fn choose_pages(&self, attr: &Attr, flags: u32) -> bool {
         let reads_pages = flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) == 0
-            && self.is_only_read(attr.inode)
+            && (flags & flag::TO_RUN != 0 || self.shared.workarounds.page_cache.is_on())
+            && self.shared.inodes.written(attr.inode).is_none()
             && is_at_rest(attr.mtime);
         if self.shared.workarounds.page_cache.is_on() && !reads_pages {
             // The attributes may have the long life, and this opener is owed exact ones.
@@ -123,7 +126,7 @@ impl MountFs {
     }
 
     /// Notes such an open. True if the pages of earlier opens are still right.
-    pub(in crate::fs) fn keeps_pages(&self, attr: &Attr, flags: u32, handle: u64) -> bool {
+    pub(in crate::fs) fn keeps_pages(&self, attr: &Attr, handle: u64) -> bool {
         let (state, mut files) =
             ((attr.version, attr.ctime), self.shared.workarounds.page_cache.files.lock());
         if files.get(&attr.inode) != Some(&LastDrop { state, unproven: None }) {
@@ -136,9 +139,6 @@ impl MountFs {
         drop(files);
         // No read may reach the mount.
         self.shared.inodes.kernel(attr.inode).unwrap_or_default().page_read();
-        if flags & flag::NO_ATIME == 0 {
-            self.note_read(attr);
-        }
         true
     }
 }
