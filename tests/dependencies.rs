@@ -164,7 +164,7 @@ fn the_client_alone_has_few_dependencies() {
     }
     assert_eq!(
         needed.into_iter().collect::<Vec<_>>().join(" "),
-        "bincode bytes crc32c futures memmap2 parking_lot quick_cache rand reed-solomon-simd ring rustix rustls \
+        "bincode bytes crc32c futures parking_lot quick_cache rand reed-solomon-simd ring rustix rustls \
          serde socket2 thiserror tokio tokio-util tracing xxhash-rust"
     );
 }

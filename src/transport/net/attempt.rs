@@ -14,7 +14,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::runtime::{Instant, now, timeout_at};
+use crate::runtime::{HEAD_ROOM, Instant, now, timeout_at};
 use crate::types::codec;
 use crate::wire::frame::{Decoder, Flags, FrameError, Header, KIND_HELLO, widest};
 use crate::wire::{Class, Greeting, Hello, PROTOCOL_VERSION, Role, RpcError};
@@ -144,9 +144,11 @@ async fn greet(shared: &Shared, pipe: Pipe) -> Result<(Link, Arc<Connection>), R
     let bad = |reason: String| RpcError::BadFrame { peer: peer(), reason };
     let decoder = Decoder::new(|_| (Greeting::LEN_MAX, 0));
     let is_local = pipe.is_local;
-    let mut link = Link::new(pipe, decoder, usize::MAX, STALL_TIMEOUT, 0);
-    let outbox = Outbox::default();
     let hello = shared.hello.lock().clone();
+    // A data server stores what it fetches.
+    let page_offset = if hello.role == Role::Data { HEAD_ROOM } else { 0 };
+    let mut link = Link::new(pipe, decoder, usize::MAX, STALL_TIMEOUT, page_offset);
+    let outbox = Outbox::default();
     let greeting = Greeting { hello, class: shared.class, credits: shared.options.in_flight_max }.encode();
     let header = Header::over(PROTOCOL_VERSION, KIND_HELLO, Flags::REQUEST, 0, &greeting, &[])
         .expect("a greeting is shorter than any meta may be");

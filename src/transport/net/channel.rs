@@ -73,6 +73,13 @@ impl Channel {
         Self { inner: Arc::new(Inner { shared, connector }) }
     }
 
+    /// A channel like this one, with a connection of its own. Its failures do not hide those of this one.
+    pub(super) fn another(&self) -> Self {
+        let Shared { address, class, options, hello, .. } = &*self.inner.shared;
+        let options = ChannelOptions { failures: Arc::default(), ..options.clone() };
+        Self::new(address.clone(), hello.lock().clone(), *class, options)
+    }
+
     /// Sends a request and waits for its reply until `deadline` has passed. Dropping the future cancels the
     /// request.
     ///

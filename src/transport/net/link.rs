@@ -19,7 +19,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use crate::runtime::{BUFFER_KEPT_MIN, Buffer, Instant, Interval, interval, now, timeout, yield_now};
@@ -32,6 +32,9 @@ use super::pipe::Pipe;
 const READ_LEN: usize = 64 << 10;
 /// If the read buffer has less room than this, a new buffer is allocated for the next read.
 const READ_ROOM_MIN: usize = 4 << 10;
+/// Length of a read after a large frame. Another large frame is likely, and the part of its body that comes
+/// with its header has to be copied.
+const HEADER_READ_LEN: usize = 1 << 10;
 /// How long a connection may dispatch frames before it yields to the other connections of its thread.
 /// Handlers start in the task that reads the requests, and one read may bring hundreds of requests.
 const TURN: Duration = Duration::from_millis(2);
@@ -132,6 +135,8 @@ struct Body {
 pub(super) struct Link {
     pipe: Pipe,
     input: BytesMut,
+    /// Most bytes of the next read into `input`. Grows with each read that reaches it.
+    input_step: usize,
     body: Option<Body>,
     decoder: Decoder,
     writing: VecDeque<Bytes>,
@@ -172,6 +177,7 @@ impl Link {
         Self {
             pipe,
             input: BytesMut::with_capacity(READ_LEN),
+            input_step: usize::MAX,
             body: None,
             decoder,
             writing: VecDeque::new(),
@@ -359,7 +365,14 @@ impl Link {
 
     /// Reads what has arrived, into the body of a large frame if one is under way, else into `input`.
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
-        let Some(body) = &mut self.body else { return pin!(self.pipe.read_buf(&mut self.input)).poll(cx) };
+        let Some(body) = &mut self.body else {
+            let mut room = (&mut self.input).limit(self.input_step);
+            let len = std::task::ready!(pin!(self.pipe.read_buf(&mut room)).poll(cx))?;
+            if len == self.input_step {
+                self.input_step = len.saturating_mul(16);
+            }
+            return Poll::Ready(Ok(len));
+        };
         let mut room = ReadBuf::new(&mut body.memory[body.filled..]);
         std::task::ready!(Pin::new(&mut self.pipe).poll_read(cx, &mut room))?;
         let len = room.filled().len();
@@ -380,6 +393,7 @@ impl Link {
             let filled = self.input.len();
             memory[..filled].copy_from_slice(&self.input);
             self.input.clear();
+            self.input_step = HEADER_READ_LEN;
             self.body = Some(Body { memory, filled });
             return;
         }

@@ -11,6 +11,7 @@ mod callers;
 mod calls;
 mod channel;
 mod channel_options;
+mod channel_pool;
 mod connection;
 mod connector;
 mod exposition;
@@ -38,6 +39,8 @@ pub use accept::next_connection;
 pub use callers::{PeerInfo, Proof};
 pub use channel::Channel;
 pub use channel_options::ChannelOptions;
+#[doc(hidden)]
+pub use channel_pool::{ChannelPool, PooledChannel};
 #[doc(hidden)]
 pub use exposition::Exposition;
 pub use handshake::TLS_FIRST_BYTE;

@@ -1,10 +1,11 @@
 //! [`Pipe`]: the bytes of one connection, plain or through TLS.
 //!
 //! `handshake` prepares a pipe, and `link` moves frames through it. Holds: a byte is reported as written
-//! only after the socket has taken it, so nobody has to flush; one system call moves many TLS records.
+//! only after the socket has taken it, so nobody has to flush; one system call sends many TLS records.
+//! rustls copies a sent byte once and a received one twice, and this module adds no copy (decision 0078).
 
-use std::io::{self, BufRead, IoSlice, Write};
-use std::pin::{Pin, pin};
+use std::io::{self, BufRead, IoSlice, Read, Write};
+use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,11 +16,10 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use super::socket;
 use super::stream::{ReadHalf, Stream, WriteHalf};
 
-/// Maximum number of bytes that are encrypted for one write, or read for decryption: 16 records. A batch of
-/// this size is small enough to stay in the processor's cache on its way between the cipher and the socket.
-const BATCH_LEN: usize = 256 << 10;
-/// Size of the buffer for the first read. The size doubles whenever a read fills the buffer. So only busy
-/// connections get large buffers.
+/// Maximum number of bytes that are encrypted for one write: 17 records, so that a chunk of a block leaves
+/// with its frame. Such a batch stays in the processor's cache on its way between the cipher and the socket.
+const BATCH_LEN: usize = 272 << 10;
+/// Room for one read of the handshake.
 const READ_LEN_MIN: usize = 4 << 10;
 
 /// Both directions of a connection.
@@ -27,9 +27,10 @@ pub(super) struct Pipe {
     read: ReadHalf,
     write: WriteHalf,
     tls: Option<Box<Connection>>,
-    /// Bytes that were read from the socket but not consumed yet.
+    /// Bytes that the handshake has read from the socket, but not consumed.
     ahead: BytesMut,
-    read_len: usize,
+    /// The error for the next read.
+    failed: Option<io::Error>,
     /// Bytes that are encrypted, but not yet reported as written.
     owed: usize,
     /// True for a Unix socket.
@@ -40,7 +41,7 @@ impl Pipe {
     pub(super) fn new(stream: Stream) -> Self {
         let is_local = matches!(stream, Stream::Unix(_));
         let (read, write) = stream.into_split();
-        Self { read, write, tls: None, ahead: BytesMut::new(), read_len: READ_LEN_MIN, owed: 0, is_local }
+        Self { read, write, tls: None, ahead: BytesMut::new(), failed: None, owed: 0, is_local }
     }
 
     /// The next `len` bytes of the socket. They stay until [`Pipe::skip`] or a read takes them.
@@ -140,7 +141,7 @@ impl Pipe {
 
 impl AsyncRead for Pipe {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, room: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let Self { read, tls, ahead, read_len, .. } = self.get_mut();
+        let Self { read, tls, ahead, failed, .. } = self.get_mut();
         let Some(tls) = tls else {
             if ahead.is_empty() {
                 return Pin::new(read).poll_read(cx, room);
@@ -148,11 +149,14 @@ impl AsyncRead for Pipe {
             room.put_slice(&ahead.split_to(ahead.len().min(room.remaining())));
             return Poll::Ready(Ok(()));
         };
+        failed.take().map_or(Ok(()), Err)?;
         let before = room.remaining();
-        while room.remaining() > 0 {
+        // After a batch, the other direction has its turn.
+        while room.remaining() > 0 && before - room.remaining() < BATCH_LEN {
             let mut reader = tls.reader();
             match reader.fill_buf() {
                 Ok([]) => break,
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
                 Ok(plain) => {
                     let len = plain.len().min(room.remaining());
                     room.put_slice(&plain[..len]);
@@ -162,20 +166,26 @@ impl AsyncRead for Pipe {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Poll::Ready(Err(error)),
             }
-            if ahead.is_empty() {
-                if room.remaining() < before {
+            let received = if ahead.is_empty() {
+                tls.read_tls(&mut Polled { socket: &mut *read, cx })
+            } else {
+                tls.read_tls(&mut (&mut *ahead).reader())
+            };
+            match received {
+                // The peer has closed the socket without `close_notify`. A truncation is still noticed,
+                // because each frame states its length.
+                Ok(0) => break,
+                Ok(_) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    return if room.remaining() < before { Poll::Ready(Ok(())) } else { Poll::Pending };
+                }
+                // The bytes before a reset may say why the peer has left.
+                Err(error) if room.remaining() < before => {
+                    *failed = Some(error);
                     break;
                 }
-                ahead.reserve(*read_len);
-                match ready!(pin!(read.read_buf(ahead)).poll(cx))? {
-                    // The peer has closed the socket without `close_notify`. A truncation is still noticed,
-                    // because each frame states its length.
-                    0 => break,
-                    len if len >= *read_len => *read_len = (*read_len * 2).min(BATCH_LEN),
-                    _ => {}
-                }
+                Err(error) => return Poll::Ready(Err(error)),
             }
-            tls.read_tls(&mut (&mut *ahead).reader())?;
             tls.process_new_packets().map_err(io::Error::other)?;
         }
         Poll::Ready(Ok(()))
@@ -192,12 +202,22 @@ fn poll_send(tls: &mut Connection, socket: &mut WriteHalf, cx: &mut Context<'_>)
 }
 
 /// Adapts a socket to rustls, which expects `WouldBlock` instead of `Pending`.
-struct Polled<'a, 'b> {
-    socket: &'a mut WriteHalf,
+struct Polled<'a, 'b, S> {
+    socket: &'a mut S,
     cx: &'a mut Context<'b>,
 }
 
-impl Write for Polled<'_, '_> {
+impl Read for Polled<'_, '_, ReadHalf> {
+    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+        let mut room = ReadBuf::new(room);
+        match Pin::new(&mut *self.socket).poll_read(self.cx, &mut room) {
+            Poll::Ready(read) => read.map(|()| room.filled().len()),
+            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+        }
+    }
+}
+
+impl Write for Polled<'_, '_, WriteHalf> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.write_vectored(&[IoSlice::new(bytes)])
     }

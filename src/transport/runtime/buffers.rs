@@ -5,8 +5,7 @@
 //! (decision 0012). So a dropped buffer is kept for the next request.
 //! Holds: at most [`KEPT_MAX`] unused bytes are kept; buffers that were unused for longer than [`IDLE_MAX`]
 //! are freed by the next drop of a buffer, or by [`free_idle_buffers`]; [`Buffer::freeze`] gives out only the
-//! bytes that the owner has filled; huge pages are requested only where a whole one fits into the buffer, so
-//! that no buffer takes more memory than its length.
+//! bytes that the owner has filled; a huge page is requested only if buffers fill it.
 //! Not here: a limit for buffers in use. The callers set that limit, through the number of requests in flight
 //! or the memory budget of a client.
 
@@ -14,9 +13,9 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use bytes::Bytes;
-use memmap2::{Advice, MmapMut};
 use parking_lot::Mutex;
 
+use super::pages::{HUGE, Pages};
 use super::{Instant, StopSignal, now, sleep};
 
 /// The minimum length of a buffer that is kept for reuse. For shorter buffers the allocator is just as fast.
@@ -28,9 +27,6 @@ pub const KEPT_MAX: usize = 64 << 20;
 const IDLE_MAX: Duration = Duration::from_secs(10);
 /// The size of a page. Direct I/O needs memory aligned to the disk's sectors, which are at most this large.
 const ALIGN: usize = 4096;
-/// The size of a huge page on most processors. On other processors, a request for huge pages has no effect
-/// and does no harm.
-const HUGE: usize = 2 << 20;
 /// A block that is going to be stored is received into memory this many bytes after the start of a page. In
 /// the block's file, the data starts at the same offset, after the head. So the pages of the file line up
 /// with the pages of memory.
@@ -41,6 +37,10 @@ const STEP: usize = 256 << 10;
 /// Maximum number of bytes that come with a block: its head and padding on disk, or the message around it on
 /// the wire.
 const BESIDE_MAX: usize = 16 << 10;
+
+/// The memory for one chunk of a block. Such buffers share huge pages, because a data server writes chunks to
+/// its disk from where they have arrived.
+const CHUNK_ROOM: usize = STEP + BESIDE_MAX + ALIGN;
 
 static POOL: Mutex<Pool> = Mutex::new(Pool { unused: Vec::new(), byte_count: 0 });
 
@@ -95,27 +95,26 @@ pub async fn free_idle_buffers(stop: StopSignal) {
 enum Memory {
     /// From the allocator.
     Heap(Vec<u8>),
-    /// The `len` bytes of `map` that start at the offset `begin`, which lies at the start of a huge page.
-    Huge { map: MmapMut, begin: usize, len: usize },
+    /// The first `len` bytes of `pages`.
+    Huge { pages: Pages, len: usize },
 }
 
 impl Memory {
-    /// Allocates `len` zeroed bytes. Uses huge pages if `len` fills at least one and the system has some. A
-    /// disk request handles each page of memory separately, so one huge page costs less than 512 small ones
-    /// (decision 0012).
+    /// Allocates `len` zeroed bytes, in huge pages if they suit and the system has some. A disk request
+    /// handles each page of memory separately, so one huge page costs less than 512 small ones (decision
+    /// 0012).
     fn new(len: usize) -> Self {
-        if len >= HUGE
-            // Only pages that are used take memory, so the skipped bytes before the first huge page cost
-            // nothing.
-            && let Ok(map) = MmapMut::map_anon(len + HUGE)
-        {
-            let begin = map.as_ptr().align_offset(HUGE).min(HUGE);
-            if let Err(error) = map.advise_range(Advice::HugePage, begin, len - len % HUGE) {
-                logs::trace!(%error, "cannot use huge pages");
-            }
-            return Self::Huge { map, begin, len };
-        }
-        Self::Heap(vec![0; len])
+        let pages = (len >= HUGE || len == CHUNK_ROOM).then(|| Pages::new(len.max(HUGE))).flatten();
+        let mut parts = pages.into_iter().flat_map(|all| all.cut(len)).map(|pages| Self::Huge { pages, len });
+        let first = parts.next().unwrap_or_else(|| Self::Heap(vec![0; len]));
+        parts.for_each(Self::keep);
+        first
+    }
+
+    /// Gives the memory to the pool.
+    fn keep(self) {
+        let gone = POOL.lock().keep(self, now());
+        drop(gone);
     }
 
     fn len(&self) -> usize {
@@ -132,7 +131,7 @@ impl Deref for Memory {
     fn deref(&self) -> &[u8] {
         match self {
             Self::Heap(memory) => memory,
-            Self::Huge { map, begin, len } => &map[*begin..*begin + *len],
+            Self::Huge { pages, len } => &pages[..*len],
         }
     }
 }
@@ -141,7 +140,7 @@ impl DerefMut for Memory {
     fn deref_mut(&mut self) -> &mut [u8] {
         match self {
             Self::Heap(memory) => memory,
-            Self::Huge { map, begin, len } => &mut map[*begin..*begin + *len],
+            Self::Huge { pages, len } => &mut pages[..*len],
         }
     }
 }
@@ -200,8 +199,7 @@ impl Drop for Buffer {
     fn drop(&mut self) {
         let memory = std::mem::replace(&mut self.memory, Memory::Heap(Vec::new()));
         if memory.len() >= BUFFER_KEPT_MIN && memory.len() <= KEPT_MAX {
-            let gone = POOL.lock().keep(memory, now());
-            drop(gone);
+            memory.keep();
         }
     }
 }

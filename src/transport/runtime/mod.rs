@@ -20,12 +20,16 @@ mod failures;
 #[cfg(feature = "server")]
 mod heap;
 mod local;
+mod pages;
 mod process;
 mod random;
 mod rounds;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 mod task;
+#[cfg(feature = "server")]
+mod task_time;
+mod throughput;
 mod time;
 
 pub use tokio::runtime::Handle;
@@ -46,6 +50,8 @@ pub use process::{cannot_listen, probe_threads, processor_count, resident_bytes,
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;
 pub use task::{STOP_TIMEOUT, StopSignal, Task, Tasks, blocking, spawn, yield_now};
+#[doc(hidden)]
+pub use throughput::Throughput;
 pub use time::{
     Elapsed, Instant, Interval, SeenTime, interval, now, sleep, sleep_until, timeout, timeout_at, wall_clock,
 };

@@ -268,7 +268,9 @@ pub async fn yield_now() {
     tokio::task::yield_now().await;
 }
 
-async fn guarded<T>(name: &'static str, future: BoxFuture<'static, T>) -> Option<T> {
+async fn guarded<T: 'static>(name: &'static str, future: BoxFuture<'static, T>) -> Option<T> {
+    #[cfg(feature = "server")]
+    let future = super::task_time::timed(name, future);
     // Unwind safety: the future's own data is dropped with it. Shared data is behind locks, which are never
     // held over an await, so no half-done change is left there.
     match AssertUnwindSafe(future).catch_unwind().await {
