@@ -1,6 +1,6 @@
 //! Blocks that arrive in chunks: some from their writer, the others from other members (decision 0056).
 //!
-//! `service` passes the requests on, and stores an assembled block like any other.
+//! `service` passes the requests on, and stores a complete block from the memory of its chunks.
 //! Holds: a chunk is only in memory, unverified, and no reader gets it. So it may be dropped at any time: its
 //! writer then sends the whole block. The number of blocks in memory is bounded.
 
@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::runtime::{self, Buffer, HEAD_ROOM, Instant, StopSignal};
+use crate::runtime::{self, Instant, StopSignal};
 use crate::types::{BlockId, BlockRef, NodeAddress};
 use crate::wire::RpcError;
 
@@ -78,16 +78,10 @@ impl Chunks {
         block.chunk(index).is_some() && self.blocks.lock().get(&block.id).is_some_and(lacks)
     }
 
-    /// The whole block, in memory that direct I/O can write.
-    pub(super) fn assemble(&self, block: BlockRef) -> Result<Bytes, RpcError> {
+    /// All chunks of a block, in order.
+    pub(super) fn all(&self, block: BlockRef) -> Result<Vec<Bytes>, RpcError> {
         let chunks: Option<Vec<Bytes>> = (0..block.chunk_count()).map(|at| self.get(block, at)).collect();
-        let chunks = chunks.ok_or(RpcError::BlockNotFound { block: block.id })?;
-        let (mut whole, mut len) = (Buffer::new(block.len as usize, 0, HEAD_ROOM), 0);
-        for chunk in chunks {
-            whole[len..len + chunk.len()].copy_from_slice(&chunk);
-            len += chunk.len();
-        }
-        Ok(whole.freeze(len))
+        chunks.ok_or(RpcError::BlockNotFound { block: block.id })
     }
 
     /// Notes that this server needs the chunks of a block no longer, whether its put has succeeded or not.

@@ -101,7 +101,7 @@ async fn send(
         .data
         .get(&to)
         .ok_or_else(|| RpcError::NotReady { reason: format!("its map has no node {to}") })?;
-    let channel = core.peer(keeper);
+    let channel = core.peer(keeper).first().clone();
     channel.settle().await;
     let request = if channel.peer_program().is_some_and(|program| program.levels.last >= Level::COMPOSING) {
         DataRequest::PutComposed { block, may_borrow }

@@ -19,7 +19,7 @@ use super::recovery_throttle::Throttle;
 use super::store::{BlockStore, HighWaterMark, StoreError};
 use super::worker::Worker;
 use crate::config::DataConfig;
-use crate::net::{Channel, ChannelOptions, Server};
+use crate::net::{Channel, ChannelOptions, ChannelPool, Server};
 use crate::runtime::{self, Instant};
 use crate::types::{
     BlockId, BlockRef, ClusterMap, DataNode, Epoch, Group, Job, LogIndex, NodeAddress, NodeId, NodeState,
@@ -84,9 +84,9 @@ pub(super) struct Core {
     pub meta: MetaChannels,
     map: RwLock<Arc<ClusterMap>>,
     pub standing: Mutex<Standing>,
-    peers: Mutex<HashMap<NodeId, Channel>>,
+    peers: Mutex<HashMap<NodeId, ChannelPool>>,
     /// Further connections, on which chunks do not queue behind the blocks of a repair.
-    forwarders: Mutex<HashMap<NodeId, Channel>>,
+    forwarders: Mutex<HashMap<NodeId, ChannelPool>>,
     pub catch_up: Worker,
     pub reclaim: Worker,
     pub scrub: Worker,
@@ -373,8 +373,8 @@ impl Core {
         self.meta.learn(&map);
         let is_here =
             |node: &NodeId, c: &Channel| map.data.get(node).is_some_and(|n| n.address == *c.address());
-        self.peers.lock().retain(|node, channel| is_here(node, channel));
-        self.forwarders.lock().retain(|node, channel| is_here(node, channel));
+        self.peers.lock().retain(|node, pool| is_here(node, pool.first()));
+        self.forwarders.lock().retain(|node, pool| is_here(node, pool.first()));
         let has_moved = |g: &&Group| map.groups.get(&g.group).is_some_and(|new| new.members != g.members);
         let moved = old.groups.values().filter(|g| g.members.contains(&self.node)).filter(has_moved);
         let (stays, left): (Vec<&Group>, Vec<&Group>) = moved.partition(|g| now.contains(&g.group));
@@ -486,17 +486,17 @@ impl Core {
     }
 
     /// The connection to another data server.
-    pub(super) fn peer(&self, peer: &DataNode) -> Channel {
+    pub(super) fn peer(&self, peer: &DataNode) -> ChannelPool {
         self.channel_among(&mut self.peers.lock(), peer)
     }
 
-    /// The connection on which another data server gives chunks.
-    pub(super) fn forwarder(&self, peer: &DataNode) -> Channel {
+    /// The connections on which another data server gives chunks.
+    pub(super) fn forwarder(&self, peer: &DataNode) -> ChannelPool {
         self.channel_among(&mut self.forwarders.lock(), peer)
     }
 
-    fn channel_among(&self, peers: &mut HashMap<NodeId, Channel>, peer: &DataNode) -> Channel {
-        if let Some(channel) = peers.get(&peer.node).filter(|c| *c.address() == peer.address) {
+    fn channel_among(&self, peers: &mut HashMap<NodeId, ChannelPool>, peer: &DataNode) -> ChannelPool {
+        if let Some(channel) = peers.get(&peer.node).filter(|c| *c.first().address() == peer.address) {
             return channel.clone();
         }
         let hello = Hello {
@@ -505,7 +505,7 @@ impl Core {
             ..Hello::new(Role::Data, self.config.name.clone())
         };
         let options = ChannelOptions { node: Some(peer.node), ..ChannelOptions::with_key(self.server.key()) };
-        let channel = Channel::new(peer.address.clone(), hello, Class::Bulk, options);
+        let channel = ChannelPool::new(Channel::new(peer.address.clone(), hello, Class::Bulk, options));
         peers.insert(peer.node, channel.clone());
         channel
     }

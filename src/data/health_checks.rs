@@ -184,7 +184,8 @@ pub(super) async fn call_others(core: &Core, failures: &mut BTreeMap<NodeId, u32
 async fn is_called(core: &Core, node: &DataNode) -> bool {
     let nothing = BlockId { session: SessionId(0), index: 0 };
     let Ok(meta) = codec::encode(&DataRequest::Stat { id: nothing }) else { return true };
-    let answer = core.peer(node).call_patiently(kind::DATA, meta, Bytes::new(), None, ANSWER_MAX).await;
+    let answer =
+        core.peer(node).first().call_patiently(kind::DATA, meta, Bytes::new(), None, ANSWER_MAX).await;
     !matches!(
         answer,
         Err(RpcError::Unreachable { .. }

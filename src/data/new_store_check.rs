@@ -116,7 +116,7 @@ fn is_old_member(map: &ClusterMap, group: &Group, node: NodeId) -> bool {
 async fn has_any(core: &Core, member: &DataNode, after: Option<BlockId>, blocks: &[BlockRef]) -> bool {
     let limit = u32::try_from(BLOCKS_MAX).unwrap_or(u32::MAX);
     let Ok(meta) = codec::encode(&DataRequest::List { after, limit }) else { return false };
-    let channel = core.peer(member);
+    let channel = core.peer(member).first().clone();
     let Ok(reply) = channel.call_patiently(kind::DATA, meta, Bytes::new(), None, ANSWER_MAX).await else {
         return false;
     };

@@ -48,7 +48,11 @@ pub(super) async fn call(
     timeout: Duration,
 ) -> Result<(DataReply, Bytes), RpcError> {
     let meta = codec::encode(request).map_err(|e| RpcError::Refused { reason: e.to_string() })?;
-    let reply = core.peer(server).call_patiently(kind::DATA, meta, payload, None, timeout).await?;
+    let len = if let DataRequest::Get { len, .. } = request { u64::from(*len) } else { payload.len() as u64 };
+    let pool = core.peer(server);
+    let channel = pool.pick(len);
+    let reply = channel.call_patiently(kind::DATA, meta, payload, None, timeout).await?;
+    channel.succeeded();
     Ok((codec::decode(&reply.meta).map_err(|e| bad_answer(server, &e))?, reply.payload))
 }
 

@@ -18,7 +18,6 @@ use super::core::{Core, rpc_error};
 use super::store::{BlockStore, CopyFault, StoreError, StoredBlock};
 use super::{chunks, compose, directories, disk_balancer, history_check, reclaim, runner, search, shards};
 use crate::net::{Handler, PeerInfo, Reply, Request};
-use crate::runtime;
 use crate::types::{BLOCK_LEN_MAX, BlockId, BlockRef, Checksum, NodeId, codec};
 use crate::wire::message::{BLOCKS_MAX, DataReply, DataRequest, ReplicaState, kind};
 use crate::wire::rights::detach;
@@ -105,7 +104,7 @@ async fn answer(
     }
     let reply = match asked {
         DataRequest::Put { id, checksum } => {
-            put(core, id, checksum, payload, false).await?;
+            put(core, id, checksum, vec![payload], false).await?;
             DataReply::Stored
         }
         DataRequest::PutChunk { block, index, from } => {
@@ -125,17 +124,18 @@ async fn answer(
             return Ok((DataReply::Bytes, bytes));
         }
         DataRequest::Assemble { block } => {
-            // The copy must not hold up the task of the connection.
-            runtime::yield_now().await;
-            put(core, block.id, block.checksum, core.chunks.assemble(block)?, false).await?;
+            put(core, block.id, block.checksum, core.chunks.all(block)?, false).await?;
             DataReply::Stored
         }
         DataRequest::Compose(order) => {
-            let put = |own: BlockRef, bytes, may_borrow| put(core, own.id, own.checksum, bytes, may_borrow);
+            let put =
+                |own: BlockRef, bytes, may_borrow| put(core, own.id, own.checksum, vec![bytes], may_borrow);
             DataReply::Composed(Box::pin(compose::compose(core, *order, payload, put)).await?)
         }
         DataRequest::PutComposed { block, may_borrow } => {
-            put(core, block.id, block.checksum, payload, may_borrow).await.map(|()| DataReply::Stored)?
+            put(core, block.id, block.checksum, vec![payload], may_borrow)
+                .await
+                .map(|()| DataReply::Stored)?
         }
         DataRequest::Get { block, offset, len } if block.code().is_some() && caller != Role::Data => {
             return Ok((DataReply::Bytes, Box::pin(shards::read(core, block, offset, len)).await?));
@@ -181,7 +181,7 @@ async fn put(
     core: &Arc<Core>,
     id: BlockId,
     checksum: Checksum,
-    payload: Bytes,
+    parts: Vec<Bytes>,
     may_borrow: bool,
 ) -> Result<(), RpcError> {
     // Files that are written into an older state are lost when the newer state comes back.
@@ -189,8 +189,8 @@ async fn put(
     let called = core.clone();
     let put = move |store: &BlockStore| {
         called.puts.fetch_add(1, SeqCst);
-        let stored = (!called.is_closed(&called.map()))
-            .then(|| store.put_borrowing(id, checksum, &payload, may_borrow));
+        let stored =
+            (!called.is_closed(&called.map())).then(|| store.put_borrowing(id, checksum, &parts, may_borrow));
         called.puts.fetch_sub(1, SeqCst);
         called.chunks.release(id);
         match stored {
@@ -218,10 +218,11 @@ async fn fetch_chunk(core: &Core, from: NodeId, block: BlockRef, index: u32) -> 
         source.ok_or_else(|| RpcError::NotReady { reason: format!("its map has no node {from}") })?;
     let request = codec::encode(&DataRequest::GetChunk { block, index });
     let request = request.map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+    let source = source.pick(chunks::range(block, index)?.len() as u64);
     let reply = source.call_patiently(kind::DATA, request, Bytes::new(), None, core.timeout()).await;
     // The caller must not take the other server's error for one about its own key or connection.
     let failed = |error| RpcError::NotReady { reason: format!("node {from} gives no chunk: {error}") };
-    reply.map(|reply| reply.payload).map_err(failed)
+    reply.inspect(|_| source.succeeded()).map(|reply| reply.payload).map_err(failed)
 }
 
 async fn get(

@@ -102,7 +102,7 @@ impl BlockStore {
         for block in batch {
             let _guard = self.busy.enter(block.id);
             if let Some(held) = directory.files.held(&block) {
-                directory.write(&held.head, &held.data)?;
+                directory.write(&held.head, std::slice::from_ref(&held.data))?;
             }
         }
         Ok(directory.files.held.lock().is_empty())

@@ -14,10 +14,14 @@ pub(super) const SECTOR_PAGES: usize = (SECTOR_LEN / PAGE_LEN) as usize;
 static BY_PAGE: LazyLock<Shift> = LazyLock::new(|| Shift::new(PAGE_LEN));
 static BY_SECTOR: LazyLock<Shift> = LazyLock::new(|| Shift::new(SECTOR_LEN));
 
-/// The checksum of each page in the full sectors of `data`.
-pub(super) fn of_pages(data: &[u8]) -> Vec<u32> {
-    let full = data.len() - data.len() % SECTOR_LEN as usize;
-    data[..full].chunks(PAGE_LEN as usize).map(crc32c::crc32c).collect()
+pub(super) fn of(bytes: &[u8]) -> u32 {
+    Checksum::of(bytes).0
+}
+
+/// The checksum of each page in the full sectors of `parts`.
+pub(super) fn of_pages(parts: &[impl AsRef<[u8]>]) -> Vec<u32> {
+    let sectors = parts.iter().flat_map(|part| part.as_ref().chunks_exact(SECTOR_LEN as usize));
+    sectors.flat_map(|sector| sector.chunks(PAGE_LEN as usize)).map(of).collect()
 }
 
 /// Computes the checksum of each full sector from the page checksums in `pages`.

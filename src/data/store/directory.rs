@@ -497,13 +497,13 @@ impl Directory {
     }
 
     /// Begins to store a block. `replaces` says that this directory has a copy of the block already.
-    pub(super) fn begin_write(&self, head: &Head, data: &Bytes, replaces: bool) -> Writing {
-        let len = file_len(data.len());
+    pub(super) fn begin_write(&self, head: &Head, data: &[Bytes], replaces: bool) -> Writing {
+        let len = file_len(head.block.len as usize);
         self.files.pending_bytes.fetch_add(len, Relaxed);
         self.given_bytes.fetch_add(len, Relaxed);
         let pending = Pending { files: self.files.clone(), len };
         self.make_room(0);
-        let (head, data) = (head.clone(), data.clone());
+        let (head, data) = (head.clone(), data.to_vec());
         (head.block, self.io_pool.begin(BLOCK_PATIENCE, move || pending.files.write(&head, &data, replaces)))
     }
 
@@ -530,7 +530,7 @@ impl Directory {
     }
 
     /// Replaces the copy of a block in this directory, durably.
-    pub(super) fn write(&self, head: &Head, data: &Bytes) -> io::Result<()> {
+    pub(super) fn write(&self, head: &Head, data: &[Bytes]) -> io::Result<()> {
         self.end_write(self.begin_write(head, data, true))
     }
 

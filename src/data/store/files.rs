@@ -23,10 +23,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{FairMutex, Mutex};
+use parking_lot::Mutex;
 
 use super::error::CopyFault;
 use super::format::{
@@ -36,6 +35,7 @@ use super::index_file::Listing;
 use super::journal::{Journal, SYNC_JOURNAL};
 use super::journal_format::Record;
 use super::listings::Listings;
+use super::read_turns::ReadTurns;
 use super::shared_sync::SharedSync;
 use super::status::count;
 use super::{StoredBlock, checksums, pages};
@@ -47,11 +47,6 @@ use crate::types::{BlockId, PAGE_LEN, SECTOR_LEN};
 const QUARANTINE: &str = "aside";
 /// Names the last step of a write in error messages. That step makes the name of the new file durable.
 pub(super) const SYNC_FOLDER: &str = "fsync of the folder";
-/// A direct read of a whole block waits at most this long for its turn, and then runs anyway. Such reads take
-/// turns so that one block is checked and sent while the disk reads the next. Without turns, they would all
-/// end together, and the disk would be idle while their blocks are sent. The wait is short because turns do
-/// not help a slower disk: that disk is the bottleneck in any case, or it works better with parallel reads.
-const TURN_PATIENCE: Duration = Duration::from_millis(10);
 
 /// The part of a directory that its threads share and use for their work on the disk.
 #[derive(Debug)]
@@ -65,8 +60,7 @@ pub(super) struct Files {
     pub pending_bytes: AtomicU64,
     /// Files whose unlink has failed and is to be repeated, each with its block.
     pub leftovers: Mutex<BTreeMap<PathBuf, StoredBlock>>,
-    /// Held during a direct read of a whole block, so that only one such read runs at a time.
-    pub(super) turn: FairMutex<()>,
+    pub(super) turns: ReadTurns,
     /// True if a checkpoint can make the files of this directory durable.
     pub suits_journal: AtomicBool,
     pub journal: Mutex<Option<Arc<Journal>>>,
@@ -103,7 +97,7 @@ impl Files {
             disk,
             sync_count: AtomicU64::new(0),
             pending_bytes: AtomicU64::new(0),
-            turn: FairMutex::new(()),
+            turns: ReadTurns::default(),
             leftovers: Mutex::default(),
             suits_journal: AtomicBool::new(false),
             journal: Mutex::default(),
@@ -132,7 +126,7 @@ impl Files {
     pub(super) fn write(
         &self,
         head: &Head,
-        data: &[u8],
+        data: &[Bytes],
         replaces: bool,
     ) -> Result<(), (&'static str, io::Error)> {
         if let Some(journal) = self.journal().filter(|_| !replaces)
@@ -159,14 +153,16 @@ impl Files {
     fn write_file(
         &self,
         head: &Head,
-        data: &[u8],
+        data: &[Bytes],
         sync: fn(&dyn DiskFile) -> io::Result<()>,
     ) -> Result<(), (&'static str, io::Error)> {
         let path = self.block_path(&head.block);
         let temp = path.with_file_name(block_name(&head.block) + TEMP_SUFFIX);
         let write = || {
             let mut file = self.create(fanout(head.block.id), &temp).map_err(|e| ("create", e))?;
-            file.write(&[&head.encode(), data, &head.tail(data)]).map_err(|e| ("write", e))?;
+            let (front, tail) = (head.encode(), head.tail(data));
+            let parts = [&front[..]].into_iter().chain(data.iter().map(|part| &part[..])).chain([&tail[..]]);
+            file.write(&Vec::from_iter(parts)).map_err(|e| ("write", e))?;
             sync(&*file).map_err(|e| ("fsync", e))?;
             drop(file);
             self.rename(head.block.id, &temp, &path).map_err(|e| ("rename", e))
@@ -247,7 +243,7 @@ impl Files {
         if self.journal().is_some_and(|journal| journal.has(block))
             && let Ok((head, data)) = self.read(block, 0, block.len, Way::Cached)
         {
-            self.write(&head, &data, true).map_err(|(_, error)| error)?;
+            self.write(&head, &[data], true).map_err(|(_, error)| error)?;
         }
         self.forget(block)?;
         self.rename(block.id, &self.block_path(block), &self.quarantine_path(block))
@@ -315,10 +311,9 @@ impl Files {
         let (from, to) = (first * SECTOR_LEN, end.next_multiple_of(SECTOR_LEN).min(block.len));
         let len = (to - from) as usize;
         let (head, sectors) = if first == 0 {
-            let turn = if way == Way::Direct { self.turn.try_lock_for(TURN_PATIENCE) } else { None };
             // Header and data are next to each other in the file, so one read gets both.
-            let bytes = read_bytes(&*file, 0, HEAD_LEN + len, way).map_err(fault)?;
-            drop(turn);
+            let read = || read_bytes(&*file, 0, HEAD_LEN + len, way).map_err(fault);
+            let bytes = if way == Way::Direct { self.turns.run(len, read) } else { read() }?;
             let head = Head::decode(&bytes, block)?;
             (head, bytes.slice(HEAD_LEN..))
         } else {
@@ -330,7 +325,7 @@ impl Files {
         }
         let mut wanted = head.sectors.iter().skip(first as usize);
         for sector in sectors.chunks(SECTOR_LEN as usize) {
-            if wanted.next() != Some(&crc32c::crc32c(sector)) {
+            if wanted.next() != Some(&checksums::of(sector)) {
                 return Err(CopyFault::Checksum);
             }
         }

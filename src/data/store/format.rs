@@ -119,19 +119,29 @@ pub(super) struct Head {
 impl Head {
     /// The header for `data`. `None` if `data` is empty, or too long for a block.
     pub(super) fn of(id: BlockId, data: &[u8]) -> Option<Self> {
-        let len = u32::try_from(data.len()).ok().filter(|len| (1..=BLOCK_LEN_MAX).contains(len))?;
-        let pages = checksums::of_pages(data);
-        let rest = data[pages.len() * PAGE_LEN as usize..].chunks(SECTOR_LEN as usize).map(crc32c::crc32c);
+        Self::of_parts(id, &[data])
+    }
+
+    /// As [`Head::of`]. Also `None` if a part before the last ends within a sector.
+    pub(super) fn of_parts(id: BlockId, parts: &[impl AsRef<[u8]>]) -> Option<Self> {
+        let total: usize = parts.iter().map(|part| part.as_ref().len()).sum();
+        let len = u32::try_from(total).ok().filter(|len| (1..=BLOCK_LEN_MAX).contains(len))?;
+        let pages = checksums::of_pages(parts);
+        let rest = parts.last()?.as_ref().chunks_exact(SECTOR_LEN as usize).remainder();
+        if pages.len() * PAGE_LEN as usize + rest.len() != total {
+            return None;
+        }
+        let rest = (!rest.is_empty()).then(|| checksums::of(rest));
         let sectors: Vec<u32> = checksums::of_sectors(&pages).chain(rest).collect();
-        let checksum = checksums::of_whole(&sectors, data.len());
+        let checksum = checksums::of_whole(&sectors, total);
         Some(Self { block: StoredBlock { id, len, checksum }, sectors, pages: Some(pages) })
     }
 
     /// The bytes that follow the data in the file.
-    pub(super) fn tail(&self, data: &[u8]) -> Vec<u8> {
+    pub(super) fn tail(&self, data: &[impl AsRef<[u8]>]) -> Vec<u8> {
         let pages = self.pages.clone().unwrap_or_else(|| checksums::of_pages(data));
         let mut tail: Vec<u8> = pages.into_iter().flat_map(u32::to_le_bytes).collect();
-        tail.resize(tail_len(data.len()), 0);
+        tail.resize(tail_len(self.block.len as usize), 0);
         tail
     }
 
@@ -305,7 +315,16 @@ mod tests {
             samples.push((format!("path of a block of {name}"), path.into_bytes()));
         }
         let data: Vec<u8> = (0..=250).cycle().take(265_400).collect();
-        samples.push(("page table and zeros of a large block".to_owned(), block(&data).tail(&data)));
+        samples.push(("page table and zeros of a large block".to_owned(), block(&data).tail(&[&data])));
         crate::golden::check("block", samples);
+    }
+
+    #[test]
+    fn parts_of_whole_sectors_have_the_header_of_their_block() {
+        let id = BlockId { session: SessionId(42), index: 7 };
+        let data = Vec::from_iter((0..600_000_u32).map(|i| (i * 7 + i / 251).to_le_bytes()[0]));
+        let in_parts = |len| Head::of_parts(id, &Vec::from_iter(data.chunks(len)));
+        assert_eq!(in_parts(256 << 10).unwrap(), Head::of(id, &data).unwrap());
+        assert_eq!(in_parts(100_000), None);
     }
 }

@@ -103,11 +103,14 @@ impl Journal {
     pub(super) fn append(
         &self,
         head: &Head,
-        data: &[u8],
+        parts: &[impl AsRef<[u8]>],
     ) -> Result<Option<Appended<'_>>, (&'static str, io::Error)> {
         if self.settle(head.block.id).map_err(|e| (SYNC_JOURNAL, e))? {
             return Ok(None);
         }
+        // A block in several parts is long.
+        let [data] = parts else { return Ok(None) };
+        let data = data.as_ref();
         let appended = self.is_open.try_read().filter(|is_open| **is_open && data.len() <= SHORT_LEN_MAX);
         if appended.is_none() {
             return Ok(None);

@@ -49,6 +49,7 @@ mod probe;
 mod put;
 mod quarantine;
 mod read;
+mod read_turns;
 mod reattach;
 mod recent_reads;
 mod relisting;

@@ -59,7 +59,6 @@ pub(super) fn read(file: &dyn DiskFile, block: &StoredBlock, start: u32, end: u3
     let (head, pages) = (Head::decode(&head?, block).ok()?, pages?);
     let sums = verified(&rows?, &head.sectors[sectors])?;
     let wanted = &sums[(from % SECTOR_LEN / PAGE_LEN) as usize..];
-    let are_good =
-        pages.chunks(PAGE_LEN as usize).zip(wanted).all(|(page, sum)| crc32c::crc32c(page) == *sum);
+    let are_good = pages.chunks(PAGE_LEN as usize).zip(wanted).all(|(page, sum)| checksums::of(page) == *sum);
     are_good.then(|| (head, Bytes::from(pages).slice((start - from) as usize..(end - from) as usize)))
 }

@@ -25,18 +25,20 @@ impl BlockStore {
     /// # Errors
     /// See [`StoreError`]. After an error the block may be stored all the same; sending it again is harmless.
     pub fn put(&self, id: BlockId, checksum: Checksum, data: &Bytes) -> Result<Put, StoreError> {
-        self.put_borrowing(id, checksum, data, false)
+        self.put_borrowing(id, checksum, std::slice::from_ref(data), false)
     }
 
-    /// As [`BlockStore::put`]. A block that `may_borrow` goes into the reserve if there is no other room.
+    /// As [`BlockStore::put`], for a block in one part or in chunks. A block that `may_borrow` goes into the
+    /// reserve if there is no other room.
     pub(crate) fn put_borrowing(
         &self,
         id: BlockId,
         checksum: Checksum,
-        data: &Bytes,
+        data: &[Bytes],
         may_borrow: bool,
     ) -> Result<Put, StoreError> {
-        let head = Head::of(id, data).ok_or(StoreError::BadLen { block: id, len: data.len() })?;
+        let bad_len = || StoreError::BadLen { block: id, len: data.iter().map(Bytes::len).sum() };
+        let head = Head::of_parts(id, data).ok_or_else(bad_len)?;
         let StoredBlock { len, checksum: computed, .. } = head.block;
         if computed != checksum {
             return Err(StoreError::BadChecksum { block: id, sent: checksum, computed });
@@ -125,7 +127,7 @@ impl BlockStore {
     ) -> Result<DirectorySet, StoreError> {
         let mut failure = None;
         let candidates = self.candidates(head.block.len, except, &mut failure);
-        self.write_into(candidates, failure, head, data, wanted)
+        self.write_into(candidates, failure, head, std::slice::from_ref(data), wanted)
     }
 
     /// As [`BlockStore::write_copies`], into the first `candidates`. `failure` says why there are no more.
@@ -134,7 +136,7 @@ impl BlockStore {
         mut candidates: Vec<usize>,
         mut failure: Option<StoreError>,
         head: &Head,
-        data: &Bytes,
+        data: &[Bytes],
         wanted: usize,
     ) -> Result<DirectorySet, StoreError> {
         let len = head.block.len;

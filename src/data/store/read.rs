@@ -249,7 +249,7 @@ impl BlockStore {
         };
         let mut mended: DirectorySet = 0;
         for (index, copy) in self.holders(bad | slow).filter(|(_, copy)| copy.takes_writes()) {
-            match copy.write(&head, &data) {
+            match copy.write(&head, std::slice::from_ref(&data)) {
                 Ok(()) => mended |= 1 << index,
                 Err(error) => logs::warn!(block = %id, dir = %copy.path.display(), step = "mend",
                     reason = %error, "cannot rewrite a bad copy"),

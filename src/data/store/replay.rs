@@ -100,7 +100,7 @@ impl Files {
     fn rescue_held(&self) -> io::Result<()> {
         for Record { head, data, .. } in self.live_records() {
             if self.read_file(&head.block, 0, head.block.len, Way::Direct).is_err() {
-                self.write(&head, &data, true).map_err(|(_, error)| error)?;
+                self.write(&head, &[data], true).map_err(|(_, error)| error)?;
             }
         }
         Ok(())

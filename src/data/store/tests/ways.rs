@@ -39,9 +39,7 @@ fn a_read_of_a_whole_block_waits_only_briefly_for_earlier_reads() {
     let data = bytes_of(block, 300_000);
     put(&store, block, &data).unwrap();
 
-    let hanging = store.directories[0].files.turn.lock();
-    assert_eq!(store.get_all(block).unwrap().1, data);
+    let beside_a_hanging_read = store.directories[0].files.turns.run(1, || store.get_all(block));
+    assert_eq!(beside_a_hanging_read.unwrap().1, data);
     assert_eq!(disk.direct_reads(), 1);
-    drop(hanging);
-    assert!(store.directories[0].files.turn.try_lock().is_some(), "each reader releases the turn");
 }
