@@ -103,6 +103,7 @@ async fn serve(global: &Global, args: S3Args) -> Result<ExitCode, Failure> {
         ..ClientOptions::default()
     };
     let client = connect(global, options).await?;
+    client.let_blocks_in_flight_grow();
     let served = async {
         let keys = client.access_keys().await.map_err(|error| match () {
             () if error.is_about_key() => {

@@ -142,6 +142,7 @@ impl Service {
         let client = Client::connect_with_key(&options.cluster, client_options, options.key.clone())
             .await
             .map_err(StartError::Cluster)?;
+        client.let_blocks_in_flight_grow();
         let (mut options, snapshot) = (within_key(&client, options), extras.snapshot.as_deref());
         options.separate |= snapshot.is_some();
         let checked = client.read_from(extras.read_from.as_deref());

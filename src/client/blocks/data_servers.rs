@@ -2,7 +2,7 @@
 //! avoid for now.
 //!
 //! `upload` and `download` choose servers here before each exchange, and report its result afterwards. Holds:
-//! the client has one bulk connection to each server, and a second one for short requests. The connections
+//! the client has a pool of bulk connections to each server, and one more for short requests. The connections
 //! live in the client's own runtime, even if a call comes from another runtime. A server that failed is
 //! avoided for some seconds, then tried again.
 //! Not here: the state of a server as the cluster sees it (the cluster map), and the further connections for
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::net::{Channel, ChannelOptions, Key, Reply};
+use crate::net::{Channel, ChannelOptions, ChannelPool, Key, Reply};
 use crate::runtime::{self, Failures, Handle, Instant};
 use crate::types::{
     BLOCK_LEN_MAX, BlockId, Checksum, ClusterMap, DataNode, NodeAddress, NodeId, Unreferenced, codec,
@@ -120,10 +120,10 @@ pub(crate) struct Answer {
 pub(crate) struct DataServer {
     pub(super) node: NodeId,
     pub(super) address: NodeAddress,
-    channel: Channel,
+    bulk: ChannelPool,
     /// See [`SHORT_LEN`].
     passing: Channel,
-    /// The bytes that the unanswered requests on `channel` and on `passing` move, in either direction.
+    /// The bytes that the unanswered requests on `bulk` and on `passing` move, in either direction.
     load: AtomicU64,
     passing_load: AtomicU64,
     read_rate: Mutex<ReadRate>,
@@ -137,7 +137,7 @@ pub(crate) struct DataServer {
     awaited_len: AtomicU64,
     /// Carries the bytes of chunks. Each answer frees a slot of a short window, so it must not queue behind
     /// blocks that are read.
-    chunks: Channel,
+    chunks: ChannelPool,
 }
 
 impl DataServer {
@@ -179,9 +179,10 @@ impl DataServer {
         timeout: Duration,
     ) -> Result<Reply, RpcError> {
         if matches!(request, DataRequest::PutChunk { from: None, .. }) {
-            return self.chunks.call(kind::DATA, meta, payload, timeout).await;
+            let channel = self.chunks.pick(payload.len() as u64);
+            return channel.call(kind::DATA, meta, payload, timeout).await.inspect(|_| channel.succeeded());
         }
-        if self.channel.is_local()
+        if self.channel().is_local()
             && let Some(channel) = self.short_reads.channel_for(request, &self.address)
         {
             let answer = Box::pin(channel.call(kind::DATA, meta.clone(), Bytes::new(), timeout)).await;
@@ -207,14 +208,15 @@ impl DataServer {
             // Only begin to connect. Once blocks fill the link, each round trip of a connect takes long.
             self.passing.settle().now_or_never();
         }
-        self.channel.call_knowing(kind::DATA, meta, payload, known, timeout).await
+        let channel = self.bulk.pick(len);
+        channel.call_knowing(kind::DATA, meta, payload, known, timeout).await.inspect(|_| channel.succeeded())
     }
 
     /// True if a request that moves `len` bytes should take the second connection.
     fn should_pass(&self, len: u64) -> bool {
         let load = match self.load.load(Ordering::Relaxed) {
             // A block that was given up halfway still has to pass.
-            0 if self.channel.is_receiving(self.gap()) || self.is_backed_up() => BLOCK_LEN_MAX.into(),
+            0 if self.bulk.any(|c| c.is_receiving(self.gap())) || self.is_backed_up() => BLOCK_LEN_MAX.into(),
             load => load,
         };
         let is_light =
@@ -231,7 +233,7 @@ impl DataServer {
 
     /// See [`ReadRate::proven_rate`].
     pub(super) fn proven_rate(&self) -> Option<u64> {
-        self.read_rate().proven_rate(runtime::now(), self.channel.round_trip())
+        self.read_rate().proven_rate(runtime::now(), self.channel().round_trip())
     }
 
     /// When a long read of `len` bytes would end, if the server sends `rate` bytes a second.
@@ -241,35 +243,36 @@ impl DataServer {
 
     /// What the link adds to the wait for an answer, with the round trips of a connect if one is due.
     pub(super) fn lag(&self, connection: &Connection) -> Duration {
-        connection.servers.lag() * if self.channel.is_connected() { 1 } else { 3 }
+        connection.servers.lag() * if self.channel().is_connected() { 1 } else { 3 }
     }
 
     /// The main connection, for what it knows about the server.
     pub(super) const fn channel(&self) -> &Channel {
-        &self.channel
+        self.bulk.first()
     }
 
     fn is_backed_up(&self) -> bool {
-        let (pushed, taken) = self.channel.sending_progress();
-        pushed.saturating_sub(taken) > PASSING_LEN as u64 && !self.channel.is_local()
+        let (pushed, taken) = self.bulk.sending_progress();
+        pushed.saturating_sub(taken) > PASSING_LEN as u64 && !self.channel().is_local()
     }
 
     /// The longest pause in a transfer that is merely slow. TCP may wait for a round trip or two.
     fn gap(&self) -> Duration {
-        MOVING_GAP + 2 * self.channel.round_trip()
+        MOVING_GAP + 2 * self.channel().round_trip()
     }
 
     fn is_receiving(&self) -> bool {
-        self.channel.is_receiving(self.gap()) || self.passing.is_receiving(self.gap())
+        self.bulk.any(|c| c.is_receiving(self.gap())) || self.passing.is_receiving(self.gap())
     }
 
     /// True if bytes that the socket has taken are still on their way, and advance.
     pub(super) fn is_delivering(&self) -> bool {
-        [&self.channel, &self.passing, &self.chunks].iter().any(|c| c.is_delivering(3 * self.gap()))
+        let delivers = |channel: &Channel| channel.is_delivering(3 * self.gap());
+        self.bulk.any(delivers) || delivers(&self.passing) || self.chunks.any(delivers)
     }
 
     fn received_len(&self) -> u64 {
-        self.channel.received_len() + self.passing.received_len()
+        self.bulk.received_len() + self.passing.received_len()
     }
 
     /// Records that an exchange succeeded.
@@ -368,7 +371,7 @@ impl Awaited {
         // The reply queues behind the bytes that were requested earlier. Replies to cancelled requests arrive
         // too, although they no longer count as awaited. So allow for twice the awaited bytes.
         let due = server.received_len() + 2 * (before + len);
-        let sent = server.channel.delivered_len() + 2 * PASSING_LEN as u64;
+        let sent = server.bulk.delivered_len() + 2 * PASSING_LEN as u64;
         let seen = server.received_len();
         let ends_at = is_long.then(|| {
             let mut read_rate = server.read_rate();
@@ -391,14 +394,15 @@ impl Awaited {
     /// slow link, bytes arrive all the time, and the awaited reply only queues behind earlier replies. But if
     /// replies to later requests have overtaken the awaited reply, the server is slow.
     pub(super) fn is_coming(&mut self) -> bool {
-        let (server, waits_to_leave) = (&self.server, self.server.channel.is_delivering(self.server.gap()));
+        let (server, waits_to_leave) =
+            (&self.server, self.server.bulk.any(|c| c.is_delivering(self.server.gap())));
         let before = std::mem::replace(&mut self.seen, server.received_len());
         // A queue of long reads also moves between two replies, and a disk finishes them in any order.
         let (has_moved, disorder) = match self.ends_at {
             Some(_) => (self.seen > before + SHORT_LEN, 4 * u64::from(BLOCK_LEN_MAX)),
             None => (false, 0),
         };
-        (has_moved || server.is_receiving() || (waits_to_leave && server.channel.delivered_len() < self.sent))
+        (has_moved || server.is_receiving() || (waits_to_leave && server.bulk.delivered_len() < self.sent))
             && self.seen < self.due + disorder
     }
 }
@@ -444,11 +448,11 @@ impl Leaving {
         // Bytes that the socket took right after the send do not count, because even a server that hangs
         // accepts the first bytes. So leave out the first `pause / 4` after the send.
         let moment = self.began.elapsed().saturating_sub(pause / 4).min(pause * 3 / 4);
-        let channel = &self.server.channel;
-        let (pushed, taken) = channel.sending_progress();
+        let bulk = &self.server.bulk;
+        let (pushed, taken) = bulk.sending_progress();
         let is_delivering = self.server.is_delivering();
         // The buffer of the socket alone may hold many seconds of a slow link.
-        self.progress.look(pushed, taken, is_delivering || channel.is_sending(moment))
+        self.progress.look(pushed, taken, is_delivering || bulk.any(|c| c.is_sending(moment)))
             || (is_delivering && !self.server.is_backed_up())
     }
 
@@ -520,13 +524,14 @@ impl DataServers {
             told_max: HEARD_MAX,
             ..ChannelOptions::with_key(self.key.as_ref())
         };
+        let channel = || Channel::new(node.address.clone(), hello.clone(), Class::Bulk, options.clone());
         let server = Arc::new(DataServer {
             node: node.node,
             address: node.address.clone(),
-            chunks: Channel::new(node.address.clone(), hello.clone(), Class::Bulk, options.clone()),
+            chunks: ChannelPool::new(channel()),
             short_reads: ShortReads::new(hello.clone(), options.clone()),
-            passing: Channel::new(node.address.clone(), hello.clone(), Class::Bulk, options.clone()),
-            channel: Channel::new(node.address.clone(), hello, Class::Bulk, options),
+            passing: channel(),
+            bulk: ChannelPool::new(channel()),
             load: AtomicU64::new(0),
             passing_load: AtomicU64::new(0),
             read_rate: Mutex::default(),
@@ -544,7 +549,7 @@ impl DataServers {
     pub(crate) fn is_moving(&self) -> bool {
         // A socket takes outgoing bytes in large portions, but delivers incoming bytes in small portions. So
         // on a slow network the pauses are longer while sending than while receiving.
-        let sends = |s: &DataServer| s.channel.is_sending(MOVING_GAP * 3);
+        let sends = |s: &DataServer| s.bulk.any(|c| c.is_sending(MOVING_GAP * 3));
         self.open.lock().values().any(|s| sends(s) || s.is_delivering() || s.is_receiving())
     }
 

@@ -286,6 +286,7 @@ impl Transfers {
             match result {
                 Ok(bytes) => {
                     if is_long {
+                        self.downloads.moved(len);
                         server.answered()
                     } else {
                         server.gave(len, time)

@@ -2,7 +2,7 @@
 //!
 //! Reading order: `budget`, `short_reads`, `read_rate`, `data_servers`, `nearby`, `sector_cache`, `fetches`,
 //! `policy_cache`, `transfers`, `upload`, `download`, `local_cache`, `cached`, `stream`, `policies`, `copy`,
-//! `room`, `abandoned`. Below `upload` lie `flow_control`, `chunked_upload` and `attempt`.
+//! `room`, `abandoned`. Below `upload` lie `depth`, `flow_control`, `chunked_upload` and `attempt`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod abandoned;
@@ -12,6 +12,7 @@ pub(super) mod cached;
 mod chunked_upload;
 mod copy;
 pub(super) mod data_servers;
+mod depth;
 mod download;
 pub(super) mod fetches;
 mod flow_control;

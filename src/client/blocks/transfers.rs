@@ -12,6 +12,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::super::connection::Connection;
 use super::budget::{self, Tally};
 use super::data_servers::DataServers;
+use super::depth::Depth;
 use super::fetches::Fetches;
 use super::flow_control::Flows;
 use super::local_cache::LocalCache;
@@ -24,6 +25,10 @@ pub(crate) struct Transfers {
     pub(crate) data: Arc<DataServers>,
     pub(super) policies: PolicyCache,
     pub(super) flows: Flows,
+    pub(super) uploads: Depth,
+    pub(super) downloads: Depth,
+    /// The unused part of the budget for whole blocks that sequential writers have begun to fill.
+    pub(crate) filling: Arc<Semaphore>,
     /// The unused part of the memory budget for blocks in flight (see [`budget`]).
     pub(crate) budget: Arc<Semaphore>,
     /// The unused part of a second memory budget, for blocks that are read ahead.
@@ -53,6 +58,9 @@ impl Transfers {
             data,
             policies: PolicyCache::default(),
             flows: Flows::default(),
+            uploads: Depth::default(),
+            downloads: Depth::default(),
+            filling: Arc::new(Semaphore::new(budget::units(options.dirty_max / 2))),
             budget: Arc::new(Semaphore::new(budget::units(options.memory_max))),
             ahead: Arc::new(Semaphore::new(budget::units(options.read_ahead_max))),
             sharers: Arc::default(),
@@ -70,8 +78,26 @@ impl Transfers {
 
     /// How many blocks one reader needs in flight to keep all data servers busy.
     pub(crate) fn depth_max(&self) -> usize {
-        let triples = self.connection.map().data.len().div_ceil(3);
-        self.connection.options.blocks_in_flight.max(1).saturating_mul(triples.max(1))
+        let (options, triples) = (&self.connection.options, self.triples());
+        let usual = options.blocks_in_flight.max(1).saturating_mul(triples);
+        self.downloads.get(usual, options.read_ahead_max, || triples)
+    }
+
+    /// How many blocks one writer may have in flight.
+    pub(crate) fn upload_depth(&self) -> usize {
+        let options = &self.connection.options;
+        self.uploads.get(options.blocks_in_flight.max(1), options.memory_max, || self.triples())
+    }
+
+    pub(crate) fn let_depths_grow(&self) {
+        let thread_count = self.connection.home.metrics().num_workers();
+        self.uploads.allow_growth(thread_count);
+        self.downloads.allow_growth(thread_count);
+    }
+
+    /// The number of data servers, in threes.
+    fn triples(&self) -> usize {
+        self.connection.map().data.len().div_ceil(3).max(1)
     }
 
     /// Updates the total when the dirty bytes of one file change from `before` to `now`.

@@ -150,6 +150,7 @@ impl Transfers {
                 ran_out += u32::from(has_waited);
                 if attempt.durable_count >= durable_min {
                     self.connection.uplink.carried(shipment.sent_len(), sent.elapsed(), runtime::now());
+                    self.uploads.moved(len);
                     ids.keep(block.group);
                     return Ok(block);
                 }

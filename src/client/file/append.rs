@@ -79,8 +79,7 @@ impl File {
             let mut rest = data;
             let mut running: VecDeque<Task<_>> = VecDeque::new();
             while !rest.is_empty() || !running.is_empty() {
-                if !rest.is_empty() && running.len() < self.core().connection.options.blocks_in_flight.max(1)
-                {
+                if !rest.is_empty() && running.len() < self.core().transfers.upload_depth() {
                     let part = rest.split_to(rest.len().min(self.full_len()));
                     let permit = budget::take(&self.core().transfers.budget, part.len()).await;
                     running.push_back(self.upload_task(part, BlockIds::default(), permit));

@@ -1,6 +1,6 @@
 //! Uploads the written bytes of a file: cuts them into blocks, sends these, and tries again after a failure.
 //!
-//! `file` calls these methods with its state locked. Holds: a file has at most `blocks_in_flight` blocks that
+//! `file` calls these methods with its state locked. Holds: a file has at most `upload_depth` blocks that
 //! are not durable yet, including failed ones.
 //! Not here: publishing durable blocks.
 
@@ -89,7 +89,7 @@ impl File {
         // When the failed blocks of all files exceed `dirty_max`, each file may keep only one block that is
         // not durable. Otherwise the files together would fill the memory.
         let is_crowded = self.core().transfers.failed.len() > self.core().connection.options.dirty_max;
-        let max = if is_crowded { 1 } else { self.core().connection.options.blocks_in_flight.max(1) };
+        let max = if is_crowded { 1 } else { self.core().transfers.upload_depth() };
         while state.pending.iter().filter(|p| p.is_to_be_stored()).count() >= max {
             let Some(oldest) = state.pending.iter().position(Pending::is_to_be_stored) else { break };
             self.finish_upload(state, oldest).await?;
@@ -130,6 +130,12 @@ impl File {
 }
 
 impl Client {
+    /// From now on a fast stream may exceed `blocks_in_flight`, within the client's memory.
+    #[doc(hidden)]
+    pub fn let_blocks_in_flight_grow(&self) {
+        self.core.transfers.let_depths_grow();
+    }
+
     /// How this client stores new blocks of a file, or of new files in a directory.
     ///
     /// # Errors

@@ -133,8 +133,7 @@ impl Client {
         let mut running = FuturesUnordered::new();
         let (mut is_over, mut result) = (false, Ok(()));
         loop {
-            if is_over || result.is_err() || running.len() >= core.connection.options.blocks_in_flight.max(1)
-            {
+            if is_over || result.is_err() || running.len() >= core.transfers.upload_depth() {
                 let Some(stored): Option<Result<Extent, ClientError>> = running.next().await else { break };
                 result = result.and(stored.map(|extent| contents.extents.push(extent)));
                 continue;

@@ -18,9 +18,12 @@ use crate::types::Update;
 const LOOK_PERIOD: Duration = Duration::from_millis(2);
 /// Maximum number of files that are flushed at a time to free memory.
 const AT_A_TIME: usize = 64;
+/// Stored bytes that a file keeps before it begins a publish, or half of `dirty_max` if that is less. The
+/// publish frees their buffers for the next blocks, and costs far less than new memory would.
+const STORED_MAX: u64 = 16 << 20;
 
 impl File {
-    /// Begins to publish the stored blocks once they fill half of `dirty_max`. Waits for no server, so that a
+    /// Begins to publish the stored blocks once they exceed [`STORED_MAX`]. Waits for no server, so that a
     /// long stream keeps its pace. The next flush repeats whatever fails here, and reports the error.
     pub(super) async fn publish_early(&self, state: &mut State) {
         if let Some(outstanding) = &state.outstanding
@@ -33,7 +36,7 @@ impl File {
                 logs::debug!(inode = self.inode().0, %error, "cannot store a block yet");
             }
         }
-        let enough = self.core().connection.options.dirty_max as u64 / 2;
+        let enough = STORED_MAX.min(self.core().connection.options.dirty_max as u64 / 2);
         if state.stored_len() > enough && !self.session().is_gone() {
             let (extents, pending_count) = state.next_publish();
             let publish = self.stamped(state, extents, false);

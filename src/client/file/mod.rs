@@ -27,6 +27,7 @@ mod clone_range;
 mod conflict_copy;
 mod contents;
 pub(super) mod cursor;
+mod dirty_run;
 mod discard_blocks;
 pub(super) mod extents;
 mod get;
@@ -420,7 +421,7 @@ impl File {
             state.wrote_as(cred);
             state.locks.add(LockSet::of_caller());
             let held = state.dirty.len();
-            state.dirty.write(at, &part);
+            state.dirty.write_for_block(at, &part, self.full_len(), &self.core().transfers.filling);
             at += part.len() as u64;
             let new = state.dirty.len().saturating_sub(held) as u64;
             self.0.overlay.lock().wrote(at, new, !cred.is_root());

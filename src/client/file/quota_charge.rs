@@ -67,6 +67,7 @@ impl File {
         data: Bytes,
     ) -> Result<(), ClientError> {
         self.flush_locked(state).await?;
-        self.write_through(state, cred, Some(offset), data).await.map(drop)
+        // An upload may outlive this call, and a mount only lends the bytes of a write.
+        self.write_through(state, cred, Some(offset), Bytes::copy_from_slice(&data)).await.map(drop)
     }
 }

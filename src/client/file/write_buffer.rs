@@ -4,8 +4,13 @@
 //! Not here: uploading, and bytes that are uploaded but not published.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use tokio::sync::Semaphore;
+
+use super::super::blocks::budget;
+use super::dirty_run::Run;
 
 /// Maximum number of parts in one block, and of runs in the buffer: each part becomes an extent, and one
 /// publish carries at most 1,000 extents.
@@ -16,10 +21,12 @@ const ALIGNING_MIN: usize = 256 << 10;
 /// The dirty bytes as runs of consecutive bytes, ordered by the file offset at which each run begins.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
-    runs: BTreeMap<u64, BytesMut>,
+    runs: BTreeMap<u64, Run>,
     len: usize,
     /// The file offset at which the last block ended.
     taken_end: u64,
+    /// True if the last block was one run of full length.
+    streams: bool,
 }
 
 /// The bytes for one block, and where they belong in the file.
@@ -57,13 +64,37 @@ impl Dirty {
 
     /// Writes `data` at `offset`.
     pub(super) fn write(&mut self, offset: u64, data: &[u8]) {
+        self.write_with(offset, data, |_, _| {});
+    }
+
+    /// Like [`Dirty::write`]. A run that is likely to fill a block takes the block's memory from `room`.
+    pub(super) fn write_for_block(
+        &mut self,
+        offset: u64,
+        data: &[u8],
+        block_len: usize,
+        room: &Arc<Semaphore>,
+    ) {
+        let (stream_at, dirty_len) = (self.streams.then_some(self.taken_end), self.len);
+        self.write_with(offset, data, |start, run| {
+            if (stream_at == Some(start) || dirty_len + data.len() > block_len / 4)
+                && matches!(run, Run::Growing(only) if only.len() == dirty_len)
+                && let Some(room) = budget::try_take(room, block_len)
+            {
+                run.reserve_block(block_len, room);
+            }
+        });
+    }
+
+    /// Passes the run that gets `data` to `prepare` first, with its offset.
+    fn write_with(&mut self, offset: u64, data: &[u8], prepare: impl FnOnce(u64, &mut Run)) {
         if data.is_empty() {
             return;
         }
         let end = offset + data.len() as u64;
         // In the common case the write continues the last run.
         let mut start = offset;
-        let mut run = BytesMut::new();
+        let mut run = Run::default();
         if let Some((&first, before)) = self.runs.range_mut(..=offset).next_back()
             && first + before.len() as u64 >= offset
         {
@@ -73,6 +104,7 @@ impl Dirty {
             start = first;
         }
         let at = usize::try_from(offset - start).unwrap_or(usize::MAX);
+        prepare(start, &mut run);
         let overlap = (run.len() - at).min(data.len());
         run[at..at + overlap].copy_from_slice(&data[..overlap]);
         run.extend_from_slice(&data[overlap..]);
@@ -128,7 +160,7 @@ impl Dirty {
         }
         let want = self.next_len(block_len).min(self.len);
         let mut parts = Vec::new();
-        let mut bytes = BytesMut::new();
+        let mut bytes = Run::default();
         while bytes.len() < want && parts.len() < PARTS_MAX {
             let Some((offset, mut run)) = self.runs.pop_first() else { break };
             let room = want - bytes.len();
@@ -146,6 +178,7 @@ impl Dirty {
                 bytes.extend_from_slice(&run);
             }
         }
+        self.streams = parts.len() == 1 && bytes.len() == block_len;
         Some(Packed { bytes: bytes.freeze(), parts })
     }
 }
@@ -155,6 +188,21 @@ impl Dirty {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    #[test]
+    fn the_bytes_of_a_stream_leave_from_where_they_were_written() {
+        let (mut dirty, room) = (Dirty::default(), Arc::new(Semaphore::new(1)));
+        dirty.write_for_block(0, &[1; 10], 100, &room);
+        assert_eq!(room.available_permits(), 1, "a small file takes no block");
+        dirty.write_for_block(10, &[1; 90], 100, &room);
+        dirty.take_block(100).unwrap();
+        dirty.write_for_block(100, &[2], 100, &room);
+        let place = dirty.runs[&100].as_ptr();
+        (101..200).for_each(|at| dirty.write_for_block(at, &[2], 100, &room));
+        assert_eq!(room.available_permits(), 0);
+        let block = dirty.take_block(100).unwrap();
+        assert_eq!((block.bytes.as_ptr(), room.available_permits()), (place, 1));
+    }
 
     #[test]
     fn a_stream_of_writes_is_one_run() {
@@ -219,7 +267,7 @@ mod tests {
             let mut model: Vec<Option<u8>> = vec![None; 300];
             for (i, (offset, len)) in writes.into_iter().enumerate() {
                 let byte = i as u8 + 1;
-                dirty.write(offset, &vec![byte; len]);
+                dirty.write_for_block(offset, &vec![byte; len], block_len, &Semaphore::new(i % 3).into());
                 model[offset as usize..offset as usize + len].fill(Some(byte));
             }
             let read_range = |from: u64, to: u64| {
