@@ -410,6 +410,11 @@ impl Filesystem for MountFs {
         }
     }
 
+    /// An append uploads the data itself. Other writes copy it into the file's buffer.
+    fn borrows_writes(&self, flags: u32) -> bool {
+        flags & convert::flag::APPEND == 0
+    }
+
     fn is_brief(&self, op: &Op) -> bool {
         match op {
             Op::Setattr(set) => set.size.is_none(),

@@ -38,6 +38,14 @@ pub trait Filesystem: Send + Sync + 'static {
         false
     }
 
+    /// True if the handler of a write with these open flags drops the data by the time it answers. A ring
+    /// then lends its memory instead of copying it, and holds the answer back until the data is dropped.
+    #[doc(hidden)]
+    fn borrows_writes(&self, flags: u32) -> bool {
+        let _ = flags;
+        false
+    }
+
     /// The kernel drops `count` of its references to `inode`, which it got from lookups, creates and
     /// directory pages. When no reference is left, the kernel no longer knows the inode. Not called for
     /// references that remain at the unmount. Must not block.

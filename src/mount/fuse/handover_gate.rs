@@ -67,6 +67,8 @@ pub struct Received {
     pub origin: Origin,
     pub header: abi::InHeader,
     pub body: Bytes,
+    /// The rest of the body, if it lies in the entry of a ring. A held request has none.
+    pub lent: Bytes,
 }
 
 #[derive(Debug, Default)]
@@ -137,7 +139,8 @@ impl HandoverGate {
     }
 
     fn hold(&self, request: &Received) {
-        self.held.lock().insert(request.header.unique, request.clone());
+        let body = [&request.body[..], &request.lent[..]].concat().into();
+        self.held.lock().insert(request.header.unique, Received { body, lent: Bytes::new(), ..*request });
     }
 
     /// Like [`HandoverGate::pass`], for a request that has given up its turn and begins anew.

@@ -49,19 +49,44 @@ pub struct Limits {
     pub setxattr_ext: bool,
 }
 
-/// Parses a request from its header and all bytes after the header.
+/// Parses a request from its header and all bytes after the header. The data of a write may be in `lent`.
 ///
 /// # Errors
 /// ENOSYS for unknown operations, ENOTTY for an ioctl, EINVAL for malformed requests, ENAMETOOLONG.
-pub fn parse(header: &abi::InHeader, body: Bytes, limits: Limits) -> Result<(Request, Expected), Errno> {
+pub fn parse(
+    header: &abi::InHeader,
+    body: Bytes,
+    lent: Bytes,
+    limits: Limits,
+) -> Result<(Request, Expected), Errno> {
     let extensions_len = usize::from(header.extensions_len) * 8;
     let mut body = Body(body);
     let args_len = body.0.len().checked_sub(extensions_len).ok_or(Errno::INVAL)?;
     let extensions = body.0.split_off(args_len);
-    let (op, expected) = op(header, &mut body, limits)?;
+    let (op, expected) = if header.opcode == opcode::WRITE {
+        write(body, lent, limits)?
+    } else {
+        op(header, &mut body, limits)?
+    };
     let caller =
         Caller { uid: header.uid, gid: header.gid, pid: header.pid, groups: groups(Body(extensions))? };
     Ok((Request { unique: header.unique, inode: header.inode, caller, op }, expected))
+}
+
+fn write(mut body: Body, lent: Bytes, limits: Limits) -> Result<(Op, Expected), Errno> {
+    let args: abi::WriteIn = body.take()?;
+    let len = within(args.size, limits.io_len_max)?;
+    let mut data = if lent.is_empty() { body } else { Body(lent) };
+    let op = Op::Write {
+        handle: args.handle,
+        offset: position(args.offset)?,
+        data: data.bytes(len as usize)?,
+        flags: args.flags,
+        from_cache: args.write_flags & flag::WRITE_CACHE != 0,
+        kill_suid_sgid: args.write_flags & flag::WRITE_KILL_SUIDGID != 0,
+        lock_owner: (args.write_flags & flag::WRITE_LOCK_OWNER != 0).then_some(args.lock_owner),
+    };
+    Ok((op, Expected::Written { len }))
 }
 
 fn op(header: &abi::InHeader, body: &mut Body, limits: Limits) -> Result<(Op, Expected), Errno> {
@@ -141,20 +166,6 @@ fn op(header: &abi::InHeader, body: &mut Body, limits: Limits) -> Result<(Op, Ex
                 lock_owner: (args.read_flags & flag::READ_LOCK_OWNER != 0).then_some(args.lock_owner),
             };
             (op, Expected::Data { len_max: len })
-        }
-        opcode::WRITE => {
-            let args: abi::WriteIn = body.take()?;
-            let len = within(args.size, limits.io_len_max)?;
-            let op = Op::Write {
-                handle: args.handle,
-                offset: position(args.offset)?,
-                data: body.bytes(len as usize)?,
-                flags: args.flags,
-                from_cache: args.write_flags & flag::WRITE_CACHE != 0,
-                kill_suid_sgid: args.write_flags & flag::WRITE_KILL_SUIDGID != 0,
-                lock_owner: (args.write_flags & flag::WRITE_LOCK_OWNER != 0).then_some(args.lock_owner),
-            };
-            (op, Expected::Written { len })
         }
         opcode::READDIR | opcode::READDIRPLUS => {
             let args: abi::ReadIn = body.take()?;

@@ -14,7 +14,6 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use bytes::Bytes;
 use rustix::mm::{Advice, MapFlags, ProtFlags};
 use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, IntoBytes};
@@ -219,8 +218,8 @@ impl Slot {
         self.index
     }
 
-    /// The header and the bytes of the request; `None` if they are malformed.
-    pub fn request(&self) -> Option<(abi::InHeader, Bytes)> {
+    /// The header, the arguments and the payload of the request; `None` if they are malformed.
+    pub fn request(&self) -> Option<(abi::InHeader, &[u8], &[u8])> {
         // SAFETY: the header is `HEADER_LEN` mapped bytes, which only this slot uses now.
         let bytes = unsafe { std::slice::from_raw_parts(self.region.header(self.index), HEADER_LEN) };
         let (header, _) = abi::InHeader::read_from_prefix(bytes).ok()?;
@@ -235,11 +234,7 @@ impl Slot {
         // SAFETY: the range lies within the payload, whose length was checked, and only this slot uses it
         // now.
         let payload = unsafe { std::slice::from_raw_parts(self.region.payload(self.index), payload_len) };
-        // Copy the bytes, because a handler may keep them after the entry has gone back to the kernel.
-        let mut body = Vec::with_capacity(op_len + payload_len);
-        body.extend_from_slice(op);
-        body.extend_from_slice(payload);
-        Some((header, body.into()))
+        Some((header, op, payload))
     }
 
     /// The number by which the kernel identifies the request. It is valid even if the request is malformed.

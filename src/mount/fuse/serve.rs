@@ -73,10 +73,16 @@ pub struct Shared {
 impl<F: Filesystem> Server<F> {
     /// Serves one request. Must be called inside a runtime: a brief handler ([`Filesystem::is_brief`]) that
     /// has to wait continues as a task of that runtime.
-    pub fn serve<S: Sink>(&self, header: &abi::InHeader, body: Bytes, mut sink: S) {
+    pub fn serve<S: Sink>(&self, header: &abi::InHeader, body: Bytes, sink: S) {
+        self.serve_lent(header, body, Bytes::new(), sink);
+    }
+
+    /// Like [`Server::serve`]. Unless `lent` is empty, it is the data of a write, which `body` then lacks.
+    pub fn serve_lent<S: Sink>(&self, header: &abi::InHeader, body: Bytes, lent: Bytes, mut sink: S) {
         self.shared.stats.began();
-        let received = Received { origin: sink.origin(), header: *header, body: body.clone() };
-        let parsed = parse(header, body, self.limits).and_then(|(request, expected)| {
+        let received =
+            Received { origin: sink.origin(), header: *header, body: body.clone(), lent: lent.clone() };
+        let parsed = parse(header, body, lent, self.limits).and_then(|(request, expected)| {
             if matches!(request.op, Op::SetlkWait(_)) && !sink.may_wait() {
                 self.shared.stats.lock_wait_refused();
                 return Err(Errno::NOLCK);

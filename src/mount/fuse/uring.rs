@@ -22,11 +22,14 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use rustix::thread::CpuSet;
 use tokio::sync::oneshot;
+use zerocopy::FromBytes;
 
+use super::abi::{self, opcode};
 use super::connection::Connection;
 use super::device::Device;
 use super::encode::Encoded;
@@ -46,6 +49,9 @@ const WAITS_MIN: usize = 32;
 /// After this many turns without a pause, the queue yields so that handlers can run. Otherwise a continuous
 /// stream of requests that are answered at once would starve the handlers.
 const TURNS_MAX: usize = 8;
+
+/// Shorter writes are copied out of their entries, which costs less than lending.
+const LENT_LEN_MIN: usize = 32 << 10;
 
 /// The switch of the kernel module that enables FUSE over io_uring.
 const SWITCH: &str = "/sys/module/fuse/parameters/enable_uring";
@@ -115,6 +121,46 @@ impl Sink for RingSink {
             queue.waiting.fetch_sub(1, Ordering::Relaxed);
         }
         self.waits
+    }
+}
+
+/// An entry whose payload a handler reads in place. It goes back to the kernel with its last reference.
+struct Loan {
+    origin: Origin,
+    sink: Option<RingSink>,
+    answer: Mutex<Option<(u64, Result<Encoded, Errno>)>>,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        if let Some((sink, (unique, answer))) = self.sink.take().zip(self.answer.get_mut().take()) {
+            sink.send(unique, answer);
+        }
+    }
+}
+
+/// A reference to a [`Loan`]: the owner of its data, or the destination of its answer.
+#[derive(Clone)]
+struct Lent(Arc<Loan>);
+
+impl AsRef<[u8]> for Lent {
+    fn as_ref(&self) -> &[u8] {
+        self.0.sink.as_ref().and_then(|sink| sink.slot.request()).map_or(&[], |(.., payload)| payload)
+    }
+}
+
+impl Sink for Lent {
+    fn origin(&self) -> Origin {
+        self.0.origin
+    }
+
+    fn send(self, unique: u64, answer: Result<Encoded, Errno>) {
+        *self.0.answer.lock() = Some((unique, answer));
+    }
+
+    /// Only writes are lent, and they wait for no lock.
+    fn may_wait(&mut self) -> bool {
+        false
     }
 }
 
@@ -387,7 +433,7 @@ impl<F: Filesystem> QueueThread<F> {
         match completion {
             Completion::Request(mut slot) => {
                 self.in_use += 1;
-                let Some((header, body)) = slot.request() else {
+                let Some((header, args, payload)) = slot.request() else {
                     logs::error!(queue = self.queue.number, ?slot, "malformed request, answered with EIO");
                     // The answer is sent within this turn.
                     let unique = slot.commit_id();
@@ -395,8 +441,22 @@ impl<F: Filesystem> QueueThread<F> {
                     self.queue.done.lock().push(Done { slot, unique });
                     return;
                 };
+                let lends = (header.opcode, header.extensions_len) == (opcode::WRITE, 0)
+                    && payload.len() >= LENT_LEN_MIN
+                    && abi::WriteIn::read_from_bytes(args)
+                        .is_ok_and(|write| self.server.filesystem.borrows_writes(write.flags));
+                let body = Bytes::from(if lends { args.to_vec() } else { [args, payload].concat() });
                 let sink = RingSink { slot, queue: self.queue.clone(), waits: false };
-                self.server.serve(&header, body, sink);
+                if lends {
+                    let lent = Lent(Arc::new(Loan {
+                        origin: sink.origin(),
+                        sink: Some(sink),
+                        answer: Mutex::default(),
+                    }));
+                    self.server.serve_lent(&header, body, Bytes::from_owner(lent.clone()), lent);
+                } else {
+                    self.server.serve(&header, body, sink);
+                }
             }
             // The mount is gone.
             Completion::Failed(Errno::NOTCONN | Errno::CONNABORTED | Errno::NODEV | Errno::CANCELED) => {}

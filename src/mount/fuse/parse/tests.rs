@@ -12,7 +12,7 @@ fn header(opcode: u32) -> abi::InHeader {
 }
 
 fn parsed(opcode: u32, parts: &[&[u8]]) -> Result<Op, Errno> {
-    parse(&header(opcode), parts.concat().into(), LIMITS).map(|(request, _)| request.op)
+    parse(&header(opcode), parts.concat().into(), Bytes::new(), LIMITS).map(|(request, _)| request.op)
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn the_group_of_a_create_is_read_from_its_extension() {
     let mut header = header(opcode::MKDIR);
     header.extensions_len = 2;
     let body = [args.as_bytes(), b"d\0", group.as_bytes()].concat();
-    let (request, expected) = parse(&header, body.into(), LIMITS).unwrap();
+    let (request, expected) = parse(&header, body.into(), Bytes::new(), LIMITS).unwrap();
     assert_eq!(request.caller, Caller { uid: 1, gid: 2, pid: 3, groups: vec![77] });
     assert_eq!(expected, Expected::Entry);
 }
@@ -96,7 +96,7 @@ fn malformed_requests_are_refused() {
     assert_eq!(parsed(9999, &[]), Err(Errno::NOSYS));
     let mut header = header(opcode::STATFS);
     header.extensions_len = 1;
-    assert_eq!(parse(&header, Bytes::new(), LIMITS).map(drop), Err(Errno::INVAL));
+    assert_eq!(parse(&header, Bytes::new(), Bytes::new(), LIMITS).map(drop), Err(Errno::INVAL));
 }
 
 proptest! {
@@ -110,7 +110,7 @@ proptest! {
         let mut header = header(opcode);
         header.extensions_len = extensions_len;
         let limits = Limits { setxattr_ext, ..LIMITS };
-        if let Ok((request, _)) = parse(&header, body.into(), limits) {
+        if let Ok((request, _)) = parse(&header, body.into(), Bytes::new(), limits) {
             prop_assert_eq!(request.unique, 42);
         }
     }

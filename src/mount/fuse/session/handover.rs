@@ -173,7 +173,7 @@ impl Mount {
             runtime::sleep(ENTERING_TIME).await;
         }
         self.intake.settle().await?;
-        let call = |Received { origin, header, body }| HeldCall {
+        let call = |Received { origin, header, body, .. }| HeldCall {
             origin,
             is_interrupted: self.intake.interrupts.of(header.unique).is_interrupted(),
             bytes: [header.as_bytes(), &body[..]].concat().into(),
@@ -196,7 +196,12 @@ impl Mount {
         if call.is_interrupted {
             interrupts.interrupt(header.unique);
         }
-        let request = Received { origin: call.origin, header, body: call.bytes.slice_ref(body) };
+        let request = Received {
+            origin: call.origin,
+            header,
+            body: call.bytes.slice_ref(body),
+            lent: bytes::Bytes::new(),
+        };
         match call.origin {
             Origin::Device(index) => {
                 serve(request, DeviceSink { device: devices.get(index)?.clone(), index })
