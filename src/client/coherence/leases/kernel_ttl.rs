@@ -9,7 +9,7 @@
 //! names. Otherwise, when two clients take turns changing the directory, every update would wait until the
 //! answers in the other client's kernel have expired. Other directories keep their time to live.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use crate::runtime::{self, Instant};
@@ -75,7 +75,7 @@ pub(super) struct KernelAnswers {
     shown: HashMap<InodeId, Shown>,
     /// Inodes that other clients keep changing, and the directories of such files. The kernel may cache
     /// answers about them again only from the given moment on.
-    quiet: HashMap<InodeId, Instant>,
+    quiet: BTreeMap<InodeId, Instant>,
     adaptive: AdaptiveTtl,
 }
 
@@ -159,13 +159,11 @@ impl KernelAnswers {
     /// Notes that the records of an inode were recalled. If a kernel may still cache answers about the inode,
     /// returns the moment at which they expire.
     pub(super) fn recall(&mut self, inode: InodeId, now: Instant) -> Option<Instant> {
-        if self.quiet.len() >= INODES_MAX {
-            self.quiet.retain(|_, until| *until > now);
-        }
         let is_busy = self.is_cached(inode, now) || self.ttl_max(inode, now) < TTL_MAX;
         let shown = self.shown.remove(&inode);
         // A recall that delays nobody, such as for an access time, is no reason to cache less.
         if is_busy {
+            runtime::cache::evict_half(&mut self.quiet, INODES_MAX, |until| *until);
             let inodes = shown.and_then(|shown| shown.dir).into_iter().chain([inode]);
             self.quiet.extend(inodes.map(|inode| (inode, now + QUIET)));
         }

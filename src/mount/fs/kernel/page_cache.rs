@@ -5,7 +5,7 @@
 //! asks for the attributes when their life is over, and the kernel drops the pages if it sees another size or
 //! time. (Decision 0046.)
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
@@ -21,22 +21,24 @@ use crate::types::{Attr, FileKind, InodeId, ROOT_INODE, Timestamp, Version};
 /// A file is at rest this many nanoseconds after its last write. A cached read beside an append or a
 /// truncation may return zeros, so files that change are read directly.
 const AT_REST: u64 = 3_000_000_000;
-/// Maximum number of remembered files: about 13 MiB. The kernel drops the pages of the others at their open.
+/// Maximum number of remembered files: about 25 MiB. The kernel drops the pages of the others at their open.
 const FILES_MAX: usize = 200_000;
 
 #[derive(Debug, Default)]
 pub(super) struct PageCache {
     is_on: AtomicBool,
-    files: Mutex<HashMap<InodeId, LastDrop>>,
+    files: Mutex<BTreeMap<InodeId, LastDrop>>,
 }
 
 /// The last open of a file at which the kernel was to drop its pages.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct LastDrop {
     /// Versions alone may repeat after changes were lost.
     state: (Version, Timestamp),
     /// The handle of that open, until a close proves that the open has returned.
     unproven: Option<u64>,
+    /// The latest open that reads these pages.
+    used: Instant,
 }
 
 fn is_at_rest(changed: Timestamp) -> bool {
@@ -129,12 +131,14 @@ impl MountFs {
     pub(in crate::fs) fn keeps_pages(&self, attr: &Attr, handle: u64) -> bool {
         let (state, mut files) =
             ((attr.version, attr.ctime), self.shared.workarounds.page_cache.files.lock());
-        if files.get(&attr.inode) != Some(&LastDrop { state, unproven: None }) {
-            if files.len() >= FILES_MAX {
-                files.clear();
+        let used = runtime::now();
+        match files.get_mut(&attr.inode) {
+            Some(last) if last.state == state && last.unproven.is_none() => last.used = used,
+            _ => {
+                runtime::cache::evict_half(&mut files, FILES_MAX, |last| last.used);
+                files.insert(attr.inode, LastDrop { state, unproven: Some(handle), used });
+                return false;
             }
-            files.insert(attr.inode, LastDrop { state, unproven: Some(handle) });
-            return false;
         }
         drop(files);
         // No read may reach the mount.
