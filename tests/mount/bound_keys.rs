@@ -1,5 +1,7 @@
 //! Mounts with bound keys: programs work within the bounds, and get the usual errors beyond them.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
@@ -7,6 +9,7 @@ use std::process::Command;
 use pohmelfs::types::{KeyInfo, KeyUsers};
 use pohmelfs_kit::keyed::{Keyed, key_for};
 use pohmelfs_kit::mounts::{Mount, possible};
+use pohmelfs_kit::{Cluster, until};
 
 /// Runs a script in `dir` as a user. Returns what it printed, or its errors.
 fn sh(dir: &Path, uid: u32, script: &str) -> Result<String, String> {
@@ -31,14 +34,22 @@ async fn a_mount_keeps_to_the_bounds_of_its_key() {
     admin.mkdir_all("/home/photos", 0o1777).await.unwrap();
     let mount = async |name, read_only, users| {
         let key = KeyInfo { read_only, users, ..key_for("/home/photos") };
-        Mount::start_at(&keyed.place(&key), &keyed.cluster, name, &[]).await
+        let flags: &[&str] = if name == "holder" { &["-o", "writeback"] } else { &[] };
+        Mount::start_at(&keyed.place(&key), &keyed.cluster, name, flags).await
     };
     let any = mount("any", false, KeyUsers::Any).await;
     let reader = mount("reader", true, KeyUsers::Any).await;
     let squashed = mount("squashed", false, KeyUsers::SquashRoot).await;
     let one = mount("one", false, KeyUsers::Only { uid: 1000, gid: 1000 }).await;
-    for (mount, uid, owner) in [(&any, 0, 0), (&squashed, 2000, 2000), (&squashed, 0, 65534), (&one, 0, 1000)]
-    {
+    let holder = mount("holder", false, KeyUsers::SquashRoot).await;
+    for (mount, uid, owner) in [
+        (&holder, 2000, 2000),
+        (&holder, 0, 65534),
+        (&any, 0, 0),
+        (&squashed, 2000, 2000),
+        (&squashed, 0, 65534),
+        (&one, 0, 1000),
+    ] {
         assert_eq!(sh(&mount.dir, uid, WORK), Ok(format!("900000\n{owner}")), "{}", mount.dir.display());
     }
 
@@ -46,7 +57,7 @@ async fn a_mount_keeps_to_the_bounds_of_its_key() {
     assert_eq!(admin.stat("/home/photos/private").await.unwrap().uid, 2000);
     assert_eq!(sh(&reader.dir, 0, "tail -n 1 private").unwrap(), "9000");
     assert!(sh(&reader.dir, 0, "touch new").unwrap_err().contains("Read-only file system"));
-    for mount in [&squashed, &one] {
+    for mount in [&squashed, &holder, &one] {
         for script in [
             "cat private",
             "echo >> private",
@@ -61,4 +72,32 @@ async fn a_mount_keeps_to_the_bounds_of_its_key() {
     }
     // One mount reads what another has written to a file that is still open.
     assert_eq!(sh(&any.dir, 0, "exec 3> open; echo seen >&3; cat ../reader/open").unwrap(), "seen");
+    root_passes_no_closed_directory_by_a_cached_name(&squashed);
+    an_unpacked_file_costs_two_updates(&keyed.cluster, &squashed).await;
+}
+
+fn root_passes_no_closed_directory_by_a_cached_name(mount: &Mount) {
+    sh(&mount.dir, 0, "umask 022; mkdir d; touch d/f").unwrap();
+    assert!((0..20).all(|_| mount.path("d/f").exists()));
+    fs::set_permissions(mount.path("d"), Permissions::from_mode(0o600)).unwrap();
+    assert!(!mount.path("d/f").exists());
+    for script in ["touch f; stat f f; mv f closed", "stat closed/f closed/f"] {
+        sh(&mount.dir, 2000, script).unwrap();
+        assert!(!mount.path("closed/f").exists(), "{script}");
+    }
+}
+
+/// The time travels with the bytes. A busy machine may send an update twice, so one good round is enough.
+async fn an_unpacked_file_costs_two_updates(cluster: &Cluster, mount: &Mount) {
+    let updates =
+        async || cluster.nodes[0].status().await.unwrap().traffic.unwrap().total.0["update"].count();
+    sh(&mount.dir, 2000, "mkdir t; seq 20 | split -l 1 - t/; tar --mtime=@7 -cf t.tar t").unwrap();
+    until("two updates for each file", async || {
+        sh(&mount.dir, 2000, "rm -r t").unwrap();
+        let before = updates().await;
+        assert_eq!(sh(&mount.dir, 2000, "tar -xf t.tar; stat -c %Y t/aa").unwrap(), "7");
+        let count = updates().await - before;
+        if count <= 46 { Ok(()) } else { Err(format!("{count} updates")) }
+    })
+    .await;
 }

@@ -2,7 +2,9 @@
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use pohmelfs::OpenOptions;
@@ -77,6 +79,7 @@ async fn contents_are_fetched_once_and_no_cache_shows_wrong_bytes() {
     assert!(stats(&cluster, &third).cache_bytes <= 8 << 20);
 
     pages_are_exact_at_each_open(&cluster, &plain, &third);
+    programs_start_from_pages_until_they_change(&cluster, &third, &plain).await;
     a_stat_does_not_wait_for_an_upload(&mut cluster, &plain).await;
     names_live_long_and_hide_no_change(&cluster, &third).await;
 
@@ -126,6 +129,29 @@ fn pages_are_exact_at_each_open(cluster: &Cluster, cached: &Mount, other: &Mount
         let before = read_count();
         assert!((0..50).all(|_| fs::read(cached.path("pages")).unwrap() == [round; 9000]));
         assert!(read_count() - before < 25);
+    }
+}
+
+/// Both programs get the same size and mtime. The kernel may evict pages, so one start without reads is
+/// enough.
+async fn programs_start_from_pages_until_they_change(cluster: &Cluster, runner: &Mount, other: &Mount) {
+    let read_count = || stats(cluster, runner).ops.iter().find(|op| op.name == "read").unwrap().count;
+    for (program, code) in [("/bin/true", 0), ("/bin/false", 1)] {
+        fs::copy(program, other.path("program")).unwrap();
+        let file = File::options().write(true).open(other.path("program")).unwrap();
+        file.set_len(16 << 20).unwrap();
+        file.set_modified(UNIX_EPOCH).unwrap();
+        drop(file);
+        until("a start without reads", async || {
+            let before = read_count();
+            assert_eq!(
+                Command::new(runner.path("program")).arg0(program).status().unwrap().code(),
+                Some(code)
+            );
+            let count = read_count() - before;
+            if count == 0 { Ok(()) } else { Err(format!("{count} reads")) }
+        })
+        .await;
     }
 }
 

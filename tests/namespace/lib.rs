@@ -2,6 +2,7 @@
 //! crate of ours: `cargo test -p pohmelfs-base`.
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod disclosure;
 mod feed;
 mod golden;
 mod model;

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use pohmelfs::runtime;
-use pohmelfs::types::KeyRole;
+use pohmelfs::types::{KeyRole, KeyUsers};
 use pohmelfs_kit::judges::keys;
 
 use super::cluster::meta_addresses;
@@ -35,11 +35,12 @@ pub async fn replace_signing_keys(count: u32, span: Duration) {
 pub async fn use_bounds(span: Duration) -> Vec<String> {
     let began = runtime::now();
     let holder = workload::connect_with(keys::of(KeyRole::Client), "holder", &meta_addresses()).await;
-    while holder.mkdir_all(DIR, 0o755).await.is_err() {
+    while holder.mkdir_all(DIR, 0o777).await.is_err() {
         runtime::sleep(PAUSE).await;
     }
     holder.start_write_back();
-    let key = keys::bound_to(KeyRole::Client, Some(DIR));
+    let users = if runtime::random_u64().is_multiple_of(2) { KeyUsers::Any } else { KeyUsers::SquashRoot };
+    let key = keys::for_users(KeyRole::Client, Some(DIR), users);
     let confined = workload::connect_with(key, "confined", &meta_addresses()).await;
     confined.start_write_back();
     let (mut broken, mut rounds) = (Vec::new(), 0);
@@ -50,7 +51,9 @@ pub async fn use_bounds(span: Duration) -> Vec<String> {
             continue;
         }
         let outcomes = [confined.read(&theirs).await.err(), confined.write(&ours, CONTENT).await.err()];
-        let refusals = outcomes.into_iter().flatten().filter(|error| error.is_about_key());
+        // A key for users gets delegations only for their own directories.
+        let own = confined.mkdir_all(format!("{DIR}/own/{rounds}/below"), 0o700).await.err();
+        let refusals = outcomes.into_iter().flatten().chain(own).filter(|error| error.is_about_key());
         broken.extend(refusals.map(|error| format!("a key was refused within its bounds: {error}")));
         if let Ok(secret) = holder.stat(SECRET).await
             && (confined.stat(SECRET).await.is_ok() || confined.getattr(secret.inode).await.is_ok())

@@ -1,4 +1,4 @@
-//! Stories about clients whose key is bound to a directory (decision 0060).
+//! Stories about clients whose key is bound to a directory or to users (decisions 0060 and 0079).
 
 use std::time::Duration;
 
@@ -13,9 +13,11 @@ use super::cluster::META;
 use super::delegation_stories::name;
 use super::host::Host;
 use super::stage::{STEP_MAX, Stage};
-use super::walk_stories::{Walk, fill, walk, write};
+use super::walk_stories::{Walk, chmod, fill, walk, write};
 
 const HOME: &str = "/home/ann";
+const ANN: u32 = 1000;
+const ONLY_ANN: KeyUsers = KeyUsers::Only { uid: ANN, gid: ANN };
 
 /// A cluster with keys, an admin's client, and the directory `path` in it.
 pub fn with_dir(path: &'static str) -> (Stage, Client, InodeId) {
@@ -31,11 +33,27 @@ pub fn with_dir(path: &'static str) -> (Stage, Client, InodeId) {
 }
 
 fn mount(stage: &mut Stage, path: Option<&str>) -> Client {
+    mount_for(stage, path, KeyUsers::Any)
+}
+
+/// With a key that is bound to users, the caller is [`ANN`].
+fn mount_for(stage: &mut Stage, path: Option<&str>, users: KeyUsers) -> Client {
     stage.pass(600);
-    let client = stage.client_with(0, keys::bound_to(KeyRole::Client, path));
+    let client = stage.client_with(0, keys::for_users(KeyRole::Client, path, users));
     client.set_cache_max(64 << 20);
     assert!(client.start_write_back());
-    client
+    if users == KeyUsers::SquashRoot { client.with_cred(Cred::vouched(ANN, ANN, Vec::new())) } else { client }
+}
+
+fn give_to_ann(stage: &mut Stage, admin: &Client, dirs: &'static [&str]) {
+    let admin = admin.clone();
+    stage.run(async move {
+        for dir in dirs {
+            let set = SetAttr { uid: Some(ANN), ..SetAttr::default() };
+            let dir = admin.mkdir_all(dir, 0o700).await.unwrap().inode;
+            admin.setattr_at(dir, set, false).await.unwrap();
+        }
+    });
 }
 
 async fn rename(client: &Client, from: &str, to: &str) {
@@ -50,11 +68,18 @@ pub fn request_count(stage: &Stage) -> u64 {
 
 #[test]
 fn a_bound_key_needs_as_few_requests_as_any_other() {
-    let (mut stage, _admin, home) = with_dir(HOME);
+    let (mut stage, admin, home) = with_dir(HOME);
+    give_to_ann(&mut stage, &admin, &[HOME]);
+    let keys = [
+        (None, KeyUsers::Any),
+        (Some(HOME), KeyUsers::Any),
+        (None, KeyUsers::SquashRoot),
+        (Some(HOME), ONLY_ANN),
+    ];
     let walks = [Walk::List, Walk::Grep, Walk::Chmod, Walk::Rename, Walk::Remove];
-    let [unbound, bound] = [None, Some(HOME)].map(|path| {
+    let [unbound, bound @ ..] = keys.map(|(path, users)| {
         Vec::from_iter([None].into_iter().chain(walks.map(Some)).map(|how| {
-            let (client, before) = (mount(&mut stage, path), request_count(&stage));
+            let (client, before) = (mount_for(&mut stage, path, users), request_count(&stage));
             stage.run(async move {
                 client.stat(HOME).await.unwrap();
                 if let Some(how) = how {
@@ -71,7 +96,12 @@ fn a_bound_key_needs_as_few_requests_as_any_other() {
         }))
     });
     println!("requests to make 600 files, and for {walks:?}: {bound:?} instead of {unbound:?}");
-    assert!(bound.iter().zip(&unbound).all(|(bound, unbound)| (1..=unbound + 5).contains(bound)));
+    assert!(
+        bound
+            .iter()
+            .flat_map(|bound| bound.iter().zip(&unbound))
+            .all(|(bound, unbound)| (1..=unbound + 5).contains(bound))
+    );
 }
 
 /// The move itself touches neither the delegated nor the leased directory.
@@ -111,10 +141,14 @@ fn a_directory_moves_out_with_all_changes_and_is_closed_at_once() {
 /// A tenant on a host of its own, which stands still with unsent files `19` in `dirs`. The host runs again
 /// once it is among those of the stage.
 fn stopped_tenant(stage: &mut Stage, dirs: Vec<InodeId>) -> (Client, Host) {
+    stopped_tenant_for(stage, dirs, KeyUsers::Any)
+}
+
+fn stopped_tenant_for(stage: &mut Stage, dirs: Vec<InodeId>, users: KeyUsers) -> (Client, Host) {
     let mut host = Host::new(&stage.network, "ann", Box::new(|_disk| Box::pin(std::future::pending())));
     host.start();
     stage.hosts.insert(META, host);
-    let ann = mount(stage, Some(HOME));
+    let ann = mount_for(stage, Some(HOME), users);
     let ann = stage.run(async move {
         for number in 0..20 {
             if number == 15 {
@@ -261,4 +295,72 @@ fn a_tenant_that_ignores_recalls_loses_its_session() {
         };
         tokio::join!(rename(&admin, "/home", "/old"), living);
     });
+}
+
+/// Neither change touches the delegated directory.
+#[test]
+fn a_directory_is_closed_to_users_with_all_their_changes() {
+    for (users, moves) in [(KeyUsers::SquashRoot, false), (ONLY_ANN, true)] {
+        let (mut stage, admin, dir) = with_dir("/home/ann/x/y");
+        give_to_ann(&mut stage, &admin, &["/home/ann/x/y"]);
+        let (ann, host) = stopped_tenant_for(&mut stage, vec![dir], users);
+        stage.hosts.push(host);
+        stage.run(async move {
+            let session = ann.session_id();
+            if moves {
+                admin.mkdir("/home/ann/closed", 0o700).await.unwrap();
+                rename(&admin, "/home/ann/x", "/home/ann/closed/x").await;
+            } else {
+                chmod(&admin, admin.stat("/home/ann/x").await.unwrap().inode, 0o700).await;
+            }
+            assert!(ann.unlink_at(dir, name("0")).await.unwrap_err().is_about_key());
+            assert_eq!(admin.lookup(dir, &name("19")).await.unwrap().attr.uid, ANN);
+            assert_eq!((ann.session_id(), ann.lost_count()), (session, 0));
+        });
+    }
+}
+
+/// The client cannot ask as root where these changes belong.
+#[test]
+fn changes_in_private_directories_outlive_the_session_of_a_squashing_key() {
+    let (mut stage, admin, _) = with_dir(HOME);
+    give_to_ann(&mut stage, &admin, &[HOME, "/home/ann/stays", "/home/ann/leaves"]);
+    let (finder, other) = (admin.clone(), admin.clone());
+    let dirs = stage.run(async move {
+        vec![
+            finder.stat("/home/ann/stays").await.unwrap().inode,
+            finder.stat("/home/ann/leaves").await.unwrap().inode,
+        ]
+    });
+    let (ann, host) = stopped_tenant_for(&mut stage, dirs, KeyUsers::SquashRoot);
+    stage.pass(12_000);
+    stage.run(async move {
+        other.write("/home/ann/stays/17", "other").await.unwrap();
+        rename(&other, "/home/ann/leaves", "/left").await;
+    });
+    stage.hosts.push(host);
+    stage.run(async move {
+        ann.store_changes().await;
+        for (dir, count) in [("stays", 20), ("lost+found.1000", 5)] {
+            let dir = admin.stat(format!("{HOME}/{dir}")).await.unwrap().inode;
+            let (files, _) = admin.page_with_attrs(dir, Cookie(2), 99).await.unwrap();
+            assert_eq!(
+                files.iter().filter(|file| (file.seen.attr.uid, file.seen.attr.size) == (ANN, 3)).count(),
+                count
+            );
+        }
+    });
+}
+
+#[test]
+fn a_key_for_users_reads_the_files_of_others_again_from_its_cache() {
+    let (mut stage, admin, home) = with_dir(HOME);
+    let dir = stage.run(async move { fill(&admin, home, "roots", 40).await });
+    let ann = mount_for(&mut stage, None, ONLY_ANN);
+    let [cold, warm] = [(); 2].map(|()| {
+        let (ann, before) = (ann.clone(), request_count(&stage));
+        stage.run(async move { walk(&ann, dir, Walk::Grep).await });
+        request_count(&stage) - before
+    });
+    assert!(cold < 20 && warm == 0, "{cold} requests, then {warm}");
 }

@@ -4,7 +4,7 @@
 
 use std::cell::OnceCell;
 
-use pohmelfs_base::types::{KeyInfo, KeyRole, KeySerial};
+use pohmelfs_base::types::{KeyInfo, KeyRole, KeySerial, KeyUsers};
 use pohmelfs_transport::net::{Authority, Key};
 use pohmelfs_transport::runtime::random_u64;
 
@@ -26,9 +26,14 @@ pub fn of(role: KeyRole) -> Option<Key> {
 
 /// A new key of this role that is bound to the directory `path`, if the cluster has keys.
 pub fn bound_to(role: KeyRole, path: Option<&str>) -> Option<Key> {
+    for_users(role, path, KeyUsers::Any)
+}
+
+/// The same, also bound to `users`.
+pub fn for_users(role: KeyRole, path: Option<&str>, users: KeyUsers) -> Option<Key> {
     AUTHORITY.with(|authority| {
         let authority = authority.get()?;
         let info = KeyInfo::new(KeySerial(random_u64()), role.to_string(), role);
-        Some(authority.key(&KeyInfo { path: path.map(str::to_owned), ..info }).unwrap())
+        Some(authority.key(&KeyInfo { path: path.map(str::to_owned), users, ..info }).unwrap())
     })
 }

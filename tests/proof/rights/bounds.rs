@@ -30,7 +30,7 @@ async fn inode(client: &Client, path: &str) -> InodeId {
     client.lstat(path).await.unwrap().inode
 }
 
-async fn give(admin: &Client, path: &str, uid: u32, mode: u32) {
+pub async fn give(admin: &Client, path: &str, uid: u32, mode: u32) {
     let set = SetAttr { uid: Some(uid), gid: Some(uid), mode: Some(mode), ..SetAttr::default() };
     admin.setattr_at(inode(admin, path).await, set, false).await.unwrap();
 }

@@ -1,5 +1,6 @@
 //! Random requests and batches with a key for `/home/ann` learn nothing and change nothing outside of it,
-//! while directories move out.
+//! while directories move out. With a key for some users, the same holds for all that only root may read or
+//! change, while root closes directories.
 //!
 //! The model is the set of inodes outside, with a picture of each. No answer, token or recall may name one of
 //! them, and their pictures stay the same. `POHMELFS_ROUNDS` sets the number of moves.
@@ -19,7 +20,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::bounds::{name, naming};
+use super::bounds::{give, name, naming};
 use super::caller::{Caller, query};
 
 /// Only names and contents outside have this word.
@@ -29,6 +30,10 @@ const HOLDER: Holder = Holder { client: 7, life: 0, seen: 0, told: 0, level: Lev
 /// A client that follows no rule.
 struct Ann {
     dice: StdRng,
+    /// The user that the key makes of root.
+    uid: u32,
+    /// Inodes of root inside, whose attributes the key may see.
+    guarded: BTreeSet<InodeId>,
     /// The leader and a follower.
     servers: [Caller; 2],
     holder: Holder,
@@ -95,6 +100,7 @@ impl Ann {
             } => ("updates", vec![attr.inode]),
             _ => return Vec::new(),
         };
+        assert!(what != "delegated records" || inodes.iter().all(|inode| !self.guarded.contains(inode)));
         *self.seen.entry(what).or_default() += usize::from(!inodes.is_empty());
         inodes
     }
@@ -295,6 +301,7 @@ impl Ann {
             other => panic!("an inode outside is claimed or delegated: {other:?}"),
         };
         let (mut picture, mut dirs) = (BTreeMap::new(), vec![ROOT_INODE]);
+        dirs.extend(self.guarded.iter().filter(|inode| !self.files.contains(inode)));
         while let Some(inode) = dirs.pop() {
             let page = ask(Query::ReadDir { inode, after: Cookie(0), limit: 4096, with_attrs: false }).await;
             let QueryReply::Page { entries, .. } = &page else { panic!("{page:?}") };
@@ -306,7 +313,14 @@ impl Ann {
         for (inode, text) in &mut picture {
             *text += &format!("{:?}", ask(Query::GetAttr { inode: *inode }).await.attrs());
         }
-        self.outside = picture.keys().copied().filter(|inode| !way.contains(inode)).collect();
+        let is_outside = |inode: &InodeId| !way.contains(inode) && !self.guarded.contains(inode);
+        self.outside = picture.keys().copied().filter(is_outside).collect();
+        // Whoever has reached a file may give it another name, which raises its version.
+        for &inode in self.files.iter().filter(|file| self.guarded.contains(file)) {
+            let Attr { mode, size, used, mtime, .. } = *ask(Query::GetAttr { inode }).await.attrs()[0];
+            let xattr = ask(Query::GetXattr { inode, name: "user.a".into() }).await;
+            picture.insert(inode, format!("{:?}", (mode, size, used, mtime, xattr)));
+        }
         picture
     }
 
@@ -316,7 +330,31 @@ impl Ann {
         self.files.push(file);
     }
 
-    /// Takes a new directory, and goes on when it has moved out.
+    /// Makes a directory of root that the key may search but not list, with a file `a` that it may not read.
+    async fn plant_guarded(&mut self, admin: &Client) {
+        let parent = admin.mkdir("/home/ann/roots", 0o711).await.unwrap().inode;
+        let file = put(admin, "/home/ann/roots/a", SECRET).await;
+        give(admin, "/home/ann/roots/a", 0, 0o600).await;
+        admin.setxattr_at(file, "user.a", SECRET, XattrMode::Any).await.unwrap();
+        self.plant_secret(admin, "/home/ann/roots").await;
+        self.send(&query(Query::Lookup { parent, name: name("a") })).await.unwrap();
+        self.guarded.extend([parent, file]);
+        self.dirs.extend([parent; 2]);
+        self.files.extend([file; 3]);
+    }
+
+    /// Takes the directory `leaves` from the key, and returns its new path.
+    async fn take_away(&mut self, admin: &Client, number: usize) -> String {
+        let path = format!("{}/left-{number}", if self.uid == 0 { "" } else { "/home/ann" });
+        admin.rename("/home/ann/leaves", &path, RenameMode::Replace).await.unwrap();
+        if self.uid != 0 {
+            give(admin, &path, 0, 0o700).await;
+            self.guarded.insert(admin.stat(&path).await.unwrap().inode);
+        }
+        path
+    }
+
+    /// Takes a new directory, and goes on when the key has lost it.
     async fn round(&mut self, admin: &Client, judge: &Caller, way: [InodeId; 3], number: usize) {
         let reserved = self.take(Vec::new()).await;
         self.change(Update::CloseSession).await.unwrap();
@@ -324,21 +362,30 @@ impl Ann {
         for path in ["/home/ann/leaves/deep".to_owned(), format!("/home/ann/stays-{number}")] {
             let parent = admin.mkdir_all(&path, 0o755).await.unwrap().inode;
             let file = put(admin, &format!("{path}/a"), "open").await;
+            give(admin, &path, self.uid, 0o755).await;
+            give(admin, &format!("{path}/a"), self.uid, 0o644).await;
+            if self.uid != 0 && self.dice.random() {
+                admin.setxattr_at(file, "trusted.a", SECRET, XattrMode::Any).await.unwrap();
+            }
             self.send(&query(Query::Lookup { parent, name: name("a") })).await.unwrap();
             self.dirs.extend([parent; 2]);
             self.files.extend([file; 2]);
         }
         for has_left in [false, true] {
             if has_left {
-                admin
-                    .rename("/home/ann/leaves", format!("/left-{number}"), RenameMode::Replace)
-                    .await
-                    .unwrap();
-                self.plant_secret(admin, &format!("/left-{number}/deep")).await;
+                let path = self.take_away(admin, number).await;
+                self.plant_secret(admin, &format!("{path}/deep")).await;
             }
             let before = self.picture(judge, way).await;
             self.act(reserved).await;
             assert_eq!(self.picture(judge, way).await, before);
+            let stays = admin.stat(format!("/home/ann/stays-{number}")).await.unwrap().inode;
+            for made in admin.page_with_attrs(stays, Cookie(0), 999).await.unwrap().0 {
+                assert!(
+                    made.seen.attr.uid == self.uid || self.guarded.contains(&made.seen.attr.inode),
+                    "{made:?}"
+                );
+            }
         }
     }
 }
@@ -361,16 +408,31 @@ async fn confirm_recalls(server: Caller, never_inside: BTreeSet<InodeId>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_requests_of_a_bound_key_stay_in_its_directory() {
+    Box::pin(send_random_requests(KeyUsers::Any)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn random_requests_of_a_key_for_users_get_none_of_the_rights_of_root() {
+    for users in [KeyUsers::SquashRoot, KeyUsers::Only { uid: 1000, gid: 1000 }] {
+        Box::pin(send_random_requests(users)).await;
+    }
+}
+
+async fn send_random_requests(users: KeyUsers) {
     let (keyed, admin) = Keyed::start(3, 1).await;
     let mkdir = async |path| admin.mkdir(path, 0o755).await.unwrap().inode;
     let way = [ROOT_INODE, mkdir("/home").await, mkdir("/home/ann").await];
     let (bob, large) = (mkdir("/home/bob").await, put(&admin, "/home/bob/a", &SECRET.repeat(2000)).await);
-    let (own, servers) =
-        (key_for("/home/ann"), [keyed.cluster.leader().await, keyed.cluster.follower().await]);
+    let (own, servers) = (
+        KeyInfo { users, ..key_for("/home/ann") },
+        [keyed.cluster.leader().await, keyed.cluster.follower().await],
+    );
     let judge = Caller::new(&keyed, servers[0], &key(KeyRole::Admin), Role::Client);
     let mut ann = Ann {
         dice: StdRng::seed_from_u64(pohmelfs_kit::seed()),
         servers: servers.map(|server| Caller::new(&keyed, server, &own, Role::Client)),
+        uid: users.map(&Cred::root()).uid,
+        guarded: BTreeSet::new(),
         holder: HOLDER,
         session: SessionId(0),
         ended: SessionId(0),
@@ -388,12 +450,17 @@ async fn random_requests_of_a_bound_key_stay_in_its_directory() {
     for dir in ["", "/home", "/home/bob"] {
         ann.plant_secret(&admin, dir).await;
     }
+    give(&admin, "/home/ann", ann.uid, 0o755).await;
+    if users != KeyUsers::Any {
+        ann.plant_guarded(&admin).await;
+    }
+    let (dir_count, file_count) = (ann.dirs.len(), ann.files.len());
     let rounds = async {
         ann.open_session().await;
         for number in 0..pohmelfs_kit::rounds(3) {
             ann.round(&admin, &judge, way, number).await;
-            ann.dirs.truncate(4);
-            ann.files.truncate(3);
+            ann.dirs.truncate(dir_count);
+            ann.files.truncate(file_count);
             // This would recall a lease on the directory.
             put(&admin, &format!("/home/bob/{number}"), SECRET).await;
         }

@@ -1,14 +1,14 @@
-//! Caches and write-back with a key that is bound to a directory (decision 0060).
+//! Caches and write-back with a confined key (decisions 0060 and 0079).
 
 use pohmelfs::client::Reader;
 use pohmelfs::types::*;
 use pohmelfs::wire::Role;
-use pohmelfs::wire::message::{MetaReply, MetaRequest, RecordsRequest};
-use pohmelfs::wire::rights::{Denial, RightsRequest};
+use pohmelfs::wire::message::{MetaReply, MetaRequest};
+use pohmelfs::wire::rights::RightsRequest;
 use pohmelfs::{Client, OpenOptions};
 use pohmelfs_kit::keyed::{Keyed, key_for};
 
-use super::caller::{Caller, assert_denied, query, update};
+use super::caller::{Caller, update};
 
 fn contents(number: u8) -> Vec<u8> {
     (number..=250).cycle().take(4100 + 311 * usize::from(number)).collect()
@@ -73,25 +73,13 @@ async fn only_its_own_key_continues_an_ended_delegation() {
     }
 }
 
-/// Records show contents and attributes whatever the permissions say.
+/// The cluster's default would make changes less durable than the users of such a key expect.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_key_that_is_bound_to_users_gets_neither_records_nor_delegations() {
-    let (keyed, admin) = Keyed::start(1, 1).await;
-    let inode = admin.mkdir("/ann", 0o777).await.unwrap().inode;
-    for users in [KeyUsers::SquashRoot, KeyUsers::Only { uid: 1000, gid: 1000 }] {
-        let key = KeyInfo { users, ..key_for("/ann") };
-        let (client, caller) = (keyed.client(&key).await, Caller::new(&keyed, 0, &key, Role::Client));
-        assert!(!client.start_write_back());
-        caller.meta(&query(Query::GetAttr { inode }), &[]).await.unwrap();
-        let (holder, cred, query) = (Default::default(), Cred::root(), Query::GetAttr { inode });
-        let take = Update::Owner(OwnerUpdate::Take {
-            grant: OwnerUpdate::CHECKED_MIN,
-            inodes: vec![inode],
-            id_count: 0,
-        });
-        let records = MetaRequest::Records(RecordsRequest { holder, cred, query, epoch: Epoch(0) });
-        for request in [records, update(client.session_id().unwrap(), take)] {
-            assert_denied(caller.meta(&request, &[]).await, Denial::Forbidden);
-        }
+async fn a_key_that_is_bound_to_users_writes_back_only_on_request() {
+    let (keyed, _admin) = Keyed::start(1, 1).await;
+    for users in [KeyUsers::Any, KeyUsers::SquashRoot, KeyUsers::Only { uid: 1000, gid: 1000 }] {
+        let client = keyed.client(&KeyInfo { users, ..key_for("/ann") }).await;
+        assert_eq!(client.cluster_writes_back().await.unwrap(), users == KeyUsers::Any);
+        assert!(client.start_write_back());
     }
 }
