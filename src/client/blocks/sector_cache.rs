@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 
@@ -26,9 +27,11 @@ type Key = (BlockId, Checksum, u32, u32);
 
 /// In place of a unit: the entry has no bytes, and only says that a scan has passed.
 const PASSED: u32 = 0;
-/// In place of a unit: the entry has only the last bytes of a page. A confined key reads no byte beside a
-/// file, and files begin anywhere in a block. The first bytes of a page are simply a short page.
-const PAGE_END: u32 = 1;
+/// In place of a unit: the entry has parts of a page, each after its offset in the block and its length. A
+/// confined key reads no byte beside a file, and a page may have many files.
+const PAGE_PARTS: u32 = 1;
+/// Parts may overlap, so the oldest ones go when their entry grows longer than this.
+const PAGE_PARTS_LEN_MAX: usize = 2 * PAGE_LEN as usize;
 
 /// When fetched bytes enter the cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +46,17 @@ const fn key(block: &BlockRef, unit: u32, index: u32) -> Key {
     (block.id, block.checksum, unit, index)
 }
 
+/// The offsets and bytes in an entry of [`PAGE_PARTS`].
+fn parts(mut entry: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
+    std::iter::from_fn(move || {
+        let (from, rest) = entry.split_first_chunk()?;
+        let (len, rest) = rest.split_first_chunk()?;
+        let (part, rest) = rest.split_at_checked(u16::from_le_bytes(*len).into())?;
+        entry = rest;
+        Some((u32::from_le_bytes(*from), part))
+    })
+}
+
 #[derive(Clone, Debug)]
 struct ByLength;
 
@@ -55,6 +69,8 @@ impl Weighter<Key, Bytes> for ByLength {
 /// Sectors and pages of blocks.
 pub(crate) struct SectorCache {
     kept: Cache<Key, Bytes, ByLength>,
+    /// Held while an entry of parts is replaced: the files of a page are fetched at the same time.
+    adding: Mutex<()>,
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -74,7 +90,7 @@ impl SectorCache {
             .build()
             .expect("both capacities are given");
         let kept = Cache::with_options(options, ByLength, Default::default(), DefaultLifecycle::default());
-        Self { kept, hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
+        Self { kept, adding: Mutex::default(), hits: AtomicU64::new(0), misses: AtomicU64::new(0) }
     }
 
     pub(crate) fn capacity(&self) -> u64 {
@@ -94,17 +110,24 @@ impl SectorCache {
         used_unit: Option<u32>,
     ) -> (Option<Bytes>, u32) {
         let Range { start, end } = range;
-        for kind in [BLOCK_LEN_MAX, SECTOR_LEN, PAGE_LEN, PAGE_END] {
+        for kind in [BLOCK_LEN_MAX, SECTOR_LEN, PAGE_LEN, PAGE_PARTS] {
             let unit = kind.max(PAGE_LEN);
             let key = key(block, kind, start / unit);
             let entry = if used_unit.is_some() { self.kept.get(&key) } else { self.kept.peek(&key) };
             let Some(bytes) = entry else { continue };
             let len = (unit - start % unit).min(end - start);
-            let lacking = if kind == PAGE_END { unit as usize - bytes.len() } else { 0 };
-            let skip = ((start % unit) as usize).checked_sub(lacking);
-            if let Some(skip) = skip.filter(|skip| bytes.len() >= skip + len as usize) {
+            let cut = |(from, part): (u32, &[u8])| {
+                let skip = start.checked_sub(from)? as usize;
+                part.get(skip..skip + len as usize).map(|wanted| bytes.slice_ref(wanted))
+            };
+            let found = if kind == PAGE_PARTS {
+                parts(&bytes).find_map(cut)
+            } else {
+                cut((start - start % unit, &bytes))
+            };
+            if found.is_some() {
                 self.hits.fetch_add(used_unit.map_or(0, |unit| len.div_ceil(unit).into()), Ordering::Relaxed);
-                return (Some(bytes.slice(skip..skip + len as usize)), start + len);
+                return (found, start + len);
             }
         }
         if self.kept.is_empty() {
@@ -165,13 +188,33 @@ impl SectorCache {
             self.kept.insert(key(block, unit, at / unit), Bytes::copy_from_slice(part));
             at += unit;
         }
-        let head = bytes.get(..(from.next_multiple_of(PAGE_LEN) - from) as usize);
-        for (kind, at, part) in [(PAGE_END, from, head), (PAGE_LEN, at, bytes.get((at - from) as usize..))] {
-            let (key, part) = (key(block, kind, at / PAGE_LEN), part.unwrap_or_default());
-            if !part.is_empty() && self.kept.peek(&key).is_none_or(|known| known.len() < part.len()) {
-                self.kept.insert(key, Bytes::copy_from_slice(part));
+        let head_len = (from.next_multiple_of(PAGE_LEN) - from) as usize;
+        self.add_part(block, from, bytes.get(..head_len).unwrap_or(bytes));
+        // The first bytes of a page are simply a short page.
+        let (key, tail) =
+            (key(block, PAGE_LEN, at / PAGE_LEN), bytes.get((at - from) as usize..).unwrap_or_default());
+        if tail.len() > self.kept.peek(&key).map_or(0, |known| known.len()) {
+            self.kept.insert(key, Bytes::copy_from_slice(tail));
+        }
+    }
+
+    /// Adds bytes that lie within one page.
+    fn add_part(&self, block: &BlockRef, from: u32, bytes: &[u8]) {
+        if bytes.is_empty() {
+            return;
+        }
+        let _turn = self.adding.lock();
+        let key = key(block, PAGE_PARTS, from / PAGE_LEN);
+        let (known, mut all) = (self.kept.peek(&key).unwrap_or_default(), Vec::new());
+        let adds = |(at, part): &(u32, &[u8])| *at < from || (at - from) as usize + part.len() > bytes.len();
+        for (at, part) in std::iter::once((from, bytes)).chain(parts(&known).filter(adds)) {
+            if let Ok(len) = u16::try_from(part.len())
+                && all.len() + part.len() <= PAGE_PARTS_LEN_MAX
+            {
+                all.extend([&at.to_le_bytes()[..], &len.to_le_bytes(), part].concat());
             }
         }
+        self.kept.insert(key, all.into_boxed_slice().into());
     }
 
     /// Bytes in the cache, reads that it served, and reads that it could not serve.
@@ -192,6 +235,19 @@ mod tests {
             group: GroupId(1),
             len: BLOCK_LEN_MAX,
             checksum: Checksum(0),
+        }
+    }
+
+    #[test]
+    fn packed_files_that_come_one_by_one_are_all_kept_and_the_bytes_between_them_are_not() {
+        let (cache, pack) = (SectorCache::new(32 << 20), Bytes::from_iter((0..=250).cycle().take(20_000)));
+        let files = || (0..60_u32).map(|index| index * 37 % 60 * 301);
+        let bytes = |from: u32, to: u32| pack.slice(from as usize..to as usize);
+        files().for_each(|from| cache.put(&block(1), from, &bytes(from, from + 300), Keep::Always));
+        for from in files() {
+            assert!(cache.has(&block(1), from, 300) && !cache.has(&block(1), from + 300, 1), "{from}");
+            let (found, end) = cache.first(&block(1), from + 7..from + 290, None);
+            assert_eq!(found, Some(bytes(from + 7, end)));
         }
     }
 
