@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 
-use futures::future::try_join_all;
+use futures::future::{try_join, try_join_all};
 
 use super::changes::{Changes, CommonInode};
 use super::frozen::{Frozen, QUERIES_IN_FLIGHT};
 use super::plan::Plan;
-use super::step::{Attributes, Names, relative};
+use super::step::{Action, Attributes, Names, relative};
 use super::walk::{Visit, Walk};
 use crate::ClientError;
 use crate::types::objects::UPLOADS;
-use crate::types::{Attr, FileKind, InodeId, Seen};
+use crate::types::{Attr, Extent, FileKind, INLINE_LEN_MAX, InodeId, Seen};
 
 /// One difference between two snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,10 +148,34 @@ async fn is_modified(old: &Frozen, new: &Frozen, pair: &CommonInode) -> Result<b
     let (plan, mut next) = (Plan::new(Some(old.clone()), new.clone()), Some(0));
     while let Some(from) = next {
         let (actions, later) = plan.window(Some(was), is, from).await?;
-        if !actions.is_empty() {
-            return Ok(true);
+        for (action, extents) in actions {
+            if !matches!(action, Action::Write(_)) || !are_repacked(old, new, pair, extents).await? {
+                return Ok(true);
+            }
         }
         next = later;
     }
     Ok(false)
+}
+
+/// True if packing has only moved the bytes of these extents of the new file.
+async fn are_repacked(
+    old: &Frozen,
+    new: &Frozen,
+    pair: &CommonInode,
+    extents: Vec<Extent>,
+) -> Result<bool, ClientError> {
+    let (was, is) = (pair.old.attr.inode, pair.new.attr.inode);
+    if extents.iter().any(|extent| extent.end() > INLINE_LEN_MAX as u64) {
+        return Ok(false);
+    }
+    for extent in extents {
+        let (before, _) = old.extents(was, extent.offset..extent.end(), extent.end()).await?;
+        match Box::pin(try_join(old.read_extents(was, &before), new.read_extents(is, &[extent]))).await {
+            Ok((before, now)) if before.concat() == now.concat() => {}
+            Ok(_) | Err(ClientError::BlockLost { .. }) => return Ok(false),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(true)
 }

@@ -15,7 +15,7 @@ use super::ranges;
 use super::step::{Action, Names, Step, relative};
 use crate::error::At;
 use crate::types::objects::Notes;
-use crate::types::{Attr, Extent, ExtentSource, FileKind, FsError, InodeId, Seen};
+use crate::types::{Attr, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, Seen};
 use crate::{ClientError, runtime};
 
 /// Files are compared in windows of this length, which bounds the extents in memory.
@@ -35,6 +35,8 @@ pub(super) struct Plan {
     pub(super) new: Frozen,
     /// Most bytes of one write.
     pub(super) write_len_max: u64,
+    /// The steps carry their bytes. Otherwise they share the blocks of the snapshot.
+    pub(super) is_stream: bool,
     /// The steps are only those for the inodes of both trees, at their old paths.
     pub(super) only_kept: bool,
     /// A file that the caller may not read is a gap, and no error.
@@ -56,7 +58,7 @@ type Part = (Vec<(Step, Written)>, Option<Rest>);
 
 impl Plan {
     pub(super) const fn new(old: Option<Frozen>, new: Frozen) -> Self {
-        Self { old, new, write_len_max: u64::MAX, only_kept: false, allows_gaps: false }
+        Self { old, new, write_len_max: u64::MAX, is_stream: false, only_kept: false, allows_gaps: false }
     }
 
     /// The steps. A task of their own plans them, so that no query times out behind a slow consumer.
@@ -125,7 +127,7 @@ impl Plan {
         if rest.from == 0 && rest.old.is_none() && kind != FileKind::Dir {
             let content = match kind {
                 FileKind::Symlink => self.new.read_link(inode).await?,
-                _ => take_inline(&mut actions).unwrap_or_default(),
+                _ => self.take_content(inode, &mut actions).await?,
             };
             actions.insert(0, (Action::Make { kind, rdev, content }, Vec::new()));
         }
@@ -143,6 +145,33 @@ impl Plan {
         }
         let step = |(action, extents)| (Step { path: rest.path.clone(), action }, Some((inode, extents)));
         Ok((actions.into_iter().map(step).collect(), next.map(|from| Rest { from, ..rest })))
+    }
+
+    /// Takes the only write of a small file, whose bytes can be part of the step that makes the file. A
+    /// stream is thus the same before and after the file is packed, and can be resumed.
+    async fn take_content(
+        &self,
+        file: InodeId,
+        actions: &mut Vec<(Action, Vec<Extent>)>,
+    ) -> Result<Bytes, ClientError> {
+        let [(Action::Write(ranges), extents)] = &actions[..] else { return Ok(Bytes::new()) };
+        let content = match (&ranges[..], &extents[..]) {
+            (_, [Extent { offset: 0, source: ExtentSource::Inline(bytes), .. }]) => bytes.clone(),
+            ([range], _) if self.is_stream && range.start == 0 && range.end <= INLINE_LEN_MAX as u64 => {
+                match Box::pin(self.new.read_extents(file, extents)).await {
+                    // The write fails likewise, and becomes a gap.
+                    Err(ClientError::BlockLost { .. } | ClientError::Fs(FsError::Denied))
+                        if self.allows_gaps =>
+                    {
+                        return Ok(Bytes::new());
+                    }
+                    read => read?.concat().into(),
+                }
+            }
+            _ => return Ok(Bytes::new()),
+        };
+        actions.clear();
+        Ok(content)
     }
 
     /// An empty note for each one that the inode has lost, and then all that it has.
@@ -175,13 +204,4 @@ impl Plan {
         let next = (next < u64::MAX).then_some(next - next % WINDOW_LEN);
         Ok((ranges::actions(&sides[0], &sides[1], self.write_len_max), next))
     }
-}
-
-/// Takes the only write of a small file, whose bytes can be part of the step that makes the file.
-fn take_inline(actions: &mut Vec<(Action, Vec<Extent>)>) -> Option<Bytes> {
-    let [(_, extents)] = &actions[..] else { return None };
-    let [Extent { offset: 0, source: ExtentSource::Inline(bytes), .. }] = &extents[..] else { return None };
-    let bytes = bytes.clone();
-    actions.clear();
-    Some(bytes)
 }

@@ -152,7 +152,8 @@ impl Sending {
     async fn new(plan: Plan, resume: &Resumption, in_use: Vec<InUse>) -> Result<Self, ClientError> {
         let base = plan.old.as_ref().map(|old| old.origin().clone());
         let mut header = Header::new(plan.new.origin().clone(), base);
-        let (mut steps, mut at) = (Steps::new(Plan { write_len_max: DATA_LEN_MAX, ..plan })?, header.start);
+        let (mut steps, mut at) =
+            (Steps::new(Plan { write_len_max: DATA_LEN_MAX, is_stream: true, ..plan })?, header.start);
         if resume.position.stream == at.stream {
             while at.step_count < resume.position.step_count
                 && let Some((mut step, written)) = steps.next(true).await?
