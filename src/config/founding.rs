@@ -13,6 +13,8 @@ use super::{ConfigError, units};
 pub struct Founding {
     /// For how long the trash of the root directory keeps what is removed.
     pub trash: Option<Duration>,
+    /// The age at which small files are packed into blocks.
+    pub pack_after: Option<Duration>,
     /// A data server with empty directories adds this to its id for as long as that id belongs to a removed
     /// server.
     pub node_step: Option<NonZeroU64>,
@@ -37,16 +39,20 @@ impl Founding {
                 founding.node_step = Some(step.ok_or_else(wrong)?);
                 continue;
             }
-            if key != "trash" {
-                return Err(ConfigError::Read(format!(
-                    "[{FOUNDING}] has no key `{key}`: its keys are `trash` and `node_step`"
-                )));
-            }
-            let wrong = || {
-                ConfigError::Read(format!("[{FOUNDING}] trash must be a time with its unit, such as \"1d\""))
+            let time = match key.as_str() {
+                "trash" => &mut founding.trash,
+                "pack_after" => &mut founding.pack_after,
+                _ => {
+                    return Err(ConfigError::Read(format!(
+                        "[{FOUNDING}] has no key `{key}`: its keys are `trash`, `pack_after` and `node_step`"
+                    )));
+                }
             };
-            units::warn_if_ambiguous("founding.trash", value.as_str().unwrap_or_default());
-            founding.trash = Some(value.as_str().and_then(units::period).ok_or_else(wrong)?);
+            let wrong = || {
+                ConfigError::Read(format!("[{FOUNDING}] {key} must be a time with its unit, such as \"1d\""))
+            };
+            units::warn_if_ambiguous(&format!("founding.{key}"), value.as_str().unwrap_or_default());
+            *time = Some(value.as_str().and_then(units::period).ok_or_else(wrong)?);
         }
         Ok(founding)
     }
@@ -54,9 +60,13 @@ impl Founding {
     /// The text of the table; empty if it sets nothing.
     #[must_use]
     pub fn to_toml(self) -> String {
-        let trash = self.trash.map(|keep| format!("trash = \"{}\"\n", units::period_text(keep)));
-        let keys: String =
-            trash.into_iter().chain(self.node_step.map(|step| format!("node_step = {step}\n"))).collect();
+        let times = [("trash", self.trash), ("pack_after", self.pack_after)]
+            .map(|(key, time)| Some(format!("{key} = \"{}\"\n", units::period_text(time?))));
+        let keys: String = times
+            .into_iter()
+            .flatten()
+            .chain(self.node_step.map(|step| format!("node_step = {step}\n")))
+            .collect();
         if keys.is_empty() { keys } else { format!("\n[{FOUNDING}]\n{keys}") }
     }
 }

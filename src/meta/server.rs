@@ -213,11 +213,13 @@ impl MetaServer {
     #[doc(hidden)]
     #[must_use]
     pub fn with_founding(self, founding: crate::config::Founding) -> Self {
-        if let Some(keep) = founding.trash {
-            self.service
-                .keeper
-                .first_trash
-                .get_or_init(|| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
+        let keeper = &self.service.keeper;
+        for (first, time) in
+            [(&keeper.first_trash, founding.trash), (&keeper.first_packing, founding.pack_after)]
+        {
+            if let Some(time) = time {
+                first.get_or_init(|| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+            }
         }
         self
     }

@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::pending::PendingStep;
 use crate::types::{Claim, InodeId, LogIndex, NodeId, RewriteStep, UpdateResult};
 
 /// Maximum number of ranges in one message.
@@ -93,6 +94,8 @@ pub(crate) enum RewriteRequest {
     Commit(RewriteStep),
     /// Asks holders to release files.
     Recall(Vec<Claim>),
+    /// Commits the rewriter's progress.
+    Record(PendingStep),
 }
 
 /// The answer to a [`RewriteRequest`].
@@ -133,6 +136,7 @@ mod tests {
         all.extend(of("Leases", [Leases { client: 5, range, inodes }]));
         all.extend(of("Assigned", [Assigned { has_job: true, result: None, index }]));
         all.extend(of("Division", [Division::MakeRoom]));
+        all.extend(of("RewriteRequest", [RewriteRequest::Record(PendingStep::CrawlBegins)]));
         // The names of the frozen samples.
         for (name, _) in &mut all {
             *name = name.replace("Lent::Subleased", "Lent").replace("::Sublease", "::Borrow");

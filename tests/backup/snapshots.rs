@@ -1,5 +1,5 @@
-//! A snapshot keeps its bytes through erasure coding, an overwrite, and the restore of a dump. The trash and
-//! the quotas survive that restore too.
+//! A snapshot keeps its bytes through erasure coding, an overwrite, and the restore of a dump. The trash,
+//! the quotas and packs survive that restore too.
 
 use pohmelfs_kit::{Cluster, Shape, content_of, until};
 use serde_json::Value;
@@ -28,6 +28,13 @@ async fn a_snapshot_shares_coded_blocks_and_survives_a_restore() {
     run(&cluster, &["quota", "set", "/", "--inodes", "99"]).unwrap();
     client.write("/removed", content_of("removed", 9_000)).await.unwrap();
     client.unlink("/removed").await.unwrap();
+    client.write("/small", content_of("small", 900)).await.unwrap();
+    run(&cluster, &["policy", "set", "--pack-after", "0"]).unwrap();
+    until("a pack", async || match run(&cluster, &["locate", "/small"])? {
+        place if place.contains("inline") => Err(place),
+        _ => Ok(()),
+    })
+    .await;
     let quotas = client.quotas().await.unwrap();
     client.close().await;
 
@@ -38,6 +45,8 @@ async fn a_snapshot_shares_coded_blocks_and_survives_a_restore() {
     cluster.ready().await;
     let client = cluster.client().await;
     assert_eq!(client.quotas().await.unwrap(), quotas);
+    assert!(client.read("/small").await.unwrap() == content_of("small", 900));
+    assert!(run(&cluster, &["policy", "get", "--json"]).unwrap().contains(r#""pack_after_ms":0"#));
     run(&cluster, &["trash", "restore", "/removed"]).unwrap();
     assert!(client.read("/removed").await.unwrap() == content_of("removed", 9_000));
     run(&cluster, &["fs", "clone", "/d@s", "/then"]).unwrap();

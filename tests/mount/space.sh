@@ -210,6 +210,7 @@ bad_input() {
     fails 'trash is off' p trash restore /q/never
     for _ in 1 2; do p init --hosts localhost --no-keys --trash 24h >/dev/null; done
     says 'trash = "1d"' cat localhost.toml
+    says 'pack_after = "10min"' cat localhost.toml
     sed -i 's/^trash = "1d"/trash = "1M"/' localhost.toml
     says 'minutes or months' p config check localhost.toml
     sed -i 's/"1M"/1/' localhost.toml

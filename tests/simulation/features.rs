@@ -71,6 +71,8 @@ pub enum Feature {
     NewDisk,
     /// The tables of leases, leased records and delegated records are so small that they evict all the time.
     TinyCaches,
+    /// Small files are packed as soon as they are written (`packs`).
+    Packs,
 }
 
 use Feature::*;
@@ -105,13 +107,14 @@ const CHANCES: &[(Feature, f64)] = &[
     (LateReturn, 0.6),
     (NewDisk, 0.3),
     (TinyCaches, 0.3),
+    (Packs, 0.4),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload
 /// beside them. They need [`Delegations`].
 const UNRECORDED: [Feature; 5] = [Quotas, Snapshots, Objects, Copies, Mirror];
 /// These need a format level that the older server does not know.
-const NEWER: [Feature; 7] = [Tiers, Newcomers, Keys, Delegations, Rewrites, Moves, Sharers];
+const NEWER: [Feature; 8] = [Packs, Tiers, Newcomers, Keys, Delegations, Rewrites, Moves, Sharers];
 
 #[derive(Clone, Debug, Default)]
 pub struct Features(BTreeSet<Feature>);

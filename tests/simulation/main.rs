@@ -32,6 +32,7 @@ mod members;
 mod mirror;
 mod moves;
 mod new_disks;
+mod packs;
 mod progress;
 mod read_stories;
 mod rewrites;

@@ -456,7 +456,8 @@ impl Running {
             let (network, host) = (self.cluster.network.clone(), self.cluster.hosts.len());
             begin_if!(true, "cut-off holder", move || delegation_outage::run(network.clone(), host));
         }
-        let work = work.clone();
+        let (work, small) = (work.clone(), work.clone());
+        begin_if!(plan.has(Packs), "packs", move || super::packs::run(small.clone(), FAULTS_UNTIL));
         begin_if!(plan.has(LargeFiles), "large files", move || large_files::run(work.clone(), FAULTS_UNTIL));
         let (servers, span) = (meta_addresses, FAULTS_UNTIL);
         begin_if!(plan.has(Tiers), "tiers", move || super::tiers::change_tiers(span));

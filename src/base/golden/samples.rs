@@ -380,6 +380,7 @@ pub(super) fn ops() -> Vec<Op> {
     all.extend(super::tiers::steps().map(Op::Tiers));
     all.push(Op::LimitRate(Some(1 << 20)));
     all.extend(super::machines::steps().map(Op::Machines));
+    all.extend(super::background::steps().map(Op::Pending));
     all
 }
 

@@ -25,7 +25,8 @@ const SKEW_MAX: i64 = 60 * Timestamp::NANOS;
 /// When the view cannot be read: the node must stop.
 pub fn apply(txn: &mut Txn<'_>, command: &Command) -> Result<Reply, ViewError> {
     txn.events.ways.clear();
-    for_caller(snapshots::saving(txn, &command.op, &|txn| decide(txn, command)))
+    let saved = |txn: &mut Txn<'_>| snapshots::saving(txn, &command.op, &|txn| decide(txn, command));
+    for_caller(super::rewrite::following(txn, command, &saved))
 }
 
 fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
@@ -102,6 +103,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Restore(step) => restore::steps::restore(txn, at, step),
         Op::Backup(step) => ops::backup::backup(txn, at, step),
         Op::Rewrite(step) => ops::rewrite::rewrite(txn, at, step),
+        Op::Pending(step) => super::pending::step(txn, at, step),
         Op::Upkeep(step) => ops::recovery::recovery(txn, at, step),
         Op::EndClaims(claims) => ops::claim::end(txn, claims),
         &Op::LimitRate(limit) => super::rate_limit::set(txn, limit),

@@ -115,6 +115,9 @@ pub enum Op {
     /// A change of the shared settings, of maintenance, or of the reserved ids.
     #[doc(hidden)]
     Machines(crate::types::machines::MachineStep),
+    /// Sets the policy of packing, or records the rewriter's progress.
+    #[doc(hidden)]
+    Pending(crate::types::pending::PendingStep),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -169,6 +172,7 @@ impl Op {
             Self::Restore(RestoreStep::Part { records, .. }) => (Level(2), records.len()),
             Self::Restore(RestoreStep::Begin { .. } | RestoreStep::End { .. }) => (Level(2), 0),
             Self::Tiers(_) => (Level::TIERS, 0),
+            Self::Pending(_) => (Level::PACKS, 0),
             Self::Upkeep(_) => (Level::UPKEEP, 0),
             Self::LimitRate(_) => (Level::AUTO_RATE, 0),
             Self::EndClaims(claims) => (Level::CLAIMS, size_of_val(claims.as_slice())),

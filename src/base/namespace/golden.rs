@@ -20,6 +20,7 @@ use super::store::records::tests::sample_inode;
 use super::store::records::*;
 use super::{BlockUse, Op, View, acl, block_refs};
 use crate::golden::{self, Sample};
+use crate::types::pending::{CrawlSchedule, Dirty};
 use crate::types::*;
 
 fn of<T: Record + PartialEq + std::fmt::Debug>(what: &str, record: &T) -> Sample {
@@ -110,6 +111,17 @@ fn samples() -> Vec<Sample> {
         of("", &golden::policies::BLOCK),
         of("", &super::ops::rewrite::CloneCount(300)),
         of("", &dumps),
+        of("", &super::pending::Packing { is_chosen: true, after_ms: Some(300), unqueued: Some(2) }),
+        of("", &super::pending::Pack(300)),
+        of(
+            "",
+            &super::pending::Crawls {
+                has_new_policy: true,
+                is_thinned: false,
+                schedule: CrawlSchedule::OWED,
+            },
+        ),
+        of("", &Dirty { due: Timestamp(1), visited: Timestamp(2), fresh: 3, older: 1 << 100 }),
         of("", &super::retained::RetainedAt(Timestamp(9))),
         of("", &backups),
     ];

@@ -41,6 +41,8 @@ mod object_queries;
 mod objects;
 mod ops;
 mod partial;
+#[doc(hidden)]
+pub mod pending;
 mod policies;
 mod query;
 mod rate_limit;

@@ -16,7 +16,7 @@ use super::lookup::inode_of;
 use super::store::keys;
 use super::store::records::{Inode, Record, Superblock, read, records};
 use super::store::view::{corrupt, scan};
-use super::{View, ViewError};
+use super::{Txn, View, ViewError};
 use crate::types::{
     Erasure, InodeId, Layout, Policy, PolicyOf, ROOT_INODE, StorageClass, StoragePolicy, StoragePolicyOf,
 };
@@ -57,7 +57,7 @@ pub(super) fn own(view: &dyn View, dir: InodeId) -> Result<StoragePolicy, ViewEr
 
 /// The policy that applies in `dir`. `parent_of` gives a directory's parent and the directory's own policy.
 /// Returns `None` if the chain of parents does not reach the root.
-pub(super) fn walk_up(
+fn walk_up(
     mut dir: InodeId,
     mut parent_of: impl FnMut(InodeId) -> Result<Option<(InodeId, StoragePolicy)>, ViewError>,
 ) -> Result<Option<StoragePolicy>, ViewError> {
@@ -71,6 +71,14 @@ pub(super) fn walk_up(
         dir = parent;
     }
     Err(corrupt(format!("directory {dir} is not below the root")))
+}
+
+/// The policy that applies in `dir` at this point of a run.
+pub(super) fn of_dir_in(txn: &mut Txn<'_>, dir: InodeId) -> Result<Option<StoragePolicy>, ViewError> {
+    walk_up(dir, |dir| {
+        let own = own(&txn.records, dir)?;
+        Ok(txn.any_inode(dir)?.map(|inode| (inode.parent, own)))
+    })
 }
 
 /// How many of its servers a block of `class` can lose and still be read.

@@ -34,6 +34,8 @@ pub mod objects;
 mod params;
 #[doc(hidden)]
 pub mod past;
+#[doc(hidden)]
+pub mod pending;
 mod policy;
 mod records;
 mod recovery;

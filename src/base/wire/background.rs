@@ -1,9 +1,10 @@
-//! Messages about the background work of data servers: summaries of blocks, and the rate (decision 0067).
+//! Messages about background work: summaries of blocks, the rate (decision 0067), and packing.
 //!
 //! Holds: new variants go to the end; every request may be sent twice.
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::pending::PackingStatus;
 use crate::types::summary::{IdRange, Summary};
 use crate::types::{BlockId, NodeId};
 
@@ -16,6 +17,10 @@ pub enum BackgroundRequest {
     IsRateAuto,
     /// Ends an operator's limit of the rate. Answered by `MetaReply::Ordered`, from the leader.
     SetRateAuto,
+    /// When are small files packed?
+    Packing,
+    /// Sets the age in milliseconds at which they are. Answered like `SetRateAuto`.
+    SetPacking(Option<u64>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +28,7 @@ pub enum BackgroundReply {
     /// At least one part. The parts follow each other from the start of the range, and may end before it.
     Summaries(Vec<RangeSummary>),
     IsRateAuto(bool),
+    Packing(PackingStatus),
 }
 
 /// A part of a range of ids.

@@ -72,6 +72,7 @@ impl Need {
             | MetaRequest::FilesFree
             | MetaRequest::Policy(_)
             | MetaRequest::TieredPolicy(_)
+            | MetaRequest::Background(BackgroundRequest::Packing)
             | MetaRequest::Peek(_)
             | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
             | MetaRequest::Rights(RightsRequest::Tokens(_) | RightsRequest::Revoked) => Self::Read,
@@ -92,7 +93,9 @@ impl Need {
             MetaRequest::Background(BackgroundRequest::Summaries { .. } | BackgroundRequest::IsRateAuto) => {
                 Self::Server
             }
-            MetaRequest::Background(BackgroundRequest::SetRateAuto) => Self::Admin,
+            MetaRequest::Background(BackgroundRequest::SetRateAuto | BackgroundRequest::SetPacking(_)) => {
+                Self::Admin
+            }
             MetaRequest::Check
             | MetaRequest::Blocks { .. }
             | MetaRequest::Fates { .. }
@@ -299,6 +302,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
         }
         MetaRequest::KeepAlive(_)
         | MetaRequest::Status
+        | MetaRequest::Background(BackgroundRequest::Packing)
         | MetaRequest::Accepted
         | MetaRequest::FilesFree
         | MetaRequest::MakeRoom

@@ -17,11 +17,13 @@ use super::workers::tell;
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
 use crate::placement::{Exposure, exposure};
+use crate::types::pending::PackingStatus;
 use crate::types::{
     CodingTime, Erasure, FileKind, FilesOrder, InodeId, Layout, Level, Policy, PolicyOf, ROOT_INODE,
     StorageClass, StoragePolicy, StoragePolicyOf, Tier, TierOrder, TierRule,
 };
-use crate::wire::message::MetaRequest;
+use crate::wire::background::{BackgroundReply, BackgroundRequest};
+use crate::wire::message::{MetaReply, MetaRequest};
 use crate::wire::recovery::{Order, Ordered};
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -58,6 +60,7 @@ Examples:
     #[command(after_help = "\
 Examples:
   pohmelfs policy set --replicas 3 --write-rule 2
+  pohmelfs policy set --pack-after 10min
   pohmelfs policy set /images --block-size 1MiB
   pohmelfs policy set /projects --tier fast --cold-after 14d
   pohmelfs policy set /archive --erasure 4+2 --cold-after 30d
@@ -108,7 +111,15 @@ struct Values {
     /// Code files while they are written, so that they never have replicas; --cold-after ends this
     #[arg(long, conflicts_with = "cold_after")]
     code_on_write: bool,
+    /// For the whole cluster: move files of up to 4 KiB from the metadata into blocks this long after their
+    /// last modification; or `off`
+    #[arg(long, value_name = "TIME", value_parser = pack_after)]
+    pack_after: Option<PackAfter>,
 }
+
+/// An age in milliseconds, or never.
+#[derive(Clone, Copy, Debug)]
+struct PackAfter(Option<u64>);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
 struct Names {
@@ -160,6 +171,11 @@ fn cold_after(word: &str) -> Result<u64, &'static str> {
         .ok_or("give a time with its unit, such as 12h or 30d")
 }
 
+fn pack_after(word: &str) -> Result<PackAfter, &'static str> {
+    let after_ms = (!word.trim().eq_ignore_ascii_case("off")).then(|| cold_after(word)).transpose();
+    after_ms.map(PackAfter).map_err(|_| "give a time with its unit, such as 10min or 1d; or `off`")
+}
+
 pub(in crate::cli) async fn policy(global: &Global, args: &PolicyArgs) -> Result<ExitCode, Failure> {
     let client = connect(global, ClientOptions::default()).await?;
     let done = Box::pin(run(global, &client, args)).await;
@@ -172,8 +188,13 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
         &args.command;
     let attr = client.stat(path).await?;
     let old = client.tiered_policy(attr.inode).await?;
+    let pack_after =
+        if let PolicyCommand::Set { values, .. } = args.command { values.pack_after } else { None };
     let new = match args.command {
         PolicyCommand::Get { .. } => None,
+        _ if pack_after.is_some() && attr.inode != ROOT_INODE => {
+            return Err(Failure::usage("--pack-after is for the whole cluster: leave out the path"));
+        }
         _ if attr.kind != FileKind::Dir => return Err(no_directory(path)),
         PolicyCommand::Set { values, .. } => Some(with(old, values)?),
         PolicyCommand::Unset { names, .. }
@@ -186,16 +207,22 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
         PolicyCommand::Unset { names, .. } => Some(without(old.own, names)),
     };
     if let Some(new) = new {
-        let ordered =
-            change_all(&mut Operator::of(global)?, attr.inode, client.map().layout, old, new).await?;
-        let told = tell(&ordered, &effect(new.or(old.inherited)), args.json);
+        let operator = &mut Operator::of(global)?;
+        let mut ordered = change_all(operator, attr.inode, client.map().layout, old, new).await?;
+        let mut effect = effect(new.or(old.inherited));
+        if let (Some(age), Ordered::Done | Ordered::Already) = (pack_after, &ordered) {
+            let others = if matches!(ordered, Ordered::Done) { format!("; {effect}") } else { String::new() };
+            effect = effect_of_packing(age) + &others;
+            ordered = change_packing(operator, age, ordered).await?;
+        }
+        let told = tell(&ordered, &effect, args.json);
         if told.is_err() || matches!(ordered, Ordered::Refused(_)) {
             return told;
         }
     }
     let (map, policy) = (client.refresh_map().await?, client.tiered_policy(attr.inode).await?);
     if !(args.json && new.is_some()) {
-        print(&render(policy, map.layout, args.json))?;
+        print(&render(policy, map.layout, packing(client).await?, args.json))?;
     }
     if let Some(Erasure::On { class, .. }) = policy.effective().policy.erasure
         && let Some(Exposure { what, hint }) = exposure(&map, class)
@@ -203,6 +230,39 @@ async fn run(global: &Global, client: &Client, args: &PolicyArgs) -> Result<Exit
         text::complain(&format!("warning: {what}; {hint}"));
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn packing(client: &Client) -> Result<PackingStatus, Failure> {
+    let request = MetaRequest::Background(BackgroundRequest::Packing);
+    match client.request(&request, ClientOptions::default().call_timeout).await {
+        Ok(MetaReply::Background(BackgroundReply::Packing(packing))) => Ok(packing),
+        Ok(other) => Err(Failure::new(format!("unexpected answer {other:?}"))),
+        Err(error) if error.is_unknown_to_servers() => Ok(PackingStatus::default()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Follows the change of the other values, whose result is `first`: packing may need their replicas.
+async fn change_packing(operator: &mut Operator, age: PackAfter, first: Ordered) -> Result<Ordered, Failure> {
+    let second = if operator.look().await?.level < Level::PACKS.0 {
+        needs_level("--pack-after", Level::PACKS)
+    } else {
+        operator.until_judged(&MetaRequest::Background(BackgroundRequest::SetPacking(age.0))).await?
+    };
+    Ok(match (first, second) {
+        (Ordered::Done, Ordered::Refused(reason)) => {
+            Ordered::Refused(format!("{reason}. The other values were changed"))
+        }
+        (first, Ordered::Already) => first,
+        (_, second) => second,
+    })
+}
+
+fn effect_of_packing(age: PackAfter) -> String {
+    match age.0.map(time) {
+        Some(age) => format!("small files move into blocks after {age}, and dumps then lack their contents"),
+        None => "small files stay in the metadata, unless they are packed already".into(),
+    }
 }
 
 /// What a new policy does to the files that exist, and when.
@@ -349,7 +409,7 @@ async fn change(operator: &mut Operator, dir: InodeId, old: Policy, new: Policy)
     }
 }
 
-fn render(of: StoragePolicyOf, cluster: Layout, json: bool) -> String {
+fn render(of: StoragePolicyOf, cluster: Layout, packing: PackingStatus, json: bool) -> String {
     let (policy, demotion_ms) = (of.without_tiers(), of.effective().demotion_ms());
     let tier = Tier::fast_if(of.effective().fast_class(cluster).is_some());
     let Layout { replica_count, durable_min, block_len } = policy.effective().layout(cluster);
@@ -391,6 +451,8 @@ fn render(of: StoragePolicyOf, cluster: Layout, json: bool) -> String {
             "code_on_write": policy.effective().code_on_write().is_some(),
             "tier": tier,
             "tier_cold_after_ms": demotion_ms,
+            "pack_after_ms": packing.after_ms,
+            "pack_pending": packing.is_pending,
             "from": from,
         });
         return all.to_string() + "\n";
@@ -401,7 +463,9 @@ fn render(of: StoragePolicyOf, cluster: Layout, json: bool) -> String {
         ("block size", text::size(block_len.into(), false)),
         ("erasure", in_words),
         ("tier", demotion_ms.map_or_else(|| tier.to_string(), |ms| format!("{tier} for {}", time(ms)))),
+        ("packing", packing.after_ms.map_or_else(|| "off".to_owned(), |ms| format!("after {}", time(ms)))),
     ];
+    let from = from.into_iter().chain(["cluster"]);
     lines.iter().zip(from).map(|((name, value), from)| format!("{name:<11} {value:<15} {from}\n")).collect()
 }
 

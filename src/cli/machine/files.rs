@@ -65,10 +65,13 @@ fn require_same(file: &Path, machine: &Machine, founding: Founding) -> Result<()
     let key = machine.servers().map(|server| server.key_file).find(|key| !key.as_os_str().is_empty());
     let loaded = machine.clone().with_key(&key.map(|key| file.with_file_name(key)).unwrap_or_default());
     let source = Source { file: Some(file.to_owned()), ..Source::default() };
+    // The files of older releases lack `pack_after`, and stay without it.
+    let is_same = |mut there: Founding| {
+        there.pack_after = founding.pack_after;
+        there == founding
+    };
     match Machine::load(&source) {
-        Ok(there) if there == loaded && Founding::load(&source).is_ok_and(|there| there == founding) => {
-            Ok(())
-        }
+        Ok(there) if there == loaded && Founding::load(&source).is_ok_and(is_same) => Ok(()),
         _ => Err(Failure::new(format!(
             "{} exists with other contents: edit it, or move it away; nothing was changed",
             file.display()

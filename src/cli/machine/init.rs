@@ -17,6 +17,9 @@ use crate::config::{Founding, Host, MACHINE_FILE, Machine, Plan, STATE_DIRECTORY
 use crate::net;
 use crate::types::NodeAddress;
 
+/// The age at which a new cluster packs small files. Temporary files are gone by then.
+const PACK_AFTER: std::time::Duration = std::time::Duration::from_secs(600);
+
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -67,6 +70,7 @@ impl InitArgs {
     fn founding(&self) -> Founding {
         let mut founding = Founding::default();
         founding.trash = self.trash;
+        founding.pack_after = Some(PACK_AFTER);
         founding
     }
 

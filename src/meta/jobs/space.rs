@@ -17,6 +17,7 @@ use crate::namespace::{self, Op, TrashUsage, is_being_freed, trash_usage};
 use crate::peer_health::PeerHealth;
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
+use crate::types::pending::PendingStep;
 use crate::types::space::{Amount, SpaceStep, TrashTotals};
 use crate::types::{InodeId, Level};
 use crate::updates::proposer::Proposer;
@@ -46,6 +47,8 @@ pub(crate) struct SpaceKeeper {
     grace_ms: u64,
     /// The time to keep, in milliseconds, for a cluster that never had a trash.
     pub(crate) first_trash: OnceLock<u64>,
+    /// The age, in milliseconds, at which a new cluster packs small files.
+    pub(crate) first_packing: OnceLock<u64>,
 }
 
 impl SpaceKeeper {
@@ -55,7 +58,14 @@ impl SpaceKeeper {
         peer_health: Arc<PeerHealth>,
         grace_ms: u64,
     ) -> Self {
-        Self { reader, proposer, peer_health, grace_ms, first_trash: OnceLock::new() }
+        Self {
+            reader,
+            proposer,
+            peer_health,
+            grace_ms,
+            first_trash: OnceLock::new(),
+            first_packing: OnceLock::new(),
+        }
     }
 
     /// The job of the trash, for one term.
@@ -112,9 +122,21 @@ impl SpaceKeeper {
         {
             SpaceStep::FirstTrash { keep_ms }
         } else {
-            return Ok(false);
+            return self.begin_packing().await.map(|()| false);
         };
         self.commit(step).await.map(|()| true)
+    }
+
+    /// Gives a new cluster its policy of packing, once it is too late for a restore.
+    async fn begin_packing(&self) -> Result<(), RpcError> {
+        if let Some(&after_ms) = self.first_packing.get()
+            && self.reader.read(|view, _| namespace::pending::takes_first_packing(view))?
+            && self.reader.level()? >= Level::PACKS
+            && !self.reader.map()?.data.is_empty()
+        {
+            self.proposer.commit(Op::Pending(PendingStep::FirstPacking(after_ms))).await?;
+        }
+        Ok(())
     }
 
     /// Returns the last inode that has gone, if the leader has chosen the items.

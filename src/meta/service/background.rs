@@ -1,4 +1,4 @@
-//! Answers data servers with summaries of the blocks that they should hold, and directs their rate.
+//! Answers data servers with summaries of the blocks that they should hold, and directs background work.
 //!
 //! Holds: a request reads a bounded number of blocks. As in a listing, each part is from a state at least as
 //! new as the request, and updates go on between the parts.
@@ -31,12 +31,21 @@ impl Service {
                 BackgroundReply::IsRateAuto(self.read(|view, _| namespace::is_rate_auto(view))?)
             }
             BackgroundRequest::SetRateAuto => return self.set_rate_auto().await,
+            BackgroundRequest::Packing => {
+                BackgroundReply::Packing(self.read(|view, _| namespace::pending::packing_status(view))?)
+            }
+            BackgroundRequest::SetPacking(after_ms) => return self.set_packing(after_ms).await,
         }))
     }
 
     pub(super) async fn set_rate_auto(&self) -> Result<MetaReply, RpcError> {
         self.allowed(Level::AUTO_RATE)?;
         self.recovery()?.limit_rate(None).await.map(MetaReply::Ordered)
+    }
+
+    pub(super) async fn set_packing(&self, after_ms: Option<u64>) -> Result<MetaReply, RpcError> {
+        self.allowed(Level::PACKS)?;
+        Box::pin(self.recovery()?.set_packing(after_ms)).await.map(MetaReply::Ordered)
     }
 
     async fn summaries(

@@ -64,7 +64,7 @@ use crate::types::{
     ClusterId, ClusterMap, Epoch, InodeId, Level, LogIndex, MetaNode, NodeId, Query, StoragePolicyOf, Tier,
     codec,
 };
-use crate::wire::background::BackgroundRequest::SetRateAuto;
+use crate::wire::background::BackgroundRequest::{SetPacking, SetRateAuto};
 use crate::wire::dump::BackupRequest;
 use crate::wire::history::HistoryRequest::{Look, Published, Sign};
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest};
@@ -299,7 +299,9 @@ impl Service {
             }
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
-            MetaRequest::Background(SetRateAuto) => self.through_leader(bytes, request, deadline).await,
+            MetaRequest::Background(SetRateAuto | SetPacking(_)) => {
+                self.through_leader(bytes, request, deadline).await
+            }
             MetaRequest::Background(request) => Box::pin(self.background(request, deadline)).await,
             MetaRequest::Level => self.tell_level(),
             MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
@@ -550,6 +552,7 @@ impl Service {
             }
             MetaRequest::History(Sign { node, from, to }) => self.sign(node, from, to).await,
             MetaRequest::Background(SetRateAuto) => self.set_rate_auto().await,
+            MetaRequest::Background(SetPacking(after_ms)) => self.set_packing(after_ms).await,
             MetaRequest::MakeRoom => self.coordinator().make_room().await.map(MetaReply::MakingRoom),
             MetaRequest::Abandon(blocks) => self.abandon(blocks).await,
             MetaRequest::Report(report) => self.recovery()?.report(report).map(MetaReply::Duties),

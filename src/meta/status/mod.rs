@@ -14,6 +14,7 @@ mod lags;
 mod lookup;
 mod members;
 mod observed;
+mod packing;
 mod path_walk;
 mod peer_observations;
 mod readiness;
@@ -82,6 +83,7 @@ pub struct MetaStatusSource {
     reports: Reports,
     commits: Mutex<agreement::Commits>,
     lags: Mutex<lags::Lags>,
+    packing: packing::Advisor,
 }
 
 /// Requests per second, measured between two looks that are at least a second apart.
@@ -111,6 +113,7 @@ impl MetaStatusSource {
             reports: Reports::default(),
             commits: Mutex::default(),
             lags: Mutex::default(),
+            packing: packing::Advisor::default(),
         }
     }
 
@@ -423,6 +426,7 @@ impl MetaStatusSource {
         let upkeep = leads.and_then(|leader| leader.upkeep);
         reasons.extend(redundancy::reasons(&in_use, upkeep.as_ref()));
         notes.extend(redundancy::of_domains(&map));
+        notes.extend(self.packing.note(&parts.reader).unwrap_or_default());
         notes.extend(operator_notes::of_spares(
             map.layout,
             data.iter().filter(|server| server.state == "up").count(),

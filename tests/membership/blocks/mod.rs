@@ -9,6 +9,7 @@ mod drain;
 mod failing;
 mod images;
 mod older;
+mod packs;
 mod policies;
 mod repair;
 mod summaries;

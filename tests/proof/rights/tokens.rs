@@ -37,6 +37,36 @@ fn get(block: BlockRef, len: u32) -> DataRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_token_of_a_packed_file_opens_no_byte_of_its_neighbours() {
+    let (keyed, admin) = Keyed::start(1, 1).await;
+    for dir in ["/before", "/photos", "/after"] {
+        admin.mkdir(dir, 0o755).await.unwrap();
+        admin.write(format!("{dir}/a"), &CONTENT[..500]).await.unwrap();
+    }
+    assert!(keyed.cluster.command(&["policy", "set", "--pack-after", "0"]).status.success());
+    let (parent, inode) =
+        (admin.stat("/photos").await.unwrap().inode, admin.stat("/photos/a").await.unwrap().inode);
+    let block =
+        until("a pack", async || match admin.extents_page(inode, 0, 1).await.unwrap().extents[0].source {
+            ExtentSource::Block { block, .. } if block.len == 1500 => Ok(block),
+            _ => Err("not yet".to_owned()),
+        })
+        .await;
+    let [meta, data] = callers(&keyed, &key_for("/photos"));
+    let of_file =
+        meta.meta(&query(Query::Lookup { parent, name: Name::new("a").unwrap() }), &[]).await.unwrap().1;
+    let tokens = meta
+        .meta(&query(Query::Extents { inode, offset: 0, len: 9999, limit: 9 }), &of_file)
+        .await
+        .unwrap()
+        .1;
+    let read = async |offset| data.data(&DataRequest::Get { block, offset, len: 500 }, &tokens).await;
+    assert_eq!(read(500).await.unwrap(), CONTENT[..500]);
+    assert_denied(read(499).await, Denial::NoToken);
+    assert_denied(read(501).await, Denial::NoToken);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_token_is_valid_only_for_its_bytes_its_key_and_its_time() {
     let (keyed, admin) = Keyed::start(1, 1).await;
     let parent = admin.mkdir("/photos", 0o755).await.unwrap().inode;

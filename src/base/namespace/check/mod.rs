@@ -78,6 +78,7 @@ fn verify(check: &Checker<'_>) -> Result<u64, ViewError> {
     let is_current = check.view.get(keys::HEALTHY)? == Some(healthy);
     hold!(check, is_current, "the list of groups whose members are all up is outdated");
     space::verify(check)?;
+    super::pending::verify(check)?;
     Ok(block_count)
 }
 

@@ -170,11 +170,7 @@ fn adopt(txn: &mut Txn<'_>, dir: InodeId, cookie: Cookie) -> Result<(), ViewErro
     let Some(entry) = entry.filter(|entry| entry.kind == FileKind::File) else { return Ok(()) };
     let (cluster, followed) = (txn.founded()?.layout, txn.named(entry.inode)?.parent);
     let mut safety = |dir| {
-        let policy = policies::walk_up(dir, |dir| {
-            let own = policies::own(&txn.records, dir)?;
-            Ok(txn.any_inode(dir)?.map(|inode| (inode.parent, own)))
-        });
-        policy.map(|policy| policy.map(|of| policies::safety(of.policy, cluster)))
+        policies::of_dir_in(txn, dir).map(|policy| policy.map(|of| policies::safety(of.policy, cluster)))
     };
     if safety(dir)? > safety(followed)? {
         txn.with_inode(entry.inode, |file| file.parent = dir)?;

@@ -7,11 +7,11 @@
 //! ```text
 //! stored        inodes, dentries, attributes, extents, blocks, orphans, groups, routes, orders, label,
 //!               reclaim queue, revoked keys, policies, retained blocks, backrefs, snapshots,
-//!               sorted names, access keys
+//!               sorted names, access keys, packs and their policy
 //! changed       superblock (identity, counters, time), data servers (down until they register), lineage
 //! not replaced  this cluster's own metadata servers and format level
 //! dropped       sessions, delegations, remembered replies, bitmaps of reclaimed blocks, locks, signing keys,
-//!               the running time, marks of watched directories, lapsed sessions, evictions
+//!               the running time, marks of watched directories, lapsed sessions, evictions, pending crawls
 //! computed      the list of groups whose members are all up
 //! ```
 
@@ -223,6 +223,7 @@ impl Fate {
                 | keys::FEED
                 | keys::CLIENTS
                 | keys::MACHINES
+                | keys::CRAWLS
                 | keys::REPLY
                 | keys::META_NODE
                 | keys::RECLAIMED
@@ -250,6 +251,7 @@ impl Fate {
             Some(keys::POLICY) if key.len() == 10 => TierRule::decode(value).map(|_| Self::Kept),
             _ if key == keys::FAST_SERVERS => super::tiers::FastServers::decode(value).map(|_| Self::Kept),
             Some(keys::POLICY) => one().and_then(|_| Policy::decode(value)).map(|_| Self::Kept),
+            Some(keys::PACKING) => super::pending::validate(key, value).map(|()| Self::Kept),
             _ if key == keys::DUMPS => Dumps::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::CLONE_COUNTS) => CloneCount::decode(value).map(|_| Self::Kept),
             _ if key.starts_with(keys::RETAINED) => BlockRef::decode(value).map(|_| Self::Kept),

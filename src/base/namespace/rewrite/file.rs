@@ -13,10 +13,10 @@ use std::collections::btree_map::Entry;
 use super::super::lookup::inode_of;
 use super::super::ops::rewrite::clone_count;
 use super::super::policies::Policies;
-use super::super::{View, ViewError, extents, retained};
+use super::super::{View, ViewError, extents, pending, retained};
 use super::gain::Waste;
 use super::plan::{Part, Rewrite, short_len};
-use super::rules::{Reason, Target, block_of, choose};
+use super::rules::{Reason, SMALL_MAX, Target, block_of, choose};
 use super::search::has_data;
 use super::shared::SharedUse;
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, InodeId, Timestamp};
@@ -66,6 +66,9 @@ pub struct Window {
 pub struct FileScan {
     inode: InodeId,
     target: Target,
+    /// The target of its bytes in packs.
+    packed: Target,
+    misplaced: Option<bool>,
     clone_count: u64,
     blocks: BTreeMap<BlockId, Uses>,
     /// The offset at which counting continues; none after the first pass.
@@ -87,9 +90,15 @@ impl FileScan {
         let mut policies = Policies::new(view)?;
         let Some(policy) = policies.of_dir(file.parent)? else { return Ok(Looked::Unadopted) };
         let fast_width = if policy.tier.is_some() { super::super::tiers::fast_width(view)? } else { 0 };
+        let [target, packed] =
+            [Target::of, Target::of_packed].map(|of| of(&file, policy, policies.cluster, fast_width, now));
+        // A pack becomes an ordinary shared block when a distant file clones from it.
+        let may_be_packed = file.size <= SMALL_MAX && pending::packing(view)?.is_chosen;
         Ok(Looked::File(Self {
             inode,
-            target: Target::of(&file, policy, policies.cluster, fast_width, now),
+            target: if may_be_packed { packed } else { target },
+            packed,
+            misplaced: None,
             clone_count: clone_count(view, inode)?,
             blocks: BTreeMap::new(),
             counted: Some(0),
@@ -114,6 +123,13 @@ impl FileScan {
             Some(from) => self.count(view, from).map(|_| Some(Window::default())),
             None => self.window(view),
         }
+    }
+
+    /// Set if bytes of the file lie in a pack of the wrong class: true if they are less safe there.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn misplaced(&self) -> Option<bool> {
+        self.misplaced
     }
 
     /// The worst waste so far in a block that only this file uses.
@@ -153,6 +169,11 @@ impl FileScan {
         let mut wasteful = Vec::new();
         for extent in &page {
             let ExtentSource::Block { block, block_offset } = extent.source else { continue };
+            if is_packed(view, extent)? {
+                let flaw = self.packed.flaw(&block, block.len.into());
+                self.misplaced = self.misplaced.max(flaw.map(|_| self.packed.exposes(extent)));
+                continue;
+            }
             let used = (block_offset, block_offset + short_len(extent), extent.offset);
             let uses = match self.blocks.entry(block.id) {
                 Entry::Occupied(known) => known.into_mut(),
@@ -202,7 +223,8 @@ impl FileScan {
                     shared.push(SharedUse { inode, extent, refs: uses.refs, target, is_suspect });
                 }
                 uses => {
-                    let live = uses.map_or(extent.len, |(_, uses)| uses.live);
+                    let has_block = block_of(&extent).is_some() && !is_packed(view, &extent)?;
+                    let live = has_block.then(|| uses.map_or(extent.len, |(_, uses)| uses.live));
                     private.push((extents::part(&extent, start, end), live));
                 }
             }
@@ -220,6 +242,12 @@ impl FileScan {
             len += short_len(&extent);
             parts.push(Part { inode, extent, block_offset, clone_count });
         }
-        Rewrite { reason, class: target.class, len, parts, shared: None, adds_safety }
+        Rewrite { reason, class: target.class, len, parts, shared: None, is_pack: false, adds_safety }
     }
+}
+
+fn is_packed(view: &dyn View, extent: &Extent) -> Result<bool, ViewError> {
+    block_of(extent)
+        .filter(|_| extent.end() <= SMALL_MAX)
+        .map_or(Ok(false), |block| pending::is_pack(view, block.id))
 }

@@ -5,20 +5,31 @@
 //! Not here: copying, and the swap (`ops/rewrite`).
 //!
 //! Reading order: `rules` (what is worth a rewrite), `plan` (one new block), `file` (the blocks of one file),
-//! `shared` (blocks of several files), `search` (which files to look at), `gain` (what a rewrite frees).
+//! `shared` (blocks of several files), `search` (which files to look at), `gain` (what a rewrite frees),
+//! `follow` (what commands leave to do), `packs` (small files), `sample` (whether packing would pay).
 
 mod file;
+mod follow;
 mod gain;
+mod packs;
 mod plan;
 mod rules;
+mod sample;
 mod search;
 mod shared;
+#[cfg(test)]
+mod tests;
 
 pub use self::file::{FileScan, Looked, Window};
+pub(super) use self::follow::following;
 #[doc(hidden)]
 pub use self::gain::Waste;
+#[doc(hidden)]
+pub use self::packs::{PackScan, replicas_for_packs};
 pub use self::plan::{Part, Rewrite};
 pub use self::rules::Reason;
+#[doc(hidden)]
+pub use self::sample::InlineSample;
 pub use self::search::{Changed, adoptions, files_after, have_same_policy};
 pub use self::shared::{SharedBlocks, SharedUse};
 pub use super::retained::{release_due, retains_blocks};

@@ -32,6 +32,8 @@ pub struct Rewrite {
     pub parts: Vec<Part>,
     /// If the bytes come from a shared block: the id of that block, and the number of references to it.
     pub(super) shared: Option<(BlockId, u64)>,
+    /// It is a pack. A clone of one of its many files does not make the plan useless.
+    pub(super) is_pack: bool,
     /// Until it is done, some bytes are less safe than their policy says.
     #[doc(hidden)]
     pub adds_safety: bool,
@@ -59,7 +61,10 @@ impl Rewrite {
             // has no counts yet, so it only stores them here. For such a plan, the check of the block's
             // references above has already ruled out a clone.
             let count = clone_count(view, part.inode)?;
-            if std::mem::replace(&mut part.clone_count, count) != count && self.shared.is_none() {
+            if std::mem::replace(&mut part.clone_count, count) != count
+                && self.shared.is_none()
+                && !self.is_pack
+            {
                 return Ok(None);
             }
             routes.resolve(std::slice::from_mut(&mut part.extent))?;

@@ -6,8 +6,8 @@
 use super::super::policies::losses_max;
 use super::super::store::records::Inode;
 use crate::types::{
-    BlockRef, CodingTime, Erasure, Extent, ExtentSource, Layout, Policy, StorageClass, StoragePolicy,
-    Timestamp,
+    BlockRef, CodingTime, Erasure, Extent, ExtentSource, INLINE_LEN_MAX, Layout, Policy, StorageClass,
+    StoragePolicy, Timestamp,
 };
 
 /// Folding must save at least this many extents.
@@ -17,6 +17,8 @@ const SAVED_MIN: u64 = 8;
 const COPIED_PER_SAVED_MAX: u64 = 128 << 10;
 /// If a window has at least this many inline bytes, they move into a block, even if holes lie between them.
 const INLINE_MIN: u64 = 64 << 10;
+/// The longest file that is packed.
+pub(super) const SMALL_MAX: u64 = INLINE_LEN_MAX as u64;
 
 /// Why bytes are rewritten; the most urgent reason first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,7 +62,7 @@ impl Target {
         now: Timestamp,
     ) -> Self {
         let standard = Self::standard(file, of.policy, cluster, now);
-        let cold_at = of.demotion_ms().map(|ms| file.mtime.min(file.ctime).plus_millis(ms));
+        let cold_at = of.demotion_ms().map(|ms| idle_since(file).plus_millis(ms));
         let Some(fast) = of.fast_class(cluster).filter(|_| cold_at.is_none_or(|at| now < at)) else {
             return standard;
         };
@@ -69,13 +71,28 @@ impl Target {
         Self { class, also, fast: Some(fast), cold_at, ..standard }
     }
 
+    /// The target of bytes that have come from the metadata. They get at least the replicas of the cluster,
+    /// and no erasure code, under which a reader of one file could read its neighbours.
+    pub(super) fn of_packed(
+        file: &Inode,
+        mut of: StoragePolicy,
+        cluster: Layout,
+        fast_width: usize,
+        now: Timestamp,
+    ) -> Self {
+        of.policy.erasure = None;
+        if of.policy.replica_count.take_if(|count| *count < cluster.replica_count).is_some() {
+            // The fast tier may have no groups of the cluster's width.
+            of.tier = None;
+        }
+        Self::of(file, of, cluster, fast_width, now)
+    }
+
     fn standard(file: &Inode, policy: Policy, cluster: Layout, now: Timestamp) -> Self {
         let (class, also, cold_at) = match policy.coding().filter(|_| file.used >= Erasure::LEN_MIN) {
             Some((coded, CodingTime::OnWrite)) => (coded, coded, None),
             Some((coded, CodingTime::AfterMs(cold_ms))) => {
-                // Count from the earlier of the two times, because a program may have set the mtime to the
-                // far future.
-                let cold_at = file.mtime.min(file.ctime).plus_millis(cold_ms);
+                let cold_at = idle_since(file).plus_millis(cold_ms);
                 if now < cold_at { (policy.class(), coded, Some(cold_at)) } else { (coded, coded, None) }
             }
             None => (policy.class(), policy.class(), None),
@@ -124,12 +141,18 @@ impl Target {
     }
 }
 
+/// The earlier of two times, because a program may have set the mtime to the far future.
+pub(super) fn idle_since(file: &Inode) -> Timestamp {
+    file.mtime.min(file.ctime)
+}
+
 /// Chooses the extents of one window that go into a new block. Each extent comes with a number: how many
-/// bytes of its block are in use. The caller must leave out reserved zeros and extents in shared blocks.
-pub(super) fn choose(extents: Vec<(Extent, u64)>, target: &Target) -> Option<(Reason, Vec<Extent>)> {
-    let flaw = |(extent, live): &(Extent, u64)| {
-        let block = block_of(extent)?;
-        target.flaw(block, *live).or((block.len > target.block_len).then_some(Reason::Length))
+/// bytes of its block are in use. Inline and packed extents have none, and join any new block. The caller
+/// must leave out reserved zeros and extents in other shared blocks.
+pub(super) fn choose(extents: Vec<(Extent, Option<u64>)>, target: &Target) -> Option<(Reason, Vec<Extent>)> {
+    let flaw = |(extent, live): &(Extent, Option<u64>)| {
+        let (block, live) = block_of(extent).zip(*live)?;
+        target.flaw(block, live).or((block.len > target.block_len).then_some(Reason::Length))
     };
     let all = || extents.iter().map(|(extent, _)| extent);
     let len: u64 = all().map(|extent| extent.len).sum();
@@ -145,7 +168,7 @@ pub(super) fn choose(extents: Vec<(Extent, u64)>, target: &Target) -> Option<(Re
     let of_inline = (inline_len >= INLINE_MIN).then_some(Reason::Fragments);
     let reason = extents.iter().filter_map(flaw).chain(of_all).chain(of_inline).min()?;
     let is_chosen =
-        |item: &(Extent, u64)| of_all.is_some() || block_of(&item.0).is_none() || flaw(item).is_some();
+        |item: &(Extent, Option<u64>)| of_all.is_some() || item.1.is_none() || flaw(item).is_some();
     Some((reason, extents.into_iter().filter(is_chosen).map(|(extent, _)| extent).collect()))
 }
 

@@ -79,9 +79,11 @@ impl Changed {
             self.moves.insert((old.parent, new.parent));
         }
         let is_relinked = (old.parent, old.nlink) != (new.parent, new.nlink);
-        if has_data(new) && (is_relinked || old.mtime != new.mtime) {
+        // No directory has adopted a file whose bytes were in the metadata until now.
+        let needs_adoption = new.nlink > 1 && !has_data(old);
+        if has_data(new) && (is_relinked || needs_adoption || old.mtime != new.mtime) {
             self.files.insert(id);
-            if is_relinked && new.parent == NO_DIR {
+            if needs_adoption || (is_relinked && new.parent == NO_DIR) {
                 self.relinked.insert(id);
             }
         }

@@ -1,4 +1,4 @@
-//! Blocks that clones share, or into which several small files were packed.
+//! Blocks that clones share, or into which a writer has put several files.
 //!
 //! No record leads from a block to its files, so a crawl of all files gathers the references.
 //!
@@ -133,6 +133,7 @@ fn replacements(mut uses: Vec<SharedUse>) -> Option<Vec<Rewrite>> {
             len: 0,
             parts: Vec::new(),
             shared,
+            is_pack: false,
             adds_safety: target.exposes(&run.first()?.extent),
         });
         let (base, start) = (new.len, range(run.first()?).0);

@@ -48,6 +48,7 @@
 //! 3d                                clients, lapsed sessions and their locks, evictions (`clients`)
 //! 46                                shared settings, maintenance, reserved ids (`machines`)
 //! 47                                data servers of the fast tier
+//! 4e, 4f                            packs, and the rewriter's pending work (`pending`)
 //! ```
 //!
 //! Numbers are big-endian, so that keys sort in the order of their numbers. Tags from 0x80 on are free for
@@ -207,6 +208,8 @@ pub(in crate::namespace) fn lock_count(session: SessionId, inode: InodeId) -> [u
 
 pub(in crate::namespace) const POLICY: u8 = 27;
 pub(in crate::namespace) const REWRITES: u8 = 28;
+pub(in crate::namespace) const PACKING: u8 = 78;
+pub(in crate::namespace) const CRAWLS: u8 = 79;
 pub(in crate::namespace) const DUMPS: &[u8; 2] = &[REWRITES, 0];
 pub(in crate::namespace) const CLONE_COUNTS: &[u8; 2] = &[REWRITES, 1];
 pub(in crate::namespace) const RETAINED: &[u8; 2] = &[REWRITES, 2];
@@ -264,6 +267,7 @@ pub(in crate::namespace) fn writer(session: SessionId) -> [u8; 9] {
 }
 
 /// A half-open range of keys.
+#[derive(Debug)]
 pub(in crate::namespace) struct Range {
     pub(in crate::namespace) from: Vec<u8>,
     pub(in crate::namespace) to: Vec<u8>,

@@ -10,6 +10,7 @@ use indicatif::HumanBytes;
 use super::Recovery;
 use crate::namespace::{self, Op};
 use crate::runtime;
+use crate::types::pending::PendingStep;
 use crate::types::{
     Cookie, Cred, Erasure, FileKind, FilesOrder, FsError, INLINE_LEN_MAX, InodeId, Level, Policy, Query,
     QueryReply, ROOT_INODE, RewriteStep, TierOrder, TierStep,
@@ -59,6 +60,21 @@ impl Recovery {
             return Ok(Ordered::Already);
         }
         self.commit_policy(Op::Tiers(TierStep::Directory(dir, rule))).await
+    }
+
+    /// Commits the age at which small files are packed, or returns the reason for refusing it.
+    pub(crate) async fn set_packing(&self, after_ms: Option<u64>) -> Result<Ordered, RpcError> {
+        let (old, map) = (self.reader.read(|view, _| namespace::pending::packing(view))?, self.reader.map()?);
+        if old.is_chosen && old.after_ms == after_ms {
+            return Ok(Ordered::Already);
+        }
+        let needed = namespace::rewrite::replicas_for_packs(&map);
+        if after_ms.is_some() && usize::from(map.layout.replica_count) < needed {
+            return Ok(Ordered::Refused(format!(
+                "packed files would survive fewer lost servers than the metadata: add --replicas {needed}"
+            )));
+        }
+        self.commit_policy(Op::Pending(PendingStep::SetPacking(after_ms))).await
     }
 
     async fn commit_policy(&self, order: Op) -> Result<Ordered, RpcError> {

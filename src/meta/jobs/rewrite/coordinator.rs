@@ -20,7 +20,8 @@ use crate::peers::Peers;
 use crate::raft::Consensus;
 use crate::reads::reader::StateReader;
 use crate::runtime;
-use crate::types::{Level, NodeId, RewriteStep, UpdateResult};
+use crate::types::pending::PendingStep;
+use crate::types::{FsError, Level, NodeId, RewriteStep, UpdateResult};
 use crate::updates::proposer::Proposer;
 use crate::wire::RpcError;
 use crate::work_division::{Assigned, Division, RewriteRequest};
@@ -42,9 +43,21 @@ pub(crate) struct Coordinator {
     pub(crate) shortage: Arc<Mutex<Shortage>>,
 }
 
+pub(super) fn refused(error: FsError) -> RpcError {
+    RpcError::Internal { reason: format!("the namespace refuses the step: {error}") }
+}
+
 impl Coordinator {
     pub(super) async fn commit(&self, step: RewriteStep) -> Result<UpdateResult, RpcError> {
-        let Assigned { result, index, .. } = self.ask(RewriteRequest::Commit(step)).await?;
+        self.applied(RewriteRequest::Commit(step)).await
+    }
+
+    pub(super) async fn record(&self, step: PendingStep) -> Result<(), RpcError> {
+        self.applied(RewriteRequest::Record(step)).await?.map(drop).map_err(refused)
+    }
+
+    async fn applied(&self, request: RewriteRequest) -> Result<UpdateResult, RpcError> {
+        let Assigned { result, index, .. } = self.ask(request).await?;
         self.consensus.wait_applied(index, runtime::now() + SILENCE_MAX).await?;
         result.ok_or_else(|| RpcError::NotReady { reason: "another server rewrites now".into() })
     }
@@ -84,6 +97,7 @@ impl Coordinator {
                 serde_json::from_str(&line).map_err(|e| RpcError::Refused { reason: e.to_string() })?,
             ),
             RewriteRequest::Commit(step) => result = Some(self.propose(step).await?),
+            RewriteRequest::Record(step) => result = Some(self.proposer.submit(Op::Pending(step)).await?),
             RewriteRequest::Recall(delegations) => {
                 delegations.into_iter().for_each(|delegation| self.claims.tell(delegation))
             }

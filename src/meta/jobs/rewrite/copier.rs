@@ -69,6 +69,8 @@ pub(super) struct Copier<'a> {
     /// Paces the blocks that pass through this server.
     pub(super) own_pacer: &'a Pacer,
     pub(super) is_space_short: bool,
+    /// Packs do not give way to clients, because they must keep up with them.
+    pub(super) writes_packs: bool,
     /// The storage classes in which a block could not be stored. True if not even by borrowing.
     pub(super) refusing: &'a Mutex<BTreeMap<StorageClass, bool>>,
 }
@@ -88,7 +90,7 @@ impl Copier<'_> {
             return Ok(self.waits_for_servers(class));
         };
         let frees = destination.may_borrow;
-        let is_urgent = rewrite.adds_safety || (frees && self.is_space_short);
+        let is_urgent = rewrite.adds_safety || self.writes_packs || (frees && self.is_space_short);
         let turn = self.destinations.turn_to_borrow(&destination).await;
         let composer = self.composer(source);
         let mut ticket = composer.map_or(self.own_pacer, |(_, pacer)| pacer).wait(!is_urgent).await;

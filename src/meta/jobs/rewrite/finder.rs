@@ -1,20 +1,23 @@
 //! Finds the rewrites: scans the files that have changed, and now and then all files.
 //!
 //! Holds: the state is locked for one page at a time, and for at most a fifth of the time; the queues are
-//! bounded. Not here: the rules (`namespace/rewrite`), and copying (`copier`).
+//! bounded. From format level 6 on, the namespace has a file in its queue, or a crawl in its schedule, until
+//! the work is done. Not here: the rules (`namespace/rewrite`), packs (`packer`), and copying (`copier`).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::coordinator::Coordinator;
+use super::coordinator::{Coordinator, refused};
+use super::dirty_cursor::{DirtyCursor, after};
 use super::scan_queue::ScanQueue;
 use crate::config::resources;
 use crate::namespace::rewrite::{self, Changed, FileScan, Looked, Rewrite, SharedBlocks, Waste};
-use crate::namespace::{View, ViewError, tiers};
+use crate::namespace::{View, ViewError, pending, tiers};
 use crate::reads::reader::StateReader;
 use crate::runtime::{self, Instant};
-use crate::types::{BlockId, Cookie, InodeId, RewriteStep};
+use crate::types::pending::{CrawlSchedule, PendingStep, Queue, Visit};
+use crate::types::{BlockId, Cookie, InodeId, Level, RewriteStep, Timestamp};
 use crate::wire::RpcError;
 
 /// After reading for this long, the finder pauses. The pause is [`PAUSE_FACTOR`] times as long as the
@@ -35,6 +38,13 @@ const BATCH_PARTS: usize = 16_384;
 const CRAWL_PAGES: usize = 64;
 /// Unless a writer waits, a search for blocks to shrink is followed by a rest of this many times its reading.
 const SHRINK_REST: u32 = 20;
+/// The ranges of changed files that one round visits.
+const VISITS_MAX: usize = 128;
+/// An inherited rest ends after this time at the latest, in case a clock was wrong.
+const INHERITED_REST_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// A [`CrawlSchedule`] by this server's monotonic clock. `None` while a crawl is owed.
+type Schedule = Option<((Option<Instant>, Instant), (u64, u8))>;
 
 /// An amount of work.
 #[derive(Clone, Copy, Debug, Default)]
@@ -108,7 +118,15 @@ pub(super) struct Finder {
     /// References to shared blocks that are less safe than their policy says, and that wait for a crawl.
     exposed_count: u64,
     /// How many replicas fit on the fast tier, and how many the cluster keeps.
-    fast_tier: (usize, u8),
+    fast_tier: (u64, u8),
+    /// The ranges with packs of the wrong class, for the packer. True if bytes are less safe there.
+    pub(super) misplaced: BTreeMap<u64, bool>,
+    dirty: DirtyCursor,
+    /// The schedule in the namespace, and what this rewriter has last stored there.
+    stored: Option<CrawlSchedule>,
+    saved: Schedule,
+    /// The files in which crawls have found work, until it is done. They need not be in the namespace's queue.
+    owed: BTreeSet<InodeId>,
     /// Time spent reading since the last pause. The next field, `busy`, is the total time spent reading.
     slice: Duration,
     busy: Duration,
@@ -133,6 +151,11 @@ impl Finder {
             next_shrink: (InodeId(0), runtime::now()),
             exposed_count: 0,
             fast_tier: (0, 0),
+            misplaced: BTreeMap::new(),
+            dirty: DirtyCursor::new(Queue::Files),
+            stored: None,
+            saved: None,
+            owed: BTreeSet::new(),
             slice: Duration::ZERO,
             busy: Duration::ZERO,
         }
@@ -141,7 +164,8 @@ impl Finder {
     /// True while a crawl can go on.
     pub(super) fn is_crawling(&self) -> bool {
         let parts = || self.shared.iter().map(|rewrite| rewrite.parts.len()).sum::<usize>();
-        self.crawl.is_some() && self.files.len().max(parts()) < resources::fit(QUEUED_MAX)
+        self.crawl.is_some()
+            && self.files.len().max(parts()).max(self.misplaced.len()) < resources::fit(QUEUED_MAX)
     }
 
     /// True until a crawl has seen all files.
@@ -152,26 +176,44 @@ impl Finder {
     /// The work in the queues.
     pub(super) fn left(&self) -> Amount {
         let queued = self.files.values().map(|(_, amount)| *amount).chain(self.shared.iter().map(Amount::of));
-        queued.fold(Amount { exposed_count: self.exposed_count, ..Amount::default() }, Amount::plus)
+        let pack = |is_exposed: &bool| Amount { block_count: 1, len: 0, exposed_count: (*is_exposed).into() };
+        queued
+            .chain(self.misplaced.values().map(pack))
+            .fold(Amount { exposed_count: self.exposed_count, ..Amount::default() }, Amount::plus)
+    }
+
+    /// Goes on as a new rewriter would, after changes or work may have been lost.
+    pub(super) fn start_over(&mut self) {
+        self.doubtful = None;
+        if self.stored.take().is_none() && !self.scan_queue.is_backed {
+            self.scan_queue.want_crawl(runtime::now());
+        }
     }
 
     /// Asks for a crawl that checks anew which directory's policy each file follows.
-    pub(super) fn doubt_all(&mut self) {
+    fn doubt_all(&mut self) {
         self.doubtful = None;
         self.scan_queue.want_crawl(runtime::now());
     }
 
-    /// Notes the changes in `changed`, and scans the files that are due.
-    pub(super) async fn search(&mut self, changed: Changed, is_space_short: bool) -> Result<(), RpcError> {
+    /// Notes the changes in `changed`, and scans the files that are due. While space is short, blocks with the
+    /// waste `least` are wanted.
+    pub(super) async fn search(&mut self, changed: Changed, least: Option<Waste>) -> Result<(), RpcError> {
         let now = runtime::now();
+        let crawls = self.read(pending::crawls).await?;
+        let is_incomplete = changed.is_incomplete && crawls.is_none_or(|crawls| crawls.has_new_policy);
+        if changed.is_incomplete {
+            self.doubtful = None;
+        }
+        crawls.into_iter().for_each(|crawls| self.inherit(crawls));
         changed.files.iter().for_each(|file| self.note_change(*file));
-        let fast_tier = (self.read(tiers::fast_width).await?, self.reader.map()?.layout.replica_count);
+        let fast_tier = (self.read(tiers::fast_width).await? as u64, self.reader.map()?.layout.replica_count);
         if std::mem::replace(&mut self.fast_tier, fast_tier) != fast_tier
             && self.reader.map()?.has_fast_groups()
         {
             self.scan_queue.want_crawl(now);
         }
-        let mut is_in_doubt = changed.has_new_policy || changed.is_incomplete;
+        let mut is_in_doubt = changed.has_new_policy || is_incomplete;
         for (from, to) in changed.moves {
             is_in_doubt = is_in_doubt || !self.read(|view| rewrite::have_same_policy(view, from, to)).await?;
         }
@@ -181,14 +223,19 @@ impl Finder {
         }
         if is_in_doubt {
             self.doubt_all();
-        } else if changed.is_thinned {
+        } else if crawls.map_or(changed.is_thinned, |crawls| crawls.is_thinned) {
             self.scan_queue.want_crawl(now);
         }
         if changed.has_new_policy {
             self.shared.clear();
             self.shared_from = None;
         }
-        if is_space_short {
+        if least.is_some() {
+            // Only a crawl finds the blocks with little waste, of which the last rewriter knew.
+            if self.crawl_count == 0 && least == Some(Waste::Little) {
+                self.scan_queue.want_crawl(now);
+                self.scan_queue.end_rest(now);
+            }
             if std::mem::take(&mut self.has_more_waste) {
                 self.scan_queue.want_crawl(now);
             }
@@ -196,7 +243,7 @@ impl Finder {
         }
         let is_done = self.crawl.is_none() && self.shared.is_empty();
         if changed.has_new_policy || (is_done && self.scan_queue.begins_crawl(runtime::now())) {
-            self.begin_crawl(changed.has_new_policy);
+            self.begin_crawl(changed.has_new_policy).await?;
         }
         for file in
             self.scan_queue.due_files(resources::fit(QUEUED_MAX).saturating_sub(self.files.len()), now)
@@ -211,8 +258,85 @@ impl Finder {
         Ok(())
     }
 
+    /// Takes over what another rewriter has left in the namespace.
+    fn inherit(&mut self, pending::Crawls { schedule, has_new_policy, .. }: pending::Crawls) {
+        if self.stored.replace(schedule) == Some(schedule) {
+            return;
+        }
+        let (now, clock) = (runtime::now(), runtime::wall_clock());
+        let until = |at: Timestamp| Duration::from_nanos(at.max(clock).0.abs_diff(clock.0));
+        let CrawlSchedule { due, rests_until, .. } =
+            if has_new_policy { CrawlSchedule::OWED } else { schedule };
+        let rests_until = now + until(rests_until).min(INHERITED_REST_MAX);
+        self.scan_queue.inherit(due.map(|at| now + until(at)), rests_until, now);
+        (self.fast_tier, self.saved) = (schedule.fast_tier, None);
+    }
+
+    /// Scans the files that wait in the namespace's queue, and records what the next rewriter need not do.
+    /// Call this only while no planned rewrite waits or has failed. True if more files may wait.
+    pub(super) async fn checkpoint(&mut self) -> Result<bool, RpcError> {
+        if self.stored.is_none() || self.files.len().max(self.misplaced.len()) >= resources::fit(QUEUED_MAX) {
+            return Ok(false);
+        }
+        let mut visits = Vec::new();
+        for (range, dirty) in self.dirty.due(&self.reader, self.scan_queue.delay, 0, VISITS_MAX)? {
+            let files = Queue::Files.inodes(range).enumerate().map(|(at, id)| (1_u128 << at, InodeId(id)));
+            let mut kept = 0;
+            for (bit, file) in files.filter(|(bit, _)| dirty.older & bit != 0) {
+                if !self.has_queued(file) {
+                    self.examine(file, None).await?;
+                }
+                kept |= if self.has_queued(file) { bit } else { 0 };
+            }
+            visits.push(Visit { range, after: dirty.visited, kept, due: runtime::wall_clock() });
+        }
+        // A scan may have asked for a crawl, which must be stored before its file leaves the queue.
+        self.save_schedule().await?;
+        let has_more = visits.len() == VISITS_MAX;
+        if !visits.is_empty() {
+            self.coordinator.record(PendingStep::Visited(Queue::Files, visits)).await?;
+        }
+        Ok(has_more)
+    }
+
+    fn has_queued(&self, file: InodeId) -> bool {
+        self.files.contains_key(&file)
+            || self.scan_queue.is_changing(file)
+            || self.misplaced.contains_key(&Queue::Packs.range_of(file))
+    }
+
+    async fn save_schedule(&mut self) -> Result<(), RpcError> {
+        let is_done = self.crawl.is_none() && self.shared.is_empty() && self.owed.is_empty();
+        let current = is_done.then(|| (self.scan_queue.schedule(), self.fast_tier));
+        if current == self.saved {
+            return Ok(());
+        }
+        let (now, clock) = (runtime::now(), runtime::wall_clock());
+        let time = |at: Instant| {
+            if at > now { after(clock, at.saturating_duration_since(now)) } else { Timestamp(0) }
+        };
+        let schedule = current.map_or(CrawlSchedule::OWED, |((due, rests_until), fast_tier)| CrawlSchedule {
+            due: due.map(time),
+            rests_until: time(rests_until),
+            fast_tier,
+        });
+        if self.stored != Some(schedule) {
+            self.coordinator.record(PendingStep::Schedule(schedule)).await?;
+        }
+        (self.stored, self.saved) = (Some(schedule), current);
+        Ok(())
+    }
+
+    /// Notes that a rewrite has ended. Its swap may have skipped some or all ranges of the file.
+    pub(super) fn look_again(&mut self, file: InodeId) {
+        self.note_change(file);
+        if !self.scan_queue.is_changing(file) && self.owed.contains(&file) {
+            self.scan_queue.want_crawl(runtime::now());
+        }
+    }
+
     /// Notes that a file needs another look.
-    pub(super) fn note_change(&mut self, file: InodeId) {
+    fn note_change(&mut self, file: InodeId) {
         self.scan_queue.note_change(file, runtime::now());
         self.note_waste(file, Some(Waste::Much));
     }
@@ -265,7 +389,15 @@ impl Finder {
         Ok(found)
     }
 
-    fn begin_crawl(&mut self, is_urgent: bool) {
+    async fn begin_crawl(&mut self, is_urgent: bool) -> Result<(), RpcError> {
+        // Until a data server has joined, the cluster stays empty, so that a dump can be restored.
+        if self.reader.level()? >= Level::PACKS && !self.reader.map()?.data.is_empty() {
+            self.coordinator.record(PendingStep::CrawlBegins).await.inspect_err(|_| self.doubt_all())?;
+            (self.stored, self.saved, self.scan_queue.is_backed) = (Some(CrawlSchedule::OWED), None, true);
+        }
+        // This crawl finds all that a scheduled one would.
+        self.scan_queue.cancel_crawl();
+        logs::info!("a crawl of all files begins");
         let adopts = std::mem::take(&mut self.has_unadopted) || self.doubtful.is_none();
         if adopts {
             self.doubtful = Some(BTreeSet::new());
@@ -279,6 +411,7 @@ impl Finder {
             is_urgent,
             busy: Duration::ZERO,
         });
+        Ok(())
     }
 
     async fn crawl_page(&mut self) -> Result<(), RpcError> {
@@ -313,8 +446,6 @@ impl Finder {
 
     async fn commit(&self, step: Option<RewriteStep>) -> Result<(), RpcError> {
         let Some(step) = step else { return Ok(()) };
-        let refused =
-            |error| RpcError::Internal { reason: format!("the namespace refuses the step: {error}") };
         self.coordinator.commit(step).await?.map(drop).map_err(refused)
     }
 
@@ -336,6 +467,15 @@ impl Finder {
             }
         }
         self.note_waste(file, scan.waste());
+        if let Some(is_exposed) = scan.misplaced() {
+            *self.misplaced.entry(Queue::Packs.range_of(file)).or_default() |= is_exposed;
+        }
+        if crawl.is_some() && amount.block_count > 0 {
+            self.owed.insert(file);
+        } else if crawl.is_some() && scan.misplaced().is_some() {
+            // One file stands for its range.
+            self.owed.insert(InodeId(*Queue::Packs.inodes(Queue::Packs.range_of(file)).start()));
+        }
         let can_wait = crawl.is_some_and(|crawl| !crawl.is_urgent) && self.scan_queue.is_changing(file);
         if amount.block_count > 0 && !can_wait {
             self.files.entry(file).or_default().1 = amount;
@@ -375,6 +515,9 @@ impl Finder {
     pub(super) async fn batch(&mut self, server_count: usize) -> Result<Vec<Rewrite>, RpcError> {
         let blocks_max = BATCH_BLOCKS * server_count.max(1);
         let mut batch: Vec<Rewrite> = self.shared.drain(..self.shared.len().min(blocks_max / 2)).collect();
+        // The last batch has ended, so a file that is in no queue is done.
+        self.owed = self.owed.iter().copied().filter(|file| self.has_queued(*file)).collect();
+        self.owed.extend(batch.iter().flat_map(|rewrite| &rewrite.parts).map(|part| part.inode));
         let mut part_count = 0;
         while let Some((&file, &(offset, mut left))) =
             self.files.range(self.turn..).next().or(self.files.first_key_value())

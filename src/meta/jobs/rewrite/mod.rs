@@ -2,17 +2,20 @@
 //! carry out their policies (decision 0032).
 //!
 //! Every server offers to run it, and the leader picks one (`assignment`, `coordinator`). `scan_queue` says
-//! when files are scanned, `finder` scans them, and `copier` has data servers write the new blocks, each at
-//! the pace of its `pacer`. During a `shortage`, blocks are shrunk first (decision 0068). Holds: the rewriter
-//! may be dropped at any moment; blocks that it has not swapped in are reclaimed after its session ends.
+//! when files are scanned, `finder` scans them, `packer` finds the small files to pack, and `copier` has data
+//! servers write the new blocks, each at the pace of its `pacer`. During a `shortage`, blocks are shrunk
+//! first (decision 0068). Holds: the rewriter may be dropped at any moment; blocks that it has not swapped in
+//! are reclaimed after its session ends.
 
 mod assignment;
 mod coordinator;
 mod copier;
 mod destinations;
+mod dirty_cursor;
 mod exposed;
 mod finder;
 mod pacer;
+mod packer;
 mod scan_queue;
 mod shortage;
 
@@ -34,13 +37,14 @@ use self::destinations::Destinations;
 pub(crate) use self::exposed::Exposed;
 use self::finder::{Amount, Finder};
 use self::pacer::Pacer;
+use self::packer::Packer;
 pub(crate) use self::shortage::Shortage;
 use super::runner::{self, Next, Worker};
 use super::status_board::{Board, Line};
 use crate::client::{Client, ClientOptions};
 use crate::namespace;
 use crate::namespace::rewrite::{Changed, Rewrite, Waste};
-use crate::runtime::{self, StopSignal, Task};
+use crate::runtime::{self, Instant, StopSignal, Task};
 use crate::types::{
     ClusterMap, DataNode, Epoch, InodeId, Job, Level, LogIndex, MetaNode, NodeId, Orders, ROOT_INODE,
     StorageClass, StoragePolicy,
@@ -59,6 +63,8 @@ const IN_FLIGHT: usize = 16;
 const ROUND_MAX: Duration = Duration::from_secs(5);
 /// A round does without the data servers that take longer to connect.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// The client stays for this long after a pack: during an import, the next one is due in a moment.
+const LINGER: Duration = Duration::from_secs(1);
 
 /// The line of a rewriter that has found no work yet.
 pub(crate) fn idle_line() -> WorkStatus {
@@ -78,18 +84,19 @@ pub(crate) async fn offer(tools: Tools, board: Arc<Board>, own: MetaNode, delay:
             // A server that lags makes no offer, and so loses the job.
             tools.coordinator.consensus.wait_applied(needed, runtime::now() + SILENCE_MAX).await?;
             let json = is_running.then(|| serde_json::to_string(&line.borrow().work())).transpose();
-            tools
-                .coordinator
-                .ask(RewriteRequest::Offer(json.map_err(|e| RpcError::Internal { reason: e.to_string() })?))
-                .await
+            let json = json.map_err(|e| RpcError::Internal { reason: e.to_string() })?;
+            let told = tools.coordinator.ask(RewriteRequest::Offer(json)).await?;
+            // A rewriter that began on an older state would do its predecessor's work again.
+            let is_behind = told.has_job && !is_running && needed == LogIndex(0);
+            Ok::<_, RpcError>((told.index, told.has_job && !is_behind))
         });
         // A dropped offer is harmless: the leader gives the job away when no other follows.
         tokio::select! {
             () = stop.stopped() => until = None,
             answer = offered => match answer {
-                Ok(Ok(told)) => {
-                    needed = told.index;
-                    until = told.has_job.then(|| runtime::now() + SILENCE_MAX);
+                Ok(Ok((index, has_job))) => {
+                    needed = index;
+                    until = has_job.then(|| runtime::now() + SILENCE_MAX);
                 }
                 failed => logs::debug!(?failed, "the offer to rewrite has no answer"),
             },
@@ -114,6 +121,8 @@ struct Rewriter {
     tools: Tools,
     own: MetaNode,
     finder: Finder,
+    packer: Packer,
+    packed_at: Option<Instant>,
     /// Connected only while there is work.
     client: Option<Client>,
     /// Planned rewrites that no round has begun.
@@ -125,7 +134,15 @@ struct Rewriter {
     /// The count of crawls and the epoch of the map, both as of the last round. When either changes,
     /// `refusing` is cleared.
     seen: (u64, Epoch),
+    is_space_short: bool,
     progress: Progress,
+}
+
+/// What [`Rewriter::copy`] carries out.
+enum Work {
+    /// All of these, and then a part of the backlog.
+    Shrinks(Vec<Rewrite>),
+    Packs(Vec<Rewrite>),
 }
 
 /// The job's line in the table of background work.
@@ -133,6 +150,7 @@ struct Rewriter {
 struct Progress {
     rate: u64,
     waits_for: String,
+    packs_wait_for: Option<String>,
     /// The work that has failed or waits. The next crawl finds it again.
     stuck: Amount,
 }
@@ -145,7 +163,7 @@ impl Progress {
             bytes_left: left.len,
             rate: self.rate,
             seconds_left: left.len.checked_div(self.rate),
-            waits_for: self.waits_for.clone(),
+            waits_for: self.packs_wait_for.as_ref().unwrap_or(&self.waits_for).clone(),
             ..WorkStatus::default()
         });
     }
@@ -156,15 +174,19 @@ impl Worker for Rewriter {
     const PAUSE: Duration = TICK;
 
     async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
-        let has_more = self.round(line).await;
-        if has_more.is_err() {
-            // The failed round may have lost changes or work, so crawl everything.
-            self.finder.doubt_all();
-        }
+        let has_more = match self.round(line).await {
+            Ok(has_more) => Box::pin(self.follow_queues(line)).await.map(|has_queued| has_more || has_queued),
+            Err(error) => {
+                // The failed round may have lost changes or work.
+                self.finder.start_over();
+                Err(error)
+            }
+        };
         if has_more != Ok(true) {
             self.progress.rate = 0;
             self.progress.show(self.left(), line);
-            if let Some(client) = self.client.take() {
+            let is_done = self.packed_at.is_none_or(|at| at.elapsed() >= LINGER);
+            if let Some(client) = self.client.take_if(|_| is_done) {
                 client.close().await;
             }
         }
@@ -180,6 +202,8 @@ impl Rewriter {
     fn new(tools: Tools, own: MetaNode, delay: Duration) -> Self {
         Self {
             finder: Finder::new(tools.reader.clone(), tools.coordinator.clone(), delay),
+            packer: Packer::new(tools.coordinator.clone(), delay),
+            packed_at: None,
             tools,
             own,
             client: None,
@@ -188,6 +212,7 @@ impl Rewriter {
             own_pacer: Pacer::new(RELAYED_MAX, Orders::default().rate_max),
             refusing: Mutex::default(),
             seen: (0, Epoch(0)),
+            is_space_short: false,
             progress: Progress::default(),
         }
     }
@@ -215,7 +240,8 @@ impl Rewriter {
         let servers = self.tools.reader.read(|view, _| namespace::tiers::standard_nodes(view))?;
         let (server_count, layout) = (servers.len(), self.tools.reader.map()?.layout);
         let least = if is_awaited { Some(Waste::Little) } else { shortage::worthwhile(servers, layout) };
-        self.finder.search(changed, least.is_some()).await?;
+        self.is_space_short = least.is_some();
+        self.finder.search(changed, least).await?;
         let seen = std::mem::replace(&mut self.seen, (self.finder.crawl_count, epoch));
         if seen != self.seen {
             self.refusing.lock().clear();
@@ -240,7 +266,7 @@ impl Rewriter {
             shortage.lock().exhausted_at = None;
         }
         if has_work {
-            self.copy(shrinks, least.is_some(), orders.rate_max, line).await?;
+            self.copy(Work::Shrinks(shrinks), orders.rate_max, line).await?;
         } else {
             let left = self.left().plus(self.progress.stuck);
             self.tools.exposed.note(left.exposed_count, !self.finder.is_searching());
@@ -252,9 +278,48 @@ impl Rewriter {
         Ok(has_work || self.finder.is_crawling())
     }
 
+    /// Works on the queues in the namespace, so a failure loses nothing. True if more may be due.
+    async fn follow_queues(&mut self, line: &Line) -> Result<bool, RpcError> {
+        let is_settled = self.backlog.is_empty() && self.progress.stuck.block_count == 0;
+        let has_files = is_settled && self.finder.checkpoint().await?;
+        if self.packer.ends_rest() {
+            self.refusing.lock().clear();
+        }
+        let began = runtime::now();
+        loop {
+            self.progress.packs_wait_for = self.packer.waits_for().cloned();
+            let orders = self.tools.reader.read(|view, _| namespace::orders(view))?;
+            if orders.paused.contains(&Job::Rewrite) {
+                return Ok(has_files);
+            }
+            let batch = self.packer.batch(&mut self.finder.misplaced, self.is_space_short).await?;
+            let Some(packs) = batch else { return Ok(has_files) };
+            if !packs.is_empty() {
+                self.copy(Work::Packs(packs), orders.rate_max, line).await?;
+                self.packed_at = Some(runtime::now());
+            }
+            let is_needed = self.tools.state.changed().as_ref().is_some_and(|changed| changed.has_new_policy);
+            if is_needed || began.elapsed() >= ROUND_MAX || self.tools.coordinator.shortage.lock().is_asked {
+                return Ok(true);
+            }
+        }
+    }
+
     /// The work that is found and not begun.
     fn left(&self) -> Amount {
         self.backlog.iter().map(Amount::of).fold(self.finder.left(), Amount::plus)
+    }
+
+    /// What a rewrite waits for, if anything.
+    fn obstacle(outcome: Outcome, line: &Line) -> Option<String> {
+        match outcome {
+            Outcome::Done | Outcome::Outdated => None,
+            Outcome::Waits(needed) => Some(needed),
+            Outcome::Failed(error) => {
+                Self::item_failed(line, &error);
+                Some("another attempt, because a rewrite has failed: see the last error".into())
+            }
+        }
     }
 
     async fn connect(&self) -> Result<Client, RpcError> {
@@ -267,35 +332,40 @@ impl Rewriter {
             .map_err(|error| RpcError::Internal { reason: format!("the rewriter cannot connect: {error}") })
     }
 
-    /// Carries out all `shrinks`, and then a part of the backlog.
-    async fn copy(
-        &mut self,
-        shrinks: Vec<Rewrite>,
-        is_space_short: bool,
-        rate_max: u64,
-        line: &Line,
-    ) -> Result<(), RpcError> {
-        let mut left = shrinks.iter().map(Amount::of).fold(self.left(), Amount::plus);
+    async fn copy(&mut self, work: Work, rate_max: u64, line: &Line) -> Result<(), RpcError> {
+        let (writes_packs, is_space_short) = (matches!(work, Work::Packs(_)), self.is_space_short);
+        let (Work::Shrinks(first) | Work::Packs(first)) = work;
+        let mut left = first.iter().map(Amount::of).fold(self.left(), Amount::plus);
         let client = match self.client.take() {
             Some(client) => client,
             None => self.connect().await?,
         };
-        let Self { tools, finder, backlog, pacers, own_pacer, refusing, progress, .. } = self;
+        let Self { tools, finder, packer, backlog, pacers, own_pacer, refusing, progress, .. } = self;
         let (tools, client) = (&*tools, &*self.client.insert(client));
         let destinations = &Destinations::new(tools.reader.read(|view, _| namespace::map(view))?);
         let composers = composers(client, &destinations.map, pacers, rate_max).await;
         let (began, in_flight) = (runtime::now(), IN_FLIGHT * composers.len().max(1));
-        let copier = &Copier { tools, client, destinations, composers, own_pacer, is_space_short, refusing };
+        let copier = &Copier {
+            tools,
+            client,
+            destinations,
+            composers,
+            own_pacer,
+            is_space_short,
+            writes_packs,
+            refusing,
+        };
         let goes_on = || began.elapsed() < ROUND_MAX && !tools.coordinator.shortage.lock().is_asked;
-        let shrink_count = shrinks.len();
+        let first_count = first.len();
         // Each round begins some of the backlog, however often writers ask for room.
-        let least = if shrinks.is_empty() { in_flight } else { 1 };
-        let others = (0..).map_while(|count| (count < least || goes_on()).then(|| backlog.pop_front())?);
+        let least = if first.is_empty() { in_flight } else { 1 };
+        let begins = |count| !writes_packs && (count < least || goes_on());
+        let others = (0..).map_while(|count| begins(count).then(|| backlog.pop_front())?);
         let carry_out = |(number, rewrite): (usize, Rewrite)| async move {
             let files: BTreeSet<InodeId> = rewrite.parts.iter().map(|part| part.inode).collect();
-            (number < shrink_count, files, Amount::of(&rewrite), copier.carry_out(rewrite).await)
+            (number < first_count, files, Amount::of(&rewrite), copier.carry_out(rewrite).await)
         };
-        let mut outcomes = stream::iter(shrinks.into_iter().chain(others).enumerate())
+        let mut outcomes = stream::iter(first.into_iter().chain(others).enumerate())
             .map(carry_out)
             .buffer_unordered(in_flight);
         let mut done_len = 0;
@@ -304,27 +374,18 @@ impl Rewriter {
         tools.exposed.note(left.plus(progress.stuck).exposed_count, false);
         while let Some((is_shrink, files, amount, outcome)) = outcomes.next().await {
             left = left.minus(amount);
-            let waits_for = match outcome? {
-                Outcome::Done => {
-                    done_len += u128::from(amount.len);
-                    None
-                }
-                Outcome::Outdated => None,
-                Outcome::Waits(needed) => Some(needed),
-                Outcome::Failed(error) => {
-                    Self::item_failed(line, &error);
-                    Some("another attempt, because a rewrite has failed: see the last error".into())
-                }
-            };
-            if let Some(waits_for) = waits_for {
+            done_len += if matches!(outcome, Ok(Outcome::Done)) { u128::from(amount.len) } else { 0 };
+            let waits_for = Self::obstacle(outcome?, line);
+            if writes_packs {
+                waits_for.into_iter().for_each(|needed| packer.wait_for(needed));
+            } else if let Some(waits_for) = waits_for {
                 progress.stuck = progress.stuck.plus(amount);
                 progress.waits_for = waits_for;
                 finder.scan_queue.want_crawl(runtime::now());
                 // Until that crawl, no writer should wait for these files.
                 files.into_iter().filter(|_| is_shrink).for_each(|file| finder.note_waste(file, None));
             } else {
-                // Check these files again later, because the swap may have skipped some or all ranges.
-                files.into_iter().for_each(|file| finder.note_change(file));
+                files.into_iter().for_each(|file| finder.look_again(file));
             }
             let rate = done_len * 1000 / began.elapsed().as_millis().max(1);
             progress.rate = u64::try_from(rate).unwrap_or(u64::MAX);

@@ -1,7 +1,7 @@
 //! When the rewriter looks at a changed file, and when it crawls all files.
 //!
-//! Holds: nothing here needs to outlive this rewriter, because the next begins with a crawl. Changes that do
-//! not fit into memory are left to a crawl too.
+//! Holds: changes that do not fit into memory, or that an earlier rewriter has seen, are found in the
+//! namespace's queue of files. Where that is missing, they are left to a crawl.
 //! Not here: clocks; methods take `now`.
 
 use std::collections::BTreeMap;
@@ -22,7 +22,9 @@ const CRAWL_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct ScanQueue {
     /// How long a file must be unchanged before it is looked at.
-    delay: Duration,
+    pub(super) delay: Duration,
+    /// The namespace queues changed files too.
+    pub(super) is_backed: bool,
     /// The first and the last change of each file since it was looked at.
     changed: BTreeMap<InodeId, (Instant, Instant)>,
     crawl_at: Option<Instant>,
@@ -34,6 +36,7 @@ impl ScanQueue {
     pub(super) fn begin(delay: Duration, now: Instant) -> Self {
         Self {
             delay,
+            is_backed: false,
             changed: BTreeMap::new(),
             crawl_at: Some(now + delay),
             rests_until: now,
@@ -42,11 +45,23 @@ impl ScanQueue {
     }
 
     pub(super) fn note_change(&mut self, file: InodeId, now: Instant) {
-        if self.changed.len() < resources::fit(CHANGED_MAX) {
+        if self.changed.len() < resources::fit(CHANGED_MAX) || self.is_changing(file) {
             self.changed.entry(file).or_insert((now, now)).1 = now;
-        } else {
+        } else if !self.is_backed {
             self.want_crawl(now);
         }
+    }
+
+    /// When the next crawl is due, and the end of the rest before it.
+    pub(super) const fn schedule(&self) -> (Option<Instant>, Instant) {
+        (self.crawl_at, self.rests_until)
+    }
+
+    /// Takes over the schedule of another rewriter. The first one replaces the crawl at the start.
+    pub(super) fn inherit(&mut self, due: Option<Instant>, rests_until: Instant, now: Instant) {
+        let own = self.crawl_at.filter(|_| self.is_backed);
+        self.crawl_at = own.into_iter().chain(due.map(|at| at.max(now + self.delay))).min();
+        (self.rests_until, self.is_backed) = (rests_until, true);
     }
 
     pub(super) fn is_changing(&self, file: InodeId) -> bool {
@@ -74,6 +89,14 @@ impl ScanQueue {
         if self.crawled_at.is_none_or(|at| now >= at + CRAWL_PAUSE) {
             self.crawl_at = self.crawl_at.map(|at| if at <= now + self.delay { at.min(now) } else { at });
         }
+    }
+
+    pub(super) const fn cancel_crawl(&mut self) {
+        self.crawl_at = None;
+    }
+
+    pub(super) fn end_rest(&mut self, now: Instant) {
+        self.rests_until = self.rests_until.min(now);
     }
 
     /// True if a crawl is to begin now.

@@ -1,0 +1,190 @@
+//! Records what a command leaves to do for the rewriter, and which blocks are packs.
+//!
+//! No operation knows of this: `apply` runs each command through `following`, which looks at what was
+//! written. Holds: the files of a range share one record, which only the first change after a visit writes.
+
+use bytes::Bytes;
+
+use super::super::pending::{self, CRAWLS_KEY, Crawls, Pack, Packing, UNPACKED_LEN_MAX, pack_key};
+use super::super::store::keys;
+use super::super::store::records::{Block, Inode, Record, StoredExtent, read};
+use super::super::store::view::page;
+use super::super::txn::{Before, Overlay, Step, Stop};
+use super::super::{Command, Op, Txn, View, ViewError, policies};
+use super::rules::SMALL_MAX;
+use super::search::has_data;
+use crate::types::pending::Queue;
+use crate::types::{BlockRef, ExtentSource, InodeId, RewriteStep, SwapPiece, Timestamp, UpdateReply};
+
+/// Calls `run`, which applies `command`.
+pub(crate) fn following(
+    txn: &mut Txn<'_>,
+    command: &Command,
+    run: &dyn Fn(&mut Txn<'_>) -> Step<UpdateReply>,
+) -> Step<UpdateReply> {
+    let (packing, crawls) = (pending::packing(&txn.records)?, pending::crawls(&txn.records)?);
+    if (!packing.is_chosen && crawls.is_none()) || matches!(command.op, Op::Restore(_) | Op::Pending(_)) {
+        return run(txn);
+    }
+    let (reply, before) = txn.noting_writes(run);
+    if matches!(reply, Err(Stop::View(_))) {
+        return reply;
+    }
+    if packing.is_chosen
+        && let Op::Rewrite(RewriteStep::Swap { block, pieces }) = &command.op
+    {
+        note_pack(&txn.records, &before, block, pieces)?;
+    }
+    let mut effects = Effects { at: command.at, packing, ..Effects::default() };
+    effects.of_records(&txn.records, &before)?;
+    if let Some(crawls) = crawls {
+        effects.of_inodes(txn, &before)?;
+        effects.store(&txn.records, crawls)?;
+    }
+    reply
+}
+
+/// Makes the new block of a swap a pack, if it fits the definition.
+fn note_pack(
+    records: &Overlay<'_>,
+    before: &Before,
+    block: &BlockRef,
+    pieces: &[SwapPiece],
+) -> Result<(), ViewError> {
+    let Some(range) = pieces.first().map(|piece| Queue::Packs.range_of(piece.inode)) else { return Ok(()) };
+    let key = keys::block(block.id);
+    let is_pack = before.records.get(&key[..]) == Some(&None)
+        && records.get(&key)?.is_some()
+        && block.group.class().code().is_none()
+        && pieces.iter().all(|piece| fits(range, piece.inode, piece.offset.saturating_add(piece.len)));
+    if is_pack { records.put(&pack_key(&key), &Pack(range)) } else { Ok(()) }
+}
+
+/// True if an extent of `file` with this `end` may lie in a pack of `range`.
+const fn fits(range: u64, file: InodeId, end: u64) -> bool {
+    Queue::Packs.range_of(file) == range && end <= SMALL_MAX
+}
+
+#[derive(Default)]
+struct Effects {
+    at: Timestamp,
+    packing: Packing,
+    /// The files with changed extents, in order.
+    written: Vec<InodeId>,
+    /// Files whose target may have changed, and the old and new parents of directories. Both matter only if
+    /// there are policies.
+    retargeted: Vec<InodeId>,
+    moves: Vec<[InodeId; 2]>,
+    has_new_policy: bool,
+    is_thinned: bool,
+}
+
+impl Effects {
+    fn of_records(&mut self, records: &Overlay<'_>, before: &Before) -> Result<(), ViewError> {
+        for (key, old) in &before.records {
+            if !matches!(key[0], keys::EXTENT | keys::BLOCK | keys::POLICY | keys::BACKREF) {
+                continue;
+            }
+            let (id, new) = (InodeId(keys::first(key).unwrap_or_default()), records.get(key)?);
+            match (key[0], old) {
+                _ if *old == new => {}
+                (keys::EXTENT, _) => {
+                    let end = keys::second(key).unwrap_or_default();
+                    if end > SMALL_MAX && self.written.last() != Some(&id) {
+                        self.written.push(id);
+                    }
+                    if self.packing.is_chosen {
+                        self.of_extent(records, id, end, [old.as_ref(), new.as_ref()])?;
+                    }
+                }
+                (keys::BLOCK, Some(old)) => self.of_block(records, key, old, new.as_ref())?,
+                (keys::POLICY, _) => self.has_new_policy = true,
+                (keys::BACKREF, _) => self.retargeted.push(id),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn of_extent(
+        &mut self,
+        records: &Overlay<'_>,
+        file: InodeId,
+        end: u64,
+        [old, new]: [Option<&Bytes>; 2],
+    ) -> Result<(), ViewError> {
+        let source =
+            |value: Option<&Bytes>| value.map(|v| StoredExtent::decode(v).map(|e| e.source)).transpose();
+        let enqueue = |due| pending::enqueue(records, Queue::Packs, Queue::Packs.range_of(file), 1, due);
+        if let Some(ExtentSource::Block { block, .. }) = source(old.filter(|_| end <= SMALL_MAX))?
+            && pending::is_pack(records, block.id)?
+        {
+            enqueue(self.at)?;
+        }
+        match (source(new)?, self.packing.after_ms) {
+            (Some(ExtentSource::Inline(_)), Some(ms)) if end > UNPACKED_LEN_MAX && end <= SMALL_MAX => {
+                enqueue(self.at.plus_millis(ms))?;
+            }
+            (Some(ExtentSource::Block { block, .. }), _) => {
+                // After such a clone, only a crawl finds all references to the block.
+                let key = pack_key(&keys::block(block.id));
+                if read(records, &key)?.is_some_and(|Pack(range)| !fits(range, file, end)) {
+                    records.delete(&key)?;
+                    self.is_thinned = true;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn of_block(
+        &mut self,
+        records: &Overlay<'_>,
+        key: &[u8],
+        old: &[u8],
+        new: Option<&Bytes>,
+    ) -> Result<(), ViewError> {
+        let Some(new) = new else { return records.delete(&pack_key(key)) };
+        if Block::decode(new)?.refs < Block::decode(old)?.refs {
+            match read(records, &pack_key(key))? {
+                Some(Pack(range)) => pending::enqueue(records, Queue::Packs, range, 1, self.at)?,
+                None => self.is_thinned = true,
+            }
+        }
+        Ok(())
+    }
+
+    fn of_inodes(&mut self, txn: &mut Txn<'_>, before: &Before) -> Result<(), ViewError> {
+        let facts = |file: &Inode| (file.parent, file.nlink, file.mtime, file.home.is_some());
+        for (id, old) in &before.inodes {
+            let (Some(old), Some(new)) = (old, txn.any_inode(*id)?) else { continue };
+            if new.is_dir() && old.parent != new.parent {
+                self.moves.push([old.parent, new.parent]);
+            } else if has_data(new) && facts(old) != facts(new) && self.written.binary_search(id).is_err() {
+                self.retargeted.push(*id);
+            }
+        }
+        if self.moves.len() + self.retargeted.len() > 0
+            && page(&txn.records, &keys::all_policies(), 1)?.is_empty()
+        {
+            (self.moves, self.retargeted) = Default::default();
+        }
+        for dirs in &self.moves {
+            let [from, to] = dirs.map(|dir| policies::of_dir_in(txn, dir));
+            self.has_new_policy |= from? != to?;
+        }
+        Ok(())
+    }
+
+    fn store(self, records: &Overlay<'_>, old: Crawls) -> Result<(), ViewError> {
+        for file in self.written.into_iter().chain(self.retargeted) {
+            let range = Queue::Files.range_of(file);
+            let bit = 1 << (file.0 - Queue::Files.inodes(range).start());
+            pending::enqueue(records, Queue::Files, range, bit, self.at)?;
+        }
+        let has_new_policy = old.has_new_policy || self.has_new_policy;
+        let new = Crawls { has_new_policy, is_thinned: old.is_thinned || self.is_thinned, ..old };
+        if new == old { Ok(()) } else { records.put(CRAWLS_KEY, &new) }
+    }
+}
