@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
 use std::io::{ErrorKind, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Barrier};
 
 use pohmelfs_kit::Share;
@@ -46,6 +48,19 @@ fn exclusive_creates(roots: &[PathBuf; 2]) {
     assert_eq!(all.into_iter().collect::<BTreeSet<_>>().len(), FILES);
 }
 
+/// Paths through a shared directory use old attributes, which no `stat` may show.
+fn stats_of_a_shared_directory(roots: &[PathBuf; 2]) {
+    fs::create_dir(roots[0].join("shared")).unwrap();
+    let link_count = AtomicU64::new(2);
+    race(roots, 4, move |who, root| {
+        for i in 0..40 {
+            fs::create_dir(root.join(format!("shared/{who}-{i}"))).unwrap();
+            let before = link_count.fetch_add(1, SeqCst);
+            assert!(fs::metadata(root.join("shared")).unwrap().nlink() > before);
+        }
+    });
+}
+
 fn appends(roots: &[PathBuf; 2]) {
     const RECORDS: usize = 80;
     fs::write(roots[0].join("log"), b"").unwrap();
@@ -84,6 +99,7 @@ async fn one_creator_wins_and_no_append_is_lost() {
     let roots = [a.dir.clone(), b.dir.clone()];
     blocking(move || {
         exclusive_creates(&roots);
+        stats_of_a_shared_directory(&roots);
         appends(&roots);
     })
     .await;

@@ -42,11 +42,20 @@ pub fn plan(seed: u64, host: HostId, from: Duration, to: Duration) -> Option<Dis
 
 /// Creates, writes and closes a file as a mount does. Its name is its contents.
 pub async fn create(client: &Client, parent: InodeId, text: &str) -> Result<InodeId, ClientError> {
+    create_with(client, parent, text, text.to_owned().into()).await
+}
+
+pub async fn create_with(
+    client: &Client,
+    parent: InodeId,
+    text: &str,
+    bytes: Bytes,
+) -> Result<InodeId, ClientError> {
     let (kind, content) = (FileKind::File, Bytes::new());
     let make =
         MakeNode { parent, name: name(text), kind, mode: 0o644, umask: 0, rdev: 0, content, exclusive: true };
     let file = client.make_claimed(make).await?.1.unwrap();
-    until_done(|| file.write_coherently(client.cred(), 0, text.to_owned().into())).await;
+    until_done(|| file.write_coherently(client.cred(), 0, bytes.clone())).await;
     until_done(|| file.flush()).await;
     Ok(file.inode())
 }
@@ -58,6 +67,8 @@ struct Sharers {
     /// The accepted bytes of each segment. The lock orders the calls, as a barrier of a job would.
     segments: [Mutex<Vec<u8>>; WRITERS + 1],
     made: Mutex<Vec<(InodeId, String)>>,
+    /// The group of `dir`; `None` after a change that may still take effect.
+    group: Mutex<Option<u32>>,
     broken: Mutex<Vec<String>>,
 }
 
@@ -94,7 +105,7 @@ impl Sharers {
             writers.push((client.clone(), client.session_id(), file));
         }
         let (segments, made, broken) = Default::default();
-        Self { dir, writers, segments, made, broken }
+        Self { dir, writers, segments, made, group: Mutex::new(Some(0)), broken }
     }
 
     async fn act(&self, number: usize, dice: &mut StdRng) {
@@ -115,6 +126,7 @@ impl Sharers {
                     self.broken.lock().await.push(format!("a sharer misses the bytes of {newest:?}"));
                 }
             }
+            6 if dice.random() => self.change_group(number, dice.random_range(0..WRITERS)).await,
             draw => {
                 let segment = if draw < 9 { WRITERS } else { number };
                 let mut accepted = self.segments[segment].lock().await;
@@ -131,6 +143,23 @@ impl Sharers {
                     until_done(|| file.write_coherently(client.cred(), offset, bytes.clone())).await;
                 }
             }
+        }
+    }
+
+    /// A lease on the directory's permissions outlives the creates, but not a new group.
+    async fn change_group(&self, number: usize, reader: usize) {
+        let Ok(mut group) = self.group.try_lock() else { return };
+        let (Some(old), (changer, ..), (reader, ..)) =
+            (group.take(), &self.writers[number], &self.writers[reader])
+        else {
+            return;
+        };
+        reader.permissions_of(self.dir).await;
+        let set = SetAttr { gid: Some(old + 1), ..SetAttr::default() };
+        *group = changer.setattr_at(self.dir, set, false).await.ok().map(|attr| attr.gid);
+        let seen = reader.permissions_of(self.dir).await;
+        if seen.zip(*group).is_some_and(|(seen, new)| seen.gid != new) && self.is_exact().await {
+            self.broken.lock().await.push("a sharer sees old permissions of the directory".into());
         }
     }
 

@@ -7,13 +7,14 @@ use pohmelfs::client::{Client, File};
 use pohmelfs::config::DataConfig;
 use pohmelfs::data::DataServer;
 use pohmelfs::runtime;
-use pohmelfs::types::ROOT_INODE;
+use pohmelfs::types::{InodeId, ROOT_INODE};
 
 use super::cluster::{META, meta_addresses};
 use super::delegation_stories::{mkdir, name};
 use super::host::{Host, Program};
-use super::sharers::{LONG, create};
+use super::sharers::{LONG, create, create_with};
 use super::stage::{SHORT, Stage};
+use super::walk_stories::chmod;
 
 const SEGMENT_LEN: u64 = 1 << 30;
 
@@ -225,4 +226,49 @@ fn temporary_files_in_a_shared_directory_cost_about_as_much_as_written_through()
     let [through, back] = [false, true].map(|writes_back| fill_one_directory(writes_back, true));
     println!("log entries for {FILE_COUNT} files: {through} written through, {back} written back");
     assert!(back < through * 11 / 10);
+}
+
+/// The calls of a mount for `open("/d/NAME", O_CREAT)`, a write and a close.
+async fn save_by_path(client: &Client, dir: InodeId, text: &str, len: usize) {
+    if client.cached_shared_dir(ROOT_INODE, &name("d")).is_none() {
+        client.child_with_ttl(ROOT_INODE, name("d")).await.unwrap();
+    }
+    for _check in ["search", "write"] {
+        if !client.shares_dir(dir) || client.permissions_of(dir).await.is_none() {
+            client.attr_with_ttl(dir).await.unwrap();
+        }
+        client.getxattr_at(dir, "system.posix_acl_access").await.unwrap_err();
+    }
+    assert!(client.child_with_ttl(dir, name(text)).await.unwrap_err().is_not_found());
+    create_with(client, dir, text, vec![7; len].into()).await.unwrap();
+}
+
+#[test]
+fn a_file_in_a_shared_directory_costs_one_query_and_one_update() {
+    for len in [4096, 16_384] {
+        let mut stage = Stage::new(5, [SHORT; META]);
+        stage.start_data_servers();
+        stage.set_round_trip(2);
+        let (clients, other) = ([(); 3].map(|()| stage.client(0)), stage.client(0));
+        stage.run(async move {
+            let dir = mkdir(&other, ROOT_INODE, "d").await.unwrap();
+            let fill = async |first: u64, client: Client| {
+                assert!(client.start_write_back());
+                for number in (first..FILE_COUNT).step_by(3) {
+                    save_by_path(&client, dir, &number.to_string(), len).await;
+                }
+            };
+            join_all((0..).zip(clients.clone()).map(|(first, client)| fill(first, client))).await;
+            for (changer, mode) in [(&other, 0o700), (&clients[0], 0o711)] {
+                assert_eq!(clients[0].getattr(dir).await.unwrap().size, FILE_COUNT);
+                clients[0].permissions_of(dir).await.unwrap();
+                chmod(changer, dir, mode).await;
+                assert_eq!(clients[0].permissions_of(dir).await.unwrap().mode, mode);
+            }
+            assert_eq!(other.read_to_string("/d/299").await.unwrap().as_bytes(), vec![7; len]);
+        });
+        let counts = ["query", "update"].map(|kind| stage.request_count(kind));
+        println!("queries and updates for {FILE_COUNT} files of {len} bytes: {counts:?}");
+        assert!(counts.iter().all(|count| *count < FILE_COUNT * 3 / 2));
+    }
 }

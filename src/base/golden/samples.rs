@@ -251,6 +251,7 @@ pub(super) fn queries() -> Vec<Query> {
         super::objects::find(),
         super::objects::list(),
         Query::AccessKeys,
+        Query::Permissions { start: inode, name: Some(name("a")) },
     ]
 }
 

@@ -62,6 +62,12 @@ pub(super) fn here(view: &dyn View, cred: &Cred, start: InodeId, names: &[Name])
     Ok(all)
 }
 
+/// See [`Query::Permissions`].
+pub(super) fn one(view: &dyn View, cred: &Cred, start: InodeId, name: &[Name]) -> Step<QueryReply> {
+    let find = if name.is_empty() { here } else { steps };
+    find(view, cred, start, name).map(QueryReply::Steps)
+}
+
 /// A page of a directory, with the attributes of its entries.
 pub(super) fn list(view: &dyn View, id: InodeId, after: Cookie, limit: u32) -> Step<QueryReply> {
     let open = is_open(&usable_dir(view, id)?);

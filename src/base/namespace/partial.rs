@@ -128,7 +128,22 @@ impl Partial {
         cred: &Cred,
         query: &Query,
     ) -> Result<(FsResult<QueryReply>, Footprint), Lacking> {
-        let reader = Reader { delegated, ..self.reader() };
+        self.answer_or(None, delegated, cred, query)
+    }
+
+    /// Like [`Partial::answer_with`], but takes attributes that are not known here from `spare`.
+    ///
+    /// # Errors
+    /// As [`Partial::answer`].
+    #[doc(hidden)]
+    pub fn answer_or(
+        &self,
+        spare: Option<&Self>,
+        delegated: Option<&DelegatedRecords>,
+        cred: &Cred,
+        query: &Query,
+    ) -> Result<(FsResult<QueryReply>, Footprint), Lacking> {
+        let reader = Reader { spare, delegated, ..self.reader() };
         match super::query(&reader, cred, query) {
             Ok(answer) => Ok((answer, reader.footprint.into_inner())),
             // If the query fails although no record is missing, one of the kept records is unreadable. Report
@@ -192,7 +207,13 @@ impl Partial {
     }
 
     fn reader(&self) -> Reader<'_> {
-        Reader { part: self, delegated: None, footprint: RefCell::default(), lacking: Cell::new(None) }
+        Reader {
+            part: self,
+            spare: None,
+            delegated: None,
+            footprint: RefCell::default(),
+            lacking: Cell::new(None),
+        }
     }
 
     /// Bytes of memory, roughly.
@@ -420,6 +441,7 @@ pub enum Cacheable {
 /// Reads the records that the client has, and notes when a record is missing.
 struct Reader<'p> {
     part: &'p Partial,
+    spare: Option<&'p Partial>,
     delegated: Option<&'p DelegatedRecords>,
     footprint: RefCell<Footprint>,
     lacking: Cell<Option<Lacking>>,
@@ -454,8 +476,10 @@ impl View for Reader<'_> {
                 _ => footprint.inodes.push(inode),
             }
         }
-        if let Some(known) = self.part.records.get(key) {
-            return Ok(known.read(self.part.learnt_len).cloned());
+        for part in std::iter::once(self.part).chain(self.spare.filter(|_| key[0] == keys::INODE)) {
+            if let Some(known) = part.records.get(key) {
+                return Ok(known.read(part.learnt_len).cloned());
+            }
         }
         self.known_until(inode, key).map(|_| None).ok_or_else(|| self.lacking(Lacking::Inode))
     }

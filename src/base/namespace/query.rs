@@ -115,6 +115,7 @@ fn answer(view: &dyn View, cred: &Cred, query: &Query) -> Step<QueryReply> {
             mount_queries::steps(view, cred, *start, names).map(QueryReply::Steps)
         }
         Query::Here { start, names } => mount_queries::here(view, cred, *start, names).map(QueryReply::Steps),
+        Query::Permissions { start, name } => mount_queries::one(view, cred, *start, name.as_slice()),
         Query::List { inode, after, limit } => {
             mount_queries::list(view, *inode, *after, (*limit).clamp(1, Query::READDIR_MAX))
         }

@@ -104,6 +104,9 @@ impl Level {
     /// A leader whose program knows this level evicts leases when its table is full.
     #[doc(hidden)]
     pub const LEASE_EVICTION: Self = Self(6);
+    /// A leader whose program knows this level leases the permissions of directories.
+    #[doc(hidden)]
+    pub const PERMISSION_LEASES: Self = Self(6);
     /// From this level on, the state has the shared settings, maintenance, and reserved ids.
     #[doc(hidden)]
     pub const MACHINES: Self = Self(6);

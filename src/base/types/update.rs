@@ -372,6 +372,10 @@ pub enum Query {
     /// All access keys of S3, encoded in a [`QueryReply::Xattr`].
     #[doc(hidden)]
     AccessKeys,
+    /// The inode under `name` in `start`, or else `start` itself, as [`QueryReply::Steps`]. Its lease outlives
+    /// changes of names, so a cached answer may have old times, size and link count.
+    #[doc(hidden)]
+    Permissions { start: InodeId, name: Option<super::Name> },
 }
 
 impl Query {
@@ -464,6 +468,7 @@ impl Query {
             | Self::Walk { start: inode, .. }
             | Self::Steps { start: inode, .. }
             | Self::Here { start: inode, .. }
+            | Self::Permissions { start: inode, .. }
             | Self::List { inode, .. }
             | Self::Object(inode, _)
             | Self::GetAttr { inode }

@@ -34,6 +34,7 @@ impl Query {
             Self::Walk { names, .. } | Self::Steps { names, .. } | Self::Here { names, .. } => {
                 Use::Walk(names)
             }
+            Self::Permissions { name, .. } => Use::Walk(name.as_slice()),
             Self::GetAttr { .. } | Self::Parent { .. } => Use::Walk(&[]),
             Self::Access { .. }
             | Self::ReadLink { .. }

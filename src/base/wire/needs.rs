@@ -179,6 +179,7 @@ impl Need {
             | Query::Steps { .. }
             | Query::List { .. }
             | Query::Cuts { .. }
+            | Query::Permissions { .. }
             | Query::Here { .. } => Self::Read,
         }
     }

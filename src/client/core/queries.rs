@@ -163,7 +163,7 @@ impl Core {
 
     /// Answers a query from cached records, or from records fetched from the leader. If it returns `None`,
     /// the caller must send the query to the cluster in the ordinary way.
-    async fn answer_by_records(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
+    pub(crate) async fn answer_by_records(&self, cred: &Cred, query: &Query) -> Option<FsResult<QueryReply>> {
         match self.answer_here(cred, query, false) {
             Local::Answer(reply, _) => Some(reply),
             Local::Other => None,

@@ -8,3 +8,4 @@ pub(super) mod by_path;
 pub(super) mod directories;
 pub(super) mod leases;
 mod locks;
+mod shared_dirs;

@@ -65,6 +65,11 @@ impl MountFs {
         if let Some(open) = handle.and_then(|h| self.shared.files.get(h)).filter(|open| open.is_cached) {
             open.kernel.page_read();
         }
+        if self.shared.client.shares_dir(inode)
+            && let Some(attr) = Box::pin(self.attr_for_check(thread, inode)).await
+        {
+            return Ok(self.attr_answer(&attr));
+        }
         self.unmask(inode).await?;
         let answer = self.getattr(inode).await?;
         if let Answer::Attr { attr, .. } = &answer
@@ -74,6 +79,12 @@ impl MountFs {
             self.shared.inodes.kernel(inode).unwrap_or_default().stat_answered(thread, attr.size).await;
         }
         Ok(answer)
+    }
+
+    /// Attributes with perhaps old times, if the kernel asks only to check the permissions of `thread`.
+    async fn attr_for_check(&self, thread: u32, dir: InodeId) -> Option<Attr> {
+        caller::SystemCall::of(thread).await.filter(|call| call.shows_no_attrs())?;
+        self.shared.client.permissions_of(dir).await
     }
 
     pub(super) async fn getattr(&self, inode: InodeId) -> Result<Answer, Errno> {

@@ -265,6 +265,18 @@ impl SystemCall {
             .contains(&self.number)
     }
 
+    /// True for calls that open, make, rename or remove a name. No call of 32-bit programs with one of these
+    /// numbers returns attributes either.
+    pub(super) fn shows_no_attrs(self) -> bool {
+        #[cfg(target_arch = "x86_64")]
+        if [libc::SYS_open, libc::SYS_mkdir, libc::SYS_rename, libc::SYS_renameat, libc::SYS_unlink]
+            .contains(&self.number)
+        {
+            return true;
+        }
+        [libc::SYS_openat, libc::SYS_mkdirat, libc::SYS_renameat2, libc::SYS_unlinkat].contains(&self.number)
+    }
+
     fn parse(line: &str) -> Option<Self> {
         let mut words = line.split_ascii_whitespace();
         let number = words.next()?.parse().ok()?;

@@ -42,7 +42,12 @@ impl MountFs {
             b".." if parent == self.shared.options.root => self.shared.client.getattr(parent).await,
             b".." => self.client().parent_of(parent).await.map(|found| found.attr),
             _ => {
-                let found = self.client().child_with_ttl(parent, name(&of)?).await;
+                let name = name(&of)?;
+                if let Some(dir) = self.client().cached_shared_dir(parent, &name) {
+                    // The entry has no time to live, so a `stat` asks for the times by itself.
+                    return Ok(Answer::Entry(self.entry(&dir)));
+                }
+                let found = self.client().child_with_ttl(parent, name).await;
                 let (attr, ttl) = found.map_err(|e| errno(&e))?;
                 return Ok(Answer::Entry(self.cached_entry(&self.with_own_writes(attr).await?, ttl)));
             }

@@ -95,6 +95,7 @@ pub fn naming(inode: InodeId, dir: InodeId, own: InodeId, session: SessionId) ->
         Query::Walk { start: inode, names: vec![a()] },
         Query::Steps { start: inode, names: vec![a()] },
         Query::Here { start: inode, names: vec![a()] },
+        Query::Permissions { start: inode, name: Some(a()) },
         Query::Access { inode, access: Access::READ },
         Query::ReadLink { inode },
         Query::ReadDir { inode, after: Cookie(0), limit: 9, with_attrs: false },

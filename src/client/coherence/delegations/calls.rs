@@ -77,11 +77,7 @@ impl Delegations {
 
     /// True if the inode is delegated, and the log has room for `len` bytes of its contents.
     pub(crate) fn may_pack(&self, connection: &Connection, inode: InodeId, len: usize) -> bool {
-        // The next create would wait for the block of a piggybacked file, whereas closes upload side by side.
-        let is_at_home = self.usable().is_some_and(|delegation| {
-            delegation.records.has(inode) && !delegation.piggybacked.contains(&inode)
-        });
-        is_at_home && len <= self.state.read().packed_max(connection)
+        self.has(inode) && len <= self.state.read().packed_max(connection)
     }
 
     /// Gives up the inodes that an update of this client needs.

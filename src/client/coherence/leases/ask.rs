@@ -78,9 +78,10 @@ impl RecordCache {
         request: RecordsRequest,
     ) -> Result<RecordsReply, RpcError> {
         let (servers, unfit) = (&connection.servers, |reason| RpcError::Internal { reason });
+        let suits_follower = asked.suits_follower() && !matches!(request.query, Query::Permissions { .. });
         let meta = codec::encode(&MetaRequest::Records(request)).map_err(|e| unfit(e.to_string()))?;
         let (suspected, patience) = (|| connection.probe_wanted.notify_one(), self.sources.patience(servers));
-        let reply = self.sources.ask(servers, meta, asked.suits_follower(), &suspected).await;
+        let reply = self.sources.ask(servers, meta, suits_follower, &suspected).await;
         let reply = reply.inspect_err(|error| {
             logs::debug!(%error, "cannot fetch records");
             // Uncached queries would add to the load. After a probe has ended a wait, another server is next.

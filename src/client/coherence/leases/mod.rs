@@ -20,6 +20,7 @@ pub(crate) mod kernel_ttl;
 mod own_updates;
 mod prefetch;
 mod renewal;
+mod shared_dirs;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -40,6 +41,7 @@ pub(crate) use self::ask::watch;
 use self::kernel_ttl::KernelAnswers;
 use self::own_updates::{OwnUpdates, Touching};
 use self::renewal::Renewal;
+use self::shared_dirs::SharedDirs;
 use crate::connection::Observer;
 use crate::connection::metadata::sources::Sources;
 
@@ -74,6 +76,7 @@ pub(crate) struct RecordCache {
 struct State {
     part: Partial,
     len_max: usize,
+    shared: SharedDirs,
     /// The client's newest session. A cached record is not used for answers if another session has claimed
     /// its file.
     session: SessionId,
@@ -153,7 +156,7 @@ pub(crate) enum Local {
 impl State {
     fn forget_all(&mut self) {
         self.give_up(None);
-        self.part = Partial::default();
+        (self.part, self.shared.permissions) = Default::default();
         (self.epoch, self.until) = (Epoch(0), None);
         self.clock += 1;
         self.all_changed = self.clock;
@@ -214,6 +217,7 @@ impl State {
             if recall.number > self.holder.told {
                 self.give_up(Some(recall.inode));
                 self.part.forget(recall.inode);
+                self.shared.permissions.forget(recall.inode);
                 self.note(recall.inode, false);
                 self.holder.told = recall.number;
                 let over = self.in_kernel.get_mut().recall(recall.inode, now);
@@ -299,11 +303,11 @@ impl RecordCache {
         let state = self.state.read();
         let mut asked = state.asked();
         if state.until.is_some_and(|until| asked.at < until) {
-            match state.part.answer_with(delegated, cred, query) {
+            match state.part.answer_or(state.shared.for_query(query), delegated, cred, query) {
                 // The cached record says that another session has claimed a file in the reply. That claim may
                 // have ended, so fetch the record again.
                 Ok((reply, _)) if state.part.meets_claim(delegated, &reply, state.session) => {}
-                Ok((reply, footprint)) if state.own.are_in_the_way(&footprint, &reply) => {
+                Ok((reply, footprint)) if state.own.are_in_the_way(query, &footprint, &reply) => {
                     return Local::Other;
                 }
                 Ok((reply, _)) => {
@@ -348,7 +352,10 @@ impl RecordCache {
         // they must not be cached.
         let alone = Partial::for_one_answer(brought.records.clone(), &state.part);
         if state.take_terms(asked, &brought.terms) {
-            let cacheable = state.cacheable(asked, &brought);
+            let mut cacheable = state.cacheable(asked, &brought);
+            if matches!(query, Query::Permissions { .. }) {
+                state.shared.learn(&brought, &std::mem::take(&mut cacheable));
+            }
             state.learn(brought, &cacheable);
         }
         let session = state.session;
@@ -367,6 +374,7 @@ impl RecordCache {
         let mut state = self.state.write();
         for inode in inodes {
             state.part.forget(*inode);
+            state.shared.permissions.forget(*inode);
             state.note(*inode, false);
         }
         state.dropped += inodes.len();
@@ -424,6 +432,11 @@ impl RecordCache {
             .filter(|w| !w.is_zero())
             .min();
         asked.is_leased.then_some((asked, wait.unwrap_or(Duration::MAX)))
+    }
+
+    /// See [`SharedDirs::has`].
+    pub(crate) fn is_shared(&self, dir: Option<InodeId>) -> bool {
+        self.state.read().shared.has(dir)
     }
 
     /// True if a kernel may be keeping attributes of an inode.
@@ -522,6 +535,9 @@ impl Updating {
                 .is_some_and(|(_, cacheable)| cacheable.get(dir).is_some_and(|k| *k != Cacheable::Nothing));
             if !is_brought {
                 state.part.forget(*dir);
+            }
+            if cacheable.as_ref().is_some_and(|(brought, _)| brought.refused.contains(dir)) {
+                state.shared.note(*dir, runtime::now());
             }
             state.note(*dir, is_brought);
         }

@@ -110,18 +110,24 @@ impl OwnUpdates {
     }
 
     /// True if an update in flight may make an answer untrue.
-    pub(super) fn are_in_the_way(&self, footprint: &Footprint, reply: &FsResult<QueryReply>) -> bool {
+    pub(super) fn are_in_the_way(
+        &self,
+        query: &Query,
+        footprint: &Footprint,
+        reply: &FsResult<QueryReply>,
+    ) -> bool {
         if self.inodes.is_empty() && self.slots.is_empty() {
             return false;
         }
         let changes_slot = |(dir, slot): &(InodeId, Cookie)| {
             self.touch(*dir) || self.slots.get(dir).is_some_and(|slots| slots.contains(slot))
         };
+        let shown = reply.as_ref().ok().filter(|_| !matches!(query, Query::Permissions { .. }));
         footprint.inodes.iter().any(|inode| self.touch(*inode))
             || footprint.slots.iter().any(changes_slot)
             || footprint.listed.iter().any(|dir| self.touch(*dir) || self.touch_names(*dir))
             // The reply may show the size and times of a directory. These change when a name in the directory
             // changes.
-            || reply.as_ref().is_ok_and(|reply| reply.attrs().iter().any(|attr| self.touch_names(attr.inode)))
+            || shown.is_some_and(|reply| reply.attrs().iter().any(|attr| self.touch_names(attr.inode)))
     }
 }

@@ -231,7 +231,12 @@ impl Recalls {
         let read = || self.read(cred, queries);
         let (mut at, mut now, mut records) = read()?;
         let inodes: BTreeSet<InodeId> = namespace::subjects(&records).collect();
-        let mut refused = self.table.lock().grant(holder.client, inodes.iter().copied(), runtime::now());
+        let mut refused = match queries {
+            [Query::Permissions { .. }] => {
+                self.table.lock().grant_permissions(holder.client, inodes.iter().copied())
+            }
+            _ => self.table.lock().grant(holder.client, inodes.iter().copied(), runtime::now()),
+        };
         // The leases must be noted before the records are read, or an update could miss them. Here they were
         // noted afterwards. That is just as safe if no log entry was applied in between.
         if self.reader.read_at(|now, _, _| Ok(now))? != at {

@@ -75,6 +75,8 @@ pub(super) struct Wait {
 #[derive(Debug)]
 struct Marked {
     count: u32,
+    /// Those that may change more of the inode than its names.
+    whole_count: u32,
     /// The client that makes all these updates and invalidates its own copy of the inode; `None` if there is
     /// no such client.
     by: Option<u64>,
@@ -88,6 +90,8 @@ pub(crate) type Own<'o> = Option<(u64, &'o [InodeId])>;
 #[derive(Debug, Default)]
 pub(super) struct Marks {
     pub(super) inodes: Vec<InodeId>,
+    /// So many of the first `inodes` are marked only as the directories of `names`.
+    parent_count: usize,
     names: Vec<u64>,
 }
 
@@ -101,6 +105,8 @@ pub(super) struct Table {
     pub(super) subleases: Subleases,
     holders: HashMap<u64, Holder>,
     grants: Grants,
+    /// Leases that changes of names do not recall (decision 0077).
+    permissions: Grants,
     /// Updates on their way, by inode.
     marked: HashMap<InodeId, Marked>,
     /// Hashes of the names that updates in flight may change. A hash collision only makes two updates take
@@ -117,7 +123,7 @@ pub(super) struct Table {
     /// Clients that are exempt from [`COOLING`] for an inode, and until when. Such a client has recently
     /// changed a name in a directory, and so caused a recall of that directory. Before each change of a name,
     /// the client's kernel asks for the directory several times. Without a lease, each of these requests
-    /// would reach the server, which costs more than one recall.
+    /// would reach the server, which costs more than one recall. A lease on the permissions replaces this.
     name_changers: HashMap<(InodeId, u64), Instant>,
 }
 
@@ -228,10 +234,25 @@ impl Table {
         refused
     }
 
+    /// As [`Table::grant`], for leases on permissions alone.
+    pub(super) fn grant_permissions(
+        &mut self,
+        client: u64,
+        inodes: impl IntoIterator<Item = InodeId>,
+    ) -> Vec<InodeId> {
+        let may_grow = self.holders.get(&client).is_some_and(|holder| holder.recalls.len() < EVICTIONS_MAX);
+        let (granted, refused): (Vec<_>, _) = inodes.into_iter().partition(|inode| {
+            may_grow && self.marked.get(inode).is_none_or(|marked| marked.whole_count == 0)
+        });
+        granted.into_iter().for_each(|inode| self.permissions.add(client, Range::of(inode)));
+        refused
+    }
+
     fn is_cooling(&self, inode: InodeId, client: u64, now: Instant) -> bool {
         let lasts = |until: &Instant| *until > now;
         self.cooling.get(&inode).is_some_and(lasts)
-            && !self.name_changers.get(&(inode, client)).is_some_and(lasts)
+            && (!self.name_changers.get(&(inode, client)).is_some_and(lasts)
+                || self.permissions.has(client, inode))
     }
 
     /// Recalls the oldest leases of a client that exceeds its share. Call this before the client gets an
@@ -239,7 +260,8 @@ impl Table {
     pub(super) fn evict(&mut self, client: u64, now: Instant) {
         let Some(holder) = self.holders.get_mut(&client) else { return };
         while holder.recalls.len() < EVICTIONS_MAX
-            && let Some((range, inodes)) = self.grants.evict(client)
+            && let Some((range, inodes)) =
+                self.grants.evict(client).or_else(|| self.permissions.evict(client))
         {
             let last = range.inodes(inodes).fold(None, |_, inode| holder.recall(client, inode, now));
             if let Some(wait) = last {
@@ -278,9 +300,9 @@ impl Table {
             return None;
         }
         self.names.extend(&names);
-        let mut marks = Marks { names, ..Marks::default() };
+        let mut marks = Marks { names, parent_count: touched.names.len(), inodes: Vec::new() };
         let parents = touched.names.iter().map(|(parent, _)| *parent);
-        self.mark_more(&mut marks, touched.inodes.iter().copied().chain(parents), own);
+        self.mark_more(&mut marks, parents.chain(touched.inodes.iter().copied()), own);
         Some(marks)
     }
 
@@ -293,8 +315,9 @@ impl Table {
     ) {
         for inode in inodes {
             let by = own.filter(|(_, cares)| cares.contains(&inode)).map(|(client, _)| client);
-            let marked = self.marked.entry(inode).or_insert(Marked { count: 0, by });
+            let marked = self.marked.entry(inode).or_insert(Marked { count: 0, whole_count: 0, by });
             marked.count += 1;
+            marked.whole_count += u32::from(marks.inodes.len() >= marks.parent_count);
             if marked.by != by {
                 marked.by = None;
             }
@@ -304,9 +327,10 @@ impl Table {
 
     /// Removes the marks of an update that has ended. True if another update may be waiting for its names.
     pub(super) fn unmark(&mut self, marks: &mut Marks) -> bool {
-        for inode in marks.inodes.drain(..) {
+        for (at, inode) in marks.inodes.drain(..).enumerate() {
             if let Some(marked) = self.marked.get_mut(&inode) {
                 marked.count -= 1;
+                marked.whole_count -= u32::from(at >= marks.parent_count);
                 if marked.count == 0 {
                     self.marked.remove(&inode);
                 }
@@ -321,7 +345,7 @@ impl Table {
     /// Recalls the leases on all marked inodes, except those of `own`. Returns the recalls to wait for.
     pub(super) fn recall(&mut self, marks: &Marks, own: Own<'_>, now: Instant) -> Vec<Wait> {
         let mut waits = Vec::new();
-        for inode in &marks.inodes {
+        for (at, inode) in marks.inodes.iter().enumerate() {
             if let Some(mut earlier) = self.unconfirmed.remove(inode) {
                 earlier.retain(|wait| !self.is_over(wait, now));
                 waits.extend(&earlier);
@@ -338,7 +362,11 @@ impl Table {
             }
             let spared = own.filter(|(_, cares)| cares.contains(inode)).map(|(client, _)| client);
             let before = waits.len();
-            for client in self.grants.revoke(*inode, spared) {
+            let mut clients = self.grants.revoke(*inode, spared);
+            if at >= marks.parent_count {
+                clients.extend(self.permissions.revoke(*inode, None));
+            }
+            for client in clients {
                 let Some(holder) = self.holders.get_mut(&client) else { continue };
                 holder.news.notify_one();
                 waits.extend(holder.recall(client, *inode, now));
@@ -396,256 +424,11 @@ impl Table {
         if is_gone {
             self.holders.remove(&client);
             self.grants.forget(client);
+            self.permissions.forget(client);
         }
         is_gone
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::types::{Level, SetAttr, SetAttrs, Unlink, Update};
-
-    const A: u64 = 10;
-    const B: u64 = 20;
-    const LEASE_EPOCH: LeaseEpoch = LeaseEpoch::of(0);
-    const NEXT: LeaseEpoch = LeaseEpoch::of(u64::MAX);
-    const FILE: InodeId = InodeId(7);
-
-    fn told(client: u64, life: u64, seen: u64) -> message::Holder {
-        message::Holder { client, life, seen, told: seen, level: Level::NEWEST }
-    }
-
-    fn chmod(inode: InodeId) -> Touched {
-        let set = SetAttr { mode: Some(0o600), ..SetAttr::default() };
-        Touched::by(&Update::SetAttrs(SetAttrs { inode, set, by_handle: false }))
-    }
-
-    fn unlink(name: &str) -> Touched {
-        Touched::by(&Update::Unlink(Unlink { parent: FILE, name: Name::new(name).unwrap(), dir: false }))
-    }
-
-    fn after(now: Instant, ms: u64) -> Instant {
-        now + Duration::from_millis(ms)
-    }
-
-    /// A table in which both clients rely on one file until 300 ms from now.
-    fn shared(now: Instant) -> Table {
-        let mut table = Table::default();
-        for client in [A, B] {
-            table.heard(&told(client, 0, 0), client + 1, LEASE_EPOCH, now);
-            assert_eq!(table.grant(client, [FILE], now), []);
-            table.prolong(client, Some(after(now, 300)));
-        }
-        table
-    }
-
-    #[test]
-    fn an_update_waits_until_every_other_client_has_forgotten_or_its_leases_are_over() {
-        let now = crate::runtime::now();
-        let mut table = shared(now);
-        let own = Some((A, &[FILE][..]));
-        let marks = table.mark(&chmod(FILE), own).unwrap();
-        let waits = table.recall(&marks, own, now);
-        assert_eq!(
-            waits,
-            [Wait { client: B, number: 1, until: after(now, 300) }],
-            "the client that makes it is spared"
-        );
-        assert!(!table.is_over(&waits[0], after(now, 299)) && table.is_over(&waits[0], after(now, 300)));
-        let recall = Recall { number: 1, inode: FILE };
-        assert_eq!(
-            table.prolong(B, Some(after(now, 900))),
-            [recall],
-            "nobody goes on without having heard of it"
-        );
-        assert!(!table.is_over(&waits[0], now));
-        assert!(
-            !table.heard(&told(B, 99, 1), 1, LEASE_EPOCH, now).1,
-            "a number from another life says nothing"
-        );
-        assert_eq!(table.heard(&told(B, B + 1, 1), 1, LEASE_EPOCH, now), (B + 1, true));
-        assert!(table.is_over(&waits[0], now));
-        assert_eq!([A, B].map(|client| table.grants.has(client, FILE)), [true, false]);
-    }
-
-    #[test]
-    fn a_second_update_waits_for_the_recalls_of_the_first() {
-        let now = crate::runtime::now();
-        let mut table = shared(now);
-        let mut first = table.mark(&chmod(FILE), None).unwrap();
-        let waits = table.recall(&first, None, now);
-        assert_eq!(waits.len(), 2);
-        // The caller of the first update gives up.
-        table.unmark(&mut first);
-        let second = table.mark(&chmod(FILE), None).unwrap();
-        assert_eq!(table.recall(&second, None, now), waits);
-        table.heard(&told(A, A + 1, 1), 1, LEASE_EPOCH, now);
-        assert_eq!(table.recall(&second, None, now), waits[1..]);
-        assert_eq!(table.recall(&second, None, after(now, 300)), []);
-    }
-
-    #[test]
-    fn leases_of_an_earlier_lease_epoch_are_not_prolonged() {
-        let now = crate::runtime::now();
-        let mut table = shared(now);
-        assert!(table.is_current(A, A + 1, LEASE_EPOCH) && !table.is_current(A, A + 1, NEXT));
-        assert_eq!(table.heard(&told(A, A + 1, 0), 77, NEXT, now).0, 77);
-        assert!(table.is_current(A, 77, NEXT) && !table.is_current(A, A + 1, NEXT));
-    }
-
-    #[test]
-    fn no_lease_is_granted_on_an_inode_that_is_about_to_change() {
-        let now = crate::runtime::now();
-        let mut table = shared(now);
-        let mut marks = table.mark(&chmod(FILE), None).unwrap();
-        assert_eq!(table.recall(&marks, None, now).len(), 2);
-        assert_eq!(table.grant(A, [FILE, InodeId(8)], now), [FILE]);
-        assert!(!table.unmark(&mut marks), "no name was waited for");
-        assert_eq!(
-            table.grant(A, [FILE], now),
-            [FILE],
-            "clients that take turns would wait for each other all the time"
-        );
-        assert_eq!(table.grant(A, [FILE], now + COOLING), []);
-    }
-
-    #[test]
-    fn a_client_keeps_its_lease_on_an_inode_that_it_changes_itself() {
-        let now = crate::runtime::now();
-        let mut table = shared(now);
-        let own = Some((A, &[FILE][..]));
-        let marks = table.mark(&chmod(FILE), own).unwrap();
-        table.recall(&marks, own, now);
-        assert_eq!(table.grant(A, [FILE], now), []);
-        assert_eq!(table.grant(B, [FILE], now + COOLING), [FILE]);
-        let _others = table.mark(&chmod(FILE), None).unwrap();
-        assert_eq!(table.grant(B, [FILE], now + COOLING), [FILE]);
-    }
-
-    /// Runs an update of `client` from its marks to its end. Returns how many recalls it waits for.
-    fn change(table: &mut Table, client: u64, touched: &Touched, now: Instant) -> usize {
-        let own = Some((client, &[FILE][..]));
-        let mut marks = table.mark(touched, own).unwrap();
-        let waits = table.recall(&marks, own, now);
-        table.unmark(&mut marks);
-        waits.iter().filter(|wait| wait.client != client).count()
-    }
-
-    #[test]
-    fn clients_that_change_names_in_turns_get_leases_and_readers_do_not() {
-        const READER: u64 = 30;
-        let now = crate::runtime::now();
-        let mut table = shared(now);
-        table.heard(&told(READER, 0, 0), 1, LEASE_EPOCH, now);
-        for client in [A, B] {
-            assert_eq!(change(&mut table, client, &unlink("a"), now), 1);
-        }
-        assert_eq!(table.grant(READER, [FILE], now), [FILE]);
-        for client in [A, B] {
-            assert_eq!(table.grant(client, [FILE], now), []);
-        }
-        assert!(change(&mut table, A, &unlink("a"), after(now, 200)) > 0);
-        assert_eq!(table.grant(B, [FILE], now + COOLING), [FILE], "B has only read since");
-    }
-
-    #[test]
-    fn clients_that_change_one_file_in_turns_get_no_lease() {
-        let now = crate::runtime::now();
-        let mut table = shared(now);
-        for client in [A, B] {
-            assert_eq!(change(&mut table, client, &chmod(FILE), now), 1);
-        }
-        assert_eq!([A, B].map(|client| table.grant(client, [FILE], now)), [[FILE]; 2]);
-    }
-
-    #[test]
-    fn in_a_new_lease_epoch_a_confirmation_counts_only_after_the_old_leases() {
-        let now = crate::runtime::now();
-        let mut table = shared(now);
-        let marks = table.mark(&chmod(FILE), None).unwrap();
-        let wait = table.recall(&marks, None, now)[0];
-        table.begin_lease_epoch(now);
-        assert_eq!(table.heard(&told(A, 77, 1), 77, NEXT, now), (77, true));
-        assert!(!table.is_over(&wait, after(now, 299)) && table.is_over(&wait, after(now, 300)));
-    }
-
-    #[test]
-    fn updates_of_one_name_take_turns() {
-        let mut table = Table::default();
-        let mut marks = table.mark(&unlink("a"), None).unwrap();
-        assert!(table.mark(&unlink("a"), None).is_none());
-        let mut other = table.mark(&unlink("b"), None).unwrap();
-        assert!(table.unmark(&mut marks) && table.unmark(&mut other));
-        assert!(table.mark(&unlink("a"), None).is_some());
-    }
-
-    /// All inodes of some ranges.
-    fn tree(ranges: std::ops::Range<u64>) -> impl Iterator<Item = InodeId> {
-        (ranges.start * 128..ranges.end * 128).map(InodeId)
-    }
-
-    /// A table that `A` has filled.
-    fn full(now: Instant) -> Table {
-        let mut table = Table { grants: Grants::within(40), ..shared(now) };
-        assert_eq!(table.grant(A, tree(0..40), now), []);
-        table
-    }
-
-    #[test]
-    fn a_newcomer_gets_its_share_of_a_full_table() {
-        let now = crate::runtime::now();
-        let mut table = full(now);
-        for range in 100..200 {
-            assert_eq!(table.grant(B, tree(range..range + 1), now), []);
-            for client in [B, A] {
-                table.evict(client, now);
-                table.heard(&told(client, client + 1, u64::MAX), 1, LEASE_EPOCH, now);
-            }
-        }
-        assert_eq!([A, B].map(|client| table.grants.len_of(client)), [20, 20]);
-        assert!(tree(180..200).all(|inode| table.grants.has(B, inode)), "the newest stay");
-    }
-
-    #[test]
-    fn an_update_waits_for_the_recall_of_an_evicted_lease() {
-        let now = crate::runtime::now();
-        let mut table = full(now);
-        table.grant(B, tree(50..51), now);
-        table.evict(A, now);
-        assert!(table.prolong(A, None).iter().map(|recall| recall.inode).eq(tree(0..1)));
-        table.tidy(now);
-        let marks = table.mark(&chmod(FILE), None).unwrap();
-        assert_eq!(
-            table.recall(&marks, None, now),
-            [Wait { client: A, number: 128, until: after(now, 300) }]
-        );
-    }
-
-    #[test]
-    fn a_client_that_confirms_no_eviction_harms_only_itself() {
-        let now = crate::runtime::now();
-        let mut table = full(now);
-        for range in 40..200 {
-            table.grant(A, tree(range..range + 1), now);
-            table.evict(A, now);
-        }
-        assert_eq!((table.grants.len_of(A), table.grant(B, [FILE], now)), (51, vec![]));
-        let later = now + 2 * CROWDED_SILENCE_MAX;
-        assert_eq!([B, A].map(|client| table.forget_if_silent(client, later)), [false, true]);
-    }
-
-    #[test]
-    fn a_silent_client_is_forgotten_and_begins_anew() {
-        let now = crate::runtime::now();
-        let mut table = shared(now);
-        assert!(!table.forget_if_silent(A, now + SILENCE_MAX));
-        let later = now + SILENCE_MAX + Duration::from_secs(1);
-        assert!(table.forget_if_silent(A, later) && !table.grants.has(A, FILE));
-        assert_eq!(
-            table.heard(&told(A, A + 1, 0), 5, LEASE_EPOCH, later),
-            (5, false),
-            "it hears of another life"
-        );
-    }
-}
+mod tests;
