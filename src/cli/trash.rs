@@ -1,7 +1,6 @@
 //! `pohmelfs trash`: keeps removed files for a while, lists them, and brings them back.
 
-use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -17,7 +16,8 @@ use super::{Failure, Global, control, progress};
 use crate::client::{Client, ClientOptions};
 use crate::config::units;
 use crate::mount::control::{Choice, ControlOp, Restored, Rule, TrashList};
-use crate::runtime;
+use crate::runtime::{self, scratch};
+use crate::types::space::{SpaceUpdate, Trashed};
 use crate::types::{FileKind, InodeId, Timestamp};
 use crate::wire::status::kind_word;
 
@@ -119,7 +119,8 @@ pub(super) async fn run(global: &Global, args: &TrashArgs) -> Result<ExitCode, F
     match &args.command {
         Command::Ls { path } if global.via_mount => {
             let path = control::real(path.as_deref())?;
-            return list(&path, &control::send(&path, ControlOp::Trash).await?, args.json);
+            let TrashList { items, rule } = control::send(&path, ControlOp::Trash).await?;
+            return list(&path, items.into_iter().map(Ok), &rule, args.json);
         }
         Command::Restore { path, since, inode, to } if global.via_mount => {
             let (path, to) =
@@ -153,22 +154,50 @@ async fn dispatch(client: &Client, args: &TrashArgs) -> Result<ExitCode, Failure
         Command::Ls { path } => {
             let top = client.key().and_then(|key| key.info().path.clone()).unwrap_or_else(|| "/".into());
             let path = path.as_deref().unwrap_or(Path::new(&top));
-            list(path, &TrashList::at(client, path).await?, args.json)
+            list(path, items_at(client, path).await?, &Rule::at(client, path).await?, args.json)
         }
         Command::Restore { path, since, inode, to } => {
             let restoring = Box::pin(choice(*since, *inode, to.clone()).restore(client, path));
             report(path, &progress::waiting("restoring", restoring).await?, args.json)
         }
         Command::Empty { path, older_than } => {
-            let (until, mut items) = (older_than.map(ago), client.trash(path).await?);
-            items.retain(|item| until.is_none_or(|until| item.removed < until));
-            progress::waiting("emptying", Box::pin(client.empty_trash(&items))).await?;
-            let inodes = BTreeMap::from_iter(items.iter().map(|item| (item.inode, item.used)));
-            let bytes = inodes.values().fold(0, |sum, used| used.saturating_add(sum));
-            let words = format!("Freed {} files and directories, {}.", items.len(), text::size(bytes, false));
-            say(args.json, &json!({ "inodes": items.len(), "bytes": bytes }), words, ExitCode::SUCCESS)
+            let (count, bytes) = Box::pin(empty(client, path, older_than.map(ago))).await?;
+            let words = format!("Freed {count} files and directories, {}.", text::size(bytes, false));
+            say(args.json, &json!({ "inodes": count, "bytes": bytes }), words, ExitCode::SUCCESS)
         }
     }
+}
+
+async fn items_at(
+    client: &Client,
+    path: &Path,
+) -> Result<impl Iterator<Item = io::Result<Trashed>>, Failure> {
+    let bar = progress::things(None, "items found");
+    Ok(Box::pin(client.sorted_trash(path, move || bar.inc(1))).await?)
+}
+
+/// Frees the items that were removed before `until`. Returns their number and their bytes.
+async fn empty(client: &Client, path: &Path, until: Option<Timestamp>) -> Result<(usize, u64), Failure> {
+    let mut items = items_at(client, path).await?.peekable();
+    let (bar, mut inodes, mut count) = (progress::things(None, "items freed"), scratch::sorter(), 0);
+    while items.peek().is_some() {
+        let mut page = items.by_ref().take(SpaceUpdate::LIST_MAX).collect::<io::Result<Vec<_>>>()?;
+        page.retain(|item| until.is_none_or(|until| item.removed < until));
+        client.empty_trash(&page).await?;
+        count += page.len();
+        bar.set_position(count as u64);
+        for item in page {
+            scratch::push(&mut inodes, item.inode, item.used).await?;
+        }
+    }
+    let (mut inodes, mut bytes) = (inodes.finish().map_err(Failure::new)?, 0_u64);
+    while let Some((inode, used)) = inodes.pop().map_err(Failure::new)? {
+        // The items of one inode share its bytes.
+        if inodes.peek() != Some(&inode) {
+            bytes = bytes.saturating_add(used);
+        }
+    }
+    Ok((count, bytes))
 }
 
 fn choice(since: Option<Duration>, inode: Option<u64>, to: Option<PathBuf>) -> Choice {
@@ -240,13 +269,19 @@ fn rule_text(path: &Path, rule: &Rule) -> String {
     words
 }
 
-fn list(path: &Path, TrashList { items, rule }: &TrashList, as_json: bool) -> Result<ExitCode, Failure> {
+fn list(
+    path: &Path,
+    items: impl Iterator<Item = io::Result<Trashed>>,
+    rule: &Rule,
+    as_json: bool,
+) -> Result<ExitCode, Failure> {
     let (mut out, owners) = (Out::new(), Owners::default());
     if !as_json {
         text::note(&(rule_text(path, rule) + "\n"));
         writeln!(out, "{:<25}  {:<8} {:>11} {:>8}  PATH", "REMOVED", "BY", "SIZE", "INODE")?;
     }
     for item in items {
+        let item = item?;
         if as_json {
             let mut object = json!({
                 "inode": item.inode.0,

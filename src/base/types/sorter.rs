@@ -114,11 +114,16 @@ impl<K: Ord + Storable, V: Storable> Sorter<K, V> {
     }
 
     pub fn push(&mut self, key: K, value: V) -> Result<(), ScratchError> {
+        if self.buffer(key, value)? { self.spill() } else { Ok(()) }
+    }
+
+    /// The first half of [`Sorter::push`]. Returns true if [`Sorter::spill`] must follow.
+    pub fn buffer(&mut self, key: K, value: V) -> Result<bool, ScratchError> {
         let entry = (key, value);
         // The encoded length stands for what the entry has on the heap.
         self.buffered_len += size_of::<(K, V)>() + codec::encoded_len(&entry)?;
         self.buffer.push(entry);
-        if self.buffered_len >= self.scratch.buffer_len() { self.spill() } else { Ok(()) }
+        Ok(self.buffered_len >= self.scratch.buffer_len())
     }
 
     /// The entries in the order of their keys.
@@ -126,7 +131,8 @@ impl<K: Ord + Storable, V: Storable> Sorter<K, V> {
         Sorted::merging(self.levels, self.buffer)
     }
 
-    fn spill(&mut self) -> Result<(), ScratchError> {
+    /// Moves the buffer into the files.
+    pub fn spill(&mut self) -> Result<(), ScratchError> {
         self.buffered_len = 0;
         let mut run = Sorted::merging(Vec::new(), std::mem::take(&mut self.buffer))?;
         for at in 0..=self.levels.len() {

@@ -44,7 +44,8 @@ pub(super) async fn find(
 ) -> Result<Holders, ClientError> {
     let lost = blocks.iter().filter(|(_, harm)| **harm == Harm::Unreadable).map(|(id, _)| *id);
     let (untraced, suspects, found) = (lost.collect(), BTreeSet::new(), Holders::default());
-    let mut search = Search { client, blocks, max, untraced, suspects, found };
+    let bar = crate::cli::progress::things(None, "files searched");
+    let mut search = Search { bar, client, blocks, max, untraced, suspects, found };
     let has_lost = !search.untraced.is_empty();
     search.files().await?;
     if has_lost {
@@ -64,6 +65,7 @@ struct Search<'a> {
     client: &'a Client,
     blocks: &'a BTreeMap<BlockId, Harm>,
     max: usize,
+    bar: indicatif::ProgressBar,
     /// The unreadable blocks that no file has had so far.
     untraced: BTreeSet<BlockId>,
     /// Up to `max` files that have had an unreadable block.
@@ -73,19 +75,21 @@ struct Search<'a> {
 
 impl Search<'_> {
     async fn files(&mut self) -> Result<(), ClientError> {
-        let (client, mut dirs) = (self.client, vec![(ROOT_INODE, Vec::new())]);
-        while let Some((dir, path)) = dirs.pop() {
-            let mut entries = client.readdir_at(dir, false);
-            while let Some(entry) = unless_hidden(entries.next().await)?.flatten() {
-                let path = [&path, &b"/"[..], entry.name.as_bytes()].concat();
-                if entry.kind == FileKind::Dir {
-                    dirs.push((entry.inode, path));
-                } else if entry.kind == FileKind::File
-                    && let Some(harm) = self.harm_of(None, entry.inode).await?
-                {
-                    let paths = self.found.files.entry(harm).or_default();
-                    paths.extend((paths.len() < self.max).then_some(path));
-                }
+        // Depth first, with one page of names in memory for each level.
+        let mut open = vec![(self.client.readdir_at(ROOT_INODE, false), Vec::new())];
+        while let Some((entries, dir)) = open.last_mut() {
+            let Some(entry) = unless_hidden(entries.next().await)?.flatten() else {
+                open.pop();
+                continue;
+            };
+            let path = [&dir[..], b"/", entry.name.as_bytes()].concat();
+            if entry.kind == FileKind::Dir {
+                open.push((self.client.readdir_at(entry.inode, false), path));
+            } else if entry.kind == FileKind::File
+                && let Some(harm) = self.harm_of(None, entry.inode).await?
+            {
+                let paths = self.found.files.entry(harm).or_default();
+                paths.extend((paths.len() < self.max).then_some(path));
             }
         }
         self.found.files.values_mut().for_each(|paths| paths.sort());
@@ -93,8 +97,10 @@ impl Search<'_> {
     }
 
     async fn trash(&mut self) -> Result<(), ClientError> {
-        for item in self.client.trash("/").await?.into_iter().filter(|item| item.kind == FileKind::File) {
-            if self.harm_of(None, item.inode).await? == Some(Harm::Unreadable) {
+        let mut items = self.client.sorted_trash("/".as_ref(), || {}).await?;
+        while let Some(item) = items.next().transpose()? {
+            if item.kind == FileKind::File && self.harm_of(None, item.inode).await? == Some(Harm::Unreadable)
+            {
                 self.keep(None, item.path);
             }
         }
@@ -147,6 +153,7 @@ impl Search<'_> {
 
     /// The harm of the worst block of a file, as it is now or in a snapshot.
     async fn harm_of(&mut self, at: Option<&Snapshot>, file: InodeId) -> Result<Option<Harm>, ClientError> {
+        self.bar.inc(1);
         let (mut worst, mut offset) = (None, 0);
         while let Some((extents, end)) = unless_hidden(self.extents(at, file, offset).await)? {
             for extent in &extents {

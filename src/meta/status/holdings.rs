@@ -19,8 +19,9 @@ use crate::{namespace, runtime};
 
 /// Maximum number of rows in a table of the page.
 const ROWS_MAX: u16 = 1_000;
-/// How many pages of the trash one report reads: about 100,000 items.
-const TRASH_PAGES_MAX: usize = 100;
+/// A report of the trash ends after this many items, or after the pages of about as many directories.
+const TRASH_ITEMS_MAX: usize = 100 << 10;
+const TRASH_PAGES_MAX: usize = 800;
 
 pub(super) async fn report(parts: &Observed, topic: PageTopic) -> Result<String, StatusError> {
     match topic {
@@ -133,7 +134,7 @@ async fn trash(parts: &Observed, path: Vec<u8>) -> Result<TrashStatus, StatusErr
     let dir = lookup(parts, path).await?;
     let (mut all, mut cursor) = (Vec::new(), Some(ItemId::default()));
     for _ in 0..TRASH_PAGES_MAX {
-        let Some(after) = cursor else { break };
+        let Some(after) = cursor.filter(|_| all.len() < TRASH_ITEMS_MAX) else { break };
         let query = SpaceQuery::Trash { below: InodeId(dir.attr.inode), path: Vec::new(), after };
         let answer = ask_space(parts, query).await?;
         let SpaceAnswer::Trash { items, next } = answer else { return Err(mismatch()) };

@@ -24,6 +24,8 @@ mod pages;
 mod process;
 mod random;
 mod rounds;
+#[doc(hidden)]
+pub mod scratch;
 #[cfg(feature = "simulation")]
 pub mod simulated;
 mod task;

@@ -20,6 +20,9 @@ use crate::types::{Access, Cred, FileKind, FsError, FsResult, InodeId, ROOT_INOD
 
 /// A page ends when its paths have this many bytes.
 const PATHS_LEN_MAX: usize = 256 << 10;
+/// A page of the trash ends after this many directories. The way to each may have to be read from the disk,
+/// and updates wait meanwhile.
+const PAGE_DIRS_MAX: usize = 128;
 
 /// What the leader needs to know to choose its next step.
 #[derive(Clone, Copy, Debug)]
@@ -173,11 +176,16 @@ fn removals(
     access::require(&txn.dir(below)?, cred, Access::EXEC)?;
     let (mut page, mut len) = (Removals::default(), 0);
     let (mut known, mut passed) = (BTreeMap::new(), BTreeSet::new());
+    let mut dir_count = 0;
     for _ in 0..SpaceUpdate::LIST_MAX {
         let Some((_, item)) = records::page::<Item>(&txn.records, ITEM, Some(&item_key(after)), 1)?.pop()
         else {
             return Ok(page);
         };
+        dir_count += usize::from(item.id.dir != after.dir);
+        if dir_count > PAGE_DIRS_MAX {
+            break;
+        }
         after = item.id;
         let trash::Ancestry { dirs, is_broken } = trash::way_to(txn, cred, &item, below)?;
         let dir = dirs.as_ref().map(|dirs| path_of(txn, &mut known, dirs)).transpose()?;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use crate::connection::unexpected;
 use crate::error::At;
+use crate::runtime::scratch;
 use crate::types::space::{
     Cause, ItemId, Origin, Removals, Remover, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed,
 };
@@ -102,6 +103,28 @@ struct Listing {
     hidden: Vec<(u32, Timestamp)>,
 }
 
+/// A search for the items of `path`, which begins at the directory `dir` with the inode `below`.
+struct Search<'p> {
+    path: &'p Path,
+    dir: &'p Path,
+    below: InodeId,
+    cursor: Option<ItemId>,
+}
+
+impl Search<'_> {
+    /// The next page, with absolute paths.
+    async fn page(&mut self, client: &Client) -> Result<Option<Removals>, ClientError> {
+        let Self { path, dir, below, cursor: Some(after) } = *self else { return Ok(None) };
+        let rest = PathBuf::from_iter(path.iter().skip(dir.iter().count())).into_os_string().into_vec();
+        let mut page = client.removals(below, rest, after).await.at(path)?;
+        for item in page.items.iter_mut().map(|(item, _)| item).chain(&mut page.ways) {
+            item.path = PathBuf::from_iter(dir.iter().chain(item.path())).into_os_string().into_vec();
+        }
+        self.cursor = page.next;
+        Ok(Some(page))
+    }
+}
+
 /// The database of which `name` may be a journal. A process that removes the journal under its lock on the
 /// database ends a commit, whatever else a mount has seen of that process.
 fn database_of(name: &Name) -> Option<Name> {
@@ -141,6 +164,28 @@ impl Client {
     pub async fn trash(&self, path: impl AsRef<Path>) -> Result<Vec<Trashed>, ClientError> {
         let listing = self.trash_at(&Path::new("/").join(path)).await?;
         Ok(listing.items.into_iter().map(|one| one.item).collect())
+    }
+
+    /// As [`Client::trash`], in bounded memory: it sorts a long listing in temporary files. Calls `found` for
+    /// each item as it arrives.
+    #[doc(hidden)]
+    pub async fn sorted_trash<F: Fn()>(
+        &self,
+        path: &Path,
+        found: F,
+    ) -> Result<impl Iterator<Item = std::io::Result<Trashed>> + use<F>, ClientError> {
+        let path = Path::new("/").join(path);
+        let (mut search, mut items) = (self.search_trash(&path).await?, scratch::sorter());
+        while let Some(page) = search.page(self).await? {
+            for (item, _) in page.items {
+                if item.path().starts_with(&path) {
+                    scratch::push(&mut items, item.id.number, item).await?;
+                    found();
+                }
+            }
+        }
+        let mut items = items.finish().map_err(std::io::Error::from)?;
+        Ok(std::iter::from_fn(move || items.pop().transpose()).map(|entry| Ok(entry?.1)))
     }
 
     /// Frees for good what [`Client::trash`] has listed. Needs an admin's key.
@@ -198,12 +243,11 @@ impl Client {
         Err(ClientError::from(FsError::NotFound).at(path))
     }
 
-    async fn trash_at(&self, path: &Path) -> Result<Listing, ClientError> {
+    async fn search_trash<'p>(&self, path: &'p Path) -> Result<Search<'p>, ClientError> {
         // The search begins as high as the key allows: a directory of the path may have been removed and made
         // again, and its items belong to the old one.
         let of_key = Path::new(self.core.connection.tokens.path().unwrap_or("/"));
-        let (top, mut room) =
-            self.top.as_ref().map_or((of_key, usize::MAX), |top| (&top.path, FOR_OTHERS_LEN_MAX));
+        let top = self.top.as_ref().map_or(of_key, |top| &top.path);
         let (mut dir, mut below) = self.living_dir(path).await?;
         while let Some(parent) =
             dir.parent().filter(|parent| parent.starts_with(top) && dir.file_name().is_some())
@@ -211,24 +255,23 @@ impl Client {
         {
             (dir, below) = self.living_dir(parent).await?;
         }
-        let (mut listing, mut cursor) = (Listing { below, ..Listing::default() }, Some(ItemId::default()));
-        let rest = PathBuf::from_iter(path.iter().skip(dir.iter().count())).into_os_string().into_vec();
-        let absolute = |mut item: Trashed| {
-            item.path = PathBuf::from_iter(dir.iter().chain(item.path())).into_os_string().into_vec();
-            item
-        };
-        while let Some(after) = cursor {
-            let page = self.removals(below, rest.clone(), after).await.at(path)?;
+        Ok(Search { path, dir, below, cursor: Some(ItemId::default()) })
+    }
+
+    async fn trash_at(&self, path: &Path) -> Result<Listing, ClientError> {
+        let mut search = self.search_trash(path).await?;
+        let mut listing = Listing { below: search.below, ..Listing::default() };
+        let mut room = if self.top.is_some() { FOR_OTHERS_LEN_MAX } else { usize::MAX };
+        while let Some(page) = search.page(self).await? {
             let items = page.items.iter().map(|(item, _)| item).chain(&page.ways);
-            let len: usize =
-                items.map(|item| size_of_val(item) + dir.as_os_str().len() + item.path.len()).sum();
+            let len: usize = items.map(|item| size_of_val(item) + item.path.len()).sum();
             room = room.checked_sub(len + size_of_val(&page.hidden[..])).ok_or_else(|| {
                 std::io::Error::other(
                     "the trash has too many items here for a mount: name a subdirectory, or use a key",
                 )
             })?;
             for (item, origin) in page.items {
-                let one = Removed { item: absolute(item), origin };
+                let one = Removed { item, origin };
                 if one.item.path().starts_with(path) {
                     listing.items.push(one);
                 } else if one.item.kind == FileKind::Dir
@@ -238,9 +281,8 @@ impl Client {
                     listing.above.push(one.item);
                 }
             }
-            listing.ways.extend(page.ways.into_iter().map(absolute));
+            listing.ways.extend(page.ways);
             listing.hidden.extend(page.hidden);
-            cursor = page.next;
         }
         listing.items.sort_by_key(|one| one.item.id.number);
         listing.above.sort_by_key(|item| item.id.number);
