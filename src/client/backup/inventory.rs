@@ -1,12 +1,16 @@
 //! Digests of all files of a tree, by which two sides of a backup compare it.
 //!
-//! Holds: a digest depends on the bytes alone, not on extents, holes or inode numbers.
+//! Holds: a digest depends on the bytes alone, not on extents, holes or inode numbers. A large inventory is
+//! kept in temporary files.
 //! Not here: the tree that streams make (`replay`).
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::cell::RefCell;
+use std::{fmt, io};
 
 use futures::future::try_join_all;
-use serde::{Deserialize, Serialize};
+use serde::de::{self, MapAccess, Visitor};
+use serde::ser::{self, SerializeMap};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::frozen::Frozen;
@@ -14,8 +18,10 @@ use super::ranges;
 use super::step::{Attributes, Names, relative};
 use super::stream::{DATA_LEN_MAX, encode};
 use super::walk::{Visit, Walk};
+use crate::runtime::{self, scratch};
 use crate::types::copies::SEALED_PREFIX;
 use crate::types::snapshots::Snapshot;
+use crate::types::sorter::{Sorted, Sorter};
 use crate::types::{Attr, FileKind, FsError, InodeId, Name, Seen};
 use crate::{Client, ClientError};
 
@@ -23,10 +29,9 @@ use crate::{Client, ClientError};
 const FILES_IN_FLIGHT: usize = 16;
 const PAGE_LEN: usize = 4096;
 
-/// The entries of a tree by their quoted paths.
+/// The entries of a tree, by their inodes and quoted paths.
 #[doc(hidden)]
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Inventory(BTreeMap<String, Entry>);
+pub struct Inventory(Sorter<(u64, String), Entry>);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Entry {
@@ -43,7 +48,7 @@ impl Entry {
         (kind, rdev): (FileKind, u64),
         contents: Option<u64>,
         set: &Attributes,
-    ) -> std::io::Result<Self> {
+    ) -> io::Result<Self> {
         let mode = (kind != FileKind::Symlink).then_some(set.mode);
         // A copy of a bucket keeps its own settings.
         let xattrs = Vec::from_iter(set.xattrs.iter().filter(|(name, _)| !name.starts_with(SEALED_PREFIX)));
@@ -52,21 +57,85 @@ impl Entry {
     }
 }
 
+impl Default for Inventory {
+    fn default() -> Self {
+        Self(scratch::sorter())
+    }
+}
+
+/// Entries by their paths. Each further name of an inode has the first one.
+type ByPath = Sorted<String, (Entry, Option<String>)>;
+
 #[doc(hidden)]
 impl Inventory {
-    pub(super) fn add(&mut self, path: &[Name], entry: Entry) {
-        self.0.insert(format!("{:?}", relative(path)), entry);
+    pub(super) async fn add(&mut self, path: &[Name], entry: Entry) -> io::Result<()> {
+        scratch::push(&mut self.0, (entry.inode, format!("{:?}", relative(path))), entry).await
     }
 
     /// A line for each path at which `copy` differs.
-    #[must_use]
-    pub fn differences(&self, copy: &Self) -> Vec<String> {
-        let (mut first_names, mut lines) = (HashMap::new(), Vec::new());
-        for path in BTreeSet::from_iter(self.0.keys().chain(copy.0.keys())) {
-            let [ours, theirs] = [(0, self), (1, copy)].map(|(side, all)| {
-                all.0.get(path).map(|entry| (entry, *first_names.entry((side, entry.inode)).or_insert(path)))
-            });
-            let what = match (ours, theirs) {
+    pub async fn differences(self, copy: Self) -> io::Result<Mismatches> {
+        runtime::blocking("sort", || Ok(Mismatches([self.by_path()?, copy.by_path()?]))).await
+    }
+
+    fn by_path(self) -> io::Result<ByPath> {
+        let (mut by_inode, mut by_path) = (self.0.finish()?, scratch::sorter());
+        while let Some(((inode, first), entry)) = by_inode.pop()? {
+            while let Some(((_, path), entry)) = by_inode.pop_if(|next| next.0 == inode)? {
+                by_path.push(path, (entry, Some(first.clone())))?;
+            }
+            by_path.push(first, (entry, None))?;
+        }
+        Ok(by_path.finish()?)
+    }
+
+    /// The map from paths to entries that the other side reads. It can be serialized once.
+    pub fn into_map(self) -> io::Result<impl Serialize> {
+        Ok(Map(RefCell::new(self.0.finish()?)))
+    }
+}
+
+struct Map(RefCell<Sorted<(u64, String), Entry>>);
+
+impl Serialize for Map {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (mut entries, mut map) = (self.0.borrow_mut(), serializer.serialize_map(None)?);
+        while let Some(((_, path), entry)) = entries.pop().map_err(ser::Error::custom)? {
+            map.serialize_entry(&path, &entry)?;
+        }
+        map.end()
+    }
+}
+
+impl<'de> Deserialize<'de> for Inventory {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Inventory {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a map from paths to digests")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some((path, entry)) = map.next_entry::<String, Entry>()? {
+            self.0.push((entry.inode, path), entry).map_err(de::Error::custom)?;
+        }
+        Ok(self)
+    }
+}
+
+/// The differences between the inventories of a source and of its copy, in the order of their paths.
+#[doc(hidden)]
+pub struct Mismatches([ByPath; 2]);
+
+impl Mismatches {
+    fn line(&mut self) -> io::Result<Option<String>> {
+        while let Some(path) = self.0.iter().filter_map(Sorted::peek).min().cloned() {
+            let [ours, theirs] = self.0.each_mut().map(|side| side.pop_if(|next| *next == path));
+            let what = match (ours?.map(|found| found.1), theirs?.map(|found| found.1)) {
                 (_, None) => "is missing on the target",
                 (None, _) => "is only on the target",
                 (_, Some((Entry { contents: None, .. }, _))) => "cannot be read on the target",
@@ -76,9 +145,17 @@ impl Inventory {
                 (Some((_, a)), Some((_, b))) if a != b => "has other hard links",
                 _ => continue,
             };
-            lines.push(format!("{path} {what}"));
+            return Ok(Some(format!("{path} {what}")));
         }
-        lines
+        Ok(None)
+    }
+}
+
+impl Iterator for Mismatches {
+    type Item = io::Result<String>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.line().transpose()
     }
 }
 
@@ -119,9 +196,14 @@ impl Contents {
 }
 
 impl Client {
-    /// Reads all of a snapshot, except the files `gaps` and its own list of gaps.
+    /// Reads all of a snapshot, except the files `gaps` and its own list of gaps. Calls `read` after each entry.
     #[doc(hidden)]
-    pub async fn inventory(&self, snapshot: &Snapshot, gaps: &[InodeId]) -> Result<Inventory, ClientError> {
+    pub async fn inventory(
+        &self,
+        snapshot: &Snapshot,
+        gaps: &[InodeId],
+        read: impl Fn(),
+    ) -> Result<Inventory, ClientError> {
         let tree = Frozen::open(self, snapshot).await?.without(gaps).await?;
         let mut walk = Walk::new(&tree, Names::new(), tree.seen(tree.top()).await?);
         let (mut inventory, list) = (Inventory::default(), [tree.origin().list_name()?]);
@@ -142,7 +224,10 @@ impl Client {
                 return Ok(inventory);
             }
             let entries = try_join_all(batch.iter().map(|(_, seen)| entry(&tree, seen))).await?;
-            batch.iter().zip(entries).for_each(|((path, _), entry)| inventory.add(path, entry));
+            for ((path, _), entry) in batch.iter().zip(entries) {
+                inventory.add(path, entry).await?;
+                read();
+            }
         }
     }
 }
@@ -178,4 +263,30 @@ async fn contents(tree: &Frozen, attr: &Attr) -> Result<u64, ClientError> {
         at = next;
     }
     Ok(contents.finish(size))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The long paths make both sorts use their files.
+    #[tokio::test]
+    async fn large_inventories_differ_where_their_entries_do() {
+        let (mut ours, mut theirs) = (Inventory::default(), Inventory::default());
+        let above = vec![Name::new("d".repeat(250)).unwrap(); 16];
+        for number in (0..1200).rev() {
+            let path = [&above[..], &[Name::new(format!("{number:04}")).unwrap()]].concat();
+            let entry = Entry { inode: number % 600, contents: Some(0), attributes: 0 };
+            ours.add(&path, entry).await.unwrap();
+            let inode = if number == 700 { 0 } else { 9000 - entry.inode };
+            if number != 1100 {
+                theirs.add(&path, Entry { inode, attributes: (number == 5).into(), ..entry }).await.unwrap();
+            }
+        }
+        let lines = ours.differences(theirs).await.unwrap();
+        assert_eq!(
+            Vec::from_iter(lines.map(|line| line.unwrap().rsplit('/').next().unwrap().replace('"', ""))),
+            ["0005 has other attributes", "0700 has other hard links", "1100 is missing on the target"]
+        );
+    }
 }

@@ -34,6 +34,7 @@ mod ranges;
 mod reader;
 mod rebuild;
 mod receive;
+mod renames;
 mod replay;
 mod room;
 #[cfg(any(test, feature = "testing"))]
@@ -67,7 +68,7 @@ pub use self::view::SnapshotView;
 #[doc(hidden)]
 pub use self::{
     gaps::gaps_of_stream,
-    inventory::Inventory,
+    inventory::{Inventory, Mismatches},
     offline::{Damage, glance, resumable_part},
     replay::inventory_of_streams,
     stream::Resumption,

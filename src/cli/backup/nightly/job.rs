@@ -7,7 +7,7 @@
 //! Holds: the source loses a night only after the target has shown a later one, or has refused this one. So
 //! both sides have a common base wherever a run ends.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use futures::future::join;
@@ -254,22 +254,25 @@ impl<'a> Job<'a> {
     }
 
     /// The newest common night, and a line for each difference and for each later night.
-    pub(super) async fn compare(&self) -> Result<(Origin, Vec<String>), Fault> {
+    pub(super) async fn compare(&self) -> Result<(Origin, impl Iterator<Item = io::Result<String>>), Fault> {
         let (night, copy) =
             self.common().ok_or_else(|| Fault::new("the target has no backup to compare with"))?;
         let theirs = async {
             match &self.target {
                 Target::Streams(streams) => streams.inspect(copy).await,
-                Target::Remote(remote) => remote.ask(Request::Inspect(copy.name.clone())).await,
+                Target::Remote(remote) => remote.inspect(&copy.name).await,
             }
         };
         let gaps = self.gaps().await?;
-        let (ours, theirs) = join(Box::pin(self.client.inventory(night, &gaps)), Box::pin(theirs)).await;
+        let bar = crate::cli::progress::things(None, "files read");
+        let ours = self.client.inventory(night, &gaps, || bar.inc(1));
+        let (ours, theirs) = join(Box::pin(ours), Box::pin(theirs)).await;
         let (theirs, flaws) = theirs?;
         let newer = self.theirs.nights.iter().rev().take_while(|one| one.origin.id != copy.id);
         let newer = Vec::from_iter(newer.filter(|one| one.is_received).map(|one| {
             format!("{} is newer than {}, but the source lacks it: not compared", one.origin.name, copy.name)
         }));
-        Ok((copy.clone(), [newer, ours?.differences(&theirs), flaws].concat()))
+        let differences = ours?.differences(theirs).await.map_err(Fault::new)?;
+        Ok((copy.clone(), newer.into_iter().map(Ok).chain(differences).chain(flaws.into_iter().map(Ok))))
     }
 }

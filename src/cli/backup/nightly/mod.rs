@@ -12,6 +12,7 @@ pub(in crate::cli) mod serve;
 mod ssh;
 mod streams;
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -28,7 +29,7 @@ use self::streams::Streams;
 use super::common::{outcome, summary};
 use crate::cli::connect::connect;
 use crate::cli::interrupt::unless_interrupted;
-use crate::cli::{Failure, Global, local_paths, progress, text};
+use crate::cli::{Failure, Global, local_paths, text};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::types::InodeId;
 
@@ -140,19 +141,26 @@ async fn save(job: &mut Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure>
 }
 
 async fn compare(job: &Job<'_>, args: &BackupArgs) -> Result<ExitCode, Failure> {
-    let (copy, differences) = progress::waiting("comparing", Box::pin(job.compare())).await?;
-    let lines = if args.json {
-        json!({ "snapshot": copy.name, "complete": !copy.is_incomplete(), "differences": differences })
-            .to_string()
-    } else if differences.is_empty() {
-        format!("{} is equal on both sides", copy.name)
-    } else {
-        differences.join("\n")
+    let (copy, differences) = Box::pin(job.compare()).await?;
+    let mut differences = differences.peekable();
+    let is_equal = differences.peek().is_none();
+    // There may be a difference for every file, so each is printed as it comes.
+    let print = || {
+        let mut out = text::Out::new();
+        if args.json {
+            write!(out, r#"{{"complete":{},"differences":["#, !copy.is_incomplete())?;
+            for (at, line) in differences.enumerate() {
+                write!(out, "{}{}", if at == 0 { "" } else { "," }, json!(line?))?;
+            }
+            writeln!(out, r#"],"snapshot":{}}}"#, json!(copy.name))?;
+        } else if is_equal {
+            writeln!(out, "{} is equal on both sides", copy.name)?;
+        } else {
+            differences.try_for_each(|line| writeln!(out, "{}", line?))?;
+        }
+        out.end()
     };
-    text::end(
-        text::print(&(lines + "\n")),
-        if differences.is_empty() { outcome(&copy) } else { ExitCode::FAILURE },
-    )
+    text::end(print(), if is_equal { outcome(&copy) } else { ExitCode::FAILURE })
 }
 
 impl BackupArgs {

@@ -1,6 +1,6 @@
 //! Asks a target in a cluster, directly or over ssh.
 
-use std::io::ErrorKind;
+use std::io::{BufReader, ErrorKind, Read};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use super::night::{Fault, Survey};
-use super::serve::{Request, answer};
+use super::serve::{Request, answer, inspect};
 use super::ssh::Ssh;
-use crate::client::backup::{Origin, Progress, Sending};
+use crate::client::backup::{Inventory, Origin, Progress, Sending};
 use crate::client::{Client, ClientError};
 use crate::runtime;
 
@@ -38,28 +38,47 @@ impl Remote {
         runtime::timeout(SURVEY_TIMEOUT, self.ask(Request::Survey)).await.map_err(late)?
     }
 
-    pub(super) async fn ask<T: DeserializeOwned>(&self, request: Request) -> Result<T, Fault> {
-        decode(&Box::pin(self.exchange(request, None)).await?)
+    pub(super) async fn ask<T: DeserializeOwned + Send + 'static>(
+        &self,
+        request: Request,
+    ) -> Result<T, Fault> {
+        Box::pin(self.exchange(request, None)).await
+    }
+
+    /// The inventory of a night, and what has changed since.
+    pub(super) async fn inspect(&self, night: &str) -> Result<(Inventory, Vec<String>), Fault> {
+        match &self.transport {
+            // A direct answer passes through memory, and this one may be too long for that.
+            Transport::Direct(client, dir) => {
+                Box::pin(inspect(client, dir, night)).await.map_err(|error| of_target(error.into()))
+            }
+            Transport::Ssh(_) => self.ask(Request::Inspect(night.into())).await,
+        }
     }
 
     pub(super) async fn store(&self, sending: Sending, progress: &Progress) -> Result<Origin, Fault> {
-        decode(
-            &Box::pin(self.exchange(Request::Receive { force: self.force }, Some((sending, progress))))
-                .await?,
-        )
+        Box::pin(self.exchange(Request::Receive { force: self.force }, Some((sending, progress)))).await
     }
 
-    async fn exchange(&self, request: Request, stream: Stream<'_>) -> Result<String, Fault> {
+    async fn exchange<T: DeserializeOwned + Send + 'static>(
+        &self,
+        request: Request,
+        stream: Stream<'_>,
+    ) -> Result<T, Fault> {
         let (sent, answered) = match &self.transport {
             Transport::Direct(client, dir) => {
                 let (output, mut input) = tokio::io::duplex(PIPE_LEN);
-                let answering = async move { Box::pin(answer(client, dir, &request, &mut input)).await };
+                let answering = async move {
+                    let mut line = Vec::new();
+                    Box::pin(answer(client, dir, &request, &mut input, &mut line)).await?;
+                    decode(&mut &line[..])
+                };
                 join(write(output, String::new(), stream), answering).await
             }
             Transport::Ssh(ssh) => {
                 let line = serde_json::to_string(&request).map_err(Fault::new)? + "\n";
                 let (call, output) = ssh.call().map_err(|e| Fault::new(format!("cannot start ssh: {e}")))?;
-                join(write(output, line, stream), call.answer()).await
+                join(write(output, line, stream), call.answer(decode)).await
             }
         };
         match sent {
@@ -83,9 +102,9 @@ async fn write(
     }
 }
 
-fn decode<T: DeserializeOwned>(answer: &str) -> Result<T, Fault> {
+fn decode<T: DeserializeOwned>(answer: &mut dyn Read) -> Result<T, Fault> {
     let unknown = |e| Err(Fault::new(format!("cannot read its answer ({e}): use one release on both sides")));
-    serde_json::from_str::<Result<T, Fault>>(answer).unwrap_or_else(unknown).map_err(of_target)
+    serde_json::from_reader::<_, Result<T, Fault>>(BufReader::new(answer)).unwrap_or_else(unknown)
 }
 
 fn of_target(fault: Fault) -> Fault {

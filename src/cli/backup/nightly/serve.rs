@@ -4,6 +4,7 @@
 //! releases read both, so a new field needs a default.
 
 use std::collections::BTreeSet;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -52,6 +53,7 @@ pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<Ex
     }
     let (mut input, mut request) = (BufReader::new(text::stdin()?), Vec::new());
     (&mut input).take(REQUEST_LEN_MAX).read_until(b'\n', &mut request).await?;
+    let mut out = text::Out::new();
     let work = async {
         let forced = Path::new("/").join(&args.dir);
         if wanted_dir().is_some_and(|wanted| Path::new(&wanted) != forced) {
@@ -64,17 +66,20 @@ pub(in crate::cli) async fn run(global: &Global, args: &TargetArgs) -> Result<Ex
             Fault::new(format!("this release does not know the request ({e}): upgrade its program"))
         })?;
         let client = connect(global, ClientOptions::default()).await.map_err(Fault::new)?;
-        let answered = Box::pin(answer(&client, &args.dir, &request, &mut input)).await;
+        let answered = Box::pin(answer(&client, &args.dir, &request, &mut input, &mut out)).await;
         client.close().await;
         answered
     };
-    let answer = Box::pin(work).await.or_else(|fault| line(&Err::<(), _>(fault)))?;
-    // A login script may have begun a line.
-    text::print(&format!("\n{answer}\n")).map(|()| ExitCode::SUCCESS)
+    let answered = Box::pin(work).await;
+    answered.or_else(|fault| line(&mut out, &Err::<(), _>(fault)))?;
+    out.end().map(|()| ExitCode::SUCCESS)
 }
 
-fn line<T: Serialize>(answer: &Result<T, Fault>) -> Result<String, Fault> {
-    serde_json::to_string(answer).map_err(Fault::new)
+fn line<T: Serialize>(out: &mut dyn Write, answer: &Result<T, Fault>) -> Result<(), Fault> {
+    // A login script, or an answer that has failed, may have begun a line.
+    writeln!(out).map_err(Fault::new)?;
+    serde_json::to_writer(&mut *out, answer).map_err(Fault::new)?;
+    writeln!(out).map_err(Fault::new)
 }
 
 pub(super) async fn answer(
@@ -82,14 +87,18 @@ pub(super) async fn answer(
     dir: &Path,
     request: &Request,
     input: Input<'_>,
-) -> Result<String, Fault> {
+    out: &mut dyn Write,
+) -> Result<(), Fault> {
     match request {
-        Request::Survey => line(&Ok(survey(client, dir).await?)),
-        Request::Resumption => line(&Ok(client.resumption(dir).await?)),
-        Request::Gaps(name) => line(&Ok(client.gaps_of(&client.snapshot(dir, name).await?).await?)),
-        Request::Receive { force } => line(&Ok(receive(client, dir, *force, input).await?)),
-        Request::Prune(expired) => line(&Ok(prune(client, dir, expired).await?)),
-        Request::Inspect(name) => line(&Ok(Box::pin(inspect(client, dir, name)).await?)),
+        Request::Survey => line(out, &Ok(survey(client, dir).await?)),
+        Request::Resumption => line(out, &Ok(client.resumption(dir).await?)),
+        Request::Gaps(name) => line(out, &Ok(client.gaps_of(&client.snapshot(dir, name).await?).await?)),
+        Request::Receive { force } => line(out, &Ok(receive(client, dir, *force, input).await?)),
+        Request::Prune(expired) => line(out, &Ok(prune(client, dir, expired).await?)),
+        Request::Inspect(name) => {
+            let (inventory, changes) = Box::pin(inspect(client, dir, name)).await?;
+            line(out, &Ok((inventory.into_map().map_err(Fault::new)?, changes)))
+        }
     }
 }
 
@@ -174,10 +183,14 @@ async fn prune(client: &Client, dir: &Path, expired: &BTreeSet<u128>) -> Result<
 }
 
 /// The inventory of a night, and what has changed in the directory since.
-async fn inspect(client: &Client, dir: &Path, name: &str) -> Result<(Inventory, Vec<String>), ClientError> {
+pub(super) async fn inspect(
+    client: &Client,
+    dir: &Path,
+    name: &str,
+) -> Result<(Inventory, Vec<String>), ClientError> {
     let night = client.snapshot(dir, name).await?;
     let changes = Box::pin(client.diff_snapshots(&night, None)).await?;
     let changes = changes.iter().filter(|one| !one.is_housekeeping());
     let changes = changes.map(|one| format!("{:?} has changed on the target since the backup", one.path));
-    Ok((Box::pin(client.inventory(&night, &[])).await?, changes.collect()))
+    Ok((Box::pin(client.inventory(&night, &[], || {})).await?, changes.collect()))
 }

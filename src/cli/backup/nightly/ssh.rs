@@ -1,12 +1,11 @@
 //! Runs `pohmelfs backup-target` on another machine. What it and ssh complain of goes to standard error.
 
-use std::io;
+use std::io::{self, BufRead, BufReader, PipeReader, Read};
 use std::os::fd::OwnedFd;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use tokio::fs::File;
-use tokio::io::AsyncReadExt;
 
 use super::night::Fault;
 use crate::runtime;
@@ -24,7 +23,7 @@ pub(super) struct Ssh {
 pub(super) struct Call<'a> {
     login: &'a str,
     child: Child,
-    output: File,
+    output: PipeReader,
 }
 
 impl Ssh {
@@ -43,7 +42,7 @@ impl Ssh {
             .stdin(Stdio::from(stdin))
             .stdout(Stdio::from(stdout))
             .spawn()?;
-        let [input, output] = [OwnedFd::from(input), output.into()].map(|end| File::from_std(end.into()));
+        let input = File::from_std(OwnedFd::from(input).into());
         Ok((Call { login: &self.login, child, output }, input))
     }
 }
@@ -55,18 +54,21 @@ pub(super) fn wanted_dir() -> Option<String> {
 }
 
 impl Call<'_> {
-    pub(super) async fn answer(mut self) -> Result<String, Fault> {
-        let mut said = Vec::new();
-        self.output.read_to_end(&mut said).await.map_err(Fault::new)?;
+    pub(super) async fn answer<T: Send + 'static>(
+        mut self,
+        decode: fn(&mut dyn Read) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let output = self.output.try_clone().map_err(Fault::new)?;
+        let said = runtime::blocking("ssh", move || last_answer(output, decode)).await.map_err(Fault::new)?;
         let status = loop {
             match self.child.try_wait().map_err(Fault::new)? {
                 Some(status) => break status,
                 None => runtime::sleep(END_PAUSE).await,
             }
         };
-        let (said, login) = (String::from_utf8_lossy(&said), self.login);
-        Err(Fault::new(match (status.code(), said.lines().rfind(|line| line.starts_with('{'))) {
-            (Some(0), Some(answer)) => return Ok(answer.to_owned()),
+        let login = self.login;
+        Err(Fault::new(match (status.code(), said) {
+            (Some(0), Some(answer)) => return answer,
             (Some(2), _) => {
                 format!("{login} has an earlier release of pohmelfs, or refuses its flags: upgrade it")
             }
@@ -81,10 +83,47 @@ impl Call<'_> {
     }
 }
 
+/// Decodes the last line that begins like JSON: login scripts may print others. No line is kept in memory.
+fn last_answer<T>(output: impl Read, decode: fn(&mut dyn Read) -> T) -> io::Result<Option<T>> {
+    let (mut output, mut last) = (BufReader::new(output), None);
+    while let Some(&first) = output.fill_buf()?.first() {
+        if first == b'{' {
+            last = Some(decode(&mut Line(&mut output)));
+        }
+        output.skip_until(b'\n')?;
+    }
+    Ok(last)
+}
+
+/// Reads up to the end of a line.
+struct Line<R>(R);
+
+impl<R: BufRead> Read for Line<R> {
+    fn read(&mut self, room: &mut [u8]) -> io::Result<usize> {
+        let len = self.0.fill_buf()?.split(|byte| *byte == b'\n').next().unwrap_or_default().read(room)?;
+        self.0.consume(len);
+        Ok(len)
+    }
+}
+
 impl Drop for Call<'_> {
     fn drop(&mut self) {
         if let Err(error) = self.child.kill().and_then(|()| self.child.wait()) {
             logs::warn!(%error, "cannot end ssh");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_line_of_json_is_the_answer() {
+        let last =
+            |said: &str| last_answer(said.as_bytes(), |line| io::read_to_string(line).unwrap()).unwrap();
+        let long = format!("{{{}}}", "x".repeat(30_000));
+        assert_eq!(last(&format!("hello\n{{cut\n\n{long}\nbye {{}}")), Some(long));
+        assert_eq!(last("hello {}\n"), None);
     }
 }
