@@ -35,6 +35,7 @@ mod local_paths;
 mod locate;
 mod log_queue;
 mod logging;
+mod long_request;
 mod machine;
 mod manual;
 mod mount;

@@ -91,6 +91,12 @@ pub(super) async fn waiting<T>(what: &'static str, work: impl Future<Output = T>
     work.await
 }
 
+/// Shows `what`, and the bytes that a server has gone through for it.
+pub(super) fn working(what: &'static str) -> ProgressBar {
+    bar(None, "{spinner} {prefix}  {binary_bytes} {binary_bytes_per_sec:>13}  {elapsed} so far")
+        .with_prefix(what)
+}
+
 fn bar(total: Option<u64>, template: &str) -> ProgressBar {
     let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::hidden());
     if !is_watched() {

@@ -37,8 +37,6 @@ use crate::wire::status::ClusterStatus;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Longest wait for one server: it may have to write received records to its disk first.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest time for a check of the whole namespace.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest wait for a new cluster to raise its own format level, which it does soon after it was founded.
 const FOUNDED_WITHIN: Duration = Duration::from_secs(15);
 /// The age that a dump is taken to have if its own time is wrong. A day of the floor has billions of ids.
@@ -231,7 +229,7 @@ impl Cluster {
 
     /// Sends a step to one server after another until one has done it.
     async fn step(&self, step: RestoreStep) -> Result<RestoreProgress, Failure> {
-        match self.ask(&MetaRequest::Restore(step), ATTEMPT_TIMEOUT, PATIENCE).await? {
+        match self.ask(&MetaRequest::Restore(step)).await? {
             MetaReply::Restore(Ok(progress)) => Ok(progress),
             MetaReply::Restore(Err(refusal @ RestoreRefusal::NotRestoring)) => Err(Failure::new(format!(
                 "{refusal}. If the metadata servers were started again with empty directories, run this command again"
@@ -244,26 +242,20 @@ impl Cluster {
     }
 
     async fn check(&self) -> Result<Vec<String>, Failure> {
-        let checking = self.ask(&MetaRequest::Check, CHECK_TIMEOUT, CHECK_TIMEOUT);
-        match super::progress::waiting("checking the namespace", checking).await? {
-            MetaReply::Checked { violations, .. } => Ok(violations),
-            other => Err(Failure::new(format!("unexpected answer of a server to a check: {other:?}"))),
-        }
+        let checked = super::long_request::check(&self.channels).await;
+        let unchecked =
+            |failure: Failure| Failure::new(format!("the dump is restored, but {}", failure.message));
+        checked.map(|checked| checked.violations).map_err(unchecked)
     }
 
-    async fn ask(
-        &self,
-        request: &MetaRequest,
-        attempt: Duration,
-        patience: Duration,
-    ) -> Result<MetaReply, Failure> {
+    async fn ask(&self, request: &MetaRequest) -> Result<MetaReply, Failure> {
         let bytes = codec::encode(request).map_err(Failure::new)?;
-        let deadline = runtime::now() + patience;
+        let deadline = runtime::now() + PATIENCE;
         let mut last = String::new();
         loop {
             for (address, channel) in &self.channels {
                 let error = match channel
-                    .call_patiently(kind::META, bytes.clone(), Bytes::new(), None, attempt)
+                    .call_patiently(kind::META, bytes.clone(), Bytes::new(), None, ATTEMPT_TIMEOUT)
                     .await
                 {
                     Ok(reply) => return codec::decode(&reply.meta).map_err(Failure::new),
@@ -276,7 +268,7 @@ impl Cluster {
             }
             if runtime::now() >= deadline {
                 return Err(Failure::new(format!(
-                    "no metadata server answered within {patience:?}: see `pohmelfs status`, and run this command again with the same \
+                    "no metadata server answered within {PATIENCE:?}: see `pohmelfs status`, and run this command again with the same \
                      file; it continues where it stopped. Last error: {last}"
                 )));
             }

@@ -76,7 +76,16 @@ pub(super) async fn run(global: &Global, args: &StatusArgs) -> Result<ExitCode, 
 
 /// Channels to metadata servers, for a command.
 pub(super) fn channels(servers: &[NodeAddress], key: Option<&Key>) -> Vec<(NodeAddress, Channel)> {
-    let hello = Hello::new(Role::Tool, "pohmelfs status");
+    channels_to(None, servers, key)
+}
+
+/// As [`channels`]. Servers of another cluster than `cluster` refuse them.
+pub(super) fn channels_to(
+    cluster: Option<crate::types::ClusterId>,
+    servers: &[NodeAddress],
+    key: Option<&Key>,
+) -> Vec<(NodeAddress, Channel)> {
+    let hello = Hello { cluster, ..Hello::new(Role::Tool, "pohmelfs status") };
     let open = |a: &NodeAddress| {
         (a.clone(), Channel::new(a.clone(), hello.clone(), Class::Metadata, ChannelOptions::with_key(key)))
     };

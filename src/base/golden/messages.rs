@@ -160,6 +160,7 @@ fn golden_meta_messages() {
             super::tiers::requests(spec()),
             super::snapshots::flushes_below(),
             super::background::requests(),
+            vec![MetaRequest::Progress],
             vec![MetaRequest::MakeRoom],
             super::machines::requests(),
         ]
@@ -227,6 +228,7 @@ fn golden_meta_messages() {
             super::feed::replies(),
             vec![super::tiers::reply()],
             super::background::replies(),
+            vec![MetaReply::Progress(300)],
             vec![MetaReply::MakingRoom(true)],
             super::machines::replies(),
         ]

@@ -249,6 +249,9 @@ pub enum MetaRequest {
     /// The configuration of the metadata server `node` differs from the settings of the cluster.
     #[doc(hidden)]
     Configured { node: NodeId, settings: crate::types::machines::Settings },
+    /// Is this server still working on checks and dumps?
+    #[doc(hidden)]
+    Progress,
 }
 
 /// Maximum number of troubles in one report of a data server.
@@ -588,6 +591,9 @@ pub enum MetaReply {
     /// The id of a new server, and the settings of the cluster.
     #[doc(hidden)]
     Reserved { node: NodeId, settings: crate::types::machines::Settings },
+    /// The bytes that this server has gone through for checks and dumps since it started.
+    #[doc(hidden)]
+    Progress(u64),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

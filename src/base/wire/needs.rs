@@ -97,6 +97,7 @@ impl Need {
                 Self::Admin
             }
             MetaRequest::Check
+            | MetaRequest::Progress
             | MetaRequest::Blocks { .. }
             | MetaRequest::Fates { .. }
             | MetaRequest::Members(_)
@@ -245,6 +246,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
         | MetaRequest::Space { .. }
         | MetaRequest::Page(_)
         | MetaRequest::Check
+        | MetaRequest::Progress
         | MetaRequest::Blocks { .. }
         | MetaRequest::Fates { .. }
         | MetaRequest::Members(_)

@@ -21,15 +21,17 @@ use serde_json::json;
 
 use self::files::{Harm, Holders};
 use super::connect::connect;
+use super::long_request::{self, Checked};
+use super::status::channels_to;
 use super::text::{self, Out};
 use super::{Failure, Global};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::types::{BlockId, BlockRef, ClusterMap, NodeId};
 use crate::wire::message::{BlockFate, DataReply, DataRequest, MetaReply, MetaRequest, ReplicaState};
 
-/// Longest wait for a metadata server to check the whole namespace. `VERIFY_TIMEOUT` is the longest wait for
-/// a data server to read blocks.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
+/// Longest wait for a page of blocks from the metadata servers. `VERIFY_TIMEOUT` is the longest wait for a
+/// data server to read blocks.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(600);
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The check lists the blocks page by page. `PAGE` is the number of blocks in a page, and in one request to a
 /// data server. With `--deep` a request has only `VERIFY_DEEP` blocks, because the server reads up to 4 MiB
@@ -120,7 +122,7 @@ impl Report {
 
 pub(super) async fn run(global: &Global, args: &CheckArgs) -> Result<ExitCode, Failure> {
     let client = connect(global, ClientOptions::default()).await?;
-    let report = check(&client, args.deep).await;
+    let report = Box::pin(check_all(global, &client, args.deep)).await;
     client.close().await;
     let report = report?;
     let code = if report.problem_count == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE };
@@ -238,24 +240,23 @@ async fn count_snapshots(client: &Client, report: &mut Report) -> Result<(), Cli
     Ok(())
 }
 
-async fn check(client: &Client, deep: bool) -> Result<Report, ClientError> {
-    let mut report = Report::default();
-    let checking = client.request(&MetaRequest::Check, CHECK_TIMEOUT);
-    let total = match super::progress::waiting("checking the namespace", checking).await? {
-        MetaReply::Checked { violations, inode_count, block_count, .. } => {
-            report.inode_count = inode_count;
-            violations.into_iter().for_each(|v| report.problem(format!("namespace: {v}")));
-            block_count
-        }
-        other => return Err(ClientError::Protocol(format!("{other:?} in answer to Check"))),
-    };
+async fn check_all(global: &Global, client: &Client, deep: bool) -> Result<Report, Failure> {
+    let channels = channels_to(Some(client.map().cluster), &global.servers()?, global.key()?.as_ref());
+    Ok(check(client, long_request::check(&channels).await?, deep).await?)
+}
+
+/// Checks the blocks, after the namespace.
+async fn check(client: &Client, namespace: Checked, deep: bool) -> Result<Report, ClientError> {
+    let Checked { violations, inode_count, block_count: total } = namespace;
+    let mut report = Report { inode_count, ..Report::default() };
+    violations.into_iter().for_each(|v| report.problem(format!("namespace: {v}")));
     count_snapshots(client, &mut report).await?;
     let bar = super::progress::things(Some(total), "blocks");
     let (mut after, mut repeats) = (None, 0);
     loop {
         let map = client.refresh_map().await?;
         let request = MetaRequest::Blocks { node: None, after, limit: PAGE };
-        let (blocks, next) = match client.request(&request, CHECK_TIMEOUT).await? {
+        let (blocks, next) = match client.request(&request, PAGE_TIMEOUT).await? {
             MetaReply::Blocks { blocks, next } => (blocks, next),
             other => return Err(ClientError::Protocol(format!("{other:?} in answer to Blocks"))),
         };
@@ -504,7 +505,7 @@ async fn still_referenced(client: &Client, mut blocks: Vec<BlockId>) -> Result<V
     let mut referenced = Vec::new();
     for part in blocks.chunks(crate::wire::message::BLOCKS_MAX) {
         let request = MetaRequest::Fates { blocks: part.to_vec() };
-        match client.request(&request, CHECK_TIMEOUT).await? {
+        match client.request(&request, PAGE_TIMEOUT).await? {
             MetaReply::Fates(fates) if fates.len() == part.len() => {
                 let kept = part.iter().zip(fates).filter(|(_, f)| *f == BlockFate::Referenced);
                 referenced.extend(kept.map(|(id, _)| *id));
@@ -526,14 +527,14 @@ mod tests {
         let fake = Fake::start(1, 3).await;
         let client = fake.client().await;
         client.put(&[7u8; 200_000][..], "/f", PutOptions::default()).await.unwrap();
-        let clean = check(&client, true).await.unwrap();
+        let clean = check(&client, Checked::default(), true).await.unwrap();
         assert_eq!((clean.problem_count, clean.block_count, clean.replicas_good), (0, 4, 12));
         fake.data[&NodeId(101)].set(Fault::Corrupts);
         fake.data[&NodeId(102)].set(Fault::Loses);
-        let report = check(&client, false).await.unwrap();
+        let report = check(&client, Checked::default(), false).await.unwrap();
         assert_eq!((report.replicas_corrupt, report.replicas_missing, report.blocks_lost), (4, 4, 0));
         fake.data[&NodeId(103)].die().await;
-        let report = check(&client, false).await.unwrap();
+        let report = check(&client, Checked::default(), false).await.unwrap();
         assert_eq!((report.replicas_untested, report.blocks_lost), (4, 4));
         assert_eq!(report.problem_count, 9, "{:?}", report.problems);
     }

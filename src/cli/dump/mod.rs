@@ -1,7 +1,7 @@
 //! `pohmelfs dump`: writes all metadata, as of one log index, to a self-contained file.
 //!
-//! One metadata server makes a copy of its state and sends it block by block. If that server dies, the next
-//! one is asked and the file is started again. Holds: the file gets its name only when it is complete and
+//! One metadata server makes a copy of its state and sends it block by block. The next server is asked only
+//! if this one has not begun. Holds: the file gets its name only when it is complete and
 //! durable; the state hash of the file's records equals that of the server. Only then does the cluster learn
 //! that the dump is complete, and may free the blocks of older dumps.
 //! Not here: the file format (`file`), and reading a dump back (`cli/restore`).
@@ -26,6 +26,7 @@ use serde_json::json;
 use self::contents::Contents;
 use self::file::{DumpWriter, Header};
 use super::interrupt::unless_interrupted;
+use super::long_request::{self, Unanswered};
 use super::status::channels;
 use super::text;
 use super::{Failure, Global};
@@ -36,9 +37,6 @@ use crate::wire::RpcError;
 use crate::wire::dump::{BackupRequest, DumpReply, DumpRequest};
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 
-/// Longest wait for the server to make the copy of its state. The server has to write that whole state to a
-/// file.
-const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 /// Longest wait for one block of the copy.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Blocks requested at the same time: about 2 MiB in flight.
@@ -85,7 +83,9 @@ pub(super) struct DumpArgs {
 
 /// Why an attempt to copy from one server failed.
 enum Failed {
-    /// Another attempt, at the same server or another one, may succeed.
+    /// The server has not begun, so the next one is asked.
+    NotBegun(String),
+    /// The server has failed in the middle. The operator decides whether another one should try.
     Here(String),
     /// Another attempt would fail too, whichever server is asked.
     Everywhere(Failure),
@@ -131,7 +131,12 @@ pub(super) async fn run(global: &Global, args: &DumpArgs) -> Result<ExitCode, Fa
         // After a signal, dropping `target` removes the incomplete file.
         match unless_interrupted(attempt(channel, args.as_it_is, &mut target)).await? {
             Ok((contents, unprotected)) => return report(args, &contents, unprotected.as_deref()),
-            Err(Failed::Here(reason)) if target.may_begin_anew() => last = format!("{address}: {reason}"),
+            Err(Failed::NotBegun(reason)) => last = format!("{address}: {reason}"),
+            Err(Failed::Here(reason)) if target.is_untouched() => {
+                return Err(Failure::new(format!(
+                    "{address}: {reason}; nothing was written: run the command again, or ask another server with --from"
+                )));
+            }
             Err(Failed::Here(reason)) => {
                 return Err(Failure::new(format!(
                     "{address}: {reason}; standard output has only a part of the dump, which is not usable: run the command again"
@@ -203,7 +208,7 @@ impl<'a> Target<'a> {
         Ok(Self { file, temporary: Some(file.with_file_name(temporary)), begun: false })
     }
 
-    fn may_begin_anew(&self) -> bool {
+    fn is_untouched(&self) -> bool {
         self.temporary.is_some() || !self.begun
     }
 
@@ -280,11 +285,19 @@ async fn attempt(
     target: &mut Target<'_>,
 ) -> Result<(Contents, Option<String>), Failed> {
     let begin = if as_it_is { DumpRequest::BeginAsIs } else { DumpRequest::Begin };
-    let begun = super::progress::waiting("the server copies its state", ask(channel, begin, COPY_TIMEOUT));
-    let (dump, stamp, block_count) = match begun.await? {
+    let request = MetaRequest::Dump(begin);
+    let begun = match Box::pin(long_request::ask(channel, &request, "the server copies its state")).await {
+        Ok(MetaReply::Dump(begun)) => begun,
+        Ok(other) => return Err(unexpected(&other)),
+        Err(Unanswered::NotBegun(error) | Unanswered::StoreFailed(error)) => {
+            return Err(Failed::NotBegun(error.to_string()));
+        }
+        Err(Unanswered::Interrupted(why)) => return Err(Failed::Here(why)),
+    };
+    let (dump, stamp, block_count) = match begun {
         DumpReply::Begun { dump, stamp, block_count } => (dump, stamp, block_count),
         DumpReply::TooMany => {
-            return Err(Failed::Here(
+            return Err(Failed::NotBegun(
                 "the server is busy with other dumps: try again when they are done".into(),
             ));
         }
@@ -301,7 +314,7 @@ async fn attempt(
     };
     let written = writing.await;
     // If this request is lost, the server drops its copy of the state without being asked.
-    drop(ask(channel, DumpRequest::End { dump }, BLOCK_TIMEOUT).await);
+    drop(ask(channel, DumpRequest::End { dump }).await);
     written
 }
 
@@ -328,7 +341,7 @@ async fn copy(
     let mut contents = Contents::new(header);
     let bar = super::progress::things(Some(block_count.into()), "parts");
     let asked = (0..block_count).map(|number| async move {
-        match ask(channel, DumpRequest::Block { dump, number }, BLOCK_TIMEOUT).await? {
+        match ask(channel, DumpRequest::Block { dump, number }).await? {
             DumpReply::Block(packed) => Ok::<Bytes, Failed>(packed),
             DumpReply::Unknown => {
                 Err(Failed::Here("the server no longer has the dump: was the server restarted?".into()))
@@ -348,9 +361,9 @@ async fn copy(
     Ok(contents)
 }
 
-async fn ask(channel: &Channel, request: DumpRequest, timeout: Duration) -> Result<DumpReply, Failed> {
+async fn ask(channel: &Channel, request: DumpRequest) -> Result<DumpReply, Failed> {
     let meta = codec::encode(&MetaRequest::Dump(request)).map_err(|e| Failed::Everywhere(Failure::new(e)))?;
-    let reply = channel.call_patiently(kind::META, meta, Bytes::new(), None, timeout).await;
+    let reply = channel.call_patiently(kind::META, meta, Bytes::new(), None, BLOCK_TIMEOUT).await;
     let reply = reply.map_err(|e: RpcError| Failed::Here(e.to_string()))?;
     match codec::decode(&reply.meta) {
         Ok(MetaReply::Dump(reply)) => Ok(reply),

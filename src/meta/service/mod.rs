@@ -30,7 +30,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 pub use self::entrance::Entrance;
-use super::check;
+use super::check::Checks;
 use super::coherence::claims::Claims;
 use super::coherence::delegations::{self, Delegations};
 use super::coherence::leases::Recalls;
@@ -95,6 +95,7 @@ pub struct Service {
     pub(super) membership: Arc<Membership>,
     pub(super) data_servers: Arc<DataServers>,
     pub(super) dumps: Arc<Dumps>,
+    checks: Checks,
     restorer: Restorer,
     pub(super) board: Arc<Board>,
     pub(super) retention: Retention,
@@ -186,6 +187,7 @@ impl Service {
             program,
             bounds,
             votes: Mutex::default(),
+            checks: Checks::default(),
             consensus,
             state,
             reader,
@@ -278,6 +280,7 @@ impl Service {
             MetaRequest::Show(topic) => Ok(report_reply(self.status()?.report(topic).await)),
             MetaRequest::Page(topic) => Ok(report_reply(self.status()?.page(topic).await)),
             MetaRequest::Space { cred, query } => Box::pin(self.space(&cred, query, deadline)).await,
+            MetaRequest::Progress => Ok(MetaReply::Progress(self.checks.progress())),
             MetaRequest::Check => self.check(deadline).await,
             MetaRequest::Blocks { node, after, limit } => {
                 self.newest_blocks(&[], deadline).await?.blocks(node, after, limit)
@@ -346,7 +349,7 @@ impl Service {
     async fn check(&self, deadline: Instant) -> Result<MetaReply, RpcError> {
         self.linearize(deadline).await?;
         self.read(|_, _| Ok(()))?;
-        check::check(self.state.clone()).await
+        self.checks.run(self.state.clone()).await
     }
 
     async fn cluster_status(&self) -> Result<MetaReply, RpcError> {

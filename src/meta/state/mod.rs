@@ -38,6 +38,7 @@ mod quarantine;
 mod record;
 mod recover;
 mod salvage;
+mod scratch;
 mod section;
 mod snapshot;
 mod snapshots;
