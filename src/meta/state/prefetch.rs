@@ -15,7 +15,7 @@ use super::super::StoreError;
 use super::memory::ApplyView;
 use super::page::Page;
 use super::table::{Pages, Pointer, Table};
-use crate::namespace::{self, Command, Key, Txn, View, ViewError};
+use crate::namespace::{self, Command, Key, Op, Txn, View, ViewError};
 
 /// Enough for a directory, a name in it, and that name's inode.
 const ROUNDS: usize = 3;
@@ -45,6 +45,8 @@ impl Prefetcher {
 
 /// Returns the number of pages that were asked for.
 pub(super) fn run(view: &ApplyView<'_>, mut commands: Vec<&Command>) -> usize {
+    // A client may send anything at any time, whereas a command of the leader may rely on earlier ones.
+    commands.retain(|command| matches!(command.op, Op::Client { .. }));
     let mut trial = Trial { view, round: 0, asked: Mutex::default() };
     while trial.round < ROUNDS && commands.len() > 1 {
         commands.retain(|command| namespace::apply(&mut Txn::new(&trial), command).is_err());

@@ -230,7 +230,7 @@ pub(super) struct SnapshotReader {
     tally: Tally,
     blocks: u32,
     last_key: Bytes,
-    /// Bytes read so far.
+    /// Where the first block begins.
     at: u64,
 }
 
@@ -267,7 +267,6 @@ impl SnapshotReader {
         let Some(payload) = payload(&mut self.file, &head, self.blocks, self.packing)? else {
             return self.trailer(&head).map(|()| None);
         };
-        self.at += 12 + payload.len() as u64;
         let records = records(&self.packing.unpack(payload).map_err(Fault::Damaged)?, self.blocks)?;
         for (key, value) in &records {
             if *key <= self.last_key || key.len() > KEY_LEN_MAX {

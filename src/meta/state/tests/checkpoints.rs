@@ -350,7 +350,7 @@ fn a_transfer_that_is_incomplete_is_refused_and_the_next_one_builds_on_it() {
 #[test]
 fn checkpoints_begin_with_their_level_and_prefetched_commands_read_nothing() {
     use crate::namespace::Op;
-    use crate::types::{ClusterId, Cred, Layout, OpenSession, RequestId, SessionId, Timestamp, Update};
+    use crate::types::{ClusterId, Cred, Layout, RequestId, SessionId, Timestamp, Update};
 
     without_threads(|| {
         let (disk, place) = in_memory();
@@ -371,14 +371,14 @@ fn checkpoints_begin_with_their_level_and_prefetched_commands_read_nothing() {
             assert_eq!(snapshot::verify(&*disk, &built.path).is_ok(), level < 6);
             assert_eq!(state.difference(&built.id, &built.path).unwrap().is_none(), level < 6);
         }
-        let open = |session| Op::Client {
+        let close = |session| Op::Client {
             session: SessionId(session),
             request: RequestId(1),
             lowest_unanswered: RequestId(1),
             cred: Cred::root(),
-            update: Update::OpenSession(OpenSession { ttl_ms: 10_000, label: "test".into() }),
+            update: Update::CloseSession,
         };
-        let (next, hash) = (commands(vec![open(1), open(2)]), state.hash());
+        let (next, hash) = (commands(vec![close(1), close(2)]), state.hash());
         let trial = || prefetch::run(&memory::ApplyView { core: state.core() }, next.iter().collect());
         trial();
         state.core().tables.cache.keep_only(&[].into());
