@@ -382,6 +382,7 @@ pub(super) fn ops() -> Vec<Op> {
     all.push(Op::LimitRate(Some(1 << 20)));
     all.extend(super::machines::steps().map(Op::Machines));
     all.extend(super::background::steps().map(Op::Pending));
+    all.push(Op::ContinueEdit(InodeId(3)));
     all
 }
 

@@ -3,14 +3,14 @@
 //! Determines the time, handles sessions and remembered replies for all client updates, and calls the
 //! operation in `ops`.
 //! Holds: time never goes back; a request takes effect only once; an update that is answered with an error
-//! changes nothing but the remembered reply.
+//! changes nothing but the remembered reply, or the count of a long edit.
 
 use super::access;
 use super::command::Caller;
 use super::space::{self, Author};
 use super::txn::{Step, Stop, for_caller};
 use super::{Command, Op, Reply, Txn, ViewError};
-use super::{audit, backrefs, clients, feed, ops, restore, snapshots};
+use super::{audit, backrefs, clients, edits, feed, ops, restore, snapshots};
 use crate::types::space::SpaceUpdate;
 use crate::types::{Cred, FsError, Timestamp, Update, UpdateReply};
 
@@ -57,9 +57,14 @@ fn decide(txn: &mut Txn<'_>, command: &Command) -> Step<UpdateReply> {
         ops::delegation::admit(txn, update)?;
         let (at, rights) = (later(txn, command.at)?, access::rights_of(&txn.records, cred)?);
         let caller = Caller { at, session: *session, request: *request, cred, rights };
+        edits::admit(&txn.records, (*session, *request), update)?;
+        txn.deferrable = update.writes().then_some((*session, *request));
         let reply =
             for_caller(audit::checked(txn, *session, update, |txn| sent_update(txn, &caller, update)))?;
-        ops::session::remember(txn, *session, *request, *lowest_unanswered, &reply)?;
+        txn.deferrable = None;
+        if reply != Err(FsError::TooManyInFlight) {
+            ops::session::remember(txn, *session, *request, *lowest_unanswered, &reply)?;
+        }
         return reply.map_err(Stop::from);
     }
     let at = later(txn, command.at)?;
@@ -111,6 +116,7 @@ fn other_command(txn: &mut Txn<'_>, at: Timestamp, command: &Command) -> Step<Up
         Op::Abandon(blocks) => super::uploads::abandon(txn, blocks),
         Op::Space(step) => space::step(txn, at, step),
         Op::Snapshots(step) => snapshots::step(txn, at, step),
+        &Op::ContinueEdit(file) => edits::step(txn, file),
         Op::FreeOrphans(inodes) => ops::orphans::free(txn, inodes),
         Op::Reclaimed(blocks) => {
             blocks.iter().try_for_each(|block| super::extents::reclaimed(&txn.records, *block))?;

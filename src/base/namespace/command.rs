@@ -118,6 +118,9 @@ pub enum Op {
     /// Sets the policy of packing, or records the rewriter's progress.
     #[doc(hidden)]
     Pending(crate::types::pending::PendingStep),
+    /// A step of the long edit of a file.
+    #[doc(hidden)]
+    ContinueEdit(InodeId),
 }
 
 /// What an [`Op::Backup`] does. New variants go to the end.
@@ -173,6 +176,7 @@ impl Op {
             Self::Restore(RestoreStep::Begin { .. } | RestoreStep::End { .. }) => (Level(2), 0),
             Self::Tiers(_) => (Level::TIERS, 0),
             Self::Pending(_) => (Level::PACKS, 0),
+            Self::ContinueEdit(_) => (Level::LONG_EDITS, 0),
             Self::Upkeep(_) => (Level::UPKEEP, 0),
             Self::LimitRate(_) => (Level::AUTO_RATE, 0),
             Self::EndClaims(claims) => (Level::CLAIMS, size_of_val(claims.as_slice())),

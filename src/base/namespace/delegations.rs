@@ -11,6 +11,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use super::edits::Edited;
 use super::store::keys;
 use super::store::records::{Delegation, Record, StoredInodeDelegated, read};
 use super::store::view::scan;
@@ -100,7 +101,8 @@ pub fn needed_by(update: &Update) -> Touched {
     Touched { inodes, targets: !names.is_empty(), names }
 }
 
-/// A view that notes the delegations on the inodes which are read through it.
+/// The view from which clients are answered. It notes the delegations on the inodes which are read through
+/// it, and shows the outcome of long edits.
 pub struct DelegationFinder<'v> {
     view: &'v dyn View,
     found: RefCell<BTreeSet<Claim>>,
@@ -133,6 +135,6 @@ impl View for DelegationFinder<'_> {
         to: &[u8],
         each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
     ) -> Result<(), ViewError> {
-        self.view.scan(from, to, each)
+        Edited(self.view).scan(from, to, each)
     }
 }

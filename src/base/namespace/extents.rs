@@ -6,10 +6,9 @@
 //! after       [--- A --][------ N ------][B]  [- C -]      A trimmed, B trimmed; N inside A would split A
 //! ```
 //!
-//! Called by `ops/publish`, `ops/clone`, `ops/range`, `ops/set_attrs`, `ops/orphans`, `ops/rewrite`. Holds:
-//! extents of a file never overlap; a block's record counts the extents that refer to the block; a block that
-//! loses its last reference moves from its record to the reclaim queue. Not here: the size of the file,
-//! permissions, timestamps.
+//! Called by `edits`, `ops/clone`, `ops/orphans`, `ops/rewrite`. Holds: extents of a file overlap only during
+//! a long edit; a block's record counts the extents that refer to the block; a block that loses its last
+//! reference moves from its record to the reclaim queue. Not here: the size of the file, permissions, times.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -110,7 +109,7 @@ pub(super) struct Edit<'r, 'v> {
 /// file size, hence the `i128`. The reason: to cut, split or move an extent, the edit removes it whole and
 /// inserts its parts again, and the extent may itself have the largest size.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Used(i128);
+pub(super) struct Used(pub(super) i128);
 
 impl Used {
     /// The number of bytes that a file uses after this change; `used` is the number before it.
@@ -144,13 +143,29 @@ impl<'r, 'v> Edit<'r, 'v> {
         }
     }
 
-    fn put(&mut self, extent: &Extent) -> Result<(), ViewError> {
+    /// Makes sure that the block of an extent is reclaimed if nothing comes to refer to it.
+    pub(super) fn mention(&mut self, extent: &Extent) {
+        self.refer(extent);
+        self.unrefer(extent);
+    }
+
+    /// Stores an extent in place of the one with the same end. Others in its range stay.
+    pub(super) fn put_over(&mut self, extent: &Extent) -> Result<(), ViewError> {
+        let key = keys::extent(self.inode, extent.end());
+        if let Some(old) = self.records.get(&key)? {
+            self.unrefer(&from_record(&key, &old)?);
+        }
+        self.put(extent)
+    }
+
+    /// Stores an extent in a hole.
+    pub(super) fn put(&mut self, extent: &Extent) -> Result<(), ViewError> {
         self.refer(extent);
         let record = StoredExtent { len: extent.len, source: extent.source.clone() };
         self.records.put(&keys::extent(self.inode, extent.end()), &record)
     }
 
-    fn delete(&mut self, extent: &Extent) -> Result<(), ViewError> {
+    pub(super) fn delete(&mut self, extent: &Extent) -> Result<(), ViewError> {
         self.unrefer(extent);
         self.records.delete(&keys::extent(self.inode, extent.end()))
     }

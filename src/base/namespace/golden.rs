@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::acl::{Extended, Named};
 use super::clients::records as clients;
 use super::dentry::HashRule;
+use super::edits::records as edits;
 use super::locks::{LockCount, StoredLock, Waiting};
 use super::machines;
 use super::ops::fixture::Bench;
@@ -223,6 +224,8 @@ fn of_files_and_servers() -> Vec<Sample> {
         of("", &super::backrefs::NameCount(2)),
         of("", &super::backrefs::Crawl(InodeId(3), Cookie(4))),
         of("", &super::writers::Writer),
+        of("", &super::held::Bits(5)),
+        of("", &super::held::Generation(5)),
         of("", &super::writers::CheckedWriter(3)),
         of("", &super::feed::marks::Summary { until: Timestamp(4), swept: InodeId(3) }),
         of("", &super::feed::marks::Mark { since: Timestamp(3), until: Timestamp(4) }),
@@ -238,7 +241,24 @@ fn of_files_and_servers() -> Vec<Sample> {
         all.push(of(&format!("{state:?}"), &node(state)));
     }
     all.extend(restores());
+    all.extend(long_edits());
     all
+}
+
+fn long_edits() -> Vec<Sample> {
+    use edits::{Count, Lock, Task, Work};
+    let request = (SessionId(300), RequestId(5));
+    let task = |name, work| of(name, &Task { after: 3, last: 300, work });
+    vec![
+        of("counting", &Lock::Counting(Count { request, digest: 9, below: 7, covered: 6, is_idle: true })),
+        of("rewriting", &Lock::Rewriting { surplus: -300 }),
+        of("copied", &Lock::Copied),
+        task("delete", Work::Delete),
+        task("fill", Work::Fill),
+        task("lower", Work::Lower(2)),
+        task("raise", Work::Raise { by: 2, window: 4 }),
+        task("copy", Work::Copy(InodeId(4))),
+    ]
 }
 
 /// Samples of the records that have no type of their own, as the operations store them. Each is read back.
@@ -349,6 +369,8 @@ const TABLES: &[(u8, &str)] = &[
     (keys::BACKREF, "place of names"),
     (keys::CRAWL[0], "crawl of names"),
     (keys::WRITER, "writer"),
+    (keys::EDITS, "lock of a long edit (copied)"),
+    (keys::HELD, "held inodes"),
     (keys::LABEL[0], "label"),
     (keys::MACHINES, "shared settings"),
     (keys::SORTED, "sorted name"),
@@ -425,6 +447,9 @@ fn golden_keys() {
         ("extended attribute", keys::xattr(InodeId(3), b"user.a")),
         ("extent", keys::extent(InodeId(4), 4096).to_vec()),
         ("block", keys::block(id).to_vec()),
+        ("lock of a long edit", edits::lock_key(InodeId(4)).to_vec()),
+        ("task of a long edit", edits::task_key(InodeId(4), 2)),
+        ("held inodes", super::held::key(SessionId(6), super::held::Right::Claim, InodeId(300)).to_vec()),
         ("orphan", keys::orphan(InodeId(5)).to_vec()),
         ("session", keys::session(SessionId(6)).to_vec()),
         ("grant", keys::delegation(SessionId(6)).to_vec()),

@@ -1,12 +1,13 @@
 //! Finds out whether some sessions have a claim or a delegation below some directories.
 //!
-//! No record lists what a session holds, so the search reads all inodes, a step at a time.
+//! The search reads the inodes in their lists (`held`), a step at a time. If one has no list, it reads all.
 //! Holds: the search finds each claim and each delegated inode that stands from its first step to its last.
 //! In doubt, a session counts as holding something.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
+use super::held::Cursor;
 use super::lookup::inode_of;
 use super::store::keys;
 use super::store::records::{Delegation, Inode, read};
@@ -25,7 +26,10 @@ pub struct HoldingsSearch {
     /// The sessions of which nothing was found so far, each with its delegation at the start.
     sessions: BTreeMap<SessionId, Option<Delegation>>,
     dirs: BTreeSet<InodeId>,
-    next: InodeId,
+    /// The lists that are left to read.
+    lists: Vec<Cursor>,
+    /// Where the pass over all inodes goes on, if one is needed.
+    next: Option<InodeId>,
 }
 
 impl HoldingsSearch {
@@ -35,8 +39,11 @@ impl HoldingsSearch {
     /// When the view cannot be read.
     pub fn new(view: &dyn View, sessions: &[SessionId], dirs: &[InodeId]) -> Result<Self, ViewError> {
         let with_delegation = |id: &SessionId| Ok((*id, read(view, &keys::delegation(*id))?));
+        let lists = sessions.iter().filter_map(|id| Cursor::first(view, *id).transpose());
+        let lists = lists.collect::<Result<Vec<_>, _>>()?;
+        let next = (lists.len() < sessions.len()).then_some(InodeId(0));
         let sessions = sessions.iter().map(with_delegation).collect::<Result<_, ViewError>>()?;
-        Ok(Self { sessions, dirs: dirs.iter().copied().collect(), next: InodeId(0) })
+        Ok(Self { sessions, dirs: dirs.iter().copied().collect(), lists, next })
     }
 
     /// Reads the next inodes. At the end, returns the sessions that hold nothing there.
@@ -44,27 +51,16 @@ impl HoldingsSearch {
     /// # Errors
     /// When the view cannot be read.
     pub fn step(&mut self, view: &dyn View) -> Result<Option<Vec<SessionId>>, ViewError> {
-        let (mut marked, mut count, mut rest) = (Vec::new(), 0, None);
-        scan(view, &keys::all_inodes().starting(&keys::inode(self.next)), |key, record| {
-            let id = InodeId(keys::first(key).unwrap_or_default());
-            if count == STEP_LEN {
-                rest = Some(id);
-                return Ok(ControlFlow::Break(()));
-            }
-            count += 1;
-            marked.extend(ops::claim::may_be_claimed(record).then(|| (id, record.clone())));
-            Ok(ControlFlow::Continue(()))
-        })?;
+        let marked = if self.lists.is_empty() { self.next_of_all(view)? } else { self.next_listed(view)? };
         let mut outside = BTreeSet::new();
-        for (id, record) in marked {
-            let inode = Inode::decode(&record)?;
+        for (id, inode) in marked {
             let holders = self.holders_of(&inode);
             if !holders.is_empty() && self.may_contain(view, id, &inode, &mut outside)? {
                 self.sessions.retain(|session, _| !holders.contains(session));
             }
         }
-        if let Some(next) = rest.filter(|_| !self.sessions.is_empty()) {
-            self.next = next;
+        self.lists.retain(|list| self.sessions.contains_key(&list.session));
+        if !self.sessions.is_empty() && (self.next.is_some() || !self.lists.is_empty()) {
             return Ok(None);
         }
         let mut idle = Vec::new();
@@ -75,6 +71,39 @@ impl HoldingsSearch {
             }
         }
         Ok(Some(idle))
+    }
+
+    fn next_listed(&mut self, view: &dyn View) -> Result<Vec<(InodeId, Inode)>, ViewError> {
+        let (mut found, mut count) = (Vec::new(), 0);
+        while let Some(list) = self.lists.last_mut().filter(|_| count < STEP_LEN) {
+            let ids = list.advance(view)?;
+            if ids.is_empty() {
+                self.lists.pop();
+            }
+            count += 1 + ids.len();
+            for id in ids {
+                found.extend(inode_of(view, id)?.map(|inode| (id, inode)));
+            }
+        }
+        Ok(found)
+    }
+
+    fn next_of_all(&mut self, view: &dyn View) -> Result<Vec<(InodeId, Inode)>, ViewError> {
+        let (mut marked, mut count) = (Vec::new(), 0);
+        let Some(first) = self.next.take() else { return Ok(marked) };
+        scan(view, &keys::all_inodes().starting(&keys::inode(first)), |key, record| {
+            let id = InodeId(keys::first(key).unwrap_or_default());
+            if count == STEP_LEN {
+                self.next = Some(id);
+                return Ok(ControlFlow::Break(()));
+            }
+            count += 1;
+            if ops::claim::may_be_claimed(record) {
+                marked.push((id, Inode::decode(record)?));
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(marked)
     }
 
     fn holders_of(&self, inode: &Inode) -> Vec<SessionId> {
@@ -115,7 +144,47 @@ impl HoldingsSearch {
 mod tests {
     use super::super::ops::fixture::Bench;
     use super::*;
-    use crate::types::{Logged, OwnerUpdate, Update};
+    use crate::namespace::{Op, Recorder, idle_generation};
+    use crate::types::{Claim, Cred, Level, Logged, OwnerUpdate, RangeClaim, Update, codec};
+
+    #[test]
+    fn a_search_reads_only_what_a_session_holds() {
+        let mut bench = Bench::new();
+        (2..=Level::NEWEST.0).for_each(|level| drop(bench.command(Op::RaiseLevel(Level(level))).unwrap()));
+        let inode = Vec::from_iter((0..100).map(|n| bench.make_file(&n.to_string())))[90];
+        let holds = |bench: &Bench| {
+            let view = Recorder::new(&bench.view);
+            let mut search = HoldingsSearch::new(&view, &[bench.session], &[ROOT_INODE]).unwrap();
+            let holds = (0..3).find_map(|_| search.step(&view).unwrap()).unwrap().is_empty();
+            assert!(crate::namespace::subjects(&view.finish()).count() <= 1);
+            assert_eq!(idle_generation(&bench.view, bench.session).unwrap().is_none(), holds);
+            holds
+        };
+        let take = || Update::Owner(OwnerUpdate::Take { grant: 1, inodes: vec![inode], id_count: 0 });
+        let log = |step| Update::Owner(OwnerUpdate::Batch { grant: 1, block: None, steps: vec![step] });
+        let update = codec::encode(&Update::Claim { inode, number: 1 }).unwrap().into();
+        for (update, expected) in [
+            (take(), true),
+            (log(Logged::Release(inode)), false),
+            (take(), true),
+            (log(Logged::Change { at: bench.now, cred: Cred::root(), update }), true),
+            (log(Logged::End), true),
+            (Update::ClaimRanges(inode, RangeClaim::Begin { number: 2, range: 0..9, or_whole: false }), true),
+        ] {
+            bench.update(update).unwrap();
+            assert_eq!(holds(&bench), expected);
+        }
+        for (number, expected) in [(1, true), (2, false)] {
+            bench.command(Op::EndClaims(vec![Claim { session: bench.session, number, inode }])).unwrap();
+            assert_eq!(holds(&bench), expected);
+        }
+        let before = idle_generation(&bench.view, bench.session).unwrap();
+        bench.update(take()).and_then(|_| bench.update(log(Logged::End))).unwrap();
+        assert!(idle_generation(&bench.view, bench.session).unwrap() > before);
+        bench.update(take()).unwrap();
+        bench.update(Update::CloseSession).unwrap();
+        assert!(bench.view.records.keys().all(|key| key[0] != keys::HELD));
+    }
 
     #[test]
     fn a_search_reaches_the_last_inode_and_ignores_an_ended_delegation() {

@@ -21,6 +21,8 @@ mod delegations;
 mod dentry;
 mod departures;
 mod disclosure;
+#[doc(hidden)]
+pub mod edits;
 mod events;
 mod extents;
 #[doc(hidden)]
@@ -29,6 +31,7 @@ pub mod feed;
 mod former;
 #[cfg(test)]
 mod golden;
+mod held;
 mod holdings;
 mod inspect;
 mod locks;
@@ -85,6 +88,8 @@ pub use delegations::{DelegationFinder, checked_delegations, delegation_of, dele
 #[doc(hidden)]
 pub use departures::Departures;
 #[doc(hidden)]
+pub use held::idle_generation;
+#[doc(hidden)]
 pub use holdings::HoldingsSearch;
 pub use inspect::{
     BlockUse, OrphanInfo, RestoringInfo, SessionInfo, SuperblockInfo, block_refs, blocks, label, level,
@@ -98,6 +103,8 @@ pub use objects::access_keys::access_keys;
 pub use ops::claim::{claim_on, claims_in};
 #[doc(hidden)]
 pub use ops::claim::{claims_behind, claims_in_the_way};
+#[doc(hidden)]
+pub use ops::orphans::{is_freed, is_orphan};
 pub use ops::rights::{Opener, is_revoked, revoked_keys, signing};
 pub use partial::{
     Cacheable, Footprint, Lacking, Partial, lacks_inode, leave_out_delegated, leave_out_groups, subjects,

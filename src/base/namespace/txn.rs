@@ -252,6 +252,8 @@ pub struct Txn<'v> {
     superblock: Option<CachedSuperblock>,
     pub(super) memo: Memo,
     pub(super) events: Events,
+    /// The request that runs now, if it writes a file and its client sends it again after a deferral.
+    pub(super) deferrable: Option<(SessionId, RequestId)>,
 }
 
 impl<'v> Txn<'v> {
@@ -274,6 +276,7 @@ impl<'v> Txn<'v> {
             superblock: None,
             memo,
             events: Events::default(),
+            deferrable: None,
         }
     }
 

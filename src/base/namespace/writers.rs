@@ -9,7 +9,7 @@ use super::store::records::{Record, Session, read, records};
 use super::store::view::page;
 use super::store::{keys, level_record};
 use super::txn::{Overlay, Step};
-use super::{View, ViewError};
+use super::{View, ViewError, held};
 use crate::types::{FsError, Level, SessionId};
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +35,7 @@ pub(super) fn use_up(records: &Overlay<'_>, session: SessionId, number: u64) -> 
     {
         return Err(FsError::Stale.into());
     }
+    enter(records, session)?;
     Ok(records.put(&key, &CheckedWriter(number))?)
 }
 
@@ -44,7 +45,14 @@ pub(super) fn enter(records: &Overlay<'_>, session: SessionId) -> Result<(), Vie
         && records.get(&key)?.is_none()
         && level_record::level(records)?.0 >= Level::SAFEGUARDS
         && records.get(&keys::session(session))?.is_some();
-    if is_new { records.put(&key, &Writer) } else { Ok(()) }
+    if !is_new {
+        return Ok(());
+    }
+    // Until the crawl of names has ended, a new writer may have claims from an older level.
+    if level_record::level(records)?.0 >= Level::MANY_CLIENTS && records.get(keys::CRAWL)?.is_none() {
+        held::begin(records, session)?;
+    }
+    records.put(&key, &Writer)
 }
 
 /// These sessions, with their labels.

@@ -98,6 +98,13 @@ impl Level {
     /// into its next session. Operators may evict clients.
     #[doc(hidden)]
     pub const LAPSES: Self = Self(6);
+    /// From this level on, a change of very many extents takes several commands.
+    #[doc(hidden)]
+    pub const LONG_EDITS: Self = Self(6);
+    /// From this level on, the state lists what each session has claimed or taken, and the leader asks
+    /// clients about ranges of orphans.
+    #[doc(hidden)]
+    pub const MANY_CLIENTS: Self = Self(6);
     /// From this level on, the rate of background work follows the disks, unless an operator limits it.
     #[doc(hidden)]
     pub const AUTO_RATE: Self = Self(6);

@@ -1,6 +1,6 @@
 //! Checks extents against their files, and blocks against all that refers to them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +10,7 @@ use super::super::ops::nodes;
 use super::super::routes::Routes;
 use super::super::store::keys::{self, Range};
 use super::super::store::records::{Block, Inode, Reclaim, Record, Superblock};
-use super::super::{ViewError, extents, snapshots};
+use super::super::{ViewError, edits, extents, snapshots};
 use super::{each_inode, two};
 use crate::types::sorter::{Sorted, Sorter};
 use crate::types::{
@@ -41,22 +41,28 @@ struct Contents<'c> {
     references: Sorter<BlockId, Reference>,
     /// The bytes that all extents so far cover.
     total: u128,
+    /// The files whose records a long edit has yet to put in order, with their surplus of bytes.
+    edited: BTreeMap<InodeId, i128>,
 }
 
 /// Returns the number of blocks.
 pub(super) fn verify(check: &Checker<'_>, superblock: &Superblock) -> Result<u64, ViewError> {
-    let mut contents = Contents { check, references: check.sorter(), total: 0 };
+    let mut contents =
+        Contents { check, references: check.sorter(), total: 0, edited: edits::verify(check)? };
     let mut rest = keys::all_extents();
     each_inode(check, |id, inode| {
         // The range includes the extents of missing inodes before this one.
         let range = Range { from: std::mem::take(&mut rest.from), to: keys::extents(id).to };
-        let (said, used) = (inode.used, contents.extents(&range, Some((id, inode)))?);
+        let (said, used) = (u128::from(inode.used), contents.extents(&range, Some((id, inode)))?);
+        let used =
+            used.saturating_add_signed(contents.edited.get(&id).map_or(0, |more| more.saturating_neg()));
         hold!(check, said == used, "inode {id} counts {said} used bytes, but its extents cover {used}");
         rest.from = range.to;
         Ok(())
     })?;
     contents.extents(&rest, None)?;
-    let (said, total) = (superblock.used, contents.total);
+    let surplus = contents.edited.values().copied().fold(0, i128::saturating_add);
+    let (said, total) = (superblock.used, contents.total.saturating_add_signed(surplus.saturating_neg()));
     hold!(check, said == total, "the superblock counts {said} used bytes, but extents cover {total}");
     let retained = keys::retained_before(Timestamp(i64::MAX));
     check.each(&retained, |_, block| contents.refer(BlockRef::decode(block)?, None))?;
@@ -77,12 +83,13 @@ impl Contents<'_> {
     }
 
     /// Checks the extents of a range in which only the inode `owner` exists. Returns the bytes of its own.
-    fn extents(&mut self, range: &Range, owner: Option<(InodeId, &Inode)>) -> Result<u64, ViewError> {
-        let (check, mut before, mut used) = (self.check, (InodeId(0), 0), 0_u64);
+    fn extents(&mut self, range: &Range, owner: Option<(InodeId, &Inode)>) -> Result<u128, ViewError> {
+        let (check, mut before, mut used) = (self.check, (InodeId(0), 0), 0_u128);
         check.each(range, |key, value| {
             let (id, extent) = (InodeId(two(key)?.0), extents::from_record(key, value)?);
             let at = Place { inode: id, offset: extent.offset, len: extent.len };
-            hold!(check, (id, extent.offset) >= before, "{at} overlaps the extent before it");
+            let is_edited = self.edited.contains_key(&id);
+            hold!(check, is_edited || (id, extent.offset) >= before, "{at} overlaps the extent before it");
             before = (id, extent.end());
             self.total += u128::from(extent.len);
             hold!(check, extents::checked(&extent, 0).is_ok(), "{at} is not valid");
@@ -93,10 +100,10 @@ impl Contents<'_> {
                 check.report(format_args!("{at}: the inode is missing"));
                 return Ok(());
             };
-            used = used.saturating_add(extent.len);
+            used = used.saturating_add(extent.len.into());
             hold!(check, inode.kind == FileKind::File, "{at}: the inode is not a file");
             let is_within = extent.source == ExtentSource::Zero || extent.end() <= inode.size;
-            hold!(check, is_within, "{at} reaches beyond the end of the file");
+            hold!(check, is_edited || is_within, "{at} reaches beyond the end of the file");
             Ok(())
         })?;
         Ok(used)

@@ -5,7 +5,7 @@ use super::super::dentry::HashRule;
 use super::super::ops::xattr_record::XATTR_COUNT_MAX;
 use super::super::store::keys;
 use super::super::store::records::{Inode, Orphan, Record, Slot, Superblock, read};
-use super::super::{ViewError, backrefs, space};
+use super::super::{ViewError, backrefs, held, space};
 use super::dentries::{self, Link};
 use super::tree::Tree;
 use super::{each_inode, exists, one, subject};
@@ -17,6 +17,7 @@ pub(super) fn verify(check: &Checker<'_>, superblock: &Superblock) -> Result<(),
     let links = dentries::verify(check, HashRule::of(superblock))?;
     let mut names = Names { check, links, backrefs: backrefs::Verifier::new(check)? };
     let (mut tree, mut count, mut last) = (Tree::new(check), 0, None);
+    let held = held::Verifier::new(check)?;
     each_inode(check, |id, inode| {
         (count, last) = (count + 1, Some(id));
         let (links, parent) = names.of(id, inode)?;
@@ -31,6 +32,7 @@ pub(super) fn verify(check: &Checker<'_>, superblock: &Superblock) -> Result<(),
             }
         }
         orphan(check, id, inode)?;
+        held.inode(check, id, inode)?;
         xattrs(check, id, inode)
     })?;
     names.finish()?;

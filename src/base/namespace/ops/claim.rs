@@ -5,6 +5,7 @@
 //! Not here: claims on ranges (`range_claim`); recalling a claim (`meta/coherence/claims`).
 
 use super::super::command::Caller;
+use super::super::held::{self, Right};
 use super::super::store::keys;
 use super::super::store::records::{
     Inode, Record, StoredInodeClaimed, StoredInodeDelegated, StoredInodeRangeClaimed,
@@ -117,6 +118,9 @@ pub(crate) fn end(txn: &mut Txn<'_>, claims: &[Claim]) -> Step<UpdateReply> {
             txn.with_inode(*inode, |inode| inode.claim = None)?;
         } else {
             range_claim::end(txn, *inode, (*session, *number))?;
+        }
+        if txn.any_inode(*inode)?.is_none_or(|file| file.claims().all(|(writer, _)| writer != *session)) {
+            held::note(&txn.records, (*session, Right::Claim), *inode, false)?;
         }
     }
     Ok(UpdateReply::Done)

@@ -5,11 +5,12 @@
 //! Not here: asking a holder to release an inode (`meta/coherence/claims`). (Decision 0031.)
 
 use super::super::command::Caller;
+use super::super::held::{self, Right};
 use super::super::routes::Routes;
 use super::super::store::keys;
 use super::super::store::records::{Delegation, Inode, read};
 use super::super::txn::{Step, Stop};
-use super::super::{Txn, ViewError, access, delegations, extents, writers};
+use super::super::{Txn, ViewError, access, delegations, edits, extents, writers};
 use crate::types::{
     BLOCK_LEN_MAX, BlockRef, Claim, FileKind, FsError, InodeId, Level, Logged, MakeNode, OwnerOutcome,
     OwnerUpdate, ROOT_INODE, SessionId, Update, UpdateReply, codec,
@@ -84,7 +85,10 @@ pub(crate) fn update(
     };
     match sequel {
         Ok(Sequel::GoesOn | Sequel::LacksRoom(_)) => txn.records.put(&key, &delegation)?,
-        _ => txn.records.delete(&key)?,
+        _ => {
+            held::delegation_ended(&txn.records, caller.session)?;
+            txn.records.delete(&key)?;
+        }
     }
     match sequel {
         Ok(Sequel::LacksRoom(done)) => {
@@ -116,11 +120,14 @@ pub(crate) fn make_delegated(
         Ok(_) | Err(Stop::Fs(_)) => return Ok(None),
         Err(unreadable) => return Err(unreadable),
     };
-    let record = txn.with_inode(attr.inode, |inode| {
-        inode.delegation = Some((caller.session, delegation.number));
-        inode.encode()
-    })?;
+    delegate(txn, attr.inode, (caller.session, delegation.number))?;
+    let record = txn.named(attr.inode)?.encode();
     Ok(Some(UpdateReply::MadeOwned { attr, record, dir_version: txn.dir(make.parent)?.version }))
+}
+
+fn delegate(txn: &mut Txn<'_>, id: InodeId, delegation: (SessionId, u64)) -> Result<(), ViewError> {
+    txn.with_inode(id, |inode| inode.delegation = Some(delegation))?;
+    held::note(&txn.records, (delegation.0, Right::Delegation), id, true)
 }
 
 fn take(
@@ -138,17 +145,18 @@ fn take(
             && !has_range_claims
             && inode.claim.is_none_or(|(writer, _)| writer == session)
     };
+    writers::enter(&txn.records, session)?;
     for id in ids {
         // No delegation covers the root directory: every client needs the root, so a dead holder of it would
         // block all clients.
         if *id != ROOT_INODE
             && txn.any_inode(*id)?.is_some_and(can_be_delegated)
             && standing(txn, *id)?.is_none()
+            && !edits::is_locked(&txn.records, *id)?
         {
-            txn.with_inode(*id, |inode| inode.delegation = Some((session, delegation.number)))?;
+            delegate(txn, *id, (session, delegation.number))?;
         }
     }
-    writers::enter(&txn.records, session)?;
     if id_count > 0 {
         let next = &mut txn.founded()?.next_inode;
         delegation.ids = next.0..next.0 + u64::from(id_count);
@@ -211,6 +219,7 @@ fn replay(
             }
             Logged::Release(id) if bears(txn, *id, (session, delegation.number))? => {
                 txn.with_inode(*id, |inode| inode.delegation = None)?;
+                held::note(&txn.records, (session, Right::Delegation), *id, false)?;
             }
             Logged::Release(_) => {}
             Logged::Abandon => return Ok(Sequel::Ends),
@@ -256,7 +265,7 @@ pub(crate) fn change(
     let reply = run(txn, caller, update);
     delegation.ids.start = std::mem::replace(&mut txn.founded()?.next_inode, of_cluster).0;
     if delegation.ids.start > new.0 {
-        txn.with_inode(new, |inode| inode.delegation = Some(own))?;
+        delegate(txn, new, own)?;
     }
     reply
 }

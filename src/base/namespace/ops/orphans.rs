@@ -1,11 +1,31 @@
 //! Free orphans that no session holds, in bounded steps.
 
 use super::super::extents::{self, Edit};
+use super::super::lookup::inode_of;
 use super::super::store::keys;
 use super::super::store::records::{Orphan, read};
 use super::super::txn::Step;
-use super::super::{Op, Txn, ViewError, space};
+use super::super::{Op, Txn, View, ViewError, delegations, edits, held, space};
 use crate::types::{ExtentSource, InodeId, UpdateReply};
+
+/// True if an inode is gone, or partly freed. One that a holder may have yet to send is not.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn is_freed(view: &dyn View, id: InodeId) -> Result<bool, ViewError> {
+    Ok(match inode_of(view, id)? {
+        Some(inode) => inode.freeing,
+        None => delegations::delegation_on(view, id)?.is_none(),
+    })
+}
+
+/// True if an inode is in the table of orphans.
+///
+/// # Errors
+/// When the view cannot be read.
+pub fn is_orphan(view: &dyn View, id: InodeId) -> Result<bool, ViewError> {
+    Ok(view.get(&keys::orphan(id))?.is_some())
+}
 
 /// Frees as much as one command may: the extents first, then the inode and its other records. A partly freed
 /// orphan is marked, and nobody can use it any more.
@@ -44,6 +64,9 @@ fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), Vi
     if space::is_in_trash(&txn.records, id)? {
         return space::closed_in_trash(txn, id);
     }
+    if edits::is_locked(&txn.records, id)? {
+        return Ok(());
+    }
     super::lock::inode_freed(txn, id)?;
     // If the removal uses up the whole budget, it is unknown whether extents are left. The orphan then stays,
     // and the next command frees the rest, if there is any.
@@ -57,6 +80,8 @@ fn free_one(txn: &mut Txn<'_>, id: InodeId, budget: &mut usize) -> Result<(), Vi
     superblock.used = used.of_all(superblock.used);
     if freed < *budget {
         txn.records.delete(&key)?;
+        let inode = txn.named(id)?;
+        held::inode_freed(&txn.records, id, &inode)?;
         txn.remove_inode(id)?;
     } else {
         txn.records.put(&key, &Orphan { freeing: true, ..orphan })?;

@@ -5,18 +5,17 @@
 use std::collections::BTreeMap;
 
 use super::super::command::Caller;
-use super::super::extents::{self, Edit, SIZE_MAX};
+use super::super::edits::{self, Change};
+use super::super::extents::{self, SIZE_MAX};
 use super::super::routes::Routes;
 use super::super::txn::Step;
 use super::super::usable::require_file;
-use super::super::{Txn, ViewError, access};
+use super::super::{Txn, access};
 use super::xattr::drop_outdated;
 use crate::types::{BlockId, BlockRef, Extent, ExtentSource, FsError, Level, Publish, UpdateReply};
 
 pub(crate) fn publish(txn: &mut Txn<'_>, caller: &Caller<'_>, publish: &Publish) -> Step<UpdateReply> {
-    publish_with(txn, caller, publish, |edit, pieces| {
-        pieces.into_iter().try_for_each(|piece| edit.insert(piece))
-    })
+    publish_with(txn, caller, publish, Change::Write)
 }
 
 /// Checks extents that begin at `base`. Returns them, and their blocks as they are stored.
@@ -47,12 +46,12 @@ pub(crate) fn admitted(
     Ok((pieces, blocks))
 }
 
-/// A publish in which `store` puts the checked extents into the file.
+/// A publish in which `change` says what becomes of the checked extents.
 pub(super) fn publish_with(
     txn: &mut Txn<'_>,
     caller: &Caller<'_>,
     publish: &Publish,
-    store: fn(&mut Edit<'_, '_>, Vec<Extent>) -> Result<(), ViewError>,
+    change: fn(Vec<Extent>) -> Change,
 ) -> Step<UpdateReply> {
     let id = publish.inode;
     let inode = txn.inode(id)?;
@@ -73,14 +72,12 @@ pub(super) fn publish_with(
         })
     };
     let home = first_block(true).or(inode.home).or_else(|| first_block(false));
-    let mut edit = Edit::new(&txn.records, id);
     for piece in &mut pieces {
         if let ExtentSource::Block { block, .. } = &mut piece.source {
             *block = blocks[&block.id];
         }
     }
-    store(&mut edit, pieces)?;
-    let used = edit.write_counts()?;
+    let used = edits::change(txn, id, change(pieces))?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     if changes {

@@ -5,7 +5,8 @@
 //! records of all extents after the range, one write for each.
 
 use super::super::command::Caller;
-use super::super::extents::{Edit, SIZE_MAX};
+use super::super::edits::{self, Change};
+use super::super::extents::SIZE_MAX;
 use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, access};
@@ -37,26 +38,16 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
         return Err(FsError::TooBig.into());
     }
 
-    let mut edit = Edit::new(&txn.records, id);
-    match mode {
-        FallocateMode::Allocate | FallocateMode::AllocateKeepSize => edit.fill(offset, end)?,
-        FallocateMode::Punch => edit.cut(offset, end)?,
+    let change = match mode {
+        FallocateMode::Allocate | FallocateMode::AllocateKeepSize => Change::Fill(offset..end),
+        FallocateMode::Punch => Change::Cut(offset..end),
         FallocateMode::Zero | FallocateMode::ZeroKeepSize => {
-            edit.insert(Extent { offset, len, source: ExtentSource::Zero })?;
+            Change::Write(vec![Extent { offset, len, source: ExtentSource::Zero }])
         }
-        FallocateMode::Collapse => {
-            edit.cut(offset, end)?;
-            edit.split(end)?;
-            edit.shift(end, offset)?;
-        }
-        FallocateMode::Insert => {
-            // Drop reservations beyond the end first: the shift could move them past the largest file size.
-            edit.cut(inode.size, u64::MAX)?;
-            edit.split(offset)?;
-            edit.shift(offset, end)?;
-        }
-    }
-    let used = edit.write_counts()?;
+        FallocateMode::Collapse => Change::Collapse(offset..end),
+        FallocateMode::Insert => Change::Insert { hole: offset..end, size: inode.size },
+    };
+    let used = edits::change(txn, id, change)?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     drop_outdated(txn, id, &inode)?;

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use super::super::command::Caller;
+use super::super::held::{self, Right};
 use super::super::store::keys;
 use super::super::store::records::{Inode, StoredRangeClaim};
 use super::super::txn::Step;
@@ -100,7 +101,7 @@ pub(crate) fn update(
             });
         }
     })?;
-    writers::enter(&txn.records, session)?;
+    note_claim(txn, session, id)?;
     Ok(UpdateReply::Claimed(file.attr(id), last))
 }
 
@@ -110,7 +111,12 @@ pub(super) fn claim_whole(txn: &mut Txn<'_>, id: InodeId, claim: (SessionId, u64
         file.range_claims.retain(|held| held.claim.0 != claim.0);
         file.claim = Some(claim);
     })?;
-    writers::enter(&txn.records, claim.0)
+    note_claim(txn, claim.0, id)
+}
+
+fn note_claim(txn: &Txn<'_>, session: SessionId, id: InodeId) -> Result<(), ViewError> {
+    writers::enter(&txn.records, session)?;
+    held::note(&txn.records, (session, Right::Claim), id, true)
 }
 
 /// The ranges that `claim` has after a [`RangeClaim::Change`].

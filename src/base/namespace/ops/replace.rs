@@ -1,10 +1,10 @@
 //! Gives a file new contents and a new size in one command.
 //!
-//! As for a publish, the permission to write was checked when the file was opened. The time of the command
-//! grows with the number of old and new extents (decision 0041).
+//! As for a publish, the permission to write was checked when the file was opened.
 
 use super::super::command::Caller;
-use super::super::extents::{self, Edit, Used};
+use super::super::edits::{self, Change};
+use super::super::extents::Used;
 use super::super::txn::Step;
 use super::super::usable::require_file;
 use super::super::{Txn, access};
@@ -25,17 +25,15 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
             }
             let (extents, grow_to) = (extents.clone(), Some(*size));
             let publish = Publish { inode: id, extents, grow_to, append: false, mtime: None };
-            super::publish::publish_with(txn, caller, &publish, |edit, pieces| edit.replace_all(pieces))?;
+            super::publish::publish_with(txn, caller, &publish, Change::Replace)?;
             (*size, txn.named(id)?.home, Used::default())
         }
         NewContents::Of(from) => {
             let source = txn.inode(*from)?;
             require_file(&source)?;
+            let used = edits::change(txn, id, Change::Copy { from: *from, size: source.size })?;
             super::rewrite::note_clone(txn, [*from, id])?;
-            let (taken, _) = extents::touching(&txn.records, *from, 0, source.size, usize::MAX)?;
-            let mut edit = Edit::new(&txn.records, id);
-            edit.replace_all(taken.iter().map(|extent| extents::part(extent, 0, source.size)).collect())?;
-            (source.size, source.home, edit.write_counts()?)
+            (source.size, source.home, used)
         }
     };
     let superblock = txn.founded()?;
@@ -66,6 +64,7 @@ fn are_in_order(extents: &[Extent], size: u64) -> bool {
 mod tests {
     use super::super::fixture::Bench;
     use super::*;
+    use crate::namespace::extents;
     use crate::namespace::{Command, Op, Recorder, apply, check};
     use crate::types::{Cred, ExtentSource, InodeId, ROOT_INODE, Update, codec};
 

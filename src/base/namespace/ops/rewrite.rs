@@ -16,7 +16,7 @@ use super::super::routes::Routes;
 use super::super::store::keys;
 use super::super::store::records::{Reclaim, Record, Slot, read, records};
 use super::super::txn::Step;
-use super::super::{Txn, View, ViewError, retained};
+use super::super::{Txn, View, ViewError, edits, retained};
 use super::{backup, delegation, level, nodes};
 use crate::types::{
     BlockRef, Cookie, Copied, Extent, ExtentSource, FileKind, FilesOrder, FsError, InodeId, Level, Policy,
@@ -76,8 +76,9 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
         if (inode, offset) < std::mem::replace(&mut before, (inode, new.end())) {
             return Err(FsError::Invalid.into());
         }
-        is_void |=
-            clone_count(&txn.records, inode)? != counted || delegation::standing(txn, inode)?.is_some();
+        is_void |= clone_count(&txn.records, inode)? != counted
+            || delegation::standing(txn, inode)?.is_some()
+            || edits::is_locked(&txn.records, inode)?;
         let Some(file) = txn.any_inode(inode)?.filter(|file| !file.freeing).cloned() else { continue };
         let Some(old) = range_now(&txn.records, inode, &new)?.filter(|old| copied(old) == Some(was)) else {
             continue;
@@ -95,7 +96,7 @@ fn swap(txn: &mut Txn<'_>, at: Timestamp, named: BlockRef, pieces: &[SwapPiece])
 
     // The swap is void if a file was cloned after the plan was made: the clone keeps the old blocks, so the
     // bytes would be stored twice. A delegation on a file voids the swap too: the holder has a copy of the
-    // extents, and would go on reading the old blocks.
+    // extents, and would go on reading the old blocks. So does a long edit, whose tasks name keys.
     if is_void || runs.is_empty() {
         if txn.records.get(&keys::block(block.id))?.is_none() {
             txn.records.put(&keys::reclaim(block.id), &Reclaim { group: block.group })?;

@@ -76,6 +76,7 @@ pub(crate) fn end_but_replies(txn: &mut Txn<'_>, session: SessionId) -> Result<(
     super::resend::keep_delegation(txn, session)?;
     txn.records.delete(&keys::delegation(session))?;
     txn.records.delete(&keys::writer(session))?;
+    super::super::held::session_ended(&txn.records, session)?;
     txn.records.delete_range(&keys::reclaimed_of(session), usize::MAX)?;
     txn.memo.announced.remove(&session);
     Ok(())

@@ -1,11 +1,12 @@
 //! chmod, chown, utimens, truncate.
 
+use super::super::Txn;
 use super::super::access;
 use super::super::command::Caller;
-use super::super::extents::{Edit, SIZE_MAX};
+use super::super::edits::{self, Change};
+use super::super::extents::SIZE_MAX;
 use super::super::store::records::Inode;
 use super::super::txn::Step;
-use super::super::{Txn, ViewError};
 use super::xattr::{drop_capability, drop_outdated};
 use crate::types::{Access, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttrs, SetTime, UpdateReply};
 
@@ -105,10 +106,8 @@ fn check_times(
 }
 
 /// Sets the size. Extents beyond it are freed; a range that is added is a hole.
-fn truncate(txn: &mut Txn<'_>, id: InodeId, size: u64) -> Result<(), ViewError> {
-    let mut edit = Edit::new(&txn.records, id);
-    edit.cut(size, u64::MAX)?;
-    let used = edit.write_counts()?;
+fn truncate(txn: &mut Txn<'_>, id: InodeId, size: u64) -> Step<()> {
+    let used = edits::change(txn, id, Change::Cut(size..u64::MAX))?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     txn.with_inode(id, |inode| {
@@ -117,7 +116,8 @@ fn truncate(txn: &mut Txn<'_>, id: InodeId, size: u64) -> Result<(), ViewError> 
         if inode.used == 0 {
             inode.home = None;
         }
-    })
+    })?;
+    Ok(())
 }
 
 #[cfg(test)]

@@ -220,6 +220,7 @@ impl Fate {
                 | keys::DELEGATION
                 | keys::ENDED_DELEGATION
                 | keys::WRITER
+                | keys::HELD
                 | keys::FEED
                 | keys::CLIENTS
                 | keys::MACHINES
@@ -233,6 +234,7 @@ impl Fate {
             ) => Ok(Self::Dropped),
             Some(keys::SORTED) if key.len() == 9 => Progress::decode(value).map(|_| Self::Kept),
             Some(keys::SORTED) if key.len() > 9 => Target::decode(value).map(|_| Self::Kept),
+            Some(keys::EDITS) => super::edits::records::validate(key, value).map(|()| Self::Kept),
             Some(keys::ACCESS_KEY) => AccessKey::decode(value).map(|_| Self::Kept),
             Some(keys::REVOKED) => one().and_then(|_| Revoked::decode(value)).map(|_| Self::Kept),
             _ if key == keys::HEALTHY || key == keys::SIGNING || key == keys::BACKUPS => Ok(Self::Dropped),

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
+use super::super::edits::Edited;
 use super::super::lookup::inode_of;
 use super::super::ops::rewrite::clone_count;
 use super::super::policies::Policies;
@@ -164,7 +165,7 @@ impl FileScan {
 
     /// Returns the wasteful blocks of this file alone whose last extent is in this page.
     fn count(&mut self, view: &dyn View, from: u64) -> Result<Vec<(Waste, BlockRef, Vec<Used>)>, ViewError> {
-        let (page, more) = extents::touching(view, self.inode, from, u64::MAX, PAGE)?;
+        let (page, more) = extents::touching(&Edited(view), self.inode, from, u64::MAX, PAGE)?;
         self.counted = page.last().filter(|_| more).map(|last| last.end());
         let mut wasteful = Vec::new();
         for extent in &page {
@@ -202,7 +203,7 @@ impl FileScan {
 
     fn window(&mut self, view: &dyn View) -> Result<Option<Window>, ViewError> {
         let Self { inode, target, .. } = *self;
-        let Some(first) = extents::touching(view, inode, self.offset, u64::MAX, 1)?.0.pop() else {
+        let Some(first) = extents::touching(&Edited(view), inode, self.offset, u64::MAX, 1)?.0.pop() else {
             return Ok(None);
         };
         if first.source == ExtentSource::Zero {
@@ -211,7 +212,7 @@ impl FileScan {
         }
         let start = first.offset.max(self.offset);
         let end = (start - start % u64::from(target.block_len)).saturating_add(target.block_len.into());
-        let (there, more) = extents::touching(view, inode, start, end, WINDOW_EXTENTS_MAX)?;
+        let (there, more) = extents::touching(&Edited(view), inode, start, end, WINDOW_EXTENTS_MAX)?;
         self.offset = there.last().filter(|_| more).map_or(end, |last| last.end());
         let (mut private, mut shared) = (Vec::new(), Vec::new());
         for extent in there.into_iter().filter(|extent| extent.source != ExtentSource::Zero) {

@@ -11,7 +11,7 @@ use super::super::ops::{level, rewrite};
 use super::super::store::keys;
 use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
-use super::super::{Txn, ViewError, access, backrefs, space};
+use super::super::{Txn, ViewError, access, backrefs, edits, space};
 use super::records::{HEAD, Head, List, REMOVED, SCHEDULE, STATE, Settings, State, of_dir, snapshot_key};
 use super::{old_records, rebuilds, settings, walk};
 use crate::types::snapshots::{Flush, NewSnapshot, Period, Schedule, Snapshot, SnapshotStep, SnapshotUpdate};
@@ -118,6 +118,7 @@ fn create(
     if state.era >= u32::MAX - 1 || state.count >= 2 * Snapshot::OF_CLUSTER_MAX {
         return Err(FsError::TooManyLinks.into());
     }
+    edits::admit_snapshot(txn, dir)?;
     let (number, next_inode, path) = (state.era + 1, txn.founded()?.next_inode, path_of(txn, dir)?);
     let is_received = received.is_some() && level::is_reached(txn, Level::REBUILDS)?;
     let snapshot = Snapshot {
@@ -243,6 +244,7 @@ fn take(
     rule.1 = next;
     // The schedule of a removed directory rests, because the directory may come back from the trash.
     if nlink > 0 {
+        edits::admit_snapshot(txn, dir)?;
         let others = of_dir(&txn.records, dir)?;
         // A user must not be able to stop a schedule by taking its names.
         if others.iter().any(|other| other.name == new.name) {

@@ -48,6 +48,8 @@
 //! 3d                                clients, lapsed sessions and their locks, evictions (`clients`)
 //! 46                                shared settings, maintenance, reserved ids (`machines`)
 //! 47                                data servers of the fast tier
+//! 4a                                long edits (`edits/records`)
+//! 4b                                inodes that a session has claimed or taken (`held`)
 //! 4e, 4f                            packs, and the rewriter's pending work (`pending`)
 //! ```
 //!
@@ -249,6 +251,8 @@ pub(in crate::namespace) fn retained_before(at: Timestamp) -> Range {
 pub(in crate::namespace) const BACKREF: u8 = 29;
 pub(in crate::namespace) const CRAWL: &[u8] = &[30];
 pub(in crate::namespace) const WRITER: u8 = 31;
+pub(in crate::namespace) const EDITS: u8 = 74;
+pub(in crate::namespace) const HELD: u8 = 75;
 
 pub(in crate::namespace) fn backref(file: InodeId, dir: InodeId, hint: u16) -> Vec<u8> {
     [&two(BACKREF, file.0, dir.0)[..], &hint.to_be_bytes()].concat()

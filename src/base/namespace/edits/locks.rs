@@ -1,0 +1,57 @@
+//! What waits for the end of a long edit.
+
+use std::collections::BTreeSet;
+
+use super::super::store::records::read;
+use super::super::txn::Step;
+use super::super::{Touched, Txn, View, ViewError, backrefs};
+use super::records::{Lock, lock_key};
+use super::steps::{Phase, in_progress};
+use crate::types::{FsError, InodeId, RequestId, SessionId, Update};
+
+/// A file with more names than this may be in any directory.
+const NAMES_MAX: usize = 64;
+
+pub(in crate::namespace) fn is_locked(view: &dyn View, file: InodeId) -> Result<bool, ViewError> {
+    Ok(view.get(&lock_key(file))?.is_some())
+}
+
+/// Defers an update that writes, claims or copies a locked file. Names and attributes may change.
+pub(in crate::namespace) fn admit(
+    view: &dyn View,
+    request: (SessionId, RequestId),
+    update: &Update,
+) -> Step<()> {
+    let admit_to = |file| match read(view, &lock_key(file))? {
+        Some(Lock::Counting(count)) if count.request == request => Ok(()),
+        Some(_) => Err(FsError::TooManyInFlight.into()),
+        None => Step::Ok(()),
+    };
+    if matches!(update, Update::Resend(_)) {
+        Touched::by(update).inodes.into_iter().try_for_each(admit_to)
+    } else if update.writes() {
+        let source = update.describe().reach.read.map(|(file, _)| file);
+        update.subject().into_iter().chain(source).try_for_each(admit_to)
+    } else {
+        Ok(())
+    }
+}
+
+/// Defers a snapshot of `dir` while a file below it has tasks: the snapshot would keep half of an edit.
+pub(in crate::namespace) fn admit_snapshot(txn: &mut Txn<'_>, dir: InodeId) -> Step<()> {
+    let (mut next, mut seen) = (Vec::new(), BTreeSet::new());
+    for (id, _) in in_progress(&txn.records)?.into_iter().filter(|(_, phase)| *phase == Phase::Rewriting) {
+        let file = txn.named(id)?;
+        let names = backrefs::of(&txn.records, id, &file, NAMES_MAX)?;
+        next.extend(names.iter().map(|(parent, _)| *parent).chain((names.len() >= NAMES_MAX).then_some(dir)));
+    }
+    while let Some(at) = next.pop() {
+        if at == dir {
+            return Err(FsError::TooManyInFlight.into());
+        }
+        if seen.insert(at) {
+            next.extend(txn.any_inode(at)?.map(|inode| inode.parent));
+        }
+    }
+    Ok(())
+}

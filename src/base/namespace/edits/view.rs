@@ -1,0 +1,97 @@
+//! Shows the extents of a file as they will be when its tasks are done.
+//!
+//! Clients get their records through this view, so they know nothing of long edits. A hole that is yet to
+//! be reserved shows as a hole, which has the same bytes.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::super::store::keys;
+use super::super::store::records::{Record, StoredExtent};
+use super::super::store::view::{page, scan};
+use super::super::{View, ViewError, extents};
+use super::records::{Task, Work, ending_in, lock_key, tasks};
+use crate::types::InodeId;
+
+/// A view whose scans of a file's extents show the outcome of its long edit.
+pub struct Edited<'v>(pub &'v dyn View);
+
+/// The stored extents of `file` in the bytes `after..last`, which belong `shift` bytes further up.
+struct Segment {
+    file: InodeId,
+    after: u64,
+    last: u64,
+    shift: i128,
+}
+
+fn shifted(offset: u64, by: i128) -> u64 {
+    u64::try_from((i128::from(offset) + by).max(0)).unwrap_or(u64::MAX)
+}
+
+/// Where the extents of a file are, in their final order.
+fn segments(view: &dyn View, file: InodeId) -> Result<Vec<Segment>, ViewError> {
+    let stored = page(view, &tasks(file), usize::MAX)?;
+    let mut all = stored.iter().map(|(_, task)| Task::decode(task)).collect::<Result<Vec<_>, _>>()?;
+    all.sort_by_key(|task| task.after);
+    let (mut segments, mut done) = (Vec::new(), 0);
+    for Task { after, last, work } in all {
+        let (from, shift, end) = match work {
+            Work::Fill => continue,
+            Work::Delete => (None, 0, last),
+            Work::Lower(by) => (Some(file), -i128::from(by), last),
+            Work::Raise { by, .. } => (Some(file), by.into(), last),
+            Work::Copy(from) => (Some(from), 0, u64::MAX),
+        };
+        segments.push(Segment { file, after: done, last: after, shift: 0 });
+        segments.extend(from.map(|file| Segment { file, after, last, shift }));
+        done = done.max(end);
+    }
+    segments.push(Segment { file, after: done, last: u64::MAX, shift: 0 });
+    Ok(segments)
+}
+
+impl View for Edited<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
+        self.0.get(key)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], &Bytes) -> ControlFlow<()>,
+    ) -> Result<(), ViewError> {
+        let edited = match keys::subject(from) {
+            Some(file) if from[0] == keys::EXTENT && self.0.get(&lock_key(file))?.is_some() => file,
+            _ => return self.0.scan(from, to, each),
+        };
+        let skipped = from.get(..17).and_then(keys::second).map_or(0, |end| end.saturating_sub(1));
+        let mut flow = ControlFlow::Continue(());
+        for Segment { file, after, last, shift } in segments(self.0, edited)? {
+            let start = after.max(shifted(skipped, -shift));
+            if start >= last || flow.is_break() {
+                continue;
+            }
+            // The extents of a copied file are not split at the edges.
+            let is_copied = file != edited;
+            scan(self.0, &ending_in(file, start, if is_copied { u64::MAX } else { last }), |key, value| {
+                let mut extent = extents::from_record(key, value)?;
+                if extent.offset >= last {
+                    return Ok(ControlFlow::Break(()));
+                }
+                if is_copied {
+                    extent = extents::part(&extent, after, last);
+                }
+                let key = keys::extent(edited, shifted(extent.end(), shift));
+                if &key[..] >= to {
+                    flow = ControlFlow::Break(());
+                } else if &key[..] >= from {
+                    flow = each(&key, &StoredExtent { len: extent.len, source: extent.source }.encode());
+                }
+                Ok(flow)
+            })?;
+        }
+        Ok(())
+    }
+}
