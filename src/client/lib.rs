@@ -38,6 +38,7 @@ pub mod handover;
 mod losses;
 mod names;
 mod options;
+mod orphans;
 mod prefetch;
 mod reservations;
 mod workers;

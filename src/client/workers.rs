@@ -15,9 +15,9 @@ use tokio::sync::mpsc;
 
 use crate::runtime::{self, Backoff, Failures, StopSignal};
 use crate::types::feed::FeedUpdate;
-use crate::types::sessions::{ClientInfo, SessionUpdate};
+use crate::types::sessions::SessionUpdate;
 use crate::types::{Cred, InodeId, Query, Update, codec};
-use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading};
+use crate::wire::message::{BLOCKS_MAX, MetaReply, MetaRequest, Reading};
 
 use super::ClientError;
 use super::blocks::abandoned;
@@ -28,6 +28,7 @@ use super::coherence::updates::pending::PendingUpdate;
 use super::connection::Connection;
 use super::connection::metadata::session::Session;
 use super::core::{Core, recalls};
+use super::orphans::{self, Reporter};
 
 /// Number of keep-alives per ttl of a session. One is not enough: an election may take a second or two, and
 /// several keep-alives may be lost.
@@ -114,7 +115,7 @@ pub(super) async fn introduce_in(core: &Core, session: &Arc<Session>) -> Result<
 /// Keeps the current session alive. If the client has open files or locks but no session, opens one. Closes
 /// the session at the stop signal.
 async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
-    let mut heard = true;
+    let (mut heard, mut reporter) = (true, Reporter::default());
     let (opening, keeping) = (Failures::default(), Failures::default());
     loop {
         if core.connection.lacks_session() {
@@ -148,7 +149,7 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
             () = stop.stopped() => break,
             // The stop signal may cancel this keep-alive. That does no harm, because the session is closed
             // right afterwards.
-            answered = keep_once(&core, &session, &keeping) => heard = answered,
+            answered = keep_once(&core, &session, &mut reporter, &keeping) => heard = answered,
         }
     }
     if let Some(session) = core.connection.live_session() {
@@ -165,15 +166,12 @@ async fn keep_alive(core: Arc<Core>, stop: StopSignal) {
 }
 
 /// Sends a keep-alive and answers the cluster's questions. False if no server answered.
-async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool {
-    // If the session lapses, the cluster keeps the files that it has named last.
-    let named = if core.connection.keeps_files.load(Ordering::Relaxed) { ClientInfo::FILES_MAX } else { 0 };
-    let mut handles = Vec::from_iter(session.held_inodes(named).into_iter().rev().map(|inode| (inode, true)));
+async fn keep_once(core: &Core, session: &Session, reporter: &mut Reporter, failures: &Failures) -> bool {
+    let mut handles = orphans::named(core, session);
     loop {
-        let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: handles.clone() });
         let sent = runtime::now();
         let deadline = sent + keep_alive_period(session) + 2 * core.connection.servers.lag();
-        match core.connection.request(&request, deadline).await {
+        match reporter.send(core, session, &handles, deadline).await {
             Ok(MetaReply::KeptAlive { ask, epoch }) => {
                 session.confirm(sent);
                 if let Some((failures, lasted)) = failures.ended() {
@@ -189,7 +187,11 @@ async fn keep_once(core: &Core, session: &Session, failures: &Failures) -> bool 
                 }
                 // Repeat which orphans are held, so that the leader goes on to ask about the others.
                 handles.retain(|(_, is_held)| *is_held);
-                if ask.is_empty() || handles.len() + ask.len() > BLOCKS_MAX {
+                if ask.is_empty() {
+                    return true;
+                }
+                if handles.len() + ask.len() > BLOCKS_MAX {
+                    reporter.overflowed(core, handles);
                     return true;
                 }
                 let holds = |inode| {

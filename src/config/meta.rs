@@ -205,7 +205,7 @@ pub struct MetaLimits {
 impl Default for MetaLimits {
     fn default() -> Self {
         Self {
-            connection_count: 4096,
+            connection_count: 32_768,
             in_flight: 8192,
             request_bytes: 0,
             requests_per_second: 0,

@@ -10,11 +10,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::raft::{Consensus, Leader};
-use crate::runtime;
+use crate::runtime::{self, Instant};
 use crate::wire::RpcError;
 
-/// Longest pause before a request looks for the leader again, if no change of leader is announced.
+/// First pause before a request looks for the leader again, if no change of leader is announced.
 pub(super) const LEADER_POLL: Duration = Duration::from_millis(20);
+/// Longest such pause. Thousands of requests may wait, and must leave the processor to the election.
+const LEADER_POLL_MAX: Duration = Duration::from_millis(160);
 /// How long a leader may be silent before a request to it is sent again. A leader that was cut off silently
 /// is replaced within that time, and the request then goes to the new one.
 pub(super) const LEADER_PATIENCE: Duration = Duration::from_millis(1000);
@@ -54,11 +56,17 @@ pub(super) async fn while_heard<T>(
     }
 }
 
-/// Returns when the leader in `known` changes, or after [`LEADER_POLL`] at the latest.
-pub(super) async fn another_leader(mut known: watch::Receiver<Option<Leader>>) {
+/// The pause of a request that has waited for a leader since `began`. It leaves time for one more attempt.
+pub(super) fn poll_pause(began: Instant, deadline: Instant) -> Duration {
+    let left = deadline.saturating_duration_since(runtime::now());
+    began.elapsed().min(left / 2).clamp(LEADER_POLL, LEADER_POLL_MAX)
+}
+
+/// Returns when the leader in `known` changes, or after `pause` at the latest.
+pub(super) async fn another_leader(mut known: watch::Receiver<Option<Leader>>, pause: Duration) {
     // Cancelling either branch loses nothing, because the caller reads the leader again.
     tokio::select! {
         Ok(()) = known.changed() => {}
-        () = runtime::sleep(LEADER_POLL) => {}
+        () = runtime::sleep(pause) => {}
     }
 }

@@ -31,6 +31,10 @@ use crate::wire::RpcError;
 /// Time between two ticks. This is a tenth of the shortest timeout that a tick checks: the default time after
 /// which a silent data server becomes `Suspect`.
 const TICK: Duration = Duration::from_millis(150);
+/// A tick that leaves work is followed by a rest of this part of its time, and at least by the second
+/// constant. Meanwhile the log belongs to clients.
+const REST_PARTS: u32 = 4;
+const REST_MIN: Duration = Duration::from_millis(1);
 /// If a tick is late by more than this, the process was suspended and has missed heartbeats and keep-alives.
 const STOOD_STILL: Duration = Duration::from_secs(2);
 /// How long a new leader waits for its own first entry to be applied. If the wait times out, the leader tries
@@ -162,7 +166,10 @@ async fn tick_through(
     let mut interval = runtime::interval(TICK);
     let mut changes = service.consensus.watch_leader();
     while leads_in(&service.consensus, service.node, term) && !stop.is_stopping() {
-        if let Err(error) = tick(service, config, leader, &line).await.map(|()| line.stepped(false))
+        let began = runtime::now();
+        let outcome = tick(service, config, leader, &line).await;
+        let is_busy = outcome.is_ok() && leader.is_busy();
+        if let Err(error) = outcome.map(|()| line.stepped(false))
             && let Some(failures) = line.step_failed(&error)
         {
             logs::warn!(term, %error, failures, "a decision of the leader was not committed: the leader decides again at the next tick");
@@ -178,6 +185,7 @@ async fn tick_through(
         tokio::select! {
             () = stop.stopped() => {}
             _ = interval.tick() => {}
+            () = runtime::sleep(REST_MIN.max((rests - began) / REST_PARTS)), if is_busy => {}
             _ = changes.changed() => {}
         }
         // If the process was suspended, drop the leader's tables. If there are other voters, one of them

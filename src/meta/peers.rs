@@ -76,11 +76,23 @@ impl Peers {
     }
 
     /// Passes an encoded request on, and returns the encoded reply.
+    /// A request that `waits` for an event goes into the window of such requests. Each client has some at all
+    /// times, and they must not hold up keep-alives and updates.
     ///
     /// # Errors
     /// When the exchange failed, or the other server answered with an error.
-    pub async fn forward(&self, to: NodeId, request: Bytes, deadline: Duration) -> Result<Bytes, RpcError> {
-        self.call(to, &PeerRequest::Forward(request), deadline).await
+    pub async fn forward(
+        &self,
+        to: NodeId,
+        request: Bytes,
+        deadline: Duration,
+        waits: bool,
+    ) -> Result<Bytes, RpcError> {
+        let (channel, request) = (self.channel(to)?, PeerRequest::Forward(request));
+        if !waits {
+            return call(&channel, &request, deadline).await;
+        }
+        Ok(channel.call_waiting(kind::PEER, encode(&request)?, deadline + channel.round_trip()).await?.meta)
     }
 
     /// Sends a request about divided work. `T` is the answer that [`Division`] names.

@@ -73,6 +73,10 @@ pub enum Feature {
     TinyCaches,
     /// Small files are packed as soon as they are written (`packs`).
     Packs,
+    /// A change of a few extents is a long edit (`editors`).
+    LongEdits,
+    /// So many sessions are open that the leader asks about ranges of orphans.
+    Crowd,
 }
 
 use Feature::*;
@@ -108,6 +112,8 @@ const CHANCES: &[(Feature, f64)] = &[
     (NewDisk, 0.3),
     (TinyCaches, 0.3),
     (Packs, 0.4),
+    (LongEdits, 0.3),
+    (Crowd, 0.2),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload

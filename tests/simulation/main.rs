@@ -17,6 +17,7 @@ mod delegations;
 mod disasters;
 mod disk_stories;
 mod distant;
+mod editors;
 mod faults;
 mod features;
 mod feed_stories;

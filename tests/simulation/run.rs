@@ -33,8 +33,8 @@ use super::progress::{self, Prober};
 use super::roll::Standing;
 use super::workload::{self, Work};
 use super::{
-    delegation_outage, disasters, large_files, lease_stories, lockers, members, mirror, moves, rewrites,
-    rights, sharers, sleepers, slowness, sublessees,
+    delegation_outage, disasters, editors, large_files, lease_stories, lockers, members, mirror, moves,
+    rewrites, rights, sharers, sleepers, slowness, sublessees,
 };
 
 /// Time between two checks of the metadata servers' status.
@@ -175,6 +175,7 @@ pub fn run(plan: &Plan) -> Verdict {
     pohmelfs::runtime::simulated::simulate(plan.seed);
     pohmelfs::runtime::simulated::set_tiny_caches(plan.has(TinyCaches));
     plan.has(Keys).then(keys::begin);
+    pohmelfs::namespace::edits::lower_bounds(if plan.has(LongEdits) { 1 } else { usize::MAX });
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
     let has_rewrites = plan.has(Rewrites);
     let mut running = Running {
@@ -458,6 +459,9 @@ impl Running {
         }
         let (work, small) = (work.clone(), work.clone());
         begin_if!(plan.has(Packs), "packs", move || super::packs::run(small.clone(), FAULTS_UNTIL));
+        let [of_editors, of_crowd] = [work.clone(), work.clone()];
+        begin_if!(plan.has(LongEdits), "editors", move || editors::run(of_editors.clone(), FAULTS_UNTIL));
+        begin_if!(plan.has(Crowd), "crowd", move || editors::crowd(of_crowd.clone(), FAULTS_UNTIL));
         begin_if!(plan.has(LargeFiles), "large files", move || large_files::run(work.clone(), FAULTS_UNTIL));
         let (servers, span) = (meta_addresses, FAULTS_UNTIL);
         begin_if!(plan.has(Tiers), "tiers", move || super::tiers::change_tiers(span));

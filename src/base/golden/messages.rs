@@ -163,6 +163,7 @@ fn golden_meta_messages() {
             vec![MetaRequest::Progress],
             vec![MetaRequest::MakeRoom],
             super::machines::requests(),
+            vec![super::sessions::renewal()],
         ]
         .concat(),
     );
@@ -231,6 +232,7 @@ fn golden_meta_messages() {
             vec![MetaReply::Progress(300)],
             vec![MetaReply::MakingRoom(true)],
             super::machines::replies(),
+            vec![super::sessions::renewed()],
         ]
         .concat(),
     );

@@ -2,10 +2,11 @@
 
 use crate::types::sessions::*;
 use crate::types::{
-    InodeId, Lock, LockKind, LockOwner, LockRange, RequestId, SessionId, Update, UpdateReply,
+    Epoch, InodeId, Lock, LockKind, LockOwner, LockRange, RequestId, SessionId, Update, UpdateReply,
 };
 use crate::wire::PageTopic;
-use crate::wire::message::MetaRequest;
+use crate::wire::message::{KeepAlive, MetaReply, MetaRequest};
+use crate::wire::renewal::{Renewal, Renewed, Survey};
 
 pub(crate) fn client() -> ClientInfo {
     ClientInfo { host: "h".into(), pid: 300, version: "v".into(), key_name: "k".into(), keeps_files: true }
@@ -38,6 +39,20 @@ pub(super) fn steps() -> [SessionStep; 3] {
         SessionStep::Tested(lock),
         SessionStep::Forget(vec![session]),
     ]
+}
+
+fn survey() -> Survey {
+    Survey { leader: 9, round: 2, ranges: vec![(InodeId(3), InodeId(300))] }
+}
+
+pub(super) fn renewal() -> MetaRequest {
+    let keep_alive = KeepAlive { session: SessionId(300), handles: vec![(InodeId(7), true)] };
+    MetaRequest::Renew(Renewal { keep_alive, answer: Some(survey()), opened: Some(InodeId(8)) })
+}
+
+pub(super) fn renewed() -> MetaReply {
+    let (ask, survey) = (vec![InodeId(7)], Some(survey()));
+    MetaReply::Renewed(Renewed { ask, survey, is_too_late: true, epoch: Epoch(4) })
 }
 
 pub(super) fn requests() -> Vec<MetaRequest> {

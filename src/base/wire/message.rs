@@ -252,6 +252,28 @@ pub enum MetaRequest {
     /// Is this server still working on checks and dumps?
     #[doc(hidden)]
     Progress,
+    /// As `KeepAlive`. Answered by [`MetaReply::Renewed`].
+    #[doc(hidden)]
+    Renew(super::renewal::Renewal),
+}
+
+impl MetaRequest {
+    /// True if the server holds its answer back until something happens.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn waits(&self) -> bool {
+        use super::claims::{ClaimsRequest, Peek};
+        matches!(
+            self,
+            Self::Query { query: Query::LockWaits { .. }, .. }
+                | Self::Watch { .. }
+                | Self::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
+                | Self::Flush(_)
+                | Self::FlushBelow(..)
+                | Self::Feed(_)
+                | Self::Peek(Peek::Ask(_))
+        )
+    }
 }
 
 /// Maximum number of troubles in one report of a data server.
@@ -594,6 +616,9 @@ pub enum MetaReply {
     /// The bytes that this server has gone through for checks and dumps since it started.
     #[doc(hidden)]
     Progress(u64),
+    /// To `Renew`.
+    #[doc(hidden)]
+    Renewed(super::renewal::Renewed),
 }
 
 /// The time after a restore during which older blocks are kept although nothing refers to them, in case a

@@ -25,6 +25,8 @@ pub mod owners;
 mod peers;
 mod program;
 pub mod recovery;
+#[doc(hidden)]
+pub mod renewal;
 pub mod rights;
 #[cfg(feature = "server")]
 pub mod status;

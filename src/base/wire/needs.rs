@@ -67,6 +67,7 @@ impl Need {
             MetaRequest::Space { query, .. } if query.uses().is_some() => Self::Read,
             MetaRequest::Space { .. } | MetaRequest::Page(_) => Self::WholeRead,
             MetaRequest::KeepAlive(_)
+            | MetaRequest::Renew(_)
             | MetaRequest::Status
             | MetaRequest::Accepted
             | MetaRequest::FilesFree
@@ -219,6 +220,7 @@ pub fn sessions_of(request: &MetaRequest) -> Vec<SessionId> {
             sessions
         }
         MetaRequest::KeepAlive(keep_alive) => vec![keep_alive.session],
+        MetaRequest::Renew(renewal) => vec![renewal.keep_alive.session],
         MetaRequest::Lease(lease) => Vec::from_iter((lease.session != SessionId(0)).then_some(lease.session)),
         MetaRequest::Claims(ClaimsRequest::Watch(session))
         | MetaRequest::Owner(OwnerRequest::Records { session, .. })
@@ -304,6 +306,7 @@ pub fn uses_of(request: &MetaRequest) -> Option<Vec<(InodeId, Use<'_>)>> {
             Some(of_files.map(|claim| (claim.inode, Use::Checked)).collect())
         }
         MetaRequest::KeepAlive(_)
+        | MetaRequest::Renew(_)
         | MetaRequest::Status
         | MetaRequest::Background(BackgroundRequest::Packing)
         | MetaRequest::Accepted

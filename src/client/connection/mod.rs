@@ -22,7 +22,6 @@ use crate::runtime::{self, Handle, Instant, Tasks};
 use crate::types::{
     BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, Query, QueryReply, SessionId, Token, codec,
 };
-use crate::wire::claims::{ClaimsRequest, Peek};
 use crate::wire::message::{MetaReply, MetaRequest, Reading};
 use crate::wire::needs::Need;
 use crate::wire::rights::RightsRequest;
@@ -104,15 +103,7 @@ impl Watch for Plain<'_> {
     }
 
     fn waits(&self) -> bool {
-        matches!(
-            self.0,
-            MetaRequest::Query { query: Query::LockWaits { .. }, .. }
-                | MetaRequest::Claims(ClaimsRequest::Watch(_) | ClaimsRequest::Recall(_))
-                | MetaRequest::Flush(_)
-                | MetaRequest::FlushBelow(..)
-                | MetaRequest::Feed(_)
-                | MetaRequest::Peek(Peek::Ask(_))
-        )
+        self.0.waits()
     }
 }
 

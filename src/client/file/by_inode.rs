@@ -79,7 +79,8 @@ impl Client {
             QueryReply::Found(found) => found.attr,
             other => return Err(ClientError::Protocol(format!("{:?} to an open", other))),
         };
-        if attr.nlink == 0 && handle.is_late() {
+        let reopen = || Box::pin(crate::orphans::reopen(&self.core, &session, inode));
+        if attr.nlink == 0 && (handle.is_late() || (handle.is_in_doubt && !reopen().await?)) {
             // The inode is an orphan, and the cluster may already have concluded that this session does not
             // hold it. So the cluster may free the inode at any moment.
             return Err(FsError::Stale.into());

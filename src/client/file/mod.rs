@@ -211,7 +211,7 @@ impl Client {
         let inner = Inner {
             client: self.clone(),
             inode: handle.inode(),
-            late: handle.is_late(),
+            late: handle.is_late() || handle.is_in_doubt,
             handle: Lock::new(handle),
             options,
             shared,

@@ -269,3 +269,30 @@ async fn a_change_of_the_root_that_took_effect_is_not_reported_as_denied() {
     assert!(matches!(error, ClientError::GivenUp { .. }), "{error}");
     assert_eq!(client.stat("/").await.unwrap().mode, 0o775);
 }
+
+/// Among many sessions, only those with an inode in its range hear of an orphan. A handle that comes after
+/// the answer to a survey still keeps its file.
+#[tokio::test]
+async fn idle_clients_are_not_asked_about_each_removed_file() {
+    let fake = Fake::start(1, 0).await;
+    let options = ClientOptions { session_ttl: Duration::from_secs(4), ..ClientOptions::default() };
+    let clients = futures::future::join_all((0..20).map(|_| fake.connect(options.clone()))).await;
+    let (first, second) = (&clients[0], &clients[1]);
+    let file = first.open("/open", OpenOptions::writing()).await.unwrap();
+    first.mkdir("/gap", 0o755).await.unwrap();
+    first.unlink("/open").await.unwrap();
+    let orphans = || crate::namespace::orphans(&fake.world.view(), None, 9).unwrap();
+    let free_another = async || {
+        let inode = first.mkdir("/other", 0o755).await.unwrap().inode;
+        first.rmdir("/other").await.unwrap();
+        while orphans().iter().any(|orphan| orphan.inode == inode) {
+            runtime::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    free_another().await;
+    let late = second.open_inode(file.inode(), OpenOptions::reading()).await.unwrap();
+    drop(file);
+    free_another().await;
+    assert_eq!(orphans()[0].inode, late.inode());
+    assert!(fake.world.told.lock().iter().filter(|(_, is_held)| !is_held).count() < 10);
+}

@@ -22,6 +22,7 @@ use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as Queue, Notify, OwnedMutexGuard, oneshot};
 
+use super::clean_writers::{CleanWriters, Idle};
 use super::overdue_recalls::OverdueRecalls;
 use super::silent_writers::SilentWriters;
 use crate::namespace::{self, Op};
@@ -37,6 +38,10 @@ use crate::wire::message::MetaReply;
 
 /// A recall is repeated after this time: it may have been lost, or the writer's session may have ended.
 const RECALL_PERIOD: Duration = Duration::from_millis(100);
+/// A flush that awaits more writers than this takes their answers in batches, because each look costs time in
+/// proportion to their number.
+const GATHERED_MIN: usize = 16;
+const GATHER_PAUSE: Duration = Duration::from_millis(2);
 /// An update that has waited in vain is expected back within this time.
 const STARVED_FOR: Duration = Duration::from_secs(2);
 /// The number of wake-up signals. Sessions are spread over them, so that a recall wakes only a few of the
@@ -56,6 +61,7 @@ pub(crate) struct Claims {
     /// The latest answers to flushes. One that is dropped here only makes its client flush again.
     flushed: Mutex<VecDeque<Claim>>,
     silent_writers: SilentWriters,
+    clean_writers: CleanWriters,
     /// For each file, a queue of the updates that wait for the file. The updates run in order of arrival. So
     /// a writer that claims the file again and again cannot keep the other updates waiting for ever.
     queues: Mutex<BTreeMap<InodeId, Weak<Queue<()>>>>,
@@ -92,6 +98,7 @@ impl Claims {
             ended,
             flushed,
             silent_writers: SilentWriters::default(),
+            clean_writers: CleanWriters::default(),
             queues,
             starved,
             peeks,
@@ -174,12 +181,14 @@ impl Claims {
         Box::pin(async move { self.flush(flush, &[dir.unwrap_or(ROOT_INODE)]).await.map(MetaReply::Flush) })
     }
 
-    /// Asks the writers to store their changes, and waits a moment for their answers. A writer that does not
-    /// fetch the question is awaited only if it holds something in or below `dirs`.
+    /// Asks the writers that are not clean to store their changes, and waits a moment for their answers. One
+    /// that does not fetch the question is awaited only if it holds something in or below `dirs`.
     pub(crate) async fn flush(&self, mut flush: Flush, dirs: &[InodeId]) -> Result<Flush, RpcError> {
         let until = runtime::now() + ClaimsRequest::WAIT_MAX;
         self.linearizer.linearize(until).await?;
         let (mut writers, round) = (self.reader.read(|view, _| namespace::writers(view))?, flush.round);
+        let is_of_round = |answer: &&Claim| answer.number == Claim::of_flush(answer.session, round).number;
+        let mut idle = Idle::new();
         if flush.wait_count == 0 {
             let sessions = self.reader.read(|view, _| namespace::sessions(view))?.into_iter();
             flush.failed = sessions
@@ -188,6 +197,10 @@ impl Claims {
                 .collect();
             flush.waiting = writers.clone();
             flush.waiting.retain(|session, _| !flush.failed.contains_key(session));
+            idle = self.reader.read(|view, _| self.clean_writers.skip(view, &mut flush.waiting))?;
+            // A request that is sent again finds answers that are older than this look.
+            let flushed = self.flushed.lock();
+            flushed.iter().filter(is_of_round).for_each(|answer| _ = idle.remove(&answer.session));
         }
         let all = BTreeSet::from_iter(flush.waiting.keys().map(|session| Claim::of_flush(*session, round)));
         let (_wanting, mut next_recall) = (Wanting(self, all), runtime::now());
@@ -195,11 +208,12 @@ impl Claims {
         loop {
             let mut ended = pin!(self.ended.notified());
             ended.as_mut().enable();
-            for answer in
-                self.flushed.lock().iter().filter(|a| a.number == Claim::of_flush(a.session, round).number)
-            {
+            for answer in self.flushed.lock().iter().filter(is_of_round) {
                 let has_failed = answer.kind() == ClaimKind::Flush { is_done: false };
                 flush.failed.extend(flush.waiting.remove_entry(&answer.session).filter(|_| has_failed));
+                if !has_failed {
+                    self.clean_writers.flushed(answer.session, &mut idle);
+                }
             }
             // A session that ends at once was being closed. One that ends after a silence has expired.
             let gone = flush.waiting.extract_if(.., |session, _| !writers.contains_key(session));
@@ -225,6 +239,8 @@ impl Claims {
                 flush.waiting.retain(|session, _| !idle.contains(session));
             } else if runtime::timeout_at(until.min(next_recall), ended).await.is_err() {
                 writers = self.reader.read(|view, _| namespace::writers(view))?;
+            } else if flush.waiting.len() > GATHERED_MIN {
+                runtime::sleep(GATHER_PAUSE).await;
             }
         }
     }

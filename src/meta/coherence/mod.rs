@@ -5,6 +5,7 @@
 //! directory.
 
 pub(crate) mod claims;
+mod clean_writers;
 pub(crate) mod delegations;
 pub(crate) mod leases;
 mod overdue_recalls;

@@ -145,9 +145,13 @@ impl<'a> Schedules<'a> {
             let len = i64::from(period.secs.max(1));
             let next = Timestamp::from_parts((now.secs().div_euclid(len) + 1) * len, 0);
             let take = SnapshotStep::Take { new, period_secs: period.secs, due, next };
-            if let Err(error) = parts.proposer.submit(Op::Snapshots(take)).await? {
-                self.refused.insert((dir, period.secs), runtime::now());
-                Self::item_failed(line, &refusal(dir, error));
+            match parts.proposer.submit(Op::Snapshots(take)).await? {
+                // A snapshot that waits for a long edit stays due.
+                Ok(_) | Err(FsError::TooManyInFlight) => {}
+                Err(error) => {
+                    self.refused.insert((dir, period.secs), runtime::now());
+                    Self::item_failed(line, &refusal(dir, error));
+                }
             }
         }
         Ok(())

@@ -33,14 +33,14 @@ impl LapsedTable {
         self.open.insert(session, held.take(ClientInfo::FILES_MAX).collect());
     }
 
-    /// The command for a silent session. It has not denied that it holds the `orphans`.
+    /// The command for a silent session. It has denied neither the `asked` nor the `unasked` orphans.
     pub(super) fn lapse(
         &mut self,
         view: &dyn View,
         session: SessionId,
-        orphans: Vec<InodeId>,
+        [asked, unasked]: [Vec<InodeId>; 2],
     ) -> Result<SessionStep, ViewError> {
-        let mut files = [orphans, self.open.remove(&session).unwrap_or_default()].concat();
+        let mut files = [asked, self.open.remove(&session).unwrap_or_default(), unasked].concat();
         let mut seen = BTreeSet::new();
         files.retain(|file| seen.insert(*file));
         files.truncate(if clients::keeps_files(view, session)? { ClientInfo::FILES_MAX } else { 0 });
@@ -75,6 +75,10 @@ impl LapsedTable {
         over.extend(old.map(|(session, _)| *session));
         over.truncate(FORGOTTEN_MAX);
         Ok((!over.is_empty()).then_some(SessionStep::Forget(over)))
+    }
+
+    pub(super) fn kept_count(&self) -> usize {
+        self.kept.len()
     }
 
     /// Those of `orphans` that are kept for a lapsed session. Nothing is kept that takes scarce room.

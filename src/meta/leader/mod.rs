@@ -6,11 +6,13 @@
 //! own start, so that no session ends early. Not here: timers and proposals. Every method takes `now`, so
 //! that tests choose the time.
 
+mod edits;
 mod lapsed;
 mod map;
 mod nodes;
 mod orphans;
 mod reclaim;
+mod rounds;
 mod sessions;
 mod takeovers;
 
@@ -23,15 +25,19 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::namespace::{self, BackupStep, Op, View, ViewError};
-use crate::runtime::Instant;
+use crate::runtime::{self, Instant};
+use crate::types::sessions::ClientInfo;
 use crate::types::{
     BlockId, ClusterMap, FsError, InodeId, Level, NodeId, NodeReport, NodeSpec, SessionId, Timestamp,
 };
 use crate::wire::message::{Kept, Trouble};
+use crate::wire::renewal::Survey;
 
+use edits::EditTurns;
 use lapsed::LapsedTable;
 use map::MapTable;
 use nodes::NodeTable;
+pub(crate) use orphans::Asking;
 use orphans::OrphanTable;
 use reclaim::ReclaimTable;
 use sessions::SessionTable;
@@ -88,6 +94,9 @@ struct Tables {
     nodes: NodeTable,
     takeovers: Takeovers,
     reclaim: ReclaimTable,
+    edits: EditTurns,
+    /// True if the last tick has left work for the next.
+    is_busy: bool,
     /// What each data server keeps for the grace after a restore.
     kept: BTreeMap<NodeId, Kept>,
     /// The troubles that each data server reported.
@@ -103,7 +112,9 @@ impl Leader {
             map: MapTable::default(),
             sessions: SessionTable::default(),
             lapsed: LapsedTable::default(),
-            orphans: OrphanTable::default(),
+            orphans: OrphanTable::new(runtime::random_u64()),
+            edits: EditTurns::default(),
+            is_busy: false,
             nodes: NodeTable::begin(now),
             takeovers: Takeovers::default(),
             reclaim: ReclaimTable::default(),
@@ -125,19 +136,30 @@ impl Leader {
 
     /// Notes that a session is alive, and notes its answers about orphans. Returns the orphans to ask the
     /// session about next; `None` if the leader has already decided to end the session.
-    pub fn keep_alive(
+    pub(crate) fn keep_alive(
         &self,
         session: SessionId,
         handles: &[(InodeId, bool)],
+        asking: Asking<'_>,
         now: Instant,
-    ) -> Option<Vec<InodeId>> {
+    ) -> Option<(Vec<InodeId>, Option<Survey>)> {
         let mut tables = self.tables.lock();
         if !tables.sessions.seen(session, now) {
             return None;
         }
         tables.lapsed.named(session, handles);
-        tables.orphans.answered(session, handles);
-        Some(tables.orphans.questions(session, handles))
+        let session_count = tables.sessions.alive().len();
+        Some(tables.orphans.exchange(session, handles, asking, session_count))
+    }
+
+    /// Notes that a session has opened an orphan. False if a command may be freeing the orphan.
+    pub(crate) fn reopen(&self, session: SessionId, orphan: InodeId) -> bool {
+        self.tables.lock().orphans.reopen(session, orphan)
+    }
+
+    /// True if the next tick should follow as soon as the commands of the last one are applied.
+    pub(crate) fn is_busy(&self) -> bool {
+        self.tables.lock().is_busy
     }
 
     /// Notes that a data server is alive, and keeps the figures that it reports.
@@ -227,13 +249,12 @@ impl Leader {
         if level >= Level::LAPSES {
             ops.extend(tables.lapsed.follow(view, tables.sessions.alive(), clock)?.map(Op::Sessions));
             for session in &expired {
-                let orphans = tables.orphans.asked_until(*session, tables.sessions.active_until(*session));
+                let until = tables.sessions.active_until(*session);
+                let orphans = tables.orphans.undenied(*session, until, ClientInfo::FILES_MAX);
                 ops.push(Op::Sessions(tables.lapsed.lapse(view, *session, orphans)?));
             }
         }
-        for session in &expired {
-            tables.orphans.session_ended(*session);
-        }
+        tables.is_busy = !expired.is_empty();
         if !expired.is_empty() && level < Level::LAPSES {
             ops.push(Op::ExpireSessions(expired));
         }
@@ -244,13 +265,19 @@ impl Leader {
             ops.push(Op::PutGroups(groups));
         }
 
+        let edited = namespace::edits::in_progress(view)?;
+        let step = tables.edits.next(&edited);
+        tables.is_busy |= step.is_some();
+        ops.extend(step.into_iter().chain(tables.edits.expire_counts(&edited, now)));
+
+        tables.orphans.forget_freed(|inode| namespace::is_orphan(view, inode))?;
         let after = tables.orphans.cursor();
         let page = namespace::orphans(view, after, PAGE)?;
         let kept = tables.lapsed.kept_of(view, page.iter().map(|orphan| orphan.inode))?;
-        let free = tables.orphans.observe(&page, PAGE, (tables.sessions.alive(), &kept), kept_below, now);
-        if !free.is_empty() {
-            ops.push(Op::FreeOrphans(free));
-        }
+        let keepers = (tables.sessions.alive(), &kept, tables.lapsed.kept_count());
+        let free = tables.orphans.observe(&page, PAGE, keepers, kept_below, now);
+        ops.extend(free.chunks(orphans::FREED_MAX).map(|some| Op::FreeOrphans(some.to_vec())));
+        tables.is_busy |= tables.orphans.is_busy();
         let restored = orphans::restored(&page, kept_below);
         if !restored.is_empty() && level >= Level::SAFEGUARDS {
             ops.push(Op::Backup(BackupStep::ForgetOrphans(restored)));
@@ -260,6 +287,7 @@ impl Leader {
         let page = namespace::reclaim_queue(view, after, PAGE)?;
         let done = tables.reclaim.observe(&page, PAGE, map);
         if !done.is_empty() {
+            tables.is_busy |= page.len() == PAGE;
             ops.push(Op::Reclaimed(done));
         }
         Ok(ops)

@@ -4,6 +4,9 @@
 //! asks them: every session that existed when the inode lost its last dentry says with its keep-alive whether
 //! it holds the inode. An orphan that no session holds is freed.
 //!
+//! Among many sessions, each is first asked about a few ranges of ids, and then about the orphans in those
+//! ranges in which it has anything. So an orphan costs nothing for the other sessions (decision 0073).
+//!
 //! An inode that was made without a dentry can be held only by the session that made it, so only that session
 //! is asked. If the inode gets a dentry, the leader forgets the inode. If it loses that dentry later, it is
 //! an orphan like any other.
@@ -11,15 +14,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::gone_since;
+use super::rounds::{self, Ids, Rounds};
 use crate::namespace::OrphanInfo;
 use crate::runtime::Instant;
 use crate::types::{InodeId, SessionId, Timestamp};
+use crate::wire::renewal::Survey;
 
 /// The maximum number of orphans that the answer to one keep-alive asks about. A session that gets questions
 /// sends its next keep-alive at once.
 const QUESTIONS_MAX: usize = 1024;
 /// Maximum number of orphans that one command frees. A small file is freed whole, a large one in steps.
-const FREED_MAX: usize = 256;
+pub(super) const FREED_MAX: usize = 256;
+/// Up to so many sessions are asked by ids at once. That frees an orphan one keep-alive sooner.
+const FEW_SESSIONS: usize = 16;
+/// Most orphans that wait for the sessions' answers: about 60 MiB. Others stay unread meanwhile. An orphan
+/// waits for two keep-alives, so this is enough for tens of thousands a second.
+const WAITING_MAX: usize = if cfg!(test) { 4096 } else { 262_144 };
 
 /// Some orphans of `page` that lost their last dentry before session `kept_below` began. They come from a
 /// restored dump, so no session holds them.
@@ -27,7 +37,15 @@ pub(super) fn restored(page: &[OrphanInfo], kept_below: SessionId) -> Vec<InodeI
     page.iter().filter(|o| o.sessions_below < kept_below).take(FREED_MAX).map(|o| o.inode).collect()
 }
 
-/// What the leader waits for before it frees an orphan.
+/// Which questions a client understands.
+#[derive(Clone, Copy)]
+pub(crate) enum Asking<'a> {
+    ByIds,
+    /// With its answer to the last survey.
+    ByRanges(Option<&'a Survey>),
+}
+
+/// An orphan that the leader has found.
 struct Waiting {
     /// The only session that may hold the inode, if the inode was made without a dentry. If the namespace
     /// later shows a different `holder`, the inode has had a dentry meanwhile. Then the leader asks all
@@ -39,130 +57,279 @@ struct Waiting {
     sessions_below: SessionId,
     /// When the leader began to ask.
     since: Instant,
-    /// Sessions that have not yet said that they do not hold the inode.
-    sessions: BTreeSet<SessionId>,
+    /// 0 if it has a `holder`.
+    round: u64,
+}
+
+impl Waiting {
+    fn concerns(&self, session: SessionId) -> bool {
+        session < self.sessions_below && self.holder.is_none_or(|holder| holder == session)
+    }
+}
+
+/// The questions to one session.
+#[derive(Default)]
+struct Asked {
+    /// Of the orphans up to this round, the session may hold only those below.
+    round: u64,
+    unanswered: BTreeSet<InodeId>,
+    held: BTreeSet<InodeId>,
 }
 
 #[derive(Default)]
 pub(super) struct OrphanTable {
+    /// See [`Survey::leader`].
+    leader: u64,
     waiting: BTreeMap<InodeId, Waiting>,
-    /// The open questions by session, so that a keep-alive need not scan all orphans.
-    asked: BTreeMap<SessionId, BTreeSet<InodeId>>,
+    rounds: Rounds,
+    asked: BTreeMap<SessionId, Asked>,
+    /// The sessions that have an orphan in their [`Asked`]. No set is empty.
+    holders: BTreeMap<InodeId, BTreeSet<SessionId>>,
+    /// The orphans that a command may be freeing, until the state shows that they are gone.
+    doomed: BTreeSet<InodeId>,
+    /// Those of the last page.
+    last_doomed: Vec<InodeId>,
     cursor: Option<InodeId>,
+    is_busy: bool,
 }
 
 impl OrphanTable {
+    pub(super) fn new(leader: u64) -> Self {
+        Self { leader, ..Self::default() }
+    }
+
     /// Where the next page of orphans begins.
-    pub(super) fn cursor(&self) -> Option<InodeId> {
+    pub(super) const fn cursor(&self) -> Option<InodeId> {
         self.cursor
+    }
+
+    /// True if the last page has brought work, and has not ended it.
+    pub(super) const fn is_busy(&self) -> bool {
+        self.is_busy
+    }
+
+    /// Forgets the orphans of the last page that are freed by now. A command may have had no room for all.
+    pub(super) fn forget_freed<E>(
+        &mut self,
+        is_orphan: impl Fn(InodeId) -> Result<bool, E>,
+    ) -> Result<(), E> {
+        for inode in std::mem::take(&mut self.last_doomed) {
+            if !is_orphan(inode)? {
+                self.forget(inode);
+            }
+        }
+        Ok(())
     }
 
     /// Takes in the next page of orphans: the first `page_max` after the cursor, or fewer at the end. Returns
     /// the orphans that no session holds. An orphan that lost its last dentry before session `kept_below`
     /// began is kept: after a restore, a newer dump may have a name for it. So are those that are `kept` for
-    /// lapsed sessions.
+    /// lapsed sessions, which keep `kept_count` files in all.
     pub(super) fn observe(
         &mut self,
         page: &[OrphanInfo],
         page_max: usize,
-        (alive, kept): (&BTreeSet<SessionId>, &BTreeSet<InodeId>),
+        (alive, kept, kept_count): (&BTreeSet<SessionId>, &BTreeSet<InodeId>, usize),
         kept_below: SessionId,
         now: Instant,
     ) -> Vec<InodeId> {
         let (after, end) = (self.cursor, page.last().filter(|_| page.len() >= page_max).map(|o| o.inode));
-        self.cursor = end;
-        self.forget_linked(page, after, end);
-        let ended: Vec<SessionId> = self.asked.keys().filter(|s| !alive.contains(s)).copied().collect();
-        for session in ended {
-            self.session_ended(session);
+        for linked in gone_since(&self.waiting, (after, end), page.iter().map(|o| o.inode)) {
+            self.forget(linked);
         }
-        let mut free = Vec::new();
-        for orphan in page {
-            if orphan.sessions_below < kept_below {
-                continue;
-            }
-            let OrphanInfo { holder, at, sessions_below, .. } = *orphan;
-            let known = self
-                .waiting
-                .get(&orphan.inode)
-                .is_some_and(|w| (w.holder, w.at, w.sessions_below) == (holder, at, sessions_below));
-            if !known && !orphan.freeing {
-                self.forget(orphan.inode);
-                let may_hold =
-                    |s: &SessionId| *s < orphan.sessions_below && orphan.holder.is_none_or(|h| h == *s);
-                let sessions: BTreeSet<SessionId> = alive.iter().copied().filter(may_hold).collect();
-                for session in &sessions {
-                    self.asked.entry(*session).or_default().insert(orphan.inode);
-                }
-                self.waiting
-                    .insert(orphan.inode, Waiting { holder, at, sessions_below, since: now, sessions });
-            }
-            let held = (kept.contains(&orphan.inode) && !orphan.freeing)
-                || self.waiting.get(&orphan.inode).is_some_and(|w| !w.sessions.is_empty());
-            if !held && free.len() < FREED_MAX {
-                // If the command is lost, a later page shows the orphan again, and all sessions are asked
-                // again.
-                self.waiting.remove(&orphan.inode);
-                free.push(orphan.inode);
-            }
+        for ended in Vec::from_iter(self.asked.keys().filter(|s| !alive.contains(s)).copied()) {
+            self.session_ended(ended);
         }
+        let page = page.iter().filter(|orphan| orphan.sessions_below >= kept_below);
+        let (begun, whole): (Vec<&OrphanInfo>, Vec<_>) = page.partition(|orphan| orphan.freeing);
+        let has_room = self.waiting.len() < WAITING_MAX + self.holders.len() + kept_count;
+        let has_new = self.enter(&whole, has_room, alive, now);
+        // Without room, only the pages of known orphans can bring progress.
+        self.cursor = match end {
+            Some(end) if !has_room => {
+                self.waiting.range(end.next()..).next().map(|(id, _)| InodeId(id.0 - 1))
+            }
+            _ => end,
+        };
+        let mut free = self.unheld(&whole, alive);
+        free.retain(|inode| !kept.contains(inode));
+        self.is_busy = !begun.is_empty() || (end.is_some() && (has_new || !free.is_empty()));
+        self.doomed.extend(&free);
+        // A large file comes last, or it would use up each command.
+        free.extend(begun.iter().map(|orphan| orphan.inode));
+        self.last_doomed.clone_from(&free);
         free
     }
 
-    /// Forgets the inodes between `after` and `end` that are no longer orphans.
-    fn forget_linked(&mut self, page: &[OrphanInfo], after: Option<InodeId>, end: Option<InodeId>) {
-        let linked = gone_since(&self.waiting, (after, end), page.iter().map(|o| o.inode));
-        for inode in linked {
-            self.forget(inode);
+    /// Begins to ask about the new ones of `orphans`. False if there are none.
+    fn enter(
+        &mut self,
+        orphans: &[&OrphanInfo],
+        has_room: bool,
+        alive: &BTreeSet<SessionId>,
+        now: Instant,
+    ) -> bool {
+        let (mut shared, mut has_new) = (BTreeSet::new(), false);
+        for &&OrphanInfo { inode, holder, at, sessions_below, .. } in orphans {
+            match self.waiting.get(&inode) {
+                Some(w) if (w.holder, w.at, w.sessions_below) != (holder, at, sessions_below) => {
+                    self.forget(inode)
+                }
+                None if has_room => {}
+                _ => continue,
+            }
+            has_new = true;
+            let round = if holder.is_none() { self.rounds.newest() + 1 } else { 0 };
+            self.waiting.insert(inode, Waiting { holder, at, sessions_below, since: now, round });
+            match holder {
+                Some(holder) if alive.contains(&holder) => self.ask(holder, inode),
+                Some(_) => {}
+                None => _ = shared.insert(inode),
+            }
         }
+        self.rounds.push(shared);
+        has_new
+    }
+
+    /// Those of `orphans` that each session has denied, by their ids or by their ranges.
+    fn unheld(&self, orphans: &[&OrphanInfo], alive: &BTreeSet<SessionId>) -> Vec<InodeId> {
+        if orphans.is_empty() {
+            return Vec::new();
+        }
+        // The sessions that are further behind than all older ones, with their rounds.
+        let (mut slowest, mut lowest) = (BTreeMap::new(), u64::MAX);
+        for session in alive {
+            if self.round_of(*session) < lowest {
+                lowest = self.round_of(*session);
+                slowest.insert(*session, lowest);
+            }
+        }
+        let is_surveyed = |w: &Waiting| {
+            slowest.range(..w.sessions_below).next_back().is_none_or(|(_, round)| *round >= w.round)
+        };
+        let is_unheld =
+            |id: &InodeId| !self.holders.contains_key(id) && self.waiting.get(id).is_some_and(is_surveyed);
+        orphans.iter().map(|orphan| orphan.inode).filter(is_unheld).collect()
+    }
+
+    fn round_of(&self, session: SessionId) -> u64 {
+        self.asked.get(&session).map_or(0, |asked| asked.round)
+    }
+
+    /// Keeps an orphan until the session has denied it by its id, if the session can hold it at all.
+    fn ask(&mut self, session: SessionId, inode: InodeId) {
+        if self.waiting.get(&inode).is_some_and(|waiting| waiting.concerns(session))
+            && self.holders.entry(inode).or_default().insert(session)
+        {
+            self.asked.entry(session).or_default().unanswered.insert(inode);
+        }
+    }
+
+    /// Notes a handle that is newer than the session's answer to a survey. False if it comes too late.
+    pub(super) fn reopen(&mut self, session: SessionId, inode: InodeId) -> bool {
+        let is_in_time = !self.doomed.contains(&inode);
+        if is_in_time {
+            self.ask(session, inode);
+        }
+        is_in_time
     }
 
     /// Forgets an inode and all questions about it.
     fn forget(&mut self, inode: InodeId) {
-        for session in self.waiting.remove(&inode).map(|w| w.sessions).unwrap_or_default() {
-            if let Some(inodes) = self.asked.get_mut(&session) {
-                inodes.remove(&inode);
+        if let Some(waiting) = self.waiting.remove(&inode) {
+            self.rounds.remove(waiting.round, inode);
+        }
+        self.doomed.remove(&inode);
+        for session in self.holders.remove(&inode).unwrap_or_default() {
+            self.stop_waiting_for(session, inode);
+        }
+    }
+
+    /// Takes in the answers of one of `session_count` sessions, and returns its next questions. An orphan
+    /// that it holds is asked about again with the first keep-alive that does not name it.
+    pub(super) fn exchange(
+        &mut self,
+        session: SessionId,
+        handles: &[(InodeId, bool)],
+        asking: Asking<'_>,
+        session_count: usize,
+    ) -> (Vec<InodeId>, Option<Survey>) {
+        for (inode, is_held) in handles {
+            if !is_held {
+                self.stop_waiting_for(session, *inode);
+            } else if let Some(asked) = self.asked.get_mut(&session) {
+                asked.held.extend(asked.unanswered.take(inode));
             }
         }
-    }
-
-    /// Notes the answers of a session. The leader asks again about every orphan that the session still holds.
-    pub(super) fn answered(&mut self, session: SessionId, handles: &[(InodeId, bool)]) {
-        for (inode, _) in handles.iter().filter(|(_, held)| !held) {
-            self.stop_waiting_for(session, *inode);
+        let mut survey = None;
+        match asking {
+            Asking::ByRanges(answer) if session_count > FEW_SESSIONS => {
+                if let Some(answer) = answer.filter(|answer| answer.leader == self.leader) {
+                    self.narrow(session, answer.round, &rounds::cover(answer.ranges.clone()));
+                }
+                let next = self.rounds.ranges_after(self.round_of(session));
+                survey = next.map(|(round, ranges)| Survey { leader: self.leader, round, ranges });
+            }
+            _ => self.narrow(session, u64::MAX, &[(InodeId(0), InodeId(u64::MAX))]),
         }
+        let known = BTreeSet::from_iter(handles.iter().map(|(inode, _)| inode));
+        let asked =
+            self.asked.get(&session).into_iter().flat_map(|asked| asked.unanswered.iter().chain(&asked.held));
+        (asked.filter(|inode| !known.contains(inode)).take(QUESTIONS_MAX).copied().collect(), survey)
     }
 
-    /// The orphans about which the leader asks `session` next. The orphans in `just_answered` are skipped
-    /// until the session's next keep-alive.
-    pub(super) fn questions(&self, session: SessionId, just_answered: &[(InodeId, bool)]) -> Vec<InodeId> {
-        let known: BTreeSet<InodeId> = just_answered.iter().map(|(inode, _)| *inode).collect();
-        let asked = self.asked.get(&session).into_iter().flatten();
-        asked.filter(|inode| !known.contains(inode)).take(QUESTIONS_MAX).copied().collect()
+    /// Notes that of the orphans up to the round `last`, the session may hold only those in `ranges`. Stops
+    /// at an earlier round once the session has enough questions.
+    fn narrow(&mut self, session: SessionId, last: u64, ranges: &[Ids]) {
+        loop {
+            let asked = self.asked.entry(session).or_default();
+            let next = self.rounds.after(asked.round).next();
+            let Some((round, orphans)) = next.filter(|(round, _)| *round <= last) else { return };
+            if asked.unanswered.len() >= QUESTIONS_MAX {
+                return;
+            }
+            asked.round = round;
+            let inside = ranges.iter().flat_map(|(first, last)| orphans.range(*first..=*last));
+            for inode in Vec::from_iter(inside.copied()) {
+                self.ask(session, inode);
+            }
+        }
     }
 
     /// The orphans that a session has not denied, of those that were there at the moment `until`. Later ones
-    /// were removed by other clients.
-    pub(super) fn asked_until(&self, session: SessionId, until: Option<Instant>) -> Vec<InodeId> {
+    /// were removed by other clients. Each list has at most `limit`: first those that the session was asked
+    /// about by their ids, then the others.
+    pub(super) fn undenied(
+        &self,
+        session: SessionId,
+        until: Option<Instant>,
+        limit: usize,
+    ) -> [Vec<InodeId>; 2] {
         let is_early = |inode: &InodeId| self.waiting.get(inode).is_some_and(|w| Some(w.since) <= until);
-        self.asked.get(&session).into_iter().flatten().copied().filter(is_early).collect()
+        let concerns = |inode: &InodeId| self.waiting.get(inode).is_some_and(|w| w.concerns(session));
+        let asked =
+            self.asked.get(&session).into_iter().flat_map(|asked| asked.held.iter().chain(&asked.unanswered));
+        let others = self.rounds.after(self.round_of(session)).flat_map(|(_, orphans)| orphans);
+        [
+            asked.copied().filter(is_early).take(limit).collect(),
+            others.copied().take_while(is_early).filter(concerns).take(limit).collect(),
+        ]
     }
 
     /// Drops all questions to a session that has ended: such a session holds no orphan.
-    pub(super) fn session_ended(&mut self, session: SessionId) {
-        for inode in self.asked.remove(&session).unwrap_or_default() {
-            if let Some(waiting) = self.waiting.get_mut(&inode) {
-                waiting.sessions.remove(&session);
-            }
-        }
+    fn session_ended(&mut self, session: SessionId) {
+        let Asked { unanswered, held, .. } = self.asked.remove(&session).unwrap_or_default();
+        unanswered.into_iter().chain(held).for_each(|inode| self.stop_waiting_for(session, inode));
     }
 
     fn stop_waiting_for(&mut self, session: SessionId, inode: InodeId) {
-        if let Some(waiting) = self.waiting.get_mut(&inode) {
-            waiting.sessions.remove(&session);
+        if self.holders.get_mut(&inode).is_some_and(|holders| holders.remove(&session) && holders.is_empty())
+        {
+            self.holders.remove(&inode);
         }
-        if let Some(inodes) = self.asked.get_mut(&session) {
-            inodes.remove(&inode);
+        if let Some(asked) = self.asked.get_mut(&session) {
+            asked.unanswered.remove(&inode);
+            asked.held.remove(&inode);
         }
     }
 }
@@ -190,7 +357,80 @@ mod tests {
         alive: &BTreeSet<SessionId>,
         floor: SessionId,
     ) -> Vec<InodeId> {
-        table.observe(page, 8, (alive, &BTreeSet::new()), floor, crate::runtime::now())
+        table.observe(page, 8, (alive, &BTreeSet::new(), 0), floor, crate::runtime::now())
+    }
+
+    impl OrphanTable {
+        fn questions(&mut self, session: SessionId, handles: &[(InodeId, bool)]) -> Vec<InodeId> {
+            self.exchange(session, handles, Asking::ByIds, 500).0
+        }
+
+        fn answered(&mut self, session: SessionId, handles: &[(InodeId, bool)]) {
+            self.questions(session, &[]);
+            self.questions(session, handles);
+        }
+
+        /// Two keep-alives of a client that holds at most one inode, and the answers that follow them.
+        /// Returns the number of ids and ranges in the questions.
+        fn surveyed(&mut self, session: SessionId, held: Option<InodeId>) -> usize {
+            let (mut handles, mut answer, mut count) = (Vec::new(), None, 0);
+            for turn in 0.. {
+                let (ask, survey) = self.exchange(session, &handles, Asking::ByRanges(answer.as_ref()), 500);
+                if ask.is_empty() && turn > 0 {
+                    break;
+                }
+                count += ask.len() + survey.as_ref().map_or(0, |survey| survey.ranges.len());
+                handles.retain(|(_, is_held)| *is_held);
+                handles.extend(ask.iter().map(|inode| (*inode, Some(*inode) == held)));
+                answer = survey;
+                if let Some(Survey { ranges, .. }) = &mut answer {
+                    ranges.retain(|(first, last)| held.is_some_and(|held| (*first..=*last).contains(&held)));
+                }
+            }
+            count
+        }
+    }
+
+    #[test]
+    fn idle_sessions_add_little_to_the_questions_and_the_table_stays_bounded() {
+        let cost = |session_count: u64| {
+            let (mut table, alive) = (OrphanTable::default(), (1..=session_count).map(SessionId).collect());
+            let mut left = BTreeSet::from_iter((100..10_100).map(InodeId));
+            let (held, mut count) = (InodeId(5000), 0);
+            for tick in 1..100 {
+                table.forget_freed(|inode| Ok::<_, ()>(left.contains(&inode))).unwrap();
+                let next = left.range(table.cursor().map_or(InodeId(0), |id| id.next())..).take(1024);
+                let page = Vec::from_iter(next.map(|inode| orphan(inode.0, 999)));
+                for inode in
+                    table.observe(&page, 1024, (&alive, &[].into(), 0), NOBODY, crate::runtime::now())
+                {
+                    left.remove(&inode);
+                }
+                assert!(table.waiting.len() <= WAITING_MAX + 1025);
+                for session in alive.iter().filter(|_| tick % 16 == 0) {
+                    count += table.surveyed(*session, (session.0 == 3).then_some(held));
+                }
+            }
+            assert_eq!(left, [held].into());
+            count
+        };
+        assert!(cost(500) < 2 * cost(5));
+    }
+
+    #[test]
+    fn an_answer_covers_only_the_orphans_of_its_question() {
+        let (mut table, session) = (OrphanTable::new(7), SessionId(1));
+        let (alive, page) = ([session].into(), [orphan(70, 5), orphan(71, 5), orphan(72, 5)]);
+        observe(&mut table, &[orphan(70, 5), orphan(72, 5)], &alive, NOBODY);
+        let survey = table.exchange(session, &[], Asking::ByRanges(None), 500).1.unwrap();
+        let none = Survey { ranges: Vec::new(), ..survey };
+        table.exchange(session, &[], Asking::ByRanges(Some(&Survey { leader: 6, ..none.clone() })), 500);
+        assert!(observe(&mut table, &page, &alive, NOBODY).is_empty(), "the answer was for another leader");
+        table.exchange(session, &[], Asking::ByRanges(Some(&none)), 500);
+        assert!(table.reopen(session, InodeId(72)));
+        assert_eq!(observe(&mut table, &page, &alive, NOBODY), [InodeId(70)]);
+        assert!(!table.reopen(session, InodeId(70)));
+        assert_eq!(table.undenied(session, Some(crate::runtime::now()), 9), [[InodeId(72)], [InodeId(71)]]);
     }
 
     #[test]

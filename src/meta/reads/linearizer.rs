@@ -84,7 +84,7 @@ impl Linearizer {
             if matches!(failed, RpcError::Stopping) || runtime::now() + LEADER_POLL >= leader_by {
                 return Err(failed);
             }
-            another_leader(known).await;
+            another_leader(known, LEADER_POLL).await;
         }
     }
 

@@ -19,7 +19,7 @@ impl Handler for Entrance {
     /// its client sends many requests.
     fn is_urgent(&self, request: &Request) -> bool {
         // The first byte of a request is the position of its variant in `MetaRequest` (`docs/protocol.md`).
-        request.kind == kind::META && matches!(request.meta.first(), Some(2 | 10))
+        request.kind == kind::META && matches!(request.meta.first(), Some(2 | 10 | 50))
     }
 
     async fn handle(&self, from: &PeerInfo, request: Request) -> Result<Reply, RpcError> {

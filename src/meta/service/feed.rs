@@ -28,6 +28,7 @@ impl Reminder {
     pub(super) fn of(request: &MetaRequest) -> Option<Self> {
         match request {
             MetaRequest::KeepAlive(alive) => Some(Self::All(alive.session)),
+            MetaRequest::Renew(renewal) => Some(Self::All(renewal.keep_alive.session)),
             MetaRequest::Update(sent) | MetaRequest::Change(ChangeRequest { update: sent, .. }) => {
                 Some(match &sent.update {
                     Update::Owner(_) | Update::MakeOwned { .. } | Update::Resend(_) => {
@@ -53,7 +54,7 @@ impl Service {
             MetaReply::Updated { result: Ok(done), .. } | MetaReply::Changed { result: Ok(done), .. } => {
                 Some(done)
             }
-            MetaReply::KeptAlive { .. } => None,
+            MetaReply::KeptAlive { .. } | MetaReply::Renewed(_) => None,
             _ => return Ok(reply),
         };
         let (session, only) = match (reminder, done) {

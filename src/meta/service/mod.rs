@@ -38,7 +38,7 @@ use super::coherence::tenants::Tenants;
 use super::data_servers::{DataServers, bounded};
 use super::dumps::dump::Dumps;
 use super::dumps::restore::Restorer;
-use super::failover::{LEADER_POLL, another_leader, while_heard, while_leading};
+use super::failover::{LEADER_POLL, another_leader, poll_pause, while_heard, while_leading};
 use super::jobs::recovery::Recovery;
 use super::jobs::retention::Retention;
 use super::jobs::rewrite::Assignment;
@@ -317,6 +317,7 @@ impl Service {
             MetaRequest::Feed(query) => Box::pin(self.feed(caller, query, deadline)).await,
             MetaRequest::Update(_)
             | MetaRequest::KeepAlive(_)
+            | MetaRequest::Renew(_)
             | MetaRequest::Register { .. }
             | MetaRequest::RegisterFast { .. }
             | MetaRequest::SetTier(_)
@@ -398,7 +399,7 @@ impl Service {
         let (caller_waits, is_optional) = (deadline, matches!(request, MetaRequest::Records(_)));
         let deadline =
             if is_long { deadline } else { deadline.min(runtime::now() + self.bounds.request_max) };
-        let mut applied = Applied::No;
+        let (mut applied, began) = (Applied::No, runtime::now());
         loop {
             let known = self.consensus.watch_leader();
             let failed = match self.consensus.leader() {
@@ -422,7 +423,7 @@ impl Service {
                 Some(leader) => {
                     self.counts.forwarded.fetch_add(1, Ordering::Relaxed);
                     let left = caller_waits.saturating_duration_since(runtime::now());
-                    let asked = self.peers.forward(leader.node, bytes.clone(), left);
+                    let asked = self.peers.forward(leader.node, bytes.clone(), left, request.waits());
                     let asked = Box::pin(async {
                         if is_long { asked.await } else { while_heard(&self.consensus, asked).await }
                     });
@@ -448,7 +449,7 @@ impl Service {
                 return Err(if is_open { RpcError::LeaderLost } else { failed });
             }
             logs::debug!(error = %failed, "the leader did not answer: looking for the next");
-            another_leader(known).await;
+            another_leader(known, poll_pause(began, deadline)).await;
         }
     }
 
@@ -516,6 +517,7 @@ impl Service {
             MetaRequest::Flush(flush) => self.claims.answer_flush(flush, None).await,
             MetaRequest::FlushBelow(dir, flush) => self.claims.answer_flush(flush, Some(dir)).await,
             MetaRequest::KeepAlive(keep_alive) => self.keep_alive(leader, &keep_alive).await,
+            MetaRequest::Renew(renewal) => self.renew(leader, &renewal).await,
             MetaRequest::Query { query: Query::TestLock { lock, .. }, .. } => {
                 self.take_tested_locks(lock).await
             }
@@ -584,6 +586,7 @@ fn level_of(request: &MetaRequest) -> Level {
         MetaRequest::Order(order) => Recovery::level_of(*order),
         MetaRequest::Flush(_) | MetaRequest::FlushBelow(..) | MetaRequest::Past { .. } => Level::SAFEGUARDS,
         MetaRequest::Feed(_) => Level::FEED,
+        MetaRequest::Renew(_) => Level::MANY_CLIENTS,
         MetaRequest::RegisterFast { .. } | MetaRequest::SetTier(_) => Level::TIERS,
         _ => Level::FIRST,
     }

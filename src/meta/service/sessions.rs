@@ -5,14 +5,15 @@
 use std::sync::Arc;
 
 use super::{Service, encode};
-use crate::leader::Leader;
+use crate::leader::{Asking, Leader};
 use crate::namespace::{self, Op, View, ViewError, clients};
 use crate::runtime::{self, Instant};
 use crate::types::machines::Setting;
 use crate::types::sessions::SessionStep;
-use crate::types::{Cred, Epoch, Lock, LogIndex, OpenSession, Query, SessionId};
+use crate::types::{Cred, Epoch, InodeId, Lock, LogIndex, OpenSession, Query, SessionId};
 use crate::wire::RpcError;
 use crate::wire::message::{BLOCKS_MAX, KeepAlive, MetaReply, MetaRequest, Reading};
+use crate::wire::renewal::{Renewal, Renewed, Survey};
 
 impl Service {
     pub(super) async fn keep_alive(
@@ -20,6 +21,28 @@ impl Service {
         leader: &Leader,
         keep_alive: &KeepAlive,
     ) -> Result<MetaReply, RpcError> {
+        let kept = self.prolong(leader, keep_alive, Asking::ByIds, None).await?;
+        Ok(kept
+            .map_or(MetaReply::SessionGone, |Renewed { ask, epoch, .. }| MetaReply::KeptAlive { ask, epoch }))
+    }
+
+    pub(super) async fn renew(&self, leader: &Leader, renewal: &Renewal) -> Result<MetaReply, RpcError> {
+        let Renewal { keep_alive, answer, opened } = renewal;
+        if answer.as_ref().is_some_and(|answer| answer.ranges.len() > Survey::RANGES_MAX) {
+            return Err(RpcError::Refused { reason: "too many ranges in one keep-alive".into() });
+        }
+        let kept = self.prolong(leader, keep_alive, Asking::ByRanges(answer.as_ref()), *opened).await?;
+        Ok(kept.map_or(MetaReply::SessionGone, MetaReply::Renewed))
+    }
+
+    /// `None` if the session is gone.
+    async fn prolong(
+        &self,
+        leader: &Leader,
+        keep_alive: &KeepAlive,
+        asking: Asking<'_>,
+        opened: Option<InodeId>,
+    ) -> Result<Option<Renewed>, RpcError> {
         if keep_alive.handles.len() > BLOCKS_MAX {
             return Err(RpcError::Refused { reason: "too many handles in one keep-alive".into() });
         }
@@ -28,19 +51,27 @@ impl Service {
             Ok((namespace::session_alive(view, session)? && !clients::is_evicted(view, session)?, epoch))
         })?;
         if !alive {
-            return Ok(MetaReply::SessionGone);
+            return Ok(None);
         }
         if self.claims.is_overdue(session)? {
             return Err(RpcError::NotReady { reason: "the session has not answered a recall".into() });
         }
-        let ask = leader.keep_alive(session, &keep_alive.handles, runtime::now());
-        let ask = ask.ok_or_else(|| RpcError::NotReady { reason: "the session is being ended".into() })?;
+        let asked = leader.keep_alive(session, &keep_alive.handles, asking, runtime::now());
+        let (ask, survey) =
+            asked.ok_or_else(|| RpcError::NotReady { reason: "the session is being ended".into() })?;
+        let is_too_late = match opened {
+            // The table comes first: it forgets an orphan only when the state shows that it is freed.
+            Some(orphan) => {
+                !leader.reopen(session, orphan) || self.read(|view, _| namespace::is_freed(view, orphan))?
+            }
+            None => false,
+        };
         // A leader that was replaced must not confirm a keep-alive: its successor has already begun to count
         // the session's ttl.
         if !self.consensus.leads_until(runtime::now()) {
             self.consensus.read_index().await?;
         }
-        Ok(MetaReply::KeptAlive { ask, epoch })
+        Ok(Some(Renewed { ask, survey, is_too_late, epoch }))
     }
 
     /// Refuses a new session if there are too many, or if its client is barred. Clients treat both as an

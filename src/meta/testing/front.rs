@@ -18,6 +18,7 @@ use crate::service::Entrance;
 use crate::types::{FsError, Level, LogIndex, NodeAddress, NodeId, RetryClass, Update, codec};
 use crate::wire::message::{ChangeRequest, MetaReply, MetaRequest, Reading};
 use crate::wire::needs::Need;
+use crate::wire::renewal::Renewal;
 use crate::wire::rights::Denial;
 use crate::wire::{Applied, Role, RpcError};
 
@@ -45,7 +46,7 @@ fn update_of(request: &MetaRequest) -> Option<&Update> {
 fn is_unknown_at_first(request: &MetaRequest) -> bool {
     use MetaRequest::{Abandon, Change, Claims, Past, Policy, Records, Space, TieredPolicy, Watch};
     matches!(request, Records(_) | Watch { .. } | Change(_) | Claims(_) | Policy(_) | TieredPolicy(_))
-        || matches!(request, Abandon(_) | Past { .. } | Space { .. })
+        || matches!(request, Abandon(_) | Past { .. } | Space { .. } | MetaRequest::Renew(_))
         || update_of(request).is_some_and(|update| update.level() > Level::FIRST)
 }
 
@@ -65,7 +66,7 @@ impl Front {
         asked: &MetaRequest,
     ) -> Result<Reply, RpcError> {
         self.world.update_count.fetch_add(update_of(asked).is_some().into(), Ordering::Relaxed);
-        if let MetaRequest::KeepAlive(keep) = asked {
+        if let MetaRequest::KeepAlive(keep) | MetaRequest::Renew(Renewal { keep_alive: keep, .. }) = asked {
             self.world.told.lock().extend(&keep.handles);
         }
         self.pass(from, request).await

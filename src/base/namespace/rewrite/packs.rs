@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::super::edits::Edited;
 use super::super::pending::{self, UNPACKED_LEN_MAX};
 use super::super::policies::Policies;
 use super::super::store::keys;
@@ -105,7 +106,7 @@ impl PackScan {
         if file.kind != FileKind::File || file.freeing || file.used == 0 {
             return Ok(Vec::new());
         }
-        let (all, has_more) = extents::touching(view, id, 0, SMALL_MAX, EXTENTS_MAX)?;
+        let (all, has_more) = extents::touching(&Edited(view), id, 0, SMALL_MAX, EXTENTS_MAX)?;
         let (mut found, mut inline_len) = (Vec::new(), 0);
         for extent in all.into_iter().filter(|extent| !has_more && extent.end() <= SMALL_MAX) {
             match &extent.source {

@@ -27,6 +27,11 @@ pub trait Kernel: Debug + Send + Sync {
     /// True if a program may still use this orphan without having opened it. The cluster then asks again.
     fn holds(&self, orphan: InodeId) -> bool;
 
+    /// False if [`Kernel::holds`] is false for all inodes from `first` to `last`.
+    fn knows_any(&self, _first: InodeId, _last: InodeId) -> bool {
+        true
+    }
+
     /// The directory and the name under which the kernel last saw an inode.
     fn place(&self, _inode: InodeId) -> Option<(InodeId, Name)> {
         None
@@ -47,6 +52,12 @@ impl RecordCache {
     pub(crate) fn kernel_place(&self, inode: InodeId) -> Option<(InodeId, Name)> {
         let kernel = self.state.read().kernel.clone();
         kernel?.place(inode)
+    }
+
+    /// See [`Kernel::knows_any`].
+    pub(crate) fn kernel_knows_any(&self, first: InodeId, last: InodeId) -> bool {
+        let kernel = self.state.read().kernel.clone();
+        kernel.is_some_and(|kernel| kernel.knows_any(first, last))
     }
 
     /// See [`Kernel::holds`].

@@ -104,6 +104,8 @@ impl Denied {
 #[derive(Debug, Default)]
 struct Handles {
     denied: Denied,
+    /// True once the session may have denied whole ranges of inodes.
+    is_surveyed: bool,
     /// Number of handles by inode.
     held: HashMap<InodeId, u32>,
     /// The numbers of the create requests in flight; `next_making` numbers them in order. The session holds a
@@ -239,9 +241,11 @@ impl Session {
         *count += 1;
         // If the client had an older session, the inode may have become an orphan before this session began.
         // The cluster does not ask this session about such an inode, and may free it.
-        let late = *count == 1 && (self.renewed || handles.denied.inodes.contains(&inode));
+        let is_first = *count == 1;
+        let is_in_doubt = is_first && handles.is_surveyed;
+        let late = is_first && (self.renewed || handles.denied.inodes.contains(&inode));
         drop(handles);
-        Handle { session: self.clone(), inode, late, writing: None }
+        Handle { session: self.clone(), inode, late, is_in_doubt, writing: None }
     }
 
     /// Notes that a create is on its way. The caller drops the returned guard once it has a handle on the new
@@ -294,6 +298,26 @@ impl Session {
             return false;
         }
         true
+    }
+
+    /// The number that the next create will get.
+    pub(crate) fn next_making(&self) -> u64 {
+        self.handles.lock().next_making
+    }
+
+    /// All held inodes, for the answer to a survey that came when `making` was the next create. `None` while
+    /// an earlier create is in flight: it may have made any inode.
+    pub(crate) fn held_for_survey(&self, making: u64) -> Option<BTreeSet<InodeId>> {
+        let mut held = BTreeSet::new();
+        // Handles move only into newer sessions, so this order misses none.
+        for session in self.older() {
+            let handles = session.handles.lock();
+            handles.making.is_empty().then(|| held.extend(handles.held.keys().copied()))?;
+        }
+        let mut handles = self.handles.lock();
+        handles.is_surveyed = true;
+        held.extend(handles.held.keys().copied());
+        handles.making.first().is_none_or(|oldest| *oldest >= making).then_some(held)
     }
 
     /// True if this session or an older one has a handle on an inode.
@@ -471,7 +495,7 @@ impl Session {
         Self {
             window: Mutex::new(Window { base: handed.next_request, ..Window::new() }),
             next_block: AtomicU64::new(handed.next_block),
-            handles: Mutex::new(Handles { denied, ..Handles::default() }),
+            handles: Mutex::new(Handles { denied, is_surveyed: true, ..Handles::default() }),
             lockers: Lockers::holding(handed.id, handed.locks),
             renewed: handed.renewed,
             ..Self::new(handed.id, handed.ttl, None)
@@ -485,6 +509,8 @@ pub(crate) struct Handle {
     session: Arc<Session>,
     inode: InodeId,
     late: bool,
+    /// True if the session may have denied a range with this inode. Only the leader knows what came of that.
+    pub(crate) is_in_doubt: bool,
     /// Set while the file is written through this handle.
     pub(crate) writing: Option<Writing>,
 }

@@ -453,6 +453,10 @@ impl Kernel for KernelCache {
         Some((dir, Name::new(name).ok()?))
     }
 
+    fn knows_any(&self, first: InodeId, last: InodeId) -> bool {
+        (first..=last).contains(&self.root) || self.state.lock().nodes.has_any(first.0, last.0)
+    }
+
     fn holds(&self, orphan: InodeId) -> bool {
         let mut state = self.state.lock();
         let nodes = state.nodes.removed(self.number(orphan), runtime::now());

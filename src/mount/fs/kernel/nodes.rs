@@ -128,6 +128,12 @@ impl Nodes {
         self.all_of(number).next().is_some()
     }
 
+    /// True if there is a node for any number from `first` to `last`.
+    pub(super) fn has_any(&self, first: u64, last: u64) -> bool {
+        last != number_of(last)
+            || self.nodes.range(key(first)..).next().is_some_and(|(key, _)| key >> 8 <= last)
+    }
+
     /// The node under which the kernel has a directory in `parent`, or will have it. `Err`: the kernel has
     /// the directory elsewhere, under that node.
     pub(super) fn in_parent(&self, number: u64, parent: u64) -> Result<u64, u64> {
