@@ -280,7 +280,7 @@ impl Service {
             MetaRequest::Show(topic) => Ok(report_reply(self.status()?.report(topic).await)),
             MetaRequest::Page(topic) => Ok(report_reply(self.status()?.page(topic).await)),
             MetaRequest::Space { cred, query } => Box::pin(self.space(&cred, query, deadline)).await,
-            MetaRequest::Progress => Ok(MetaReply::Progress(self.checks.progress())),
+            MetaRequest::Progress => Ok(MetaReply::Progress(self.progress())),
             MetaRequest::Check => self.check(deadline).await,
             MetaRequest::Blocks { node, after, limit } => {
                 self.newest_blocks(&[], deadline).await?.blocks(node, after, limit)
@@ -345,6 +345,10 @@ impl Service {
             | MetaRequest::Troubles { .. }
             | MetaRequest::Reclaimed { .. } => self.through_leader(bytes, request, deadline).await,
         }
+    }
+
+    fn progress(&self) -> u64 {
+        self.state.frozen_len() + self.checks.progress()
     }
 
     async fn check(&self, deadline: Instant) -> Result<MetaReply, RpcError> {

@@ -81,6 +81,8 @@ pub(super) struct Core {
     damage: Notify,
     /// The number of dumps and checks that wait for `snapshot_work`.
     pub copies_waiting: AtomicU64,
+    /// The bytes of the records that frozen states have copied from the view.
+    pub frozen_len: AtomicU64,
     /// By how many bytes the records have grown since the last snapshot. What an earlier process added is
     /// estimated.
     pub growth: AtomicI64,
@@ -134,6 +136,7 @@ impl Core {
             failure: Mutex::default(),
             damage: Notify::new(),
             copies_waiting: AtomicU64::new(0),
+            frozen_len: AtomicU64::new(0),
             growth: AtomicI64::new(growth.cast_signed()),
             view_len,
             waits: AtomicU64::new(0),

@@ -301,6 +301,11 @@ impl State {
         self.core().freeze()
     }
 
+    /// A number of bytes that rises while [`State::freeze`] works.
+    pub(super) fn frozen_len(&self) -> u64 {
+        self.core().frozen_len.load(Ordering::Relaxed)
+    }
+
     /// Returns when the view was found damaged. Only a new start repairs it.
     pub(super) async fn until_damaged(&self) -> StoreError {
         self.core().until_damaged().await

@@ -122,8 +122,14 @@ impl Core {
     /// Writes a cut of the view into tables. Also returns the first layer that may have later changes.
     fn write_view(&self, lifetime: Lifetime) -> Result<(Checkpoint, LayerId), StoreError> {
         writer::wait_until_written(self).map_err(|e| self.ended(e))?;
+        let is_frozen = matches!(lifetime, Lifetime::Temporary);
         let mut updater = Updater::new(&self.tables, self.base_sections(), lifetime)?;
-        let (stamp, later) = self.read_changes(&*self.engine()?, 0, &mut |record| updater.change(record))?;
+        let (stamp, later) = self.read_changes(&*self.engine()?, 0, &mut |record| {
+            if is_frozen {
+                self.frozen_len.fetch_add(super::table::weight(record), Ordering::Relaxed);
+            }
+            updater.change(record)
+        })?;
         let checkpoint = Checkpoint::new(stamp, updater.finish()?, &self.tables);
         Ok((checkpoint.map_err(|reason| self.found_damage(reason))?, later))
     }
