@@ -154,6 +154,7 @@ struct World {
     now: Tree,
     limits: BTreeMap<Account, (u64, u64)>,
     nights: Vec<(Snapshot, Tree)>,
+    streams: Vec<Vec<u8>>,
     seen: BTreeSet<&'static str>,
 }
 
@@ -285,6 +286,11 @@ impl World {
         self.limit(Account::User(KEEPER), (bytes, inodes + 1)).await;
         receive(&self.root.with_cred(user(KEEPER)), "/tmp/far", &stream).await.unwrap();
         assert_copy(&tree(&self.fake, "/tmp/far"), &self.now, false);
+        self.streams.push(stream);
+        let mut streams = Vec::from_iter(self.streams.iter().cloned().map(std::io::Cursor::new));
+        let theirs = Box::pin(super::inventory_of_streams(&mut streams)).await.unwrap();
+        let ours = Box::pin(self.root.inventory(&snapshot, &[], || {})).await.unwrap();
+        assert_eq!(ours.differences(theirs).await.unwrap().next().transpose().unwrap(), None);
         self.nights.push((snapshot, self.now.clone()));
     }
 
@@ -313,7 +319,7 @@ impl World {
             self.judged_call().await;
         }
         self.remove_and_restore().boxed().await;
-        self.send().boxed().await;
+        self.send().boxed_local().await;
         self.roll_back().boxed().await;
         assert_eq!(self.fake.violations(), [""; 0]);
     }
@@ -329,9 +335,18 @@ async fn the_ways_back_keep_their_rules_in_random_histories() {
         root.mkdir("/tmp", 0o777).await.unwrap();
         root.set_trash("/", Some(Duration::from_secs(9999))).await.unwrap();
         let (now, dice) = (tree(&fake, "/home"), StdRng::seed_from_u64(seed));
-        let mut world = World { fake, root, dice, now, limits: BTreeMap::new(), nights: Vec::new(), seen };
+        let mut world = World {
+            fake,
+            root,
+            dice,
+            now,
+            limits: BTreeMap::new(),
+            nights: Vec::new(),
+            streams: Vec::new(),
+            seen,
+        };
         for _ in 0..6 {
-            world.day().boxed().await;
+            world.day().boxed_local().await;
         }
         seen = world.seen;
     }
