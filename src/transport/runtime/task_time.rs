@@ -1,12 +1,18 @@
-//! Logs the processor time of each task at its end, with `--log pohmelfs::runtime::task_time=trace`.
+//! Logs the processor time of tasks, with `--log pohmelfs::runtime::task_time=trace`.
 //!
 //! A task uses one core at a time, so the busiest task bounds the speed of a large machine. A profiler sees
-//! only threads.
+//! only threads. Each line has the time since the last line of its task.
 
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use logs::tracing::{Level, enabled};
+
+/// A task is logged whenever it has used this much. More lines would distort the figures.
+const STEP: Duration = Duration::from_millis(2);
+/// The same at the end of a task.
+const REST_MIN: Duration = Duration::from_micros(100);
 
 /// Returns `future`, timed if the log wants that.
 pub(super) fn timed<T: 'static>(
@@ -34,20 +40,15 @@ struct Spent {
 }
 
 impl Spent {
-    fn during<T>(&mut self, work: impl FnOnce() -> T) -> T {
+    fn during<T>(&mut self, poll: impl FnOnce() -> Poll<T>) -> Poll<T> {
         let before = thread_time();
-        let result = work();
+        let result = poll();
         self.time += thread_time().saturating_sub(before);
-        result
-    }
-}
-
-impl Drop for Spent {
-    fn drop(&mut self) {
-        // A line for each short request would cost more than the request.
-        if self.time >= Duration::from_micros(100) {
-            logs::trace!(task = self.name, micros = self.time.as_micros(), "processor time of a task");
+        if self.time >= if result.is_ready() { REST_MIN } else { STEP } {
+            let (id, micros) = (tokio::task::id(), std::mem::take(&mut self.time).as_micros());
+            logs::trace!(task = self.name, %id, micros, "processor time of a task");
         }
+        result
     }
 }
 
