@@ -207,6 +207,14 @@ fn snapshot(file: SnapshotFile) -> Result<Snapshot, StoreError> {
     })
 }
 
+/// A server that has lost its state does not vote. Unless the others are a majority without it, no leader
+/// could replace a damaged file, so the state must keep a second copy.
+pub(super) fn choose_mirrors(machine: &dyn Machine) -> Result<(), StoreError> {
+    let (_, members) = read_position(&machine.position())?;
+    machine.set_mirrored(matches!(members.voter_ids().count(), 1 | 2));
+    Ok(())
+}
+
 /// Builds one snapshot while entries are applied.
 pub(super) struct Builder {
     machine: Arc<dyn Machine>,
@@ -225,6 +233,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
             let has_room = self.room.wait_for(|room| !room.is_some_and(Room::is_short));
             drop(has_room.await.map_err(|_| io::Error::other("this server stops"))?);
             began = runtime::now();
+            choose_mirrors(&*self.machine).map_err(stop)?;
             let machine = self.machine.clone();
             match runtime::blocking("build snapshot", move || machine.build_snapshot()).await {
                 Err(error) if error.is_full => {

@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::super::{Machine, StoreError};
 use super::Consensus;
-use super::types::{log_index, read_position};
+use super::machine::choose_mirrors;
+use super::types::log_index;
 use crate::runtime::{self, Failures};
 use crate::types::LogIndex;
 use crate::wire::message::Trouble;
@@ -28,8 +29,7 @@ fn is_covered(machine: &dyn Machine, purged: LogIndex, reads: bool) -> Result<bo
 }
 
 fn renew(machine: &dyn Machine, purged: LogIndex, reads: bool) -> Result<(), StoreError> {
-    // A server that has lost its state does not vote, so the others must be a majority without it.
-    machine.set_mirrored(matches!(read_position(&machine.position())?.1.voter_ids().count(), 1 | 2));
+    choose_mirrors(machine)?;
     // A state that is behind the log is about to be replaced, and an empty one has nothing to save.
     if machine.position().index < purged.max(LogIndex(1)) {
         return Ok(());

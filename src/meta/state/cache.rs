@@ -19,6 +19,10 @@ use crate::runtime;
 const PASS_LEN: u64 = 4 << 20;
 /// A read that takes longer has waited for the disk; the kernel's page cache answers in a few microseconds.
 const SLOW_READ: Duration = Duration::from_micros(60);
+/// Prefetching doubles the work of a command. That pays if one in so many commands waits for the disk.
+const COMMANDS_FOR_A_WAIT: u64 = 4;
+/// Prefetching hides the waits that justify it, so it goes on for this many runs.
+const RUNS: u64 = 32;
 
 pub(super) struct PageCache {
     pages: Cache<(u64, u64), Page, ByLength>,
@@ -62,5 +66,24 @@ impl Pages for PageCache {
         }
         self.pages.insert((table.name.id, pointer.at), page.clone());
         Ok(page)
+    }
+}
+
+/// Decides by the slow reads for which runs of commands `prefetch` is used.
+#[derive(Default)]
+pub(super) struct Prefetcher {
+    runs_left: AtomicU64,
+}
+
+impl Prefetcher {
+    pub(super) fn is_on(&self) -> bool {
+        self.runs_left.load(Ordering::Relaxed) > 0
+    }
+
+    /// Notes how many reads have waited for the disk during a run of commands.
+    pub(super) fn note(&self, command_count: u64, wait_count: u64) {
+        let pays = wait_count > 1 && wait_count * COMMANDS_FOR_A_WAIT >= command_count;
+        let left = if pays { RUNS } else { self.runs_left.load(Ordering::Relaxed).saturating_sub(1) };
+        self.runs_left.store(left, Ordering::Relaxed);
     }
 }

@@ -23,6 +23,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 use super::super::{Position, Room, SnapshotFile, StoreError};
+use super::cache::Prefetcher;
 use super::copy::{self, Contents, Failure};
 use super::engine::Engine;
 use super::frozen::Frozen;
@@ -30,7 +31,6 @@ use super::lock_watch::LockWatch;
 use super::manifest::{DirLock, Manifest};
 use super::memory::{ApplyView, Memory};
 use super::packing::Packing;
-use super::prefetch::Prefetcher;
 use super::record::{self, KEY_LEN_MAX, Stamp, VALUE_LEN_MAX, show};
 use super::recover::{self, Opened};
 use super::snapshot::{RECORD_HEAD_LEN, SnapshotWriter, verify};

@@ -1,7 +1,7 @@
 //! The whole state at one moment. A reader may take as long as it needs, while the state goes on changing.
 //!
-//! [`super::State::frozen`] makes one for `check`, and [`super::State::freeze`] for a dump. It shares the tables
-//! of the newest checkpoint, and has the later changes in tables without names, which disappear with it.
+//! [`super::State::frozen`] makes one for `check`, and [`super::State::freeze`] for a dump. It shares the
+//! tables of the newest checkpoint, and has the later changes in unlinked tables, which disappear with it.
 //! Holds: the records are those of one stamp; nothing is locked while they are read.
 //!
 //! Memory: a small cache, and for a dump the first key of each block.

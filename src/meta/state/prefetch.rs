@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,29 +18,6 @@ use crate::namespace::{self, Command, Key, Op, Txn, View, ViewError};
 
 /// Enough for a directory, a name in it, and that name's inode.
 const ROUNDS: usize = 3;
-/// Trying a command costs as much as applying it. That pays if one in so many commands waits for the disk.
-const COMMANDS_FOR_A_WAIT: u64 = 4;
-/// Prefetching hides the waits that justify it, so it goes on for this many runs.
-const RUNS: u64 = 32;
-
-/// Decides which runs are prefetched.
-#[derive(Default)]
-pub(super) struct Prefetcher {
-    runs_left: AtomicU64,
-}
-
-impl Prefetcher {
-    pub(super) fn is_on(&self) -> bool {
-        self.runs_left.load(Ordering::Relaxed) > 0
-    }
-
-    /// Notes how many reads have waited for the disk during a run of commands.
-    pub(super) fn note(&self, command_count: u64, wait_count: u64) {
-        let pays = wait_count > 1 && wait_count * COMMANDS_FOR_A_WAIT >= command_count;
-        let left = if pays { RUNS } else { self.runs_left.load(Ordering::Relaxed).saturating_sub(1) };
-        self.runs_left.store(left, Ordering::Relaxed);
-    }
-}
 
 /// Returns the number of pages that were asked for.
 pub(super) fn run(view: &ApplyView<'_>, mut commands: Vec<&Command>) -> usize {

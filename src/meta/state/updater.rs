@@ -20,11 +20,13 @@ use super::tables::{Lifetime, Tables};
 const GARBAGE_SHARE: u64 = 4;
 /// A section with this many tables merges some, whatever the budget says. A lookup asks each one.
 const TABLES_MAX: usize = 8;
+/// The least [`budget`], in full sections. That keeps up with the changes in the log between two checkpoints.
+const BUDGET_SECTIONS: u64 = 32;
 
 /// Bytes of old records that one checkpoint may write again. Evenly spread changes make all sections due at
 /// once, and their old tables stay until the checkpoint is durable: the disk would need the state twice.
 pub(super) fn budget(tables: &Tables, sections: &Sections) -> u64 {
-    (32 * tables.section_len_max()).max(sections.weight() / 16)
+    (BUDGET_SECTIONS * tables.section_len_max()).max(sections.weight() / 16)
 }
 
 /// True if `section` should be written anew, once it has got a table of weight `added`.
