@@ -149,6 +149,18 @@ impl Ours {
         assert!(status.success(), "{} ended with {status}", node.name);
     }
 
+    /// Restarts the metadata servers with this value of a limit, or with the configured one.
+    pub fn restart_with(&mut self, limit: &str, value: Option<u64>) {
+        let name = std::ffi::OsString::from(format!("POHMELFS_LIMITS__{limit}"));
+        for index in self.cluster.meta_indexes() {
+            self.stop(index);
+            let variables = &mut self.cluster.nodes[index].place.variables;
+            variables.retain(|(known, _)| *known != name);
+            variables.extend(value.map(|value| (name.clone(), value.to_string().into())));
+        }
+        self.start_missing();
+    }
+
     /// Waits until the metadata servers have written their changes to sled, and so leave the processors free.
     pub fn settle(&mut self) {
         for node in &mut self.cluster.nodes {

@@ -1,12 +1,14 @@
 //! The suites. Each starts what it needs, and returns its tables.
 
 mod backup;
+mod clients;
 mod compaction;
 mod data;
 mod everyday;
 mod files;
 mod meta;
 mod mounts;
+mod namespace;
 mod pauses;
 mod quotas;
 mod s3;
@@ -42,6 +44,8 @@ pub const ALL: &[Suite] = &[
         size::measure,
         &["lookups", "start", "wipe", "creates", "snapshot", "steady", "blocks"],
     ),
+    Suite::new("namespace", namespace::measure, &["growth", "stalls", "directory"]).with_root(),
+    Suite::new("clients", clients::measure, &["costs", "failover"]),
     Suite::new("quotas", quotas::measure, &["writers", "limits"]).with_root(),
     Suite::new("snapshots", snapshots::measure, &["writers", "large", "coded"]).with_root(),
     Suite::new("compaction", compaction::measure, &[]),

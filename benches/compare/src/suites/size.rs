@@ -175,20 +175,8 @@ impl Filled {
         table.add("a wiped server votes again, s", &self.column, seconds(|| self.ours.start_missing()));
     }
 
-    /// Restarts all servers, with a snapshot after every `entries`, or as configured.
-    fn snapshot_every(&mut self, entries: Option<u64>) {
-        const NAME: &str = "POHMELFS_LIMITS__SNAPSHOT_ENTRIES";
-        for index in self.ours.cluster.meta_indexes() {
-            self.ours.stop(index);
-            let variables = &mut self.ours.cluster.nodes[index].place.variables;
-            variables.retain(|(name, _)| name != NAME);
-            variables.extend(entries.map(|entries| (NAME.into(), entries.to_string().into())));
-        }
-        self.ours.start_missing();
-    }
-
     fn snapshots(&mut self, entries: u64, time: Duration, table: &mut Table) {
-        self.snapshot_every(Some(entries));
+        self.ours.restart_with("SNAPSHOT_ENTRIES", Some(entries));
         let mut began = 0.0;
         let calls = self.load(|client| {
             began = UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
@@ -215,7 +203,7 @@ impl Filled {
         add("creates while any server builds one, 1/s", during);
         add("creates otherwise, 1/s", between);
         add("ratio of these two", during / between);
-        self.snapshot_every(None);
+        self.ours.restart_with("SNAPSHOT_ENTRIES", None);
     }
 
     fn steady(mut self, inodes: u64, time: Duration, table: &mut Table) {
