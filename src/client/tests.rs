@@ -250,13 +250,13 @@ async fn an_update_waits_at_a_live_server_and_silent_ones_are_found() {
     let lags: Duration = client.core.connection.servers.list().iter().map(|server| server.lag()).sum();
     fake.meta[at].set(Fault::Waits(700 + u64::try_from(lags.as_millis()).unwrap()));
     silent.set(Fault::Silent);
-    let (before, began) = (fake.world.update_count.load(Ordering::Relaxed), runtime::now());
+    let (before, began) = (fake.world.repeat_count.load(Ordering::Relaxed), runtime::now());
     client.mkdir_at(crate::types::ROOT_INODE, name("d"), 0o755).await.unwrap();
     if began.elapsed() >= Duration::from_millis(900) {
         // The machine stalled, so the answer came together with the timeout. Such a run proves nothing.
         return;
     }
-    assert_eq!(fake.world.update_count.load(Ordering::Relaxed), before + 1, "it was sent once");
+    assert_eq!(fake.world.repeat_count.load(Ordering::Relaxed), before, "it was sent once");
     assert!(!asked.is_suspect(), "a server that lets the caller wait is not suspected");
     let servers = client.core.connection.servers.list();
     assert!(

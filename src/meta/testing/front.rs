@@ -65,7 +65,11 @@ impl Front {
         request: Request,
         asked: &MetaRequest,
     ) -> Result<Reply, RpcError> {
-        self.world.update_count.fetch_add(update_of(asked).is_some().into(), Ordering::Relaxed);
+        if let MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. }) = asked {
+            let is_new = self.world.updates.lock().insert((update.session, update.request));
+            let count = if is_new { &self.world.update_count } else { &self.world.repeat_count };
+            count.fetch_add(1, Ordering::Relaxed);
+        }
         if let MetaRequest::KeepAlive(keep) | MetaRequest::Renew(Renewal { keep_alive: keep, .. }) = asked {
             self.world.told.lock().extend(&keep.handles);
         }

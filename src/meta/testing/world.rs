@@ -2,7 +2,7 @@
 //!
 //! Holds: the servers have a runtime of their own, so a test may block while they commit its command.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, mpsc};
@@ -15,7 +15,7 @@ use super::fault::Dice;
 use crate::namespace::{MemoryView, Op};
 use crate::runtime;
 use crate::service::Service;
-use crate::types::{InodeId, LogIndex, NodeId, UpdateResult};
+use crate::types::{InodeId, LogIndex, NodeId, RequestId, SessionId, UpdateResult};
 use crate::wire::Applied;
 
 /// Longest wait for something that the servers do by themselves. Only a broken cluster needs that long.
@@ -42,14 +42,17 @@ pub struct World {
     pub told: Mutex<Vec<(InodeId, bool)>>,
     /// If set, draws the fault of each update.
     pub dice: Mutex<Option<Dice>>,
-    /// Updates that have reached a server, including repeated ones.
+    pub(super) updates: Mutex<BTreeSet<(SessionId, RequestId)>>,
+    /// Different updates that have reached a server.
     pub update_count: AtomicU64,
+    /// Further copies of them. A client sends these whenever the machine is slow.
+    pub repeat_count: AtomicU64,
 }
 
 impl World {
     pub(super) fn new(runtime: Handle) -> Arc<Self> {
-        let (services, told, dice, update_count) = Default::default();
-        Arc::new(Self { runtime, services, told, dice, update_count })
+        let (services, told, dice, updates, update_count, repeat_count) = Default::default();
+        Arc::new(Self { runtime, services, told, dice, updates, update_count, repeat_count })
     }
 
     /// Runs `work` in the servers' runtime.
