@@ -46,10 +46,11 @@ fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {
         assert_eq!(folder.read(&file), written);
     }
     let steps = Vec::from_iter(said.lines().filter_map(|line| line.strip_prefix("  pohmelfs ")));
-    let second = folder.start(steps[0]);
+    // With rare heartbeats, the data server learns of the new voter only after the retirement is ordered.
+    let second = folder.start(&format!("{} --set data.timers.heartbeat_ms=1000", steps[0]));
     folder.wait_until(|| is_ready(new + 50));
     for step in &steps[1..] {
-        folder.done(&admin(step));
+        folder.done(&admin(&format!("{step} --timeout 120")));
     }
     first.stop(Signal::TERM);
     assert!(folder.done(&retire).starts_with("already so"));

@@ -31,6 +31,8 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_millis(500);
 const CALL_MAX: Duration = Duration::from_secs(5);
 /// A change is given up when nothing was committed for this long. A majority has answered just before.
 const COMMIT_MAX: Duration = Duration::from_secs(10);
+/// Time in which data servers and clients learn of a new voter, by their heartbeats and keep-alives.
+const ANNOUNCEMENT: Duration = Duration::from_secs(5);
 
 /// Changes the set of metadata servers, and remembers their names and addresses.
 pub(crate) struct Membership {
@@ -49,6 +51,8 @@ pub(crate) struct Membership {
     now: Mutex<Option<MembersRequest>>,
     /// The name and the addresses that each member has reported to this server.
     introduced: Mutex<BTreeMap<NodeId, MetaNode>>,
+    /// When this server made each of these a voter.
+    promoted: Mutex<BTreeMap<NodeId, runtime::Instant>>,
     /// The number of remaining ticks in which the leader of a new cluster tries to raise the format level.
     pub(super) raises: AtomicU32,
 }
@@ -77,6 +81,7 @@ impl Membership {
             turn: tokio::sync::Mutex::default(),
             now: Mutex::default(),
             introduced: Mutex::default(),
+            promoted: Mutex::default(),
             raises: AtomicU32::new(0),
         }
     }
@@ -115,6 +120,12 @@ impl Membership {
         if self.consensus.members().is_changing && !matches!(request, MembersRequest::TransferLeader { .. }) {
             // Another leader began a change, or a change by this leader was interrupted.
             self.commit(Change::Finish).await?;
+        }
+        if let MembersRequest::Remove { node }
+        | MembersRequest::Replace { old: node, .. }
+        | MembersRequest::TransferLeader { from: node, .. } = request
+        {
+            self.wait_until_another_is_known(*node).await;
         }
         let view = self.view().await;
         let (step, change) = match request {
@@ -158,12 +169,31 @@ impl Membership {
         match self.commit(change.clone()).await {
             Ok(()) => {
                 logs::info!(?change, "members changed");
+                if let Change::Promote(node) | Change::Replace { new: node, .. } = change {
+                    self.promoted.lock().insert(node, runtime::now());
+                }
                 Ok(Ok(MembersOutcome::Done))
             }
             Err(ConsensusError::Changing) => {
                 Ok(Err(Refusal::Changing { what: "it is being committed".into() }))
             }
             Err(e) => Err(e.into()),
+        }
+    }
+
+    /// Waits while all voters but `going` are new. A program that knows only removed servers can never find
+    /// the others. A transfer waits too, because the next leader does not know who is new.
+    async fn wait_until_another_is_known(&self, going: NodeId) {
+        let left = |node| {
+            self.promoted
+                .lock()
+                .get(&node)
+                .map_or(Duration::ZERO, |at| ANNOUNCEMENT.saturating_sub(at.elapsed()))
+        };
+        let voters = self.consensus.members().voters.clone();
+        let wait = voters.into_iter().filter(|node| *node != going).map(left).min();
+        if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
+            runtime::sleep(wait).await;
         }
     }
 
