@@ -448,7 +448,6 @@ fn golden_keys() {
         ("extent", keys::extent(InodeId(4), 4096).to_vec()),
         ("block", keys::block(id).to_vec()),
         ("lock of a long edit", edits::lock_key(InodeId(4)).to_vec()),
-        ("task of a long edit", edits::task_key(InodeId(4), 2)),
         ("held inodes", super::held::key(SessionId(6), super::held::Right::Claim, InodeId(300)).to_vec()),
         ("orphan", keys::orphan(InodeId(5)).to_vec()),
         ("session", keys::session(SessionId(6)).to_vec()),
@@ -493,6 +492,10 @@ fn golden_keys() {
         ("time of a retained block", keys::retained_at(id)),
         ("kind of the rate limit", keys::RATE_IS_AUTO.to_vec()),
         ("backups", keys::BACKUPS.to_vec()),
+        (
+            "task of a long edit",
+            edits::task_key(InodeId(4), &edits::Task { after: 1, last: 2, work: edits::Work::Delete }),
+        ),
         ("maintenance", machines::key(machines::MAINTENANCE, NodeId(10))),
         ("reserved id", machines::key(machines::RESERVATION, NodeId(10))),
         ("lapsed session", keys::clients::key(keys::clients::LAPSED, 6).to_vec()),

@@ -20,6 +20,8 @@ use super::dump::{DumpReply, DumpRequest, RestoreProgress, RestoreRefusal};
 use super::members::{MembersOutcome, MembersRequest, Refusal};
 pub use super::peers::{DiskRoom, Introduction, Process, Pulse};
 use super::recovery::{Duties, Home, Order, Ordered, Report};
+#[doc(inline)]
+pub use super::renewal::KeepAlive;
 use super::rights::{RightsRequest, Trust};
 pub use super::topic::Topic;
 
@@ -416,17 +418,6 @@ pub const BLOCKS_MAX: usize = 4096;
 
 /// Longest request to a metadata server, in bytes. A longer one makes the server close the connection.
 pub const META_REQUEST_LEN_MAX: u32 = 1 << 20;
-
-/// Keeps a session alive. If the answer asks whether the session has certain orphans open, the client replies
-/// at once with a new keep-alive.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeepAlive {
-    /// The session to keep.
-    pub session: SessionId,
-    /// The orphans that the previous answer asked about. The `bool` is true if this session has a handle on
-    /// the orphan.
-    pub handles: Vec<(InodeId, bool)>,
-}
 
 /// Answers of a metadata server. New variants go to the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,10 +1,19 @@
-//! The keep-alive of format level 6, with which the leader asks about whole ranges of orphans at once
-//! (decision 0073).
+//! Keep-alives. With that of format level 6, the leader asks about whole ranges of orphans (decision 0073).
 
 use serde::{Deserialize, Serialize};
 
-use super::message::KeepAlive;
-use crate::types::{Epoch, InodeId};
+use crate::types::{Epoch, InodeId, SessionId};
+
+/// Keeps a session alive. If the answer asks whether the session has certain orphans open, the client replies
+/// at once with a new keep-alive.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeepAlive {
+    /// The session to keep.
+    pub session: SessionId,
+    /// The orphans that the previous answer asked about. The `bool` is true if this session has a handle on
+    /// the orphan.
+    pub handles: Vec<(InodeId, bool)>,
+}
 
 /// A question about many orphans, or its answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -29,7 +29,7 @@ pub(super) const FREED_MAX: usize = 256;
 const FEW_SESSIONS: usize = 16;
 /// Most orphans that wait for the sessions' answers: about 60 MiB. Others stay unread meanwhile. An orphan
 /// waits for two keep-alives, so this is enough for tens of thousands a second.
-const WAITING_MAX: usize = if cfg!(test) { 4096 } else { 262_144 };
+const WAITING_MAX: usize = 262_144;
 
 /// Some orphans of `page` that lost their last dentry before session `kept_below` began. They come from a
 /// restored dump, so no session holds them.
@@ -78,6 +78,7 @@ struct Asked {
 
 #[derive(Default)]
 pub(super) struct OrphanTable {
+    waiting_max: usize,
     /// See [`Survey::leader`].
     leader: u64,
     waiting: BTreeMap<InodeId, Waiting>,
@@ -95,7 +96,7 @@ pub(super) struct OrphanTable {
 
 impl OrphanTable {
     pub(super) fn new(leader: u64) -> Self {
-        Self { leader, ..Self::default() }
+        Self { leader, waiting_max: WAITING_MAX, ..Self::default() }
     }
 
     /// Where the next page of orphans begins.
@@ -142,7 +143,7 @@ impl OrphanTable {
         }
         let page = page.iter().filter(|orphan| orphan.sessions_below >= kept_below);
         let (begun, whole): (Vec<&OrphanInfo>, Vec<_>) = page.partition(|orphan| orphan.freeing);
-        let has_room = self.waiting.len() < WAITING_MAX + self.holders.len() + kept_count;
+        let has_room = self.waiting.len() < self.waiting_max + self.holders.len() + kept_count;
         let has_new = self.enter(&whole, has_room, alive, now);
         // Without room, only the pages of known orphans can bring progress.
         self.cursor = match end {
@@ -394,7 +395,10 @@ mod tests {
     #[test]
     fn idle_sessions_add_little_to_the_questions_and_the_table_stays_bounded() {
         let cost = |session_count: u64| {
-            let (mut table, alive) = (OrphanTable::default(), (1..=session_count).map(SessionId).collect());
+            let (mut table, alive) = (
+                OrphanTable { waiting_max: 4096, ..OrphanTable::new(7) },
+                (1..=session_count).map(SessionId).collect(),
+            );
             let mut left = BTreeSet::from_iter((100..10_100).map(InodeId));
             let (held, mut count) = (InodeId(5000), 0);
             for tick in 1..100 {
@@ -406,7 +410,7 @@ mod tests {
                 {
                     left.remove(&inode);
                 }
-                assert!(table.waiting.len() <= WAITING_MAX + 1025);
+                assert!(table.waiting.len() <= 4096 + 1025);
                 for session in alive.iter().filter(|_| tick % 16 == 0) {
                     count += table.surveyed(*session, (session.0 == 3).then_some(held));
                 }
@@ -414,7 +418,8 @@ mod tests {
             assert_eq!(left, [held].into());
             count
         };
-        assert!(cost(500) < 2 * cost(5));
+        let each = (cost(500) - cost(5)) / 495;
+        assert!(each < 20, "an idle session was asked {each} questions about 10,000 orphans");
     }
 
     #[test]
@@ -435,7 +440,7 @@ mod tests {
 
     #[test]
     fn an_orphan_is_freed_once_no_session_holds_it() {
-        let mut table = OrphanTable::default();
+        let mut table = OrphanTable::new(7);
         let alive = BTreeSet::from([SessionId(1), SessionId(2), SessionId(9)]);
         let page = [orphan(70, 5)];
         assert!(observe(&mut table, &page, &alive, NOBODY).is_empty());
@@ -461,7 +466,7 @@ mod tests {
         let unnamed = [OrphanInfo { holder: Some(SessionId(1)), ..orphan(70, 5) }];
         let no = [(InodeId(70), false)];
         for seen_while_linked in [true, false] {
-            let mut table = OrphanTable::default();
+            let mut table = OrphanTable::new(7);
             assert!(observe(&mut table, &unnamed, &alive, NOBODY).is_empty());
             assert!(table.questions(SessionId(2), &[]).is_empty(), "only session 1 may hold it");
             if seen_while_linked {
@@ -481,7 +486,7 @@ mod tests {
 
     #[test]
     fn a_session_that_ended_holds_nothing() {
-        let mut table = OrphanTable::default();
+        let mut table = OrphanTable::new(7);
         let page = [orphan(70, 5)];
         assert!(observe(&mut table, &page, &[SessionId(1), SessionId(2)].into(), NOBODY).is_empty());
         table.session_ended(SessionId(1));
@@ -492,7 +497,7 @@ mod tests {
     /// such a file.
     #[test]
     fn orphans_older_than_a_restore_are_kept_for_its_grace() {
-        let mut table = OrphanTable::default();
+        let mut table = OrphanTable::new(7);
         let floor = SessionId(1 << 40);
         let begun = OrphanInfo { freeing: true, ..orphan(72, 5) };
         let page = [orphan(70, 5), orphan(71, floor.0), begun];

@@ -292,20 +292,13 @@ impl Service {
             MetaRequest::ReclaimList { node, after, limit } => {
                 self.newest_blocks(&[], deadline).await?.reclaim_list(node, after, limit).await
             }
-            MetaRequest::Replaced { node, address } => {
-                self.peer_health.replaced(node, address, runtime::now());
-                Ok(MetaReply::Done)
-            }
+            MetaRequest::Replaced { node, address } => Ok(self.replaced(node, address)),
             MetaRequest::FilesFree => Ok(self.files_free()),
             MetaRequest::Rights(ask) if !ask.changes() => {
                 Box::pin(self.trustee.tell(caller, &ask, deadline)).await
             }
             MetaRequest::Dump(request) => Box::pin(self.dump(request, deadline)).await,
             MetaRequest::Backup(request) => Box::pin(self.backup(request, deadline)).await,
-            MetaRequest::Background(SetRateAuto | SetPacking(_)) => {
-                self.through_leader(bytes, request, deadline).await
-            }
-            MetaRequest::Background(request) => Box::pin(self.background(request, deadline)).await,
             MetaRequest::Level => self.tell_level(),
             MetaRequest::History(Look(node)) => self.mark(node, deadline).await,
             MetaRequest::History(Published { node, after }) => self.published(node, after, deadline).await,
@@ -343,7 +336,9 @@ impl Service {
             | MetaRequest::Abandon(_)
             | MetaRequest::MakeRoom
             | MetaRequest::Troubles { .. }
+            | MetaRequest::Background(SetRateAuto | SetPacking(_))
             | MetaRequest::Reclaimed { .. } => self.through_leader(bytes, request, deadline).await,
+            MetaRequest::Background(request) => Box::pin(self.background(request, deadline)).await,
         }
     }
 
@@ -367,6 +362,11 @@ impl Service {
     async fn policy(&self, inode: InodeId, deadline: Instant) -> Result<StoragePolicyOf, RpcError> {
         self.linearize(deadline).await?;
         self.read(|view, _| namespace::tiered_policy_of(view, inode))
+    }
+
+    fn replaced(&self, node: NodeId, address: crate::types::NodeAddress) -> MetaReply {
+        self.peer_health.replaced(node, address, runtime::now());
+        MetaReply::Done
     }
 
     fn files_free(&self) -> MetaReply {

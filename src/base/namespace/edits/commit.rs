@@ -5,23 +5,33 @@
 use std::ops::Range;
 
 use super::super::extents::{self, Edit, Used};
-use super::super::ops::level;
+use super::super::store::level_record;
+use super::super::store::records::read;
 use super::super::txn::{Overlay, Step};
 use super::super::{MemoryView, Txn, ViewError};
 use super::change::Change;
 use super::count;
+use super::overtake::overtake;
 use super::records::{Lock, Task, Work, lock_key, task_key};
+use super::view::Edited;
 use crate::types::{Extent, FsError, InodeId, Level};
 
 /// Changes the extents of a file. Returns by how much its used bytes change. Call this before any other
 /// write, because it may defer the update with [`FsError::TooManyInFlight`].
-pub(in crate::namespace) fn change(txn: &mut Txn<'_>, file: InodeId, change: Change) -> Step<Used> {
+pub(in crate::namespace) fn apply(txn: &mut Txn<'_>, file: InodeId, change: Change) -> Step<Used> {
     // A step of a batch cannot wait. So a holder does not log a long change, but sends it by itself.
     let is_holder = !txn.records.counts_blocks;
-    let is_long = (txn.deferrable.is_some() || is_holder)
-        && level::is_reached(txn, Level::LONG_EDITS)?
-        && count::is_long(txn, file, &change)?;
-    if !is_long {
+    if !(txn.deferrable.is_some() || is_holder) || level_record::level(&txn.records)?.0 < Level::LONG_EDITS {
+        return Ok(change.at_once(&txn.records, file)?);
+    }
+    let used = txn.any_inode(file)?.map_or(0, |inode| inode.used);
+    if !is_holder && let Some(Lock::Rewriting { surplus }) = read(&txn.records, &lock_key(file))? {
+        if count::is_long(&Edited(&txn.records), (file, used), &change)? {
+            return Err(FsError::TooManyInFlight.into());
+        }
+        return Ok(overtake(&txn.records, file, surplus, change)?);
+    }
+    if !count::is_long(&txn.records, (file, used), &change)? {
         return Ok(change.at_once(&txn.records, file)?);
     }
     let request = txn.deferrable.ok_or(FsError::TooManyInFlight)?;
@@ -37,8 +47,8 @@ pub(in crate::namespace) fn change(txn: &mut Txn<'_>, file: InodeId, change: Cha
     };
     let mut commit = Commit { edit: Edit::new(&txn.records, file), tasks: Vec::new(), added: copied };
     commit.plan(&txn.records, change, &replaced)?;
-    for (index, task) in (0..).zip(&commit.tasks) {
-        txn.records.put(&task_key(file, index), task)?;
+    for task in &commit.tasks {
+        txn.records.put(&task_key(file, task), task)?;
     }
     let used = Used(i128::from(commit.added) - i128::from(removed));
     let surplus = commit.edit.write_counts()?.0 - used.0;

@@ -40,15 +40,19 @@ fn sum(
     Ok((covered, rest))
 }
 
-/// True if a change touches too many extents for one command.
-pub(super) fn is_long(txn: &mut Txn<'_>, file: InodeId, change: &Change) -> Result<bool, ViewError> {
+/// True if a change of a file with `used` bytes touches too many extents for one command.
+pub(super) fn is_long(
+    view: &dyn View,
+    (file, used): (InodeId, u64),
+    change: &Change,
+) -> Result<bool, ViewError> {
     let ((source, carried), mut budget) = (change.carried(file), at_once_max());
     // An extent has at least one byte, so the first write to a file needs no scan.
-    if source == file && txn.any_inode(file)?.is_some_and(|inode| inode.used <= budget as u64) {
+    if source == file && used <= budget as u64 {
         return Ok(false);
     }
-    Ok(sum(&txn.records, file, change.replaced(), &mut budget)?.1.is_some()
-        || sum(&txn.records, source, [carried], &mut budget)?.1.is_some())
+    Ok(sum(view, file, change.replaced(), &mut budget)?.1.is_some()
+        || sum(view, source, [carried], &mut budget)?.1.is_some())
 }
 
 /// The bytes that extents cover in `ranges`, which are in order and apart. If they are too many, locks the

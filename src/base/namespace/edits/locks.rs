@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::super::store::records::read;
 use super::super::txn::Step;
 use super::super::{Touched, Txn, View, ViewError, backrefs};
-use super::records::{Lock, lock_key};
+use super::records::{Lock, final_task, lock_key};
 use super::steps::{Phase, in_progress};
 use crate::types::{FsError, InodeId, RequestId, SessionId, Update};
 
@@ -16,22 +16,24 @@ pub(in crate::namespace) fn is_locked(view: &dyn View, file: InodeId) -> Result<
     Ok(view.get(&lock_key(file))?.is_some())
 }
 
-/// Defers an update that writes, claims or copies a locked file. Names and attributes may change.
+/// Defers an update that writes, claims or copies a locked file. Names and attributes may change, and
+/// writes may overtake tasks that only delete.
 pub(in crate::namespace) fn admit(
     view: &dyn View,
     request: (SessionId, RequestId),
     update: &Update,
 ) -> Step<()> {
-    let admit_to = |file| match read(view, &lock_key(file))? {
+    let admit_to = |file, may_overtake: bool| match read(view, &lock_key(file))? {
         Some(Lock::Counting(count)) if count.request == request => Ok(()),
+        Some(Lock::Rewriting { .. }) if may_overtake && final_task(view, file)?.is_none() => Ok(()),
         Some(_) => Err(FsError::TooManyInFlight.into()),
         None => Step::Ok(()),
     };
     if matches!(update, Update::Resend(_)) {
-        Touched::by(update).inodes.into_iter().try_for_each(admit_to)
+        Touched::by(update).inodes.into_iter().try_for_each(|file| admit_to(file, false))
     } else if update.writes() {
-        let source = update.describe().reach.read.map(|(file, _)| file);
-        update.subject().into_iter().chain(source).try_for_each(admit_to)
+        update.describe().reach.read.map_or(Ok(()), |(source, _)| admit_to(source, false))?;
+        update.subject().map_or(Ok(()), |file| admit_to(file, !matches!(update, Update::Clone(_))))
     } else {
         Ok(())
     }

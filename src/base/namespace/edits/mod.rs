@@ -6,17 +6,18 @@
 //!      readers see the old contents           readers see the new contents
 //! ```
 //!
-//! Operations hand each change of contents to `change`. Nearly all are small, and are done at once.
+//! Operations hand each change of contents to `apply`. Nearly all are small, and are done at once.
 //! Holds: from the commit on, attributes, sums and all that [`Edited`] shows are final, and the references of
-//! blocks are exact after each command. From the first count to the last step the file is *locked*: no other
-//! command changes or copies its extents, and no delegation takes it.
+//! blocks are exact after each command. From the first count to the last step the file is *locked*: no
+//! delegation takes it, and no other command changes or copies its extents, except through `overtake`.
 //!
-//! Reading order: `records`, `change`, `count`, `commit`, `steps`, `view`, `locks`, `verify`.
+//! Reading order: `records`, `change`, `count`, `commit`, `steps`, `view`, `overtake`, `locks`, `verify`.
 
 mod change;
 mod commit;
 mod count;
 mod locks;
+mod overtake;
 pub(super) mod records;
 mod steps;
 #[cfg(test)]
@@ -25,7 +26,7 @@ mod verify;
 mod view;
 
 pub(super) use change::Change;
-pub(super) use commit::change;
+pub(super) use commit::apply;
 pub(super) use locks::{admit, admit_snapshot, is_locked};
 #[cfg(any(test, feature = "testing"))]
 pub use records::lower_bounds;

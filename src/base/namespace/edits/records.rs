@@ -1,16 +1,17 @@
 //! The records and the bounds of long edits.
 //!
 //! ```text
-//! 4a 00 inode:8           lock of a file
-//! 4a 01 inode:8 index:8   task that is left for the file, in the order of execution
+//! 4a 00 inode:8             lock of a file
+//! 4a 01 inode:8 00 last:8   task that deletes; no two of them overlap
+//! 4a 01 inode:8 01 0:8      the only other task, which follows them
 //! ```
 
 use serde::{Deserialize, Serialize};
 
-use super::super::ViewError;
 use super::super::store::keys::{self, Range};
-use super::super::store::records::{Record, records};
-use super::super::store::view::corrupt;
+use super::super::store::records::{Record, read, records};
+use super::super::store::view::{corrupt, page};
+use super::super::{View, ViewError};
 use crate::types::{InodeId, RequestId, SessionId};
 
 /// The extents that one step rewrites: a few milliseconds.
@@ -115,8 +116,33 @@ pub(super) fn all_locks() -> Range {
     Range::prefix(&[keys::EDITS, LOCK])
 }
 
-pub(in crate::namespace) fn task_key(file: InodeId, index: u64) -> Vec<u8> {
-    [&key(TASK, file)[..], &index.to_be_bytes()].concat()
+fn place(file: InodeId, is_final: bool, last: u64) -> Vec<u8> {
+    [&key(TASK, file)[..], &keys::one(is_final.into(), last)].concat()
+}
+
+pub(in crate::namespace) fn task_key(file: InodeId, task: &Task) -> Vec<u8> {
+    if task.work == Work::Delete { place(file, false, task.last) } else { place(file, true, 0) }
+}
+
+/// The task of a file that does not delete.
+pub(super) fn final_task(view: &dyn View, file: InodeId) -> Result<Option<Task>, ViewError> {
+    read(view, &place(file, true, 0))
+}
+
+/// The first `limit` tasks that delete keys above `after`.
+pub(super) fn deletions(
+    view: &dyn View,
+    file: InodeId,
+    after: u64,
+    limit: usize,
+) -> Result<Vec<Task>, ViewError> {
+    let range = tasks(file).behind(&place(file, false, after)).until(&place(file, true, 0));
+    page(view, &range, limit)?.iter().map(|(_, task)| Task::decode(task)).collect()
+}
+
+/// The task that will delete the extent that ends at `end`.
+pub(super) fn deletion_of(view: &dyn View, file: InodeId, end: u64) -> Result<Option<Task>, ViewError> {
+    Ok(deletions(view, file, end.saturating_sub(1), 1)?.pop().filter(|task| task.after < end))
 }
 
 pub(super) fn tasks(file: InodeId) -> Range {
@@ -133,7 +159,7 @@ pub(super) fn ending_in(file: InodeId, after: u64, last: u64) -> Range {
 pub(in crate::namespace) fn validate(key: &[u8], value: &[u8]) -> Result<(), ViewError> {
     match (key.get(1), key.len()) {
         (Some(&LOCK), 10) => Lock::decode(value).map(drop),
-        (Some(&TASK), 18) => Task::decode(value).map(drop),
+        (Some(&TASK), 19) => Task::decode(value).map(drop),
         _ => Err(corrupt(format!("key {key:02x?} is none of a long edit"))),
     }
 }

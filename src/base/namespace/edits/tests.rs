@@ -161,6 +161,41 @@ fn a_long_edit_is_atomic_and_no_command_of_it_grows_with_the_file() {
     assert!(step_count > 1000 && refusal_count > 0, "{step_count} steps, {refusal_count} refusals");
 }
 
+#[test]
+fn small_changes_overtake_the_tasks_of_a_hole() {
+    for story in 0..20 {
+        let ((mut bench, [a, _]), (mut twin, _)) = (two_files(), two_files());
+        let (old, mut overtaken) = (contents(&bench.view, a), 0);
+        let hole = range(a, 5, 100, [FallocateMode::Punch, FallocateMode::Zero][usize::from(story % 2 == 0)]);
+        let small = (0..12).map(|turn| {
+            let (offset, len) = ((story * 7 + turn * 37) % 115, 1 + (story + turn) % 3);
+            match turn % 4 {
+                0 => range(a, offset, len, FallocateMode::Punch),
+                1 => range(a, offset, len, FallocateMode::Zero),
+                // The same record as one that a task is about to delete.
+                2 => publish(a, vec![piece(offset / 4 * 4, 3, 100 * a.0 + offset / 12)]),
+                _ => publish(a, vec![piece(offset, 1, 2000 + turn), piece(offset, len, 1000 + turn)]),
+            }
+        });
+        for update in [snapshot(ROOT_INODE), hole].into_iter().chain(small) {
+            lower_bounds(usize::MAX);
+            let expected = send(&mut twin, &update).map(drop);
+            lower_bounds(1);
+            overtaken += in_progress(&bench.view).unwrap().len();
+            assert_eq!(send(&mut bench, &update).map(drop), expected, "{update:?}");
+            bench.command(Op::ContinueEdit(a)).unwrap();
+            assert_eq!(contents(&bench.view, a), contents(&twin.view, a), "{update:?}");
+        }
+        assert_eq!((overtaken, check(&bench.view).unwrap()), (12, Vec::new()));
+        while !in_progress(&bench.view).unwrap().is_empty() {
+            bench.command(Op::ContinueEdit(a)).unwrap();
+        }
+        assert_eq!((contents(&bench.view, a), contents_then(&bench, a)), (contents(&twin.view, a), old));
+        assert_eq!(keys_in(&bench, keys::RECLAIM), keys_in(&twin, keys::RECLAIM));
+        assert_eq!(check(&bench.view).unwrap(), [""; 0]);
+    }
+}
+
 fn keys_in(bench: &Bench, table: u8) -> std::collections::BTreeSet<Vec<u8>> {
     bench.view.records.range(vec![table]..vec![table + 1]).map(|(key, _)| key.clone()).collect()
 }

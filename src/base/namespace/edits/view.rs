@@ -9,12 +9,16 @@ use bytes::Bytes;
 
 use super::super::store::keys;
 use super::super::store::records::{Record, StoredExtent};
-use super::super::store::view::{page, scan};
+use super::super::store::view::scan;
 use super::super::{View, ViewError, extents};
-use super::records::{Task, Work, ending_in, lock_key, tasks};
+use super::records::{Task, Work, deletion_of, deletions, ending_in, final_task, lock_key};
 use crate::types::InodeId;
 
-/// A view whose scans of a file's extents show the outcome of its long edit.
+/// The tasks that a scan reads at a time. More than one, so that a final task comes with its deletion.
+const TASKS_MAX: usize = 4;
+
+/// A view whose scans of a file's extents show the outcome of its long edit. A `get` does so only if all
+/// tasks delete.
 pub struct Edited<'v>(pub &'v dyn View);
 
 /// The stored extents of `file` in the bytes `after..last`, which belong `shift` bytes further up.
@@ -29,12 +33,15 @@ fn shifted(offset: u64, by: i128) -> u64 {
     u64::try_from((i128::from(offset) + by).max(0)).unwrap_or(u64::MAX)
 }
 
-/// Where the extents of a file are, in their final order.
-fn segments(view: &dyn View, file: InodeId) -> Result<Vec<Segment>, ViewError> {
-    let stored = page(view, &tasks(file), usize::MAX)?;
-    let mut all = stored.iter().map(|(_, task)| Task::decode(task)).collect::<Result<Vec<_>, _>>()?;
+/// Where the next extents that end above `done` are, in their final order. Also returns the `done` for more.
+fn segments(view: &dyn View, file: InodeId, done: u64) -> Result<(Vec<Segment>, Option<u64>), ViewError> {
+    let final_task = final_task(view, file)?;
+    // Extents that are yet to move may lie anywhere.
+    let mut done = if final_task.is_some() { 0 } else { done };
+    let mut all = deletions(view, file, done, TASKS_MAX)?;
+    let (mut segments, has_more) = (Vec::new(), all.len() == TASKS_MAX && final_task.is_none());
+    all.extend(final_task);
     all.sort_by_key(|task| task.after);
-    let (mut segments, mut done) = (Vec::new(), 0);
     for Task { after, last, work } in all {
         let (from, shift, end) = match work {
             Work::Fill => continue,
@@ -47,13 +54,18 @@ fn segments(view: &dyn View, file: InodeId) -> Result<Vec<Segment>, ViewError> {
         segments.extend(from.map(|file| Segment { file, after, last, shift }));
         done = done.max(end);
     }
-    segments.push(Segment { file, after: done, last: u64::MAX, shift: 0 });
-    Ok(segments)
+    segments.extend((!has_more).then_some(Segment { file, after: done, last: u64::MAX, shift: 0 }));
+    Ok((segments, has_more.then_some(done)))
 }
 
 impl View for Edited<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ViewError> {
-        self.0.get(key)
+        match keys::subject(key).zip(keys::second(key)) {
+            Some((file, end)) if key[0] == keys::EXTENT && deletion_of(self.0, file, end)?.is_some() => {
+                Ok(None)
+            }
+            _ => self.0.get(key),
+        }
     }
 
     fn scan(
@@ -67,10 +79,17 @@ impl View for Edited<'_> {
             _ => return self.0.scan(from, to, each),
         };
         let skipped = from.get(..17).and_then(keys::second).map_or(0, |end| end.saturating_sub(1));
-        let mut flow = ControlFlow::Continue(());
-        for Segment { file, after, last, shift } in segments(self.0, edited)? {
+        let (mut flow, mut next, mut more) =
+            (ControlFlow::Continue(()), Vec::new().into_iter(), Some(skipped));
+        while flow.is_continue() {
+            let Some(Segment { file, after, last, shift }) = next.next() else {
+                let Some(done) = more else { break };
+                let (found, rest) = segments(self.0, edited, done)?;
+                (next, more) = (found.into_iter(), rest);
+                continue;
+            };
             let start = after.max(shifted(skipped, -shift));
-            if start >= last || flow.is_break() {
+            if start >= last {
                 continue;
             }
             // The extents of a copied file are not split at the edges.

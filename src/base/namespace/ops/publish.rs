@@ -77,7 +77,7 @@ pub(super) fn publish_with(
             *block = blocks[&block.id];
         }
     }
-    let used = edits::change(txn, id, change(pieces))?;
+    let used = edits::apply(txn, id, change(pieces))?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     if changes {

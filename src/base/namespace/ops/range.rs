@@ -47,7 +47,7 @@ pub(crate) fn range(txn: &mut Txn<'_>, caller: &Caller<'_>, range: &RangeChange)
         FallocateMode::Collapse => Change::Collapse(offset..end),
         FallocateMode::Insert => Change::Insert { hole: offset..end, size: inode.size },
     };
-    let used = edits::change(txn, id, change)?;
+    let used = edits::apply(txn, id, change)?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     drop_outdated(txn, id, &inode)?;

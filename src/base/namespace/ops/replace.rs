@@ -31,7 +31,7 @@ pub(crate) fn replace(txn: &mut Txn<'_>, caller: &Caller<'_>, replace: &Replace)
         NewContents::Of(from) => {
             let source = txn.inode(*from)?;
             require_file(&source)?;
-            let used = edits::change(txn, id, Change::Copy { from: *from, size: source.size })?;
+            let used = edits::apply(txn, id, Change::Copy { from: *from, size: source.size })?;
             super::rewrite::note_clone(txn, [*from, id])?;
             (source.size, source.home, used)
         }

@@ -107,7 +107,7 @@ fn check_times(
 
 /// Sets the size. Extents beyond it are freed; a range that is added is a hole.
 fn truncate(txn: &mut Txn<'_>, id: InodeId, size: u64) -> Step<()> {
-    let used = edits::change(txn, id, Change::Cut(size..u64::MAX))?;
+    let used = edits::apply(txn, id, Change::Cut(size..u64::MAX))?;
     let superblock = txn.founded()?;
     superblock.used = used.of_all(superblock.used);
     txn.with_inode(id, |inode| {

@@ -160,6 +160,25 @@ pub fn dump_record(key: &[u8], value: &Bytes) -> Result<DumpRecord, ViewError> {
     })
 }
 
+/// The tables that mean nothing in another cluster.
+const DROPPED: &[u8] = &[
+    keys::SESSION,
+    keys::DELEGATION,
+    keys::ENDED_DELEGATION,
+    keys::WRITER,
+    keys::HELD,
+    keys::FEED,
+    keys::CLIENTS,
+    keys::MACHINES,
+    keys::CRAWLS,
+    keys::REPLY,
+    keys::META_NODE,
+    keys::RECLAIMED,
+    keys::SIGNATURE,
+    keys::LOCK,
+    keys::LOCK_COUNT,
+];
+
 /// What a restore does with a record of a dump.
 pub(super) enum Fate {
     /// Takes parts of the dump's superblock into the superblock of the cluster.
@@ -215,23 +234,7 @@ impl Fate {
                 let node = DataNode::decode(value)?;
                 if *key == keys::data_node(node.node) { Ok(Self::DataNode(node)) } else { Err(wrong_key()) }
             }
-            Some(
-                keys::SESSION
-                | keys::DELEGATION
-                | keys::ENDED_DELEGATION
-                | keys::WRITER
-                | keys::HELD
-                | keys::FEED
-                | keys::CLIENTS
-                | keys::MACHINES
-                | keys::CRAWLS
-                | keys::REPLY
-                | keys::META_NODE
-                | keys::RECLAIMED
-                | keys::SIGNATURE
-                | keys::LOCK
-                | keys::LOCK_COUNT,
-            ) => Ok(Self::Dropped),
+            Some(tag) if DROPPED.contains(&tag) => Ok(Self::Dropped),
             Some(keys::SORTED) if key.len() == 9 => Progress::decode(value).map(|_| Self::Kept),
             Some(keys::SORTED) if key.len() > 9 => Target::decode(value).map(|_| Self::Kept),
             Some(keys::EDITS) => super::edits::records::validate(key, value).map(|()| Self::Kept),
