@@ -61,6 +61,10 @@ impl<'v> Checker<'v> {
         self.violations.borrow().len() >= VIOLATIONS_MAX
     }
 
+    pub(super) fn has_violations(&self) -> bool {
+        !self.violations.borrow().is_empty()
+    }
+
     pub(super) fn into_violations(self) -> Vec<String> {
         self.violations.into_inner()
     }

@@ -511,8 +511,12 @@ pub(super) fn compare(view: &dyn View) {
     use rand::random_range as dice;
     let Some(every) = std::env::var("COMPARE").ok().and_then(|n| n.parse::<u32>().ok()) else { return };
     let all = keys::Range { from: vec![], to: vec![0x80] };
-    let sound = BTreeMap::from_iter(super::store::view::page(view, &all, 1500).unwrap());
-    if dice(0..every) > 0 || !(5..1500).contains(&sound.len()) {
+    let sound = BTreeMap::from_iter(super::store::view::page(view, &all, 6000).unwrap());
+    if dice(0..every) > 0 || !(5..6000).contains(&sound.len()) {
+        return;
+    }
+    // The predecessor does not know files whose extents are being rewritten in steps.
+    if sound.keys().any(|key| key[0] == 74) {
         return;
     }
     let listed = Vec::from_iter(sound.iter());
@@ -546,6 +550,7 @@ pub(super) fn compare(view: &dyn View) {
                 let sums = |all: &[String]| all.iter().any(|line| line.starts_with("the sums of"));
                 println!("@sums {} {}", sums(&old), sums(&new));
             }
+            (Ok(_), Err(error)) => println!("@only {error}"),
             (old, new) => {
                 println!("@error {:?} {:?}", old.ok().map(|o| o.is_empty()), new.ok().map(|n| n.0.is_empty()))
             }

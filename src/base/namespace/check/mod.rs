@@ -77,7 +77,11 @@ fn verify(check: &Checker<'_>) -> Result<u64, ViewError> {
     let healthy = Healthy::encode(&nodes::healthy_groups(check.view)?);
     let is_current = check.view.get(keys::HEALTHY)? == Some(healthy);
     hold!(check, is_current, "the list of groups whose members are all up is outdated");
-    space::verify(check)?;
+    match space::verify(check) {
+        // An unreadable record of quotas must not hide what is wrong with the files.
+        Err(error) if check.has_violations() => check.report(error),
+        verified => verified?,
+    }
     super::pending::verify(check)?;
     Ok(block_count)
 }

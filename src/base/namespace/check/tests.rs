@@ -115,7 +115,8 @@ fn a_name_that_exists_twice_is_found() {
 fn the_loss_of_any_record_of_files_or_sums_is_found() {
     let (bench, _) = chain(4, 3);
     assert!(bench.view.records.keys().any(|key| key[0] == 0x31));
-    for key in bench.view.records.keys().filter(|key| key[0] <= keys::BLOCK || space::TAGS.contains(&key[0]))
+    for key in
+        bench.view.records.keys().filter(|key| key[0] <= keys::BLOCK || (0x30..=0x32).contains(&key[0]))
     {
         let mut view = bench.view.clone();
         view.records.remove(key);
