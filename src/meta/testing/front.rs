@@ -65,7 +65,9 @@ impl Front {
         request: Request,
         asked: &MetaRequest,
     ) -> Result<Reply, RpcError> {
-        if let MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. }) = asked {
+        if let MetaRequest::Update(update) | MetaRequest::Change(ChangeRequest { update, .. }) = asked
+            && !matches!(update.update, Update::Session(_))
+        {
             let is_new = self.world.updates.lock().insert((update.session, update.request));
             let count = if is_new { &self.world.update_count } else { &self.world.repeat_count };
             count.fetch_add(1, Ordering::Relaxed);

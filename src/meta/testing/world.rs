@@ -43,7 +43,7 @@ pub struct World {
     /// If set, draws the fault of each update.
     pub dice: Mutex<Option<Dice>>,
     pub(super) updates: Mutex<BTreeSet<(SessionId, RequestId)>>,
-    /// Different updates that have reached a server.
+    /// Different updates that have reached a server, except introductions, which a timer sends.
     pub update_count: AtomicU64,
     /// Further copies of them. A client sends these whenever the machine is slow.
     pub repeat_count: AtomicU64,
