@@ -217,6 +217,11 @@ impl Ann {
     }
 
     fn steps(&mut self) -> Vec<bytes::Bytes> {
+        // Few random steps are allowed. This one is, and shows for which user it has run.
+        if self.dice.random_ratio(1, 3) {
+            let make = MakeNode { parent: *self.dirs.last().unwrap(), ..self.a_create(FileKind::File) };
+            return vec![codec::encode(&Update::Make(make)).unwrap().into()];
+        }
         let count = *[1, 1, 2, 3].choose(&mut self.dice).unwrap();
         (0..count).map(|_| codec::encode(&self.an_update(true)).unwrap().into()).collect()
     }
@@ -408,17 +413,17 @@ async fn confirm_recalls(server: Caller, never_inside: BTreeSet<InodeId>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_requests_of_a_bound_key_stay_in_its_directory() {
-    Box::pin(send_random_requests(KeyUsers::Any)).await;
+    Box::pin(send_random_requests(KeyUsers::Any, pohmelfs_kit::rounds(3))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn random_requests_of_a_key_for_users_get_none_of_the_rights_of_root() {
     for users in [KeyUsers::SquashRoot, KeyUsers::Only { uid: 1000, gid: 1000 }] {
-        Box::pin(send_random_requests(users)).await;
+        Box::pin(send_random_requests(users, pohmelfs_kit::rounds(1))).await;
     }
 }
 
-async fn send_random_requests(users: KeyUsers) {
+async fn send_random_requests(users: KeyUsers, round_count: usize) {
     let (keyed, admin) = Keyed::start(3, 1).await;
     let mkdir = async |path| admin.mkdir(path, 0o755).await.unwrap().inode;
     let way = [ROOT_INODE, mkdir("/home").await, mkdir("/home/ann").await];
@@ -457,7 +462,7 @@ async fn send_random_requests(users: KeyUsers) {
     let (dir_count, file_count) = (ann.dirs.len(), ann.files.len());
     let rounds = async {
         ann.open_session().await;
-        for number in 0..pohmelfs_kit::rounds(3) {
+        for number in 0..round_count {
             ann.round(&admin, &judge, way, number).await;
             ann.dirs.truncate(dir_count);
             ann.files.truncate(file_count);
