@@ -102,9 +102,15 @@ async fn a_bound_key_caches_packed_files() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_rewriter_finds_the_pending_work_without_a_crawl() {
-    let mut shape = shape(1, 1);
-    shape.meta_timers += "[founding]\npack_after = \"100ms\"\n";
-    let mut cluster = Cluster::of(shape).await;
+    let mut cluster = Cluster::prepare(shape(1, 1)).await;
+    let own = std::fs::read_to_string(&cluster.nodes[0].config).unwrap();
+    let own = ["limits", "timers", "peers"]
+        .iter()
+        .fold(own, |text, table| text.replace(&format!("[{table}]"), &format!("[meta.{table}]")));
+    std::fs::write(&cluster.nodes[0].config, format!("[founding]\npack_after = \"100ms\"\n[meta]\n{own}"))
+        .unwrap();
+    cluster.start_all();
+    cluster.ready().await;
     cluster.at_newest_level().await;
     let (client, all) = (cluster.client().await, paths(0..4));
     run(&cluster, "policy set --block-size 1MiB").unwrap();

@@ -125,7 +125,7 @@ pub(super) struct Finder {
     /// The schedule in the namespace, and what this rewriter has last stored there.
     stored: Option<CrawlSchedule>,
     saved: Schedule,
-    /// The files in which crawls have found work, until it is done. They need not be in the namespace's queue.
+    /// The files in which crawls have found work, until it is done. The namespace may not queue them.
     owed: BTreeSet<InodeId>,
     /// Time spent reading since the last pause. The next field, `busy`, is the total time spent reading.
     slice: Duration,
@@ -196,8 +196,8 @@ impl Finder {
         self.scan_queue.want_crawl(runtime::now());
     }
 
-    /// Notes the changes in `changed`, and scans the files that are due. While space is short, blocks with the
-    /// waste `least` are wanted.
+    /// Notes the changes in `changed`, and scans the files that are due. While space is short, blocks with
+    /// the waste `least` are wanted.
     pub(super) async fn search(&mut self, changed: Changed, least: Option<Waste>) -> Result<(), RpcError> {
         let now = runtime::now();
         let crawls = self.read(pending::crawls).await?;
