@@ -76,6 +76,23 @@ fn a_newcomer_caches_beside_a_busy_client_that_has_filled_the_table() {
 }
 
 #[test]
+fn a_client_reads_a_tree_that_is_larger_than_its_cache() {
+    let mut stage = Stage::new(1, [SHORT; META]);
+    let maker = mount(&mut stage);
+    let dir = stage.run(async move {
+        let dir = fill(&maker, ROOT_INODE, "d", 60).await;
+        maker.close().await;
+        dir
+    });
+    simulated::set_tiny_caches(true);
+    let reader = mount(&mut stage);
+    stage.run(async move {
+        walk(&reader, dir, Walk::Grep).await;
+        assert!((1000..=2000).contains(&reader.record_use().len), "{:?}", reader.record_use());
+    });
+}
+
+#[test]
 fn a_full_delegation_keeps_its_busy_directory() {
     simulated::set_tiny_caches(true);
     let mut stage = Stage::new(1, [SHORT; META]);

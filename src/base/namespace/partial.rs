@@ -13,7 +13,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
 
@@ -34,18 +33,8 @@ struct CachedRecord {
     value: Option<Bytes>,
     /// The log index of the state from which the record was read.
     as_of: LogIndex,
-    /// [`Partial::learnt_len`] at the last use.
-    used: AtomicU64,
-}
-
-impl CachedRecord {
-    fn read(&self, learnt_len: u64) -> Option<&Bytes> {
-        // Compare first: a store by every query would bounce the cache line between cores.
-        if self.used.load(Relaxed) != learnt_len {
-            self.used.store(learnt_len, Relaxed);
-        }
-        self.value.as_ref()
-    }
+    /// [`Partial::learnt_len`] when the record came.
+    learnt: u64,
 }
 
 /// The records of some inodes, and the cluster-wide records that queries need too.
@@ -59,7 +48,6 @@ pub struct Partial {
     cluster: BTreeMap<Key, Option<Bytes>>,
     /// Bytes of all keys and values.
     len: usize,
-    /// Bytes of all records so far. This is the clock by which records age.
     learnt_len: u64,
     /// The key at which the last eviction has stopped.
     hand: Option<Key>,
@@ -222,10 +210,17 @@ impl Partial {
         self.len
     }
 
-    /// Forgets records that no query has used lately, if the part takes more than `len_max` bytes. Returns
-    /// how many.
+    /// Bytes of all records so far. This is the clock by which records age.
     #[doc(hidden)]
-    pub fn evict(&mut self, len_max: usize) -> usize {
+    #[must_use]
+    pub const fn learnt_len(&self) -> u64 {
+        self.learnt_len
+    }
+
+    /// Forgets records that no query has used lately, if the part takes more than `len_max` bytes. Returns
+    /// how many. `used` gives the clock at the last use of an inode, or of one of its slots.
+    #[doc(hidden)]
+    pub fn evict(&mut self, len_max: usize, used: impl Fn(InodeId, Option<Cookie>) -> u64) -> usize {
         let memory = |part: &Self| part.len + part.whole.len() * RANGES_OVERHEAD;
         if memory(self) <= len_max {
             return 0;
@@ -234,7 +229,11 @@ impl Partial {
         let (mut age_min, mut has_wrapped) = (len_max as u64 / 2, false);
         while memory(self) > goal {
             let mut rest = self.records.range((self.hand.take().map_or(Unbounded, Excluded), Unbounded));
-            let cold = rest.find(|(_, known)| self.learnt_len - known.used.load(Relaxed) >= age_min);
+            let cold = rest.find(|(key, known)| {
+                let slot = keys::second(key).filter(|_| key[0] == keys::DENTRY).map(Cookie);
+                let last = subject(key).map_or(0, |inode| used(inode, slot)).max(known.learnt);
+                self.learnt_len.saturating_sub(last) >= age_min
+            });
             if let Some(key) = cold.map(|(key, _)| key.clone()) {
                 self.forget_record(&key);
                 self.hand = Some(key);
@@ -313,16 +312,16 @@ impl Partial {
     fn put(&mut self, key: Key, value: Option<Bytes>, as_of: LogIndex) {
         let weight_now = weight(&key, value.as_ref());
         self.learnt_len += weight_now as u64;
-        let used = AtomicU64::new(self.learnt_len);
+        let learnt = self.learnt_len;
         match self.records.get_mut(&key) {
             Some(known) if known.as_of > as_of => {}
             Some(known) => {
                 self.len = self.len + weight_now - weight(&key, known.value.as_ref());
-                *known = CachedRecord { value, as_of, used };
+                *known = CachedRecord { value, as_of, learnt };
             }
             None => {
                 self.len += weight_now;
-                self.records.insert(key, CachedRecord { value, as_of, used });
+                self.records.insert(key, CachedRecord { value, as_of, learnt });
             }
         }
     }
@@ -478,7 +477,7 @@ impl View for Reader<'_> {
         }
         for part in std::iter::once(self.part).chain(self.spare.filter(|_| key[0] == keys::INODE)) {
             if let Some(known) = part.records.get(key) {
-                return Ok(known.read(part.learnt_len).cloned());
+                return Ok(known.value.clone());
             }
         }
         self.known_until(inode, key).map(|_| None).ok_or_else(|| self.lacking(Lacking::Inode))
@@ -507,7 +506,7 @@ impl View for Reader<'_> {
         let Some(end) = self.known_until(inode, from) else { return Err(self.lacking(Lacking::Inode)) };
         let until = if end.as_ref() < to { end.as_ref() } else { to };
         for (key, known) in self.part.records.range::<[u8], _>((Included(from), Excluded(until))) {
-            if let Some(value) = known.read(self.part.learnt_len)
+            if let Some(value) = &known.value
                 && each(key, value).is_break()
             {
                 return Ok(());

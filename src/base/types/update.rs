@@ -372,8 +372,8 @@ pub enum Query {
     /// All access keys of S3, encoded in a [`QueryReply::Xattr`].
     #[doc(hidden)]
     AccessKeys,
-    /// The inode under `name` in `start`, or else `start` itself, as [`QueryReply::Steps`]. Its lease outlives
-    /// changes of names, so a cached answer may have old times, size and link count.
+    /// The inode under `name` in `start`, or else `start` itself, as [`QueryReply::Steps`]. Its lease
+    /// outlives changes of names, so a cached answer may have old times, size and link count.
     #[doc(hidden)]
     Permissions { start: InodeId, name: Option<super::Name> },
 }

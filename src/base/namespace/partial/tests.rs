@@ -124,7 +124,9 @@ fn a_partial_view_answers_like_the_whole_namespace_or_not_at_all() {
                         let once = Partial::for_one_answer(records.clone(), &part);
                         assert_eq!(once.answer(&cred, &question).unwrap().0, expected, "seed {seed}");
                         part.learn(records, LogIndex(at), |_| Cacheable::All);
-                        part.evict(if seed % 3 == 0 { 2000 } else { usize::MAX });
+                        part.evict(if seed % 3 == 0 { 2000 } else { usize::MAX }, |inode, slot| {
+                            inode.0 % 2 * u64::from(slot.is_none()) * u64::MAX
+                        });
                         asked += 1;
                     }
                 }
@@ -156,7 +158,12 @@ fn a_full_part_keeps_the_records_that_are_in_use() {
     for number in 0..500 {
         bench.make_file(&number.to_string());
         part.learn(read(&bench, &root, &lookup(number)), LogIndex(number), |_| Cacheable::All);
-        part.evict(LEN_MAX);
+        let (hot, now) = (part.answer(&root, &lookup(0)).unwrap().1, part.learnt_len());
+        part.evict(LEN_MAX, |inode, slot| {
+            now * u64::from(
+                slot.map_or(hot.inodes.contains(&inode), |slot| hot.slots.contains(&(inode, slot))),
+            )
+        });
         assert!([0, number].iter().all(|used| part.answer(&root, &lookup(*used)).is_ok()), "{number}");
         assert!(part.len() <= LEN_MAX && (number < 100 || part.len() > LEN_MAX / 2));
     }

@@ -17,6 +17,7 @@
 mod ask;
 pub(crate) mod kernel;
 pub(crate) mod kernel_ttl;
+mod last_uses;
 mod own_updates;
 mod prefetch;
 mod renewal;
@@ -39,6 +40,7 @@ use crate::wire::message::{ChangeRequest, Holder, RecordsReply, Terms, UpdateReq
 
 pub(crate) use self::ask::watch;
 use self::kernel_ttl::KernelAnswers;
+use self::last_uses::LastUses;
 use self::own_updates::{OwnUpdates, Touching};
 use self::renewal::Renewal;
 use self::shared_dirs::SharedDirs;
@@ -76,6 +78,7 @@ pub(crate) struct RecordCache {
 struct State {
     part: Partial,
     len_max: usize,
+    uses: LastUses,
     shared: SharedDirs,
     /// The client's newest session. A cached record is not used for answers if another session has claimed
     /// its file.
@@ -156,7 +159,7 @@ pub(crate) enum Local {
 impl State {
     fn forget_all(&mut self) {
         self.give_up(None);
-        (self.part, self.shared.permissions) = Default::default();
+        (self.part, self.uses, self.shared.permissions) = Default::default();
         (self.epoch, self.until) = (Epoch(0), None);
         self.clock += 1;
         self.all_changed = self.clock;
@@ -263,7 +266,7 @@ impl State {
         let cacheable = |inode| cacheable.get(&inode).copied().unwrap_or(Cacheable::Nothing);
         self.part.learn(brought.records, brought.as_of, cacheable);
         // The leases stay, so the kernel hears of changes of evicted inodes too.
-        let evicted_count = self.part.evict(self.len_max);
+        let evicted_count = self.uses.evict(&mut self.part, self.len_max);
         if evicted_count > 0 {
             self.clock += 1;
             self.evicted = self.clock;
@@ -310,7 +313,8 @@ impl RecordCache {
                 Ok((reply, footprint)) if state.own.are_in_the_way(query, &footprint, &reply) => {
                     return Local::Other;
                 }
-                Ok((reply, _)) => {
+                Ok((reply, footprint)) => {
+                    state.uses.note(&state.part, &footprint);
                     // Read the clock again: if this process was suspended meanwhile, its leases may have
                     // ended.
                     let now = runtime::now();

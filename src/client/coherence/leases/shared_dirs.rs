@@ -48,6 +48,6 @@ impl SharedDirs {
             Some(Cacheable::Nothing) | None => Cacheable::Nothing,
         };
         self.permissions.learn(brought.records.clone(), brought.as_of, cacheable);
-        self.permissions.evict(LEN_MAX);
+        self.permissions.evict(LEN_MAX, |_, _| 0);
     }
 }
