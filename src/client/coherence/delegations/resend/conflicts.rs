@@ -83,7 +83,7 @@ impl Resender<'_> {
         Ok(())
     }
 
-    /// True for a directory that the first change's user may no longer search: its names only seem to be gone.
+    /// True if the first change's user may no longer search a directory: its names only seem to be gone.
     async fn is_closed(&self, inode: InodeId) -> Result<bool, ClientError> {
         Ok(self.connection.tokens.maps_users()
             && self.attr(Query::Access { inode, access: Access::EXEC }).await?.is_none()
