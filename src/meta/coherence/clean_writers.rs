@@ -41,3 +41,46 @@ impl CleanWriters {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::{Command, MemoryView, Op, Txn};
+    use crate::types::{
+        Claim, ClusterId, Cred, InodeId, Layout, Level, MakeUnnamed, OpenSession, ROOT_INODE, RequestId,
+        Timestamp, Update,
+    };
+
+    fn apply(view: &mut MemoryView, op: Op) {
+        let mut txn = Txn::new(&*view);
+        namespace::apply(&mut txn, &Command { at: Timestamp(1), op }).unwrap().unwrap();
+        let changes = txn.finish();
+        view.store(&changes);
+    }
+
+    #[test]
+    fn a_writer_is_asked_once_more_after_each_claim() {
+        let (mut view, clean) = (MemoryView::default(), CleanWriters::default());
+        let (session, inode) = (SessionId(1), InodeId(2));
+        let sent = |request, update| {
+            let request = RequestId(request);
+            Op::Client { session, request, lowest_unanswered: request, cred: Cred::root(), update }
+        };
+        let is_asked = |view: &MemoryView| {
+            let mut writers = namespace::writers(view).unwrap();
+            clean.flushed(session, &mut clean.skip(view, &mut writers).unwrap());
+            !writers.is_empty()
+        };
+        apply(&mut view, Op::Found { cluster: ClusterId(1), hash_seed: 2, layout: Layout::default() });
+        apply(&mut view, Op::RaiseLevel(Level::NEWEST));
+        apply(&mut view, sent(0, Update::OpenSession(OpenSession { ttl_ms: 1000, label: String::new() })));
+        let make = MakeUnnamed { parent: ROOT_INODE, mode: 0o600, umask: 0, linkable: false };
+        apply(&mut view, sent(1, Update::MakeUnnamed(make)));
+        for (number, flushes_meanwhile) in [(2, 2), (3, 0)] {
+            apply(&mut view, sent(number, Update::Claim { inode, number }));
+            assert!((0..flushes_meanwhile).all(|_| is_asked(&view)));
+            apply(&mut view, Op::EndClaims(vec![Claim { session, number, inode }]));
+            assert_eq!([is_asked(&view), is_asked(&view)], [true, false]);
+        }
+    }
+}
