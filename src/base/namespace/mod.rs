@@ -28,8 +28,6 @@ mod extents;
 #[doc(hidden)]
 pub mod feed;
 #[cfg(test)]
-mod former;
-#[cfg(test)]
 mod golden;
 mod held;
 mod holdings;

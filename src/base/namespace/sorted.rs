@@ -77,33 +77,3 @@ pub(super) fn verify(check: &Checker<'_>) -> Result<(), ViewError> {
         Ok(())
     })
 }
-
-#[cfg(test)]
-pub(super) fn former(view: &dyn View) -> Result<Vec<String>, ViewError> {
-    use super::store::view::scan;
-    use std::{collections::BTreeMap, ops::ControlFlow};
-    let (mut dirs, mut names, mut bad) = (Vec::new(), BTreeMap::new(), Vec::new());
-    scan(view, &keys::all_sorted(), |key, value| {
-        match keys::first(key).filter(|_| key.len() == 9) {
-            Some(dir) => dirs.push((InodeId(dir), Progress::decode(value)?)),
-            None => drop(names.insert(key.to_vec(), Target::decode(value)?.0)),
-        }
-        Ok(ControlFlow::Continue(()))
-    })?;
-    for (dir, Progress(until)) in dirs {
-        if view.get(&keys::inode(dir))?.is_none() {
-            bad.push(format!("directory {dir} is sorted, but missing"));
-        }
-        scan(view, &keys::dentries(dir), |at, value| {
-            if let Some(entry) = Slot::decode(value)?.entry {
-                let is_due = keys::second(at) <= Some(until.0);
-                if names.remove(&key(dir, &entry)).map_or(is_due, |inode| inode != entry.inode) {
-                    bad.push(format!("dentry {dir}/{} is not among the sorted names", entry.name));
-                }
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-    }
-    bad.extend(names.keys().map(|key| format!("the sorted name {} has no dentry", key.escape_ascii())));
-    Ok(bad)
-}

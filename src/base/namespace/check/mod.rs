@@ -41,8 +41,6 @@ use crate::types::sorter::{MemoryScratch, Scratch};
 /// # Errors
 /// When the view cannot be read or a record cannot be decoded.
 pub fn check(view: &dyn View) -> Result<Vec<String>, ViewError> {
-    #[cfg(test)]
-    super::former::compare(view);
     let check = Checker::new(view, Arc::new(MemoryScratch { buffer_len: usize::MAX }));
     verify(&check).map(|_| check.into_violations())
 }

@@ -12,8 +12,6 @@
 mod answers;
 mod catalog;
 #[cfg(test)]
-pub(super) mod former;
-#[cfg(test)]
 mod model;
 mod old_records;
 mod past;

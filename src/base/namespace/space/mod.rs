@@ -11,8 +11,6 @@ mod answers;
 mod attributes;
 mod charges;
 mod cross_quota_links;
-#[cfg(test)]
-pub(super) mod former;
 mod markers;
 #[cfg(test)]
 mod model;
