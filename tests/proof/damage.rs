@@ -176,7 +176,10 @@ async fn a_damaged_metadata_server_has_the_right_state_or_exits_and_names_the_da
             }
         };
         cluster.nodes[victim].kill();
-        flip(&path, &mut random);
+        // A checkpoint may just have replaced the file.
+        if path.exists() {
+            flip(&path, &mut random);
+        }
         let log_before = cluster.nodes[victim].log_text().len();
         cluster.nodes[victim].start();
         if right_or_ended(&mut cluster, victim).await {
