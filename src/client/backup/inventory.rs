@@ -196,7 +196,8 @@ impl Contents {
 }
 
 impl Client {
-    /// Reads all of a snapshot, except the files `gaps` and its own list of gaps. Calls `read` for each entry.
+    /// Reads all of a snapshot, except the files `gaps` and its own list of gaps.
+    /// Calls `read` for each entry.
     #[doc(hidden)]
     pub async fn inventory(
         &self,
