@@ -33,7 +33,7 @@ static MODEL: LazyLock<Vec<Listing>> = LazyLock::new(|| {
             match entry.metadata() {
                 Ok(found) if found.is_dir() => left.push(entry.path()),
                 Ok(found) if found.is_file() => {
-                    files.push((Name::new(entry.file_name().as_bytes().to_vec()).unwrap(), found.len()));
+                    files.push((Name::new(entry.file_name().as_bytes()).unwrap(), found.len()));
                 }
                 _ => {}
             }
