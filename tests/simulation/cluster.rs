@@ -22,6 +22,7 @@ use pohmelfs::wire::status::{MetaStatus, StatusSource};
 use pohmelfs_kit::judges::keys;
 use tokio::sync::Notify;
 
+use super::features::{Feature, Features};
 use super::host::{Host, Program, TICK};
 use super::roll::Roll;
 use super::sublessees::{Sublessees, answers_on_sublease};
@@ -48,12 +49,7 @@ pub struct Shared {
     /// If true, the leader replaces a silent data server very soon. Many data servers then come back to find
     /// that they have been replaced.
     repairs_soon: bool,
-    /// If true, files are rewritten while clients write to them.
-    rewrites_soon: bool,
-    /// See [`OLDER`].
-    has_older_server: bool,
-    /// If true, a metadata server draws its election timers at each start.
-    has_unequal_timers: bool,
+    features: Features,
 }
 
 impl Shared {
@@ -107,15 +103,9 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    pub fn new(
-        repairs_soon: bool,
-        rewrites_soon: bool,
-        has_older_server: bool,
-        has_unequal_timers: bool,
-    ) -> Self {
+    pub fn new(repairs_soon: bool, features: Features) -> Self {
         let network = Network::install();
-        let shared =
-            Shared { repairs_soon, rewrites_soon, has_older_server, has_unequal_timers, ..Shared::default() };
+        let shared = Shared { repairs_soon, features, ..Shared::default() };
         let mut hosts = Vec::new();
         for i in 0..META {
             let program = meta_program(i, node_of(i), shared.clone());
@@ -384,10 +374,13 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
         limits: MetaLimits { snapshot_entries: 150, keep_entries: 40, ..MetaLimits::default() },
         ..MetaConfig::example()
     };
-    if shared.has_older_server && node == OLDER {
+    if shared.features.has(Feature::OlderServer) && node == OLDER {
         config.program.levels.last = Level::PACKED;
     }
-    if shared.rewrites_soon {
+    if shared.features.has(Feature::ShortLogs) {
+        (config.limits.snapshot_entries, config.limits.keep_entries) = (25, 0);
+    }
+    if shared.features.has(Feature::Rewrites) {
         config.timers.rewrite_ms = 100;
     }
     if shared.repairs_soon {
@@ -395,7 +388,7 @@ fn meta_program(host: HostId, node: NodeId, shared: Shared) -> Program {
     }
     Box::new(move |disk| {
         let (mut config, shared) = (config.clone(), shared.clone());
-        if shared.has_unequal_timers {
+        if shared.features.has(Feature::UnequalTimers) {
             let min = 150 << pohmelfs::runtime::random_below(4);
             (config.timers.election_ms_min, config.timers.election_ms_max) = (min, 2 * min);
         }

@@ -77,6 +77,8 @@ pub enum Feature {
     LongEdits,
     /// So many sessions are open that the leader asks about ranges of orphans.
     Crowd,
+    /// Raft snapshots are so frequent that faults strike them, and a short absence needs one.
+    ShortLogs,
 }
 
 use Feature::*;
@@ -114,6 +116,7 @@ const CHANCES: &[(Feature, f64)] = &[
     (Packs, 0.4),
     (LongEdits, 0.3),
     (Crowd, 0.2),
+    (ShortLogs, 0.35),
 ];
 
 /// These make names that the history does not record, so the judges could not explain the recorded workload

@@ -179,7 +179,7 @@ pub fn run(plan: &Plan) -> Verdict {
     let has_moves = plan.disturbances.iter().flatten().any(|timed| matches!(timed.fault, Fault::Moves(_)));
     let has_rewrites = plan.has(Rewrites);
     let mut running = Running {
-        cluster: Cluster::new(has_moves, has_rewrites, plan.has(OlderServer), plan.has(UnequalTimers)),
+        cluster: Cluster::new(has_moves, plan.features.clone()),
         watch: Watch::default(),
         prober: Prober::default(),
         verdict: Verdict::default(),

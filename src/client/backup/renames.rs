@@ -76,7 +76,7 @@ mod tests {
                 let [from, mut to] =
                     [(); 2].map(|()| tree.keys().nth(dice.random_range(0..tree.len())).unwrap().clone());
                 to.push(Name::new(["a", "b", "c"][dice.random_range(0..3)]).unwrap());
-                if tree.contains_key(&to) {
+                if tree.remove(&to).is_some() {
                     renames.remove(&to);
                     tree.retain(|path, _| !path.starts_with(&to));
                 } else if !to.starts_with(&from) && dice.random() {
