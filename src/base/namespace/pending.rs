@@ -77,6 +77,10 @@ pub(super) fn is_pack(view: &dyn View, block: BlockId) -> Result<bool, ViewError
     Ok(view.get(&pack_key(&keys::block(block)))?.is_some())
 }
 
+pub fn has_packs(view: &dyn View) -> Result<bool, ViewError> {
+    Ok(!page(view, &Range::prefix(PACKS), 1)?.is_empty())
+}
+
 pub fn packing(view: &dyn View) -> Result<Packing, ViewError> {
     Ok(read(view, PACKING_KEY)?.unwrap_or_default())
 }

@@ -80,6 +80,21 @@ async fn packs_follow_policies_and_removals_and_show_in_no_stream_or_diff() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn packs_keep_the_replicas_that_outlast_the_metadata() {
+    let cluster = Cluster::of(shape(3, 3)).await;
+    cluster.at_newest_level().await;
+    let (client, all) = (cluster.client().await, paths(0..1));
+    write(&client, &all).await;
+    run(&cluster, "policy set --pack-after 0").unwrap();
+    packed(&client, &all, "default").await;
+    run(&cluster, "policy set --replicas 2 --write-rule 1 --pack-after off").unwrap();
+    refused(&cluster, "policy set --replicas 1", "keep 2 replicas");
+    client.unlink(&all[0]).await.unwrap();
+    let lower = || run(&cluster, "policy set --replicas 1").map(drop).map_err(|said| format!("{said:?}"));
+    until("the end of the pack", async || lower()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_bound_key_caches_packed_files() {
     let (mut keyed, admin) = Keyed::start(1, 1).await;
     let all = paths(0..12);

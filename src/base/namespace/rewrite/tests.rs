@@ -307,6 +307,35 @@ fn a_pack_has_no_code_and_at_least_the_replicas_of_the_cluster() {
 }
 
 #[test]
+fn a_file_with_several_names_is_packed_once_and_follows_the_safest() {
+    let (mut world, files) = World::with_files(4);
+    let dirs = [1, 5].map(|count| {
+        world.dir(&format!("d{count}"), Policy { replica_count: Some(count), ..Policy::default() })
+    });
+    let (inode, bytes) = (files[0], world.read(None, files[0]).1);
+    let link = |parent| Update::Link(Link { inode, parent, name: name("link") });
+    let unlink = |parent| Update::Unlink(Unlink { parent, name: name("link"), dir: false });
+    let classes = |world: &mut World| {
+        if let (Some(step), _) = super::adoptions(&world.bench.view, (InodeId(0), Cookie(0))).unwrap() {
+            world.bench.command(Op::Rewrite(step)).unwrap();
+        }
+        Vec::from_iter(world.plan(0).iter().map(|plan| plan.class))
+    };
+    world.bench.update(link(dirs[0])).unwrap();
+    assert_eq!(world.settle(), [4000]);
+    world.remove(0..4);
+    assert_eq!((world.settle(), classes(&mut world)), (vec![1000], Vec::new()));
+    world.bench.update(link(dirs[1])).unwrap();
+    assert_eq!(classes(&mut world).pop(), StorageClass::replicas(5));
+    world.bench.update(unlink(dirs[0])).unwrap();
+    assert_eq!(classes(&mut world).pop(), StorageClass::replicas(5));
+    assert!(world.read(None, inode).1 == bytes && pending::has_packs(&world.bench.view).unwrap());
+    world.bench.update(unlink(dirs[1])).unwrap();
+    world.bench.command(Op::FreeOrphans(vec![inode])).unwrap();
+    assert!(world.settle().is_empty() && !pending::has_packs(&world.bench.view).unwrap());
+}
+
+#[test]
 fn a_changed_file_stays_queued_until_a_visit_has_begun_after_the_change() {
     let (mut world, files) = World::with_files(2);
     let queued = |world: &World| pending::dirty_ranges(&world.bench.view, Queue::Files, 0, 9).unwrap().pop();

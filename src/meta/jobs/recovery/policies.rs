@@ -37,6 +37,11 @@ impl Recovery {
 
     /// Commits an operator's order about files or about groups, or returns the reason for refusing it.
     pub(crate) async fn take_order(&self, order: Order) -> Result<Ordered, RpcError> {
+        if let Order::Policy { replica_count: Some(count @ 1..), .. } = order
+            && let Some(reason) = self.refusal_for_packs(count)?
+        {
+            return Ok(Ordered::Refused(reason));
+        }
         let Order::Files(order) = order else { return self.order(order).await };
         if let FilesOrder::Policy { dir, new, .. } = order
             && let Some(answer) = self.prepare(dir, new).await?
@@ -44,6 +49,21 @@ impl Recovery {
             return Ok(answer);
         }
         self.commit_policy(Op::Rewrite(RewriteStep::Order(order))).await
+    }
+
+    /// Packs have at least the cluster's replicas, so these must not fall below what packing demands.
+    fn refusal_for_packs(&self, replica_count: u8) -> Result<Option<String>, RpcError> {
+        let map = self.reader.map()?;
+        let least = namespace::rewrite::replicas_for_packs(&map).min(map.layout.replica_count.into());
+        let weakens = usize::from(replica_count) < least
+            && self.reader.read(|view, _| namespace::pending::has_packs(view))?;
+        Ok(weakens.then(|| {
+            format!(
+                "packed small files would survive fewer lost servers than the metadata: keep {least} replicas. \
+                 To save space, set --replicas on directories; to write with fewer data servers, lower \
+                 --write-rule; to shrink the cluster, remove metadata servers first"
+            )
+        }))
     }
 
     /// Commits the tier of a directory, or returns the reason for refusing it.
