@@ -104,7 +104,7 @@ impl Choice {
     pub async fn restore(self, client: &Client, path: &Path) -> Result<Restored, ClientError> {
         let (rule, mut options) = (Rule::at(client, path).await?, RestoreOptions::default());
         (options.since, options.inode, options.to) = (self.since, self.inode, self.to.map(Into::into));
-        let done = Box::pin(client.restore_trash(path, &options)).await?;
+        let done = Box::pin(client.restore_from_large_trash(path, &options)).await?;
         Ok(Restored {
             restored: done.restored,
             left_out: done.left_out,

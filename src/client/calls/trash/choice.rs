@@ -8,7 +8,7 @@ use std::path::Path;
 
 use super::{Removed, RestoreOptions};
 use crate::types::space::Cause;
-use crate::types::{FileKind, SessionId};
+use crate::types::{FileKind, InodeId, SessionId, Timestamp};
 
 /// Removals that follow each other within this time count as one, such as those of `find -exec rm`.
 pub(super) const GAP_MS: u64 = 60_000;
@@ -16,12 +16,15 @@ pub(super) const GAP_MS: u64 = 60_000;
 /// this time.
 const TREE_GAP_MS: u64 = 5_000;
 
+/// A process of a client.
+type Program = (SessionId, u32);
+
 impl Removed {
     fn cause(&self) -> Cause {
         self.origin.map(|origin| origin.cause).unwrap_or_default()
     }
 
-    fn program(&self) -> Option<(SessionId, u32)> {
+    fn program(&self) -> Option<Program> {
         self.origin?.program
     }
 
@@ -118,15 +121,67 @@ fn without_older_generations(mut items: Vec<&Removed>) -> Vec<&Removed> {
     items
 }
 
+/// Drops the files that make no difference to [`chosen`], so that a restore need not keep them in memory. It
+/// sees all items twice: first in any order, and then the newest first.
+#[derive(Default)]
+pub(super) struct Filter {
+    options: RestoreOptions,
+    has_removals: bool,
+    dirs: BTreeSet<(InodeId, Option<Program>)>,
+    /// The programs that have removed a directory, until one of their files is kept.
+    dir_removers: BTreeSet<Program>,
+    /// The earliest time of the last removal so far.
+    earliest: Option<Timestamp>,
+    is_past_pause: bool,
+    has_example: bool,
+}
+
+impl Filter {
+    pub(super) fn new(options: &RestoreOptions) -> Self {
+        Self { options: options.clone(), ..Self::default() }
+    }
+
+    pub(super) fn note(&mut self, one: &Removed) {
+        self.has_removals |= one.cause() == Cause::Removal;
+        if one.is_dir() {
+            self.dirs.insert((one.item.inode, one.program()));
+            self.dir_removers.extend(one.program());
+        }
+    }
+
+    pub(super) fn keeps(&mut self, one: &Removed) -> bool {
+        let matters = match (self.options.inode, self.options.since) {
+            (Some(inode), _) => one.item.inode == inode,
+            (None, Some(since)) => one.item.removed >= since,
+            (None, None) => self.matters_to_last_removal(one),
+        };
+        // The newest of the others may be the named file, or the example of what is left out.
+        matters || one.is_dir() || !std::mem::replace(&mut self.has_example, true)
+    }
+
+    fn matters_to_last_removal(&mut self, one: &Removed) -> bool {
+        let cause = if self.has_removals { Cause::Removal } else { Cause::Work };
+        if one.cause() != cause {
+            return one.cause() == Cause::Work && self.dirs.contains(&(one.item.id.dir, one.program()));
+        }
+        // The first item before the pause stays, because it shows the pause.
+        let (is_recent, at) = (!self.is_past_pause, one.item.removed);
+        self.is_past_pause |= self.earliest > Some(at.plus_millis(GAP_MS));
+        self.earliest = Some(self.earliest.map_or(at, |earliest| earliest.min(at)));
+        let shows_tree = !one.is_dir() && one.program().is_some_and(|by| self.dir_removers.remove(&by));
+        is_recent || shows_tree
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::codec;
     use crate::types::space::{ItemId, Origin, Trashed};
-    use crate::types::{InodeId, Timestamp, codec};
 
     /// Each removal is its second, its process, a letter for its cause, and its path. The process 0 stands
     /// for S3, and `-` for format level 4.
-    fn restored(path: &str, history: &str) -> String {
+    fn items(history: &str) -> Vec<Removed> {
         let inode = |path: &Path| InodeId(path.as_os_str().len() as u64);
         let removed = |(number, line): (u64, &str)| {
             let [second, process, cause, path] = Vec::from_iter(line.split(' '))[..] else {
@@ -147,7 +202,49 @@ mod tests {
             });
             Removed { item, origin }
         };
-        let items = Vec::from_iter((1..).zip(history.split(", ")).map(removed));
+        Vec::from_iter((1..).zip(history.split(", ")).map(removed))
+    }
+
+    fn filtered(history: &str, options: &RestoreOptions) -> Vec<Removed> {
+        let (all, mut filter) = (items(history), Filter::new(options));
+        all.iter().for_each(|one| filter.note(one));
+        let mut kept = Vec::from_iter(all.into_iter().rev().filter(|one| filter.keeps(one)));
+        kept.reverse();
+        kept
+    }
+
+    #[test]
+    fn the_filter_drops_earlier_removals_and_changes_no_choice() {
+        let plain = RestoreOptions::default();
+        let long = "1 7 r /d/old, 99 7 w /d/lock, ".repeat(500) + "99 8 r /d/new";
+        assert_eq!(filtered(&long, &plain).len(), 3);
+        let since = RestoreOptions { since: Some(Timestamp(0).plus_millis(550_000)), ..plain.clone() };
+        let inode = RestoreOptions { inode: Some(InodeId(4)), ..plain.clone() };
+        let mut state = 1_u32;
+        let mut draw = |below: usize| {
+            state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+            (state >> 16) as usize % below
+        };
+        for story in 0..2000 {
+            let mut second = 500;
+            let lines = (0..=story % 14).map(|_| {
+                second = second + [0, 30, 31, 40, 70, 100][draw(6)] - 30;
+                let (process, cause) = (["7", "8", "9", "0", "-"][draw(5)], ["r", "w", "w", "s"][draw(4)]);
+                let path = ["/d", "/d/", "/d/a", "/d/b", "/d/t/", "/d/t/f", "/d/t/g"][draw(7)];
+                format!("{second} {process} {cause} {path}")
+            });
+            let history = Vec::from_iter(lines).join(", ");
+            for options in [&plain, &since, &inode] {
+                let [all, few] = [items(&history), filtered(&history, options)].map(|items| {
+                    Vec::from_iter(chosen(&items, Path::new("/d"), options).iter().map(|one| one.item.id))
+                });
+                assert_eq!(all, few, "{history}");
+            }
+        }
+    }
+
+    fn restored(path: &str, history: &str) -> String {
+        let items = filtered(history, &RestoreOptions::default());
         let chosen = chosen(&items, Path::new(path), &RestoreOptions::default());
         Vec::from_iter(chosen.iter().map(|one| one.item.path().display().to_string())).join(" ")
     }

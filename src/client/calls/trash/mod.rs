@@ -6,13 +6,16 @@
 mod choice;
 mod restore;
 
+use std::cmp::Reverse;
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use self::choice::Filter;
 use crate::connection::unexpected;
 use crate::error::At;
-use crate::runtime::scratch;
+use crate::runtime::{self, scratch};
+use crate::types::sorter::{ScratchError, Sorter};
 use crate::types::space::{
     Cause, ItemId, Origin, Removals, Remover, SpaceAnswer, SpaceQuery, SpaceUpdate, TrashTotals, Trashed,
 };
@@ -101,6 +104,21 @@ struct Listing {
     ways: Vec<Trashed>,
     /// Who has removed the items that the caller may not see, and when.
     hidden: Vec<(u32, Timestamp)>,
+    /// How many items a filter has kept out of `items`.
+    dropped_count: u64,
+}
+
+/// Items by their numbers and their arrival.
+type NewestFirst = Sorter<Reverse<(u64, u64)>, (Trashed, Option<Origin>)>;
+
+/// The items that `filter` keeps, the oldest first.
+fn filtered(all: NewestFirst, mut filter: Filter) -> Result<Vec<Removed>, ScratchError> {
+    let (mut all, mut kept) = (all.finish()?, Vec::new());
+    while let Some((_, (item, origin))) = all.pop()? {
+        kept.extend(Some(Removed { item, origin }).filter(|one| filter.keeps(one)));
+    }
+    kept.reverse();
+    Ok(kept)
 }
 
 /// A search for the items of `path`, which begins at the directory `dir` with the inode `below`.
@@ -162,7 +180,7 @@ impl Client {
     /// # Errors
     /// If the caller may not search the directories of the path.
     pub async fn trash(&self, path: impl AsRef<Path>) -> Result<Vec<Trashed>, ClientError> {
-        let listing = self.trash_at(&Path::new("/").join(path)).await?;
+        let listing = Box::pin(self.trash_at(&Path::new("/").join(path), None)).await?;
         Ok(listing.items.into_iter().map(|one| one.item).collect())
     }
 
@@ -258,9 +276,10 @@ impl Client {
         Ok(Search { path, dir, below, cursor: Some(ItemId::default()) })
     }
 
-    async fn trash_at(&self, path: &Path) -> Result<Listing, ClientError> {
+    async fn trash_at(&self, path: &Path, mut filter: Option<Filter>) -> Result<Listing, ClientError> {
         let mut search = self.search_trash(path).await?;
         let mut listing = Listing { below: search.below, ..Listing::default() };
+        let (mut unfiltered, mut count) = (scratch::sorter(), 0);
         let mut room = if self.top.is_some() { FOR_OTHERS_LEN_MAX } else { usize::MAX };
         while let Some(page) = search.page(self).await? {
             let items = page.items.iter().map(|(item, _)| item).chain(&page.ways);
@@ -273,7 +292,14 @@ impl Client {
             for (item, origin) in page.items {
                 let one = Removed { item, origin };
                 if one.item.path().starts_with(path) {
-                    listing.items.push(one);
+                    let Some(filter) = &mut filter else {
+                        listing.items.push(one);
+                        continue;
+                    };
+                    filter.note(&one);
+                    count += 1;
+                    scratch::push(&mut unfiltered, Reverse((one.item.id.number, count)), (one.item, origin))
+                        .await?;
                 } else if one.item.kind == FileKind::Dir
                     && !one.is_marker()
                     && path.starts_with(one.item.path())
@@ -283,6 +309,11 @@ impl Client {
             }
             listing.ways.extend(page.ways);
             listing.hidden.extend(page.hidden);
+        }
+        if let Some(filter) = filter {
+            let kept = runtime::blocking("sort", move || filtered(unfiltered, filter)).await;
+            listing.items = kept.map_err(std::io::Error::from)?;
+            listing.dropped_count = count - listing.items.len() as u64;
         }
         listing.items.sort_by_key(|one| one.item.id.number);
         listing.above.sort_by_key(|item| item.id.number);

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use futures::future::join_all;
 
-use super::choice::{GAP_MS, chosen};
+use super::choice::{Filter, GAP_MS, chosen};
 use super::{Listing, Removed, RestoreOptions, RestoredTrash};
 use crate::connection::unexpected;
 use crate::error::At;
@@ -96,9 +96,30 @@ impl Client {
         path: impl AsRef<Path>,
         options: &RestoreOptions,
     ) -> Result<RestoredTrash, ClientError> {
+        self.restore_filtered(path.as_ref(), options, None).await
+    }
+
+    /// As [`Client::restore_trash`], but the files of other removals take no memory. So
+    /// [`RestoredTrash::left_out_paths`] has the newest path, and may lack others.
+    #[doc(hidden)]
+    pub async fn restore_from_large_trash(
+        &self,
+        path: &Path,
+        options: &RestoreOptions,
+    ) -> Result<RestoredTrash, ClientError> {
+        // A mount bounds its listings, and writes no temporary files for its users.
+        self.restore_filtered(path, options, self.top.is_none().then(|| Filter::new(options))).await
+    }
+
+    async fn restore_filtered(
+        &self,
+        path: &Path,
+        options: &RestoreOptions,
+        filter: Option<Filter>,
+    ) -> Result<RestoredTrash, ClientError> {
         let (path, target) =
             (Path::new("/").join(path), options.to.as_ref().map(|to| Path::new("/").join(to)));
-        let listing = &self.trash_at(&path).await?;
+        let listing = &Box::pin(self.trash_at(&path, filter)).await?;
         let chosen = chosen(&listing.items, &path, options);
         let plan = Plan::new(listing, &chosen, &path, target.as_deref());
         let planned =
@@ -106,8 +127,8 @@ impl Client {
         let left = listing.items.iter().rev().filter(|one| !planned.contains(&one.item.id));
         let left = Vec::from_iter(left.map(|one| one.item.path().to_owned()));
         let of_others = if options.inode.is_some() { 0 } else { of_others(listing, &chosen) };
-        let outcome =
-            RestoredTrash { left_out: left.len() as u64, left, of_others, ..RestoredTrash::default() };
+        let left_out = left.len() as u64 + listing.dropped_count;
+        let outcome = RestoredTrash { left_out, left, of_others, ..RestoredTrash::default() };
         let living = self.living_dir(target.as_ref().unwrap_or(&path)).await?;
         Box::pin(Restore { client: self, listing, plan, living, barred: BTreeSet::new(), outcome }.run())
             .await
