@@ -261,6 +261,33 @@ fn a_scan_does_not_pass_the_same_deleted_keys_again() {
 }
 
 #[test]
+fn draining_a_queue_from_its_front_takes_linear_reads() {
+    without_threads(|| {
+        let [short, long] = [1500, 6000].map(|count| {
+            let ((disk, place), (mut model, _)) = (in_memory(), grown(count));
+            let (state, mut reads) =
+                (State::open(StateConfig { cache_bytes: 0, ..place.config() }).unwrap(), 0);
+            checkpoint(&state, &model);
+            while !model.records.is_empty() {
+                let (before, mut front) = (disk.calls(), Vec::new());
+                let mut take = |key: &[u8], _: &Bytes| {
+                    front.push(Bytes::copy_from_slice(key));
+                    if front.len() < 50 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                };
+                state.read(|view| view.scan(b"", b"\xff", &mut take)).unwrap();
+                reads += disk.calls() - before;
+                assert!(front.iter().eq(model.records.keys().take(50)));
+                model.change(front.into_iter().map(|key| (key, None)).collect());
+                model.replay(&state);
+                assert!(writer::wait_until_written(state.core()).is_ok());
+            }
+            reads
+        });
+        assert!(long < 8 * short, "{short} reads, and {long} for four times the records");
+    });
+}
+
+#[test]
 fn a_damaged_table_is_never_served_and_only_its_section_is_fetched() {
     without_threads(|| {
         let ((model, _), leader) = (grown(3000), in_memory().1.open());
