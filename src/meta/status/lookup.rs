@@ -51,7 +51,9 @@ pub(super) async fn lookup(parts: &Observed, path: Vec<u8>) -> Result<PathStatus
         }
         if found.attr.kind == FileKind::File {
             let query = Query::Extents { inode, offset: 0, len: u64::MAX, limit: PathStatus::EXTENTS_MAX };
-            if let Ok(QueryReply::Extents { extents, end, .. }) = namespace::query(view, &root, &query)? {
+            if let Ok(QueryReply::Extents { extents, end, .. }) =
+                namespace::query(&namespace::edits::Edited(view), &root, &query)?
+            {
                 status.more = !end;
                 status.extents = extents
                     .iter()
