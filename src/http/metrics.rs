@@ -136,6 +136,7 @@ fn of_meta(out: &mut Out, meta: &MetaStatus) {
     out.value(metric::META_DISK_RESERVE, &[], meta.disk_reserve);
     out.value(metric::META_DISK_SIZE, &[], meta.disk_total);
     out.value(metric::META_SESSIONS, &[], meta.session_count);
+    out.value(metric::META_LEASE_FILL, &[], meta.lease_fill);
     out.value(metric::META_INODES, &[], meta.inode_count);
     out.value(metric::META_EPOCH, &[], meta.epoch);
 }

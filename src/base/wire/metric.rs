@@ -64,6 +64,8 @@ metrics! {
     META_DISK_RESERVE = "pohmelfs_meta_disk_reserve_bytes", Gauge, "Free bytes needed there so that files can be made.";
     META_DISK_SIZE = "pohmelfs_meta_disk_size_bytes", Gauge, "Size of that disk.";
     META_SESSIONS = "pohmelfs_meta_sessions", Gauge, "Live sessions.";
+    META_LEASE_FILL = "pohmelfs_meta_lease_fill_ratio", Gauge,
+        "On the leader: part of the table of leases that is in use. From 1 on, clients lose their oldest leases.";
     META_INODES = "pohmelfs_meta_inodes", Gauge, "Inodes in the namespace.";
     META_EPOCH = "pohmelfs_meta_map_epoch", Gauge, "Epoch of the cluster map.";
     META_SCANNED = "pohmelfs_meta_scanned_blocks_total", Counter, "Records of blocks read for listings and summaries.";

@@ -243,6 +243,8 @@ pub struct MetaStatus {
     pub troubles: Vec<TroubleStatus>,
     /// On the leader: the policy and the background work of the cluster.
     pub upkeep: Option<UpkeepStatus>,
+    /// On the leader: the used part of the table of leases. From 1 on, clients lose their oldest leases.
+    pub lease_fill: f64,
 }
 
 /// A server that runs at another address than the cluster has for it.

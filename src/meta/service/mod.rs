@@ -225,6 +225,7 @@ impl Service {
             peers: self.peers.clone(),
             peer_health: self.peer_health.clone(),
             data_servers: self.data_servers.clone(),
+            recalls: self.recalls.clone(),
             counts: self.counts.clone(),
             board: self.board.clone(),
             exposed: self.exposed.clone(),

@@ -4,6 +4,7 @@
 
 use std::cmp::Reverse;
 use std::path::Path;
+use std::time::Duration;
 
 use super::Observed;
 use super::lookup::{lookup, unavailable};
@@ -23,9 +24,36 @@ const ROWS_MAX: u16 = 1_000;
 const TRASH_ITEMS_MAX: usize = 100 << 10;
 const TRASH_PAGES_MAX: usize = 800;
 
-pub(super) async fn report(parts: &Observed, topic: PageTopic) -> Result<String, StatusError> {
+/// A long report of holdings is reused for so many times as long as it took, up to the age below.
+const REUSE_FACTOR: u32 = 200;
+const REUSE_MAX: Duration = Duration::from_secs(60);
+
+/// The last report of holdings, and when it expires. So scrapes and open pages share one pass over many
+/// snapshots and quotas.
+#[derive(Default)]
+pub(super) struct Cache(tokio::sync::Mutex<Option<(String, runtime::Instant)>>);
+
+impl Cache {
+    async fn get_or(
+        &self,
+        read: impl Future<Output = Result<Holdings, StatusError>>,
+    ) -> Result<String, StatusError> {
+        let (mut last, began) = (self.0.lock().await, runtime::now());
+        if let Some((text, _)) = last.as_ref().filter(|(_, until)| began < *until) {
+            return Ok(text.clone());
+        }
+        let holdings = read.await?;
+        let (text, until) =
+            (json(&holdings)?, runtime::now() + REUSE_MAX.min(began.elapsed() * REUSE_FACTOR));
+        let is_long = holdings.quota_count.max(holdings.snapshot_count) > u64::from(ROWS_MAX);
+        *last = is_long.then(|| (text.clone(), until));
+        Ok(text)
+    }
+}
+
+pub(super) async fn report(parts: &Observed, cache: &Cache, topic: PageTopic) -> Result<String, StatusError> {
     match topic {
-        PageTopic::Holdings => json(&holdings(parts).await?),
+        PageTopic::Holdings => cache.get_or(holdings(parts)).await,
         PageTopic::Trash { path } => json(&trash(parts, path).await?),
         PageTopic::Snapshot { number, path, after } => json(&past_files(parts, number, &path, after).await?),
         PageTopic::Clients => json(&super::clients::clients(parts).await?),
@@ -53,20 +81,22 @@ fn mismatch() -> StatusError {
 
 async fn holdings(parts: &Observed) -> Result<Holdings, StatusError> {
     let trash = parts.reader.read(|view, _| namespace::space::outlook(view)).map_err(unavailable)?.trash;
-    let (mut all, mut cursor) = (Vec::new(), Some(None));
+    let (mut fullest, mut quota_count, mut cursor) = (Vec::new(), 0, Some(None));
     while let Some(after) = cursor {
         let answer = ask_space(parts, SpaceQuery::Quotas { after }).await?;
         let SpaceAnswer::Quotas { quotas, next } = answer else { return Err(mismatch()) };
-        all.extend(quotas.iter().map(quota_status));
+        quota_count += quotas.len() as u64;
+        fullest.extend(quotas.iter().map(quota_status));
+        fullest.sort_by(|a, b| b.fill.total_cmp(&a.fill));
+        fullest.truncate(ROWS_MAX.into());
         cursor = next.map(Some);
     }
-    all.sort_by(|a, b| b.fill.total_cmp(&a.fill));
     let snapshots = snapshots(parts, Which::All).await?;
     let schedule_late = schedule_late(parts).await?;
     Ok(Holdings {
         backups: Snapshot::last_backups(&snapshots).iter().map(|(dir, at)| (dir.0, at.secs())).collect(),
-        quota_count: all.len() as u64,
-        quotas: all.into_iter().take(ROWS_MAX.into()).collect(),
+        quota_count,
+        quotas: fullest,
         trash_inodes: trash.inodes,
         trash_bytes: trash.bytes,
         trash_given_up: trash.given_up,
@@ -202,4 +232,23 @@ async fn past_files(
         next: entries.last().filter(|_| !end).map(|last| last.cookie.0.to_string()),
         entries: entries.iter().map(entry).collect(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_long_report_is_reused_and_not_for_ever() {
+        let cache = Cache::default();
+        for (pause_secs, snapshot_count, shown) in [(0, 1, 1), (0, 2000, 2000), (59, 2, 2000), (2, 3, 3)] {
+            runtime::sleep(Duration::from_secs(pause_secs)).await;
+            let read = async {
+                runtime::sleep(Duration::from_secs(1)).await;
+                Ok(Holdings { snapshot_count, ..Holdings::default() })
+            };
+            let text = cache.get_or(read).await.unwrap();
+            assert_eq!(serde_json::from_str::<Holdings>(&text).unwrap().snapshot_count, shown);
+        }
+    }
 }

@@ -84,6 +84,7 @@ pub struct MetaStatusSource {
     commits: Mutex<agreement::Commits>,
     lags: Mutex<lags::Lags>,
     packing: packing::Advisor,
+    holdings: holdings::Cache,
 }
 
 /// Requests per second, measured between two looks that are at least a second apart.
@@ -114,6 +115,7 @@ impl MetaStatusSource {
             commits: Mutex::default(),
             lags: Mutex::default(),
             packing: packing::Advisor::default(),
+            holdings: holdings::Cache::default(),
         }
     }
 
@@ -270,6 +272,7 @@ impl MetaStatusSource {
             members: members.collect(),
             removed: parts.consensus.members().removed.iter().copied().collect(),
             session_count: sessions as u64,
+            lease_fill: parts.recalls.fill(),
             inode_count: superblock.as_ref().map_or(0, |s| s.inode_count),
             epoch: superblock.as_ref().map_or(0, |s| s.epoch.0),
             level: level.0.0,
@@ -523,7 +526,7 @@ impl StatusSource for MetaStatusSource {
     }
 
     fn page(&self, topic: crate::wire::PageTopic) -> BoxFuture<'_, Result<String, StatusError>> {
-        Box::pin(holdings::report(&self.parts, topic))
+        Box::pin(holdings::report(&self.parts, &self.holdings, topic))
     }
 
     fn report(&self, topic: Topic) -> BoxFuture<'_, Result<String, StatusError>> {

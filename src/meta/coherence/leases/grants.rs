@@ -58,6 +58,12 @@ impl Grants {
         clients
     }
 
+    /// The entries as a part of their bound.
+    #[expect(clippy::cast_precision_loss, reason = "a ratio for people")]
+    pub(super) fn fill(&self) -> f64 {
+        self.masks.len() as f64 / self.len_max as f64
+    }
+
     /// The number of a client's entries.
     pub(super) fn len_of(&self, client: u64) -> usize {
         self.ranges.get(&client).map_or(0, VecDeque::len)

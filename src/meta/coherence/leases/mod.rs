@@ -106,6 +106,11 @@ impl Recalls {
         Self { consensus, reader, linearizer, wait_max, table, collector, follower, seen, freed }
     }
 
+    /// The part of the table of leases that is in use.
+    pub(crate) fn fill(&self) -> f64 {
+        self.table.lock().fill()
+    }
+
     /// Waits until no other update changes the same names, and marks what this one touches.
     async fn take_turn(self: &Arc<Self>, touched: &Touched, own: Own<'_>) -> Turn {
         loop {

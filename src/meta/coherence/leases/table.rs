@@ -157,6 +157,10 @@ impl Table {
         self.subleases.give(to, range, busy, now)
     }
 
+    pub(super) fn fill(&self) -> f64 {
+        self.grants.fill().max(self.permissions.fill())
+    }
+
     pub(super) fn has_room(&self) -> bool {
         !self.grants.overflows()
     }

@@ -198,6 +198,7 @@ fn a_newcomer_gets_its_share_of_a_full_table() {
         }
     }
     assert_eq!([A, B].map(|client| table.grants.len_of(client)), [20, 20]);
+    assert!(table.fill() >= 1.0 && shared(now).fill() < 0.5);
     assert!(tree(180..200).all(|inode| table.grants.has(B, inode)), "the newest stay");
 }
 
