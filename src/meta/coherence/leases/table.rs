@@ -157,12 +157,12 @@ impl Table {
         self.subleases.give(to, range, busy, now)
     }
 
-    pub(super) fn fill(&self) -> f64 {
-        self.grants.fill().max(self.permissions.fill())
-    }
-
     pub(super) fn has_room(&self) -> bool {
         !self.grants.overflows()
+    }
+
+    pub(super) fn fill(&self) -> f64 {
+        self.grants.fill().max(self.permissions.fill())
     }
 
     /// Adds leases that a follower has given. A client that is unknown here has no valid lease any more.
