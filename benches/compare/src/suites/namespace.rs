@@ -84,8 +84,9 @@ fn grow(plan: &Plan) -> Table {
         let mut at =
             AtSize { plan, ours: &mut ours, tree: &mut tree, table: &mut table, column: column(size) };
         at.fill(files);
-        at.lookups();
+        // After these, the kernel has cached the tables at every size.
         at.whole_passes();
+        at.lookups();
         at.creates();
         at.restart();
         at.wipe();
