@@ -61,6 +61,9 @@ const RELAYED_MAX: u32 = 4;
 const IN_FLIGHT: usize = 16;
 /// A round begins no further block after this time, so that the next one sees whether space is short.
 const ROUND_MAX: Duration = Duration::from_secs(5);
+/// Unless other blocks wait, packing may take this many times as long as the rest of a round. An import makes
+/// the scans of changed files long, and packing must keep up with it.
+const PACKING_FACTOR: u32 = 8;
 /// A round does without the data servers that take longer to connect.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
 /// The client stays for this long after a pack: during an import, the next one is due in a moment.
@@ -174,8 +177,11 @@ impl Worker for Rewriter {
     const PAUSE: Duration = TICK;
 
     async fn step(&mut self, line: &Line) -> Result<Next, RpcError> {
+        let began = runtime::now();
         let has_more = match self.round(line).await {
-            Ok(has_more) => Box::pin(self.follow_queues(line)).await.map(|has_queued| has_more || has_queued),
+            Ok(has_more) => {
+                Box::pin(self.follow_queues(line, began)).await.map(|has_queued| has_more || has_queued)
+            }
             Err(error) => {
                 // The failed round may have lost changes or work.
                 self.finder.start_over();
@@ -279,12 +285,13 @@ impl Rewriter {
     }
 
     /// Works on the queues in the namespace, so a failure loses nothing. True if more may be due.
-    async fn follow_queues(&mut self, line: &Line) -> Result<bool, RpcError> {
+    async fn follow_queues(&mut self, line: &Line, round_began: Instant) -> Result<bool, RpcError> {
         let is_settled = self.backlog.is_empty() && self.progress.stuck.block_count == 0;
         let has_files = is_settled && self.finder.checkpoint().await?;
         if self.packer.ends_rest() {
             self.refusing.lock().clear();
         }
+        let turn = if is_settled { ROUND_MAX.max(round_began.elapsed() * PACKING_FACTOR) } else { ROUND_MAX };
         let began = runtime::now();
         loop {
             self.progress.packs_wait_for = self.packer.waits_for().cloned();
@@ -299,7 +306,7 @@ impl Rewriter {
                 self.packed_at = Some(runtime::now());
             }
             let is_needed = self.tools.state.changed().as_ref().is_some_and(|changed| changed.has_new_policy);
-            if is_needed || began.elapsed() >= ROUND_MAX || self.tools.coordinator.shortage.lock().is_asked {
+            if is_needed || began.elapsed() >= turn || self.tools.coordinator.shortage.lock().is_asked {
                 return Ok(true);
             }
         }
