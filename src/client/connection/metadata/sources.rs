@@ -200,7 +200,8 @@ impl Sources {
             Some(reply) => reply,
             None => unless_silent(servers, server, suspected, call).await,
         };
-        if matches!(reply, Ok(_) | Err(RpcError::TimedOut { .. })) {
+        // Silence says nothing about the time of an answer, and must not delay the next probes.
+        if reply.is_ok() || (matches!(reply, Err(RpcError::TimedOut { .. })) && !server.is_suspect()) {
             self.note_answer(began.elapsed());
         }
         reply
