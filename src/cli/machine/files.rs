@@ -82,7 +82,8 @@ fn require_same(file: &Path, machine: &Machine, founding: Founding) -> Result<()
 /// The file for `machine`. Fails if it exists with another configuration.
 pub(super) fn draft(file: &Path, machine: &Machine, founding: Founding) -> Result<Draft, Failure> {
     require_same(file, machine, founding)?;
-    let text = HEADER.to_owned() + &machine.to_toml(Detail::Changed) + &founding.to_toml();
+    // Scripts append keys of the last server to the file.
+    let text = HEADER.to_owned() + &founding.to_toml() + &machine.to_toml(Detail::Changed);
     Draft::open(file, text).map_err(Failure::usage)
 }
 
