@@ -54,7 +54,8 @@ pub async fn run(work: Work, until: Duration) -> Vec<String> {
             client.locate(*inode).await.is_ok_and(|(_, parts)| matches!(parts[0].place, Place::Block { .. }))
         };
         while is_on && !is_packed().await {
-            if Duration::from_nanos(work.clock.now()) > until + 60 * SECOND {
+            // The rewriter waits out a minute by which the leader's clock was ahead.
+            if Duration::from_nanos(work.clock.now()) > until + 120 * SECOND {
                 return vec![format!("file {inode} is not packed")];
             }
             runtime::sleep(SECOND).await;

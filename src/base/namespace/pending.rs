@@ -28,6 +28,8 @@ const PACKS: &[u8] = &[PACKING, 2];
 pub(super) const CRAWLS_KEY: &[u8] = &[CRAWLS, 0];
 /// The ranges that one command queues. Each may cost a read of the disk.
 const ENQUEUED_MAX: usize = if cfg!(test) { 1 } else { 32 };
+/// The leader's clock may be this far ahead of the rewriter's.
+pub const SKEW_MS: u64 = 60_000;
 /// Contents up to this length stay in the metadata: packing would save less than the file's other records.
 pub const UNPACKED_LEN_MAX: u64 = 128;
 

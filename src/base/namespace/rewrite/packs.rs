@@ -121,7 +121,9 @@ impl PackScan {
             found.push(extent);
         }
         let after_ms = self.after_ms.filter(|_| file.size <= SMALL_MAX && inline_len > UNPACKED_LEN_MAX);
-        let cold_at = after_ms.map(|ms| idle_since(file).plus_millis(ms));
+        // A time from a wrong clock must not keep a file warm until it comes.
+        let since = Some(idle_since(file)).filter(|at| *at <= self.now.plus_millis(pending::SKEW_MS));
+        let cold_at = after_ms.map(|ms| since.map_or(self.now, |at| at.plus_millis(ms)));
         if cold_at.is_none_or(|at| self.now < at) {
             found.retain(|extent| block_of(extent).is_some());
             self.cold_at = self.cold_at.into_iter().chain(cold_at).min();

@@ -12,8 +12,6 @@ use crate::wire::RpcError;
 /// The ranges that are read under one lock, and the number of such pages in one call.
 const PAGE: usize = 256;
 const PAGES_MAX: usize = 8;
-/// The leader's clock may be this far ahead.
-const SKEW_MS: u64 = 60_000;
 
 pub(super) struct DirtyCursor {
     queue: Queue,
@@ -35,7 +33,7 @@ impl DirtyCursor {
         limit: usize,
     ) -> Result<Vec<(u64, Dirty)>, RpcError> {
         let (now, mut found) = (runtime::wall_clock(), Vec::new());
-        let latest = now.plus_millis(wait_ms_max.saturating_add(SKEW_MS));
+        let latest = now.plus_millis(wait_ms_max.saturating_add(pending::SKEW_MS));
         for _ in 0..PAGES_MAX {
             let page = reader.read(|view, _| pending::dirty_ranges(view, self.queue, self.next, PAGE))?;
             for &(range, dirty) in &page {
