@@ -84,9 +84,9 @@ fn grow(plan: &Plan) -> Table {
         let mut at =
             AtSize { plan, ours: &mut ours, tree: &mut tree, table: &mut table, column: column(size) };
         at.fill(files);
-        // After these, the kernel has cached the tables at every size.
+        at.lookups("cold lookups");
         at.whole_passes();
-        at.lookups();
+        at.lookups("lookups once a pass has read the state");
         at.creates();
         at.restart();
         at.wipe();
@@ -139,7 +139,7 @@ impl AtSize<'_> {
         }
     }
 
-    fn lookups(&mut self) {
+    fn lookups(&mut self, what: &str) {
         let (client, tree) = (self.ours.uncached_client(), Arc::new(self.tree.clone()));
         let (caller, time, mut rate) = (client.clone(), self.plan.time(8_000), 0.0);
         let spent = growth(self.ours.cluster.meta(), processor_seconds, || {
@@ -150,9 +150,9 @@ impl AtSize<'_> {
             rate = calls.speed().0[0];
         });
         wait(client.close());
-        self.add("cold lookups, 1/s", rate);
+        self.add(&format!("{what}, 1/s"), rate);
         let each = spent.iter().sum::<f64>() / (rate * time.as_secs_f64());
-        self.add("a lookup, processor µs of all servers", 1e6 * each);
+        self.add(&format!("{what}, processor µs of all servers for each"), 1e6 * each);
     }
 
     fn whole_passes(&mut self) {
