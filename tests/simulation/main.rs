@@ -93,6 +93,10 @@ const BROKE_ONCE: &[(u64, &[Feature])] = &[
     (9_122_027_908, &[]),
     (7_122_800_343, &[Newcomers, Keys, Rewrites, Moves]),
     (7_122_801_324, &[Moves]),
+    (
+        7_300_000_259,
+        &[Rewrites, MuchRot, SilentSublessee, Progress, Lockers, LateReturn, Packs, LongEdits, ShortLogs],
+    ),
     (8_600_000_213, &[Delegations, UnequalTimers, Rewrites, SilentSublessee, Snapshots]),
     (8_700_000_330, &[Keys, AccessTimes, UnequalTimers, Moves, Ambushes, SilentSublessee]),
 ];
