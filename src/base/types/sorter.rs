@@ -1,6 +1,6 @@
 //! An external merge sort: sorts more entries than fit into memory.
 //!
-//! A full buffer becomes a sorted *run* in the file of level 0. When a level has [`FAN_IN`] runs, they are
+//! A full buffer becomes a sorted *run* in the file of level 0. When a level has `FAN_IN` runs, they are
 //! merged into one run of the next level, and their file is dropped.
 //!
 //! ```text
