@@ -97,6 +97,22 @@ const BROKE_ONCE: &[(u64, &[Feature])] = &[
         7_300_000_259,
         &[Rewrites, MuchRot, SilentSublessee, Progress, Lockers, LateReturn, Packs, LongEdits, ShortLogs],
     ),
+    (
+        7_400_000_193,
+        &[
+            Delegations,
+            Moves,
+            SilentSublessee,
+            Snapshots,
+            Objects,
+            LargeFiles,
+            Progress,
+            Mirror,
+            Lockers,
+            TinyCaches,
+            Packs,
+        ],
+    ),
     (8_600_000_213, &[Delegations, UnequalTimers, Rewrites, SilentSublessee, Snapshots]),
     (8_700_000_330, &[Keys, AccessTimes, UnequalTimers, Moves, Ambushes, SilentSublessee]),
 ];

@@ -325,6 +325,9 @@ impl File {
             return Err(FsError::Invalid.into());
         }
         let len = (len as u64).min(SIZE_MAX.saturating_sub(offset));
+        if self.session().is_gone() {
+            Box::pin(self.drop_fenced_writes()).await?;
+        }
         let mut rounds = 0;
         let (own_end, layers, attr, published) = loop {
             // Read the unpublished writes before the published bytes. If a flush publishes the writes in

@@ -91,6 +91,18 @@ impl File {
         }
     }
 
+    /// Call this before a read. Writes under a lost lock are never published, so a reader that holds the lock
+    /// anew must not build on them.
+    pub(super) async fn drop_fenced_writes(&self) -> Result<(), ClientError> {
+        let mut state = self.0.state.lock().await;
+        if !self.session().is_gone() || !state.locks.has_lost() || state.is_published() {
+            return Ok(());
+        }
+        let moved = Box::pin(LockSet::default().over(self.move_on(&mut state))).await;
+        // The next sync reports the loss.
+        if state.is_published() { Ok(()) } else { moved }
+    }
+
     /// Call this after taking a claim. What other clients have written until now is no conflict later.
     pub(super) async fn catch_up(&self, state: &mut State) -> Result<(), ClientError> {
         if self.0.shared && state.is_published() && state.seen.is_none_or(|seen| seen.at.elapsed() > SEEN_MAX)
