@@ -209,13 +209,15 @@ fn the_configuration_page_lists_every_key() {
     let text = std::fs::read_to_string(&page).unwrap();
     let (before, now) = text.split_once(MARK).unwrap();
     let mut wanted = String::new();
-    for (title, keys, examples) in
-        [("Metadata servers", meta_keys(), META_EXAMPLES), ("Data servers", data_keys(), DATA_EXAMPLES)]
-    {
-        wanted += &format!(
-            "\n## {title}\n\n| key | takes | default | example | meaning |\n|---|---|---|---|---|\n"
-        );
-        rows("", &keys, examples, &mut wanted);
+    let (mut meta, mut data) = (Vec::new(), Vec::new());
+    rows("", &meta_keys(), META_EXAMPLES, &mut meta);
+    rows("", &data_keys(), DATA_EXAMPLES, &mut data);
+    let (both, meta): (Vec<_>, Vec<_>) = meta.into_iter().partition(|row| data.contains(row));
+    data.retain(|row| !both.contains(row));
+    for (title, rows) in [("All servers", both), ("Metadata servers", meta), ("Data servers", data)] {
+        wanted +=
+            &format!("\n## {title}\n\n| key | type | default | example | meaning |\n|---|---|---|---|---|\n");
+        wanted += &rows.concat();
     }
     if std::env::var_os("POHMELFS_DOCS").is_some_and(|how| how == "write") {
         std::fs::write(&page, format!("{before}{MARK}{wanted}")).unwrap();
@@ -227,7 +229,7 @@ fn the_configuration_page_lists_every_key() {
     }
 }
 
-fn rows(table: &str, keys: &[Key], examples: &Examples, out: &mut String) {
+fn rows(table: &str, keys: &[Key], examples: &Examples, out: &mut Vec<String>) {
     for key in keys {
         let name = format!("{table}{}", key.name);
         match &key.kind {
@@ -237,12 +239,12 @@ fn rows(table: &str, keys: &[Key], examples: &Examples, out: &mut String) {
                 let default = key
                     .default
                     .as_ref()
-                    .map_or_else(|| "must be set".to_owned(), |value| format!("`{}`", in_toml(kind, value)));
+                    .map_or_else(|| "required".to_owned(), |value| format!("`{}`", in_toml(kind, value)));
                 let listed = examples.iter().find(|(path, _)| *path == name);
                 let example =
                     listed.map_or_else(|| in_toml(kind, &key.example), |(_, value)| (*value).to_owned());
                 let meaning = key.meaning.replace(['\n', '|'], " ");
-                *out += &format!("| `{name}` | {} | {default} | `{example}` | {meaning} |\n", takes(kind));
+                out.push(format!("| `{name}` | {} | {default} | `{example}` | {meaning} |\n", takes(kind)));
             }
         }
     }
@@ -264,14 +266,14 @@ fn in_toml(kind: &Kind, value: &Value) -> String {
 
 fn takes(kind: &Kind) -> String {
     match kind {
-        Kind::Number => "a number".into(),
-        Kind::Bytes => "a size".into(),
-        Kind::Millis => "a time".into(),
-        Kind::Switch => "`true`, `false`".into(),
+        Kind::Number => "number".into(),
+        Kind::Bytes => "size".into(),
+        Kind::Millis => "time".into(),
+        Kind::Switch => "boolean".into(),
         Kind::Text => "text".into(),
-        Kind::Path => "a path".into(),
+        Kind::Path => "path".into(),
         Kind::Word(words) => format!("`{}`", words.join("`, `")),
-        Kind::List(kind) => format!("a list: {}", takes(kind)),
+        Kind::List(kind) => format!("{} list", takes(kind)),
         Kind::Table(_) | Kind::Tables(_) => "keys of its own".into(),
     }
 }

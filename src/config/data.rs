@@ -17,69 +17,62 @@ use crate::types::{DomainLabel, NodeAddress, NodeId, Tier};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DataConfig {
-    /// Id of this server: unique in the cluster, metadata servers included. A server that replaces this one
-    /// for good takes over its id and its name.
+    /// Id, unique among all servers of the cluster. A permanent replacement takes over id and name.
     pub node: u64,
-    /// Name of this server for people, unique in the cluster.
+    /// Display name, unique in the cluster.
     pub name: String,
-    /// IP:PORT on which this server serves blocks. Port 0 (any free port) is allowed if `advertise` is empty:
-    /// the server registers the port that it got.
+    /// IP:PORT for block transfers. Port 0 registers any free port, and needs an empty `advertise`.
     pub listen: String,
-    /// True: programs that root runs on this machine connect over a Unix socket, which takes less processor
-    /// time. False: they use TCP like all others, so that a firewall or a capture on the loopback device sees
-    /// all traffic.
+    /// Let root's local programs connect over a Unix socket, which saves CPU time. Disable it if a firewall
+    /// or packet capture must see that traffic.
     #[serde(default = "super::yes")]
     pub unix_socket: bool,
-    /// HOST:PORT under which others reach this server. Empty: `listen`.
+    /// Advertised HOST:PORT. Empty: `listen`.
     #[serde(default)]
     pub advertise: String,
-    /// IP:PORT on which this server serves HTTP. Empty: no HTTP.
+    /// IP:PORT for HTTP. Empty: no HTTP.
     #[serde(default)]
     pub http_listen: String,
-    /// HOST:PORT under which others reach the HTTP of this server. Empty means `http_listen`; a wildcard
-    /// host there is replaced by the host of `advertise`.
+    /// Advertised HOST:PORT for HTTP. Empty: `http_listen`, with the advertised host in place of a wildcard.
     #[serde(default)]
     pub http_advertise: String,
-    /// Whether the web page lists files. Unless the server requires keys, everybody who reaches the HTTP port
-    /// then sees all names, sizes and owners.
+    /// Whether the dashboard lists files. Unless the server requires keys, everybody who reaches the HTTP
+    /// port then sees all names, sizes and owners.
     #[serde(default)]
     pub http_files: bool,
-    /// The file from `pohmelfs keys server`; a relative path begins at the directory of the configuration.
-    /// Empty: no key, so everybody who reaches this server may do everything.
+    /// The file from `pohmelfs keys server`, absolute or relative to the configuration. Empty: no TLS, and
+    /// everybody who reaches this server may do everything.
     #[serde(default)]
     #[schema(value_type = String)]
     pub key_file: PathBuf,
-    /// True: although this server has a key, it also talks to clients and servers without one. Set this while
-    /// a running cluster switches to keys.
+    /// Also talk to clients and servers without a key, while a running cluster switches to TLS.
     #[serde(default)]
     pub allow_keyless: bool,
-    /// HOST:PORT of the metadata servers to register with. A name is resolved at every connect and need not
-    /// resolve at the start.
+    /// HOST:PORT of the metadata servers. Names are resolved at every connect, and need not resolve at
+    /// startup.
     pub meta_servers: Vec<String>,
-    /// Where this server keeps blocks: 1 to 120 directories, on this machine or mounted from another.
+    /// Block storage: 1 to 120 local or remote-mounted directories.
     #[schema(value_type = Vec<String>)]
     pub directories: Vec<PathBuf>,
     /// How this server uses several directories.
     #[serde(default)]
     pub mode: DirectoryMode,
-    /// With mode = "mirror": in how many directories each block is kept. With mode = "spread": 0.
+    /// Local copies of each block with mode `mirror`; otherwise 0.
     #[serde(default)]
     pub mirror_count: u8,
-    /// Failure domain. The replicas of a block are put into different domains. Empty: the name of this
-    /// server, so that it is a domain of its own.
+    /// Failure domain; a block's replicas go to different ones. Empty: this server's name.
     #[serde(default)]
     pub domain: String,
     /// `fast` reserves this server for directories with `policy set --tier fast`. Data servers on one machine
     /// need the same `domain`.
     #[serde(default)]
     pub tier: Tier,
-    /// True: directories that this server used before and that are missing now are lost for good, and new
-    /// ones may take their places. Set it for one start only. False: an empty directory counts as the mount
-    /// point of a disk that is not mounted.
+    /// Give up missing directories permanently, so that new ones may replace them. Set it for one start only.
+    /// Otherwise an empty directory counts as an unmounted disk.
     #[serde(default)]
     pub forget_missing: bool,
-    /// The number of bytes that writers must leave free on the filesystem of each directory. Rewrites that
-    /// free space may borrow half of it, up to 32 MiB.
+    /// Space that writers leave free on each directory's filesystem. Rewrites that free space may borrow
+    /// half, up to 32 MiB.
     #[serde(default = "DataConfig::default_reserve_bytes")]
     pub reserve_bytes: u64,
     /// Timers of this server.
@@ -105,11 +98,11 @@ pub enum DirectoryMode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct DataTimers {
-    /// Time between two reports to the metadata servers.
+    /// Heartbeat interval.
     pub heartbeat_ms: u64,
-    /// Longest wait without progress when this server fetches a block from another data server.
+    /// Idle timeout for fetching a block from another data server.
     pub request_ms: u64,
-    /// Time within which every block is read and compared with its checksum. 0: never.
+    /// Scrub period, in which every block's checksum is verified. 0: never.
     pub scrub_ms: u64,
 }
 
@@ -123,17 +116,15 @@ impl Default for DataTimers {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct DataLimits {
-    /// The maximum number of connections at once. Further ones are refused.
+    /// Connection limit. Further connections are refused.
     pub connection_count: u32,
-    /// The maximum number of requests at once over all connections. Further ones are answered with Busy, and
-    /// the clients send them again. Each may hold a block in memory. The last quarter is reserved for
-    /// connections with few requests. 0: as many as a quarter of the memory holds, from 8 to 128.
+    /// Limit of concurrent requests, each buffering up to a block; further ones get Busy and are retried. The
+    /// last quarter is reserved for connections with few requests. 0: what fits in a quarter of the memory,
+    /// from 8 to 128.
     pub in_flight: u32,
-    /// Requests per second that the clients of one address may begin on this server, on average. Further ones
-    /// wait for their turn. 0: no limit.
+    /// Average rate limit per client address; excess requests are delayed. 0: no limit.
     pub requests_per_second: u32,
-    /// The number of threads for each directory. A directory needs threads because its reads and fsyncs
-    /// block.
+    /// Threads per directory, for blocking reads and fsyncs.
     pub threads: u16,
 }
 

@@ -26,36 +26,33 @@ const PROGRAM_BYTES: u64 = 48 << 20;
 pub struct MetaConfig {
     /// Raft id of this server: unique in the cluster, never reused.
     pub node: u64,
-    /// Name of this server for people.
+    /// Display name.
     pub name: String,
-    /// IP:PORT on which this server serves clients, data servers and the other metadata servers.
+    /// IP:PORT for RPCs of clients and other servers.
     pub listen: String,
-    /// True: programs that root runs on this machine connect over a Unix socket, which takes less processor
-    /// time. False: they use TCP like all others, so that a firewall or a capture on the loopback device sees
-    /// all traffic.
+    /// Let root's local programs connect over a Unix socket, which saves CPU time. Disable it if a firewall
+    /// or packet capture must see that traffic.
     #[serde(default = "super::yes")]
     pub unix_socket: bool,
-    /// HOST:PORT under which others reach this server. Empty: its address in `peers`, or else `listen`.
+    /// Advertised HOST:PORT. Empty: this server's address in `peers`, or else `listen`.
     #[serde(default)]
     pub advertise: String,
-    /// IP:PORT on which this server serves HTTP. Empty: no HTTP.
+    /// IP:PORT for HTTP. Empty: no HTTP.
     #[serde(default)]
     pub http_listen: String,
-    /// HOST:PORT under which others reach the HTTP of this server. Empty means `http_listen`; a wildcard
-    /// host there is replaced by the host under which others reach this server.
+    /// Advertised HOST:PORT for HTTP. Empty: `http_listen`, with the advertised host in place of a wildcard.
     #[serde(default)]
     pub http_advertise: String,
-    /// Whether the web page lists files. Unless the server requires keys, everybody who reaches the HTTP port
-    /// then sees all names, sizes and owners.
+    /// Whether the dashboard lists files. Unless the server requires keys, everybody who reaches the HTTP
+    /// port then sees all names, sizes and owners.
     #[serde(default)]
     pub http_files: bool,
-    /// The file from `pohmelfs keys server`; a relative path begins at the directory of the configuration.
-    /// Empty: no key, so everybody who reaches this server may do everything.
+    /// The file from `pohmelfs keys server`, absolute or relative to the configuration. Empty: no TLS, and
+    /// everybody who reaches this server may do everything.
     #[serde(default)]
     #[schema(value_type = String)]
     pub key_file: PathBuf,
-    /// True: although this server has a key, it also talks to clients and servers without one. Set this while
-    /// a running cluster switches to keys.
+    /// Also talk to clients and servers without a key, while a running cluster switches to TLS.
     #[serde(default)]
     pub allow_keyless: bool,
     /// Where this server keeps its log, snapshots and database.
@@ -65,21 +62,18 @@ pub struct MetaConfig {
     /// cluster. Later the cluster itself keeps the list of members, and `peers` only helps to find members
     /// that have moved. With `join`, the list names existing members, which this server contacts.
     pub peers: Vec<Peer>,
-    /// True: this server founds no cluster. With an empty directory it waits until `pohmelfs cluster add`
-    /// makes it a member of the cluster that `peers` belong to.
+    /// Do not bootstrap a cluster. An empty server waits until `pohmelfs cluster add` adds it to that of
+    /// `peers`.
     #[serde(default)]
     pub join: bool,
-    /// Number of replicas of each block, 1 to 5. Counts only when the cluster is founded; later
-    /// `pohmelfs policy set` changes the number.
+    /// Replication factor of a new cluster, 1 to 5. `pohmelfs policy set` changes it later.
     #[serde(default = "MetaConfig::default_replicas")]
     pub replicas: u8,
-    /// Number of replicas that must be durable before a write is acknowledged while a data server does not
-    /// answer: the write rule. Like `replicas`, it counts only when the cluster is founded.
+    /// Write quorum of a new cluster: the durable replicas that suffice while a data server does not answer.
     #[serde(default = "MetaConfig::default_durable_min")]
     pub durable_min: u8,
-    /// True: mounts write back, unless they have `-o nowriteback`. A crash of a mount then loses up to a
-    /// second of changes that no fsync has covered. The value of most voters holds for the cluster; a mount
-    /// asks for it when it starts. `pohmelfs init` writes true.
+    /// Make write-back the default of mounts that start afterwards. A crashing mount loses up to a second of
+    /// changes that were not fsynced. Cluster-wide; `pohmelfs init` enables it.
     #[serde(default)]
     pub write_back: bool,
     /// Timers of this server.
@@ -104,12 +98,11 @@ pub struct MetaConfig {
 pub struct Peer {
     /// Raft id of the server.
     pub node: u64,
-    /// Name of the server for people.
+    /// Display name of the peer.
     pub name: String,
-    /// HOST:PORT under which others reach the server. A name is resolved at every connect and need not
-    /// resolve at the start.
+    /// HOST:PORT of the peer. Names are resolved at every connect, and need not resolve at startup.
     pub address: String,
-    /// HOST:PORT under which others reach the HTTP of the server. Empty: not known here.
+    /// HOST:PORT of the peer's HTTP, if known.
     #[serde(default)]
     pub http: String,
 }
@@ -118,32 +111,25 @@ pub struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetaTimers {
-    /// Time between two heartbeats of the leader. At most half of `election_ms_min`.
+    /// Raft heartbeat interval. At most half of `election_ms_min`.
     pub heartbeat_ms: u64,
-    /// Shortest time that a follower waits after a failed election before it stands again.
+    /// Minimum of the random backoff after a failed election.
     pub election_ms_min: u64,
-    /// How long the leader may be silent before a follower stands for election. Also the longest wait after a
-    /// failed election; that wait is drawn at random, so that two followers seldom stand at once.
+    /// Election timeout: how long the leader may be silent. Also the maximum backoff after a failed election.
     pub election_ms_max: u64,
-    /// The maximum ttl that a client may request for a session: how long the session lives without a
-    /// keep-alive.
+    /// Longest session timeout that a client may request.
     pub session_ttl_ms: u64,
-    /// A data server that has been silent for this long counts as `Suspect`.
+    /// Silence after which a data server is `Suspect`.
     pub suspect_ms: u64,
-    /// A data server that has been silent for this long counts as `Down`.
+    /// Silence after which a data server is `Down`.
     pub down_ms: u64,
-    /// When a data server is `Down` and has been silent for this long, other servers replace it in its
-    /// groups.
+    /// Silence after which a `Down` data server's blocks are re-replicated.
     pub repair_ms: u64,
-    /// A file is compacted or converted once it has not changed for this long. A file that keeps changing
-    /// waits ten times as long.
+    /// Idle time before a file is compacted or converted. A file that keeps changing waits ten times as long.
     pub rewrite_ms: u64,
-    /// Time after which a request that finds no leader is answered with an error, unless its client has set a
-    /// shorter deadline.
+    /// Timeout of a request that finds no leader, unless its deadline is earlier.
     pub request_ms: u64,
-    /// How long after a restore the cluster keeps unreferenced blocks that were written before the restore.
-    /// This is the time to notice that the dump was too old, and to restore a newer one. 0: they are not
-    /// kept.
+    /// Grace period after a restore, in which older unreferenced blocks are kept for a newer dump. 0: none.
     pub reclaim_grace_ms: u64,
 }
 
@@ -168,37 +154,31 @@ impl Default for MetaTimers {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetaLimits {
-    /// The maximum number of connections at once. Further ones are refused.
+    /// Connection limit. Further connections are refused.
     pub connection_count: u32,
-    /// The maximum number of requests at once over all connections. Further ones are answered with Busy, and
-    /// the clients send them again. The last quarter is reserved for connections with few requests.
+    /// Limit of concurrent requests; further ones get Busy and are retried. The last quarter is reserved for
+    /// connections with few requests.
     pub in_flight: u32,
-    /// The maximum total size of the requests in flight, over all connections. 0: a sixteenth of the memory,
-    /// from 16 to 256 MiB.
+    /// Memory limit for requests in flight. 0: a sixteenth of the memory, from 16 to 256 MiB.
     pub request_bytes: u64,
-    /// Requests per second that the clients of one address may begin on this server, on average. Further ones
-    /// wait for their turn. 0: no limit.
+    /// Average rate limit per client address; excess requests are delayed. 0: no limit.
     pub requests_per_second: u32,
-    /// The maximum number of sessions at once in the whole cluster: mounts, and programs that use the
-    /// library.
+    /// Cluster-wide limit of sessions: mounts and library clients.
     pub sessions: u32,
-    /// The maximum size of the changes in memory that the database does not hold yet. At this limit, new
-    /// changes slow down. 0: a sixteenth of the memory, up to 512 MiB.
+    /// Write buffer of the database; updates are throttled while it is full. 0: a sixteenth of the memory, up
+    /// to 512 MiB.
     pub overlay_bytes: u64,
-    /// Size of the cache in front of the database. 0: an eighth of the memory of the machine, or of the
-    /// limit of the server's control group.
+    /// Cache in front of the database. 0: an eighth of the machine's or cgroup's memory.
     pub cache_bytes: u64,
     /// Size of the database's own cache. 0: a thirty-second of the memory, up to 64 MiB.
     pub sled_cache_bytes: u64,
-    /// A snapshot is built each time this many log entries were added.
+    /// Log entries between two Raft snapshots.
     pub snapshot_entries: u64,
-    /// Number of log entries kept although a snapshot covers them, so that a follower that was away for a
-    /// moment needs no snapshot.
+    /// Log entries kept behind a snapshot, so that a briefly absent follower needs none.
     pub keep_entries: u64,
-    /// The maximum size of the log on disk; on a small disk, the limit is an eighth of that disk. If the log
-    /// is larger, the server removes the entries that a snapshot covers. If that is not enough, it builds a
-    /// snapshot at once. An entry has at most 512 KiB. Under load, most have 5 to 50 KiB. From format level 6
-    /// on, a log is also cut to about 64 MiB, and to less at rest.
+    /// Size at which the Raft log is compacted, with a new snapshot if necessary; at most an eighth of the
+    /// disk. Entries have up to 512 KiB, under load mostly 5 to 50. From format level 6 on, the log is also
+    /// cut to about 64 MiB, and less when idle.
     pub log_bytes: u64,
 }
 
