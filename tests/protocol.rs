@@ -62,27 +62,29 @@ fn positions_of_variants_are_those_of_the_sources() {
     let (members, data) = (read("src/base/wire/members.rs"), read("src/base/wire/data.rs"));
     let (dump, steps) = (read("src/base/wire/dump.rs"), read("src/base/types/dump.rs"));
     let enums = [
-        (&message, "MetaRequest", "| position | `MetaRequest` |"),
-        (&message, "MetaReply", "| position | `MetaReply` |"),
-        (&message, "PeerRequest", "| position | `PeerRequest` |"),
-        (&data, "DataRequest", "| position | `DataRequest` |"),
-        (&data, "DataReply", "| position | `DataReply` |"),
-        (&members, "MembersRequest", "| position | `MembersRequest` |"),
-        (&members, "Refusal", "| position | `Refusal` |"),
-        (&dump, "DumpRequest", "| position | `DumpRequest` |"),
-        (&dump, "DumpReply", "| position | `DumpReply` |"),
-        (&steps, "RestoreStep", "| position | `RestoreStep` |"),
-        (&dump, "RestoreRefusal", "| position | `RestoreRefusal` |"),
-        (&update, "Update", "| position | `Update` |"),
-        (&update, "UpdateReply", "| position | `UpdateReply` |"),
-        (&update, "Query", "| position | `Query` |"),
-        (&update, "QueryReply", "| position | `QueryReply` |"),
+        (&message, "MetaRequest"),
+        (&message, "MetaReply"),
+        (&message, "PeerRequest"),
+        (&data, "DataRequest"),
+        (&data, "DataReply"),
+        (&members, "MembersRequest"),
+        (&members, "Refusal"),
+        (&dump, "DumpRequest"),
+        (&dump, "DumpReply"),
+        (&steps, "RestoreStep"),
+        (&dump, "RestoreRefusal"),
+        (&update, "Update"),
+        (&update, "UpdateReply"),
+        (&update, "Query"),
+        (&update, "QueryReply"),
     ];
-    for (source, name, head) in enums {
+    for (source, name) in enums {
         let found = variants(source, name);
         assert!(found.len() > 2, "{name} was not read: {found:?}");
-        let expected: Vec<_> = found.into_iter().enumerate().map(|(i, v)| (i.to_string(), v)).collect();
-        assert_eq!(table(&document, head), expected, "{name}");
+        let items = Vec::from_iter(found.iter().enumerate().map(|(at, variant)| {
+            if at > 0 && at % 10 == 0 { format!("`{variant}` ({at})") } else { format!("`{variant}`") }
+        }));
+        says(&document.replace('\n', " "), &format!("**`{name}`:** {}.", items.join(", ")));
     }
 }
 
@@ -108,11 +110,18 @@ fn retry(class: RetryClass) -> &'static str {
 #[test]
 fn documented_error_codes_and_classes_match_the_sources() {
     let document = document();
-    let answers = FsError::ALL
-        .iter()
-        .map(|e| format!("| {} | `{e:?}` | {} | {} |", e.code(), e.errno(), retry(e.retry())));
+    let answers = FsError::ALL.iter().map(|e| format!("| {} | `{e:?}` | {} |", e.code(), e.errno()));
     let answers: Vec<String> = answers.collect();
     answers.iter().for_each(|row| says(&document, row));
+    let mut retried = String::new();
+    for class in [RetryClass::SameNode, RetryClass::OtherNode, RetryClass::RefreshMap] {
+        let codes = FsError::ALL.iter().filter(|e| e.retry() == class).map(|e| e.code().to_string());
+        let codes = Vec::from_iter(codes).join(", ");
+        if !codes.is_empty() {
+            retried += &format!("\"{}\" for {codes}; ", retry(class));
+        }
+    }
+    says(&document.replace('\n', " "), &format!("The retry class is {retried}otherwise \"never\"."));
 
     let peer = NodeAddress::default;
     let reason = String::new;
