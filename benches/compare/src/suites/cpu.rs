@@ -32,10 +32,13 @@ pub fn measure(plan: &Plan) -> Vec<Table> {
             };
             let write = || store(&path, &bytes, size);
             for (what, work) in [("write", &write as &dyn Fn()), ("cold read", &read)] {
+                // The daemon of MooseFS outlives its unmount by a moment.
+                let unmounted = side.process_ids();
                 side.remount();
                 plan.drop_caches();
                 // With a page cache, the caller does a part of the copying.
-                let client = [side.process_ids(), vec![std::process::id()]].concat();
+                let mut client = [side.process_ids(), vec![std::process::id()]].concat();
+                client.retain(|id| !unmounted.contains(id));
                 let before =
                     [("client", &client), ("servers", &*servers)].map(|(who, ids)| (who, ids, spent(ids)));
                 work();
