@@ -62,8 +62,8 @@ pub struct MetaConfig {
     /// cluster. Later the cluster itself keeps the list of members, and `peers` only helps to find members
     /// that have moved. With `join`, the list names existing members, which this server contacts.
     pub peers: Vec<Peer>,
-    /// Do not bootstrap a cluster. An empty server waits until `pohmelfs cluster add` adds it to that of
-    /// `peers`.
+    /// Do not bootstrap a cluster. An empty server waits until `pohmelfs cluster add` adds it to its peers'
+    /// cluster.
     #[serde(default)]
     pub join: bool,
     /// Replication factor of a new cluster, 1 to 5. `pohmelfs policy set` changes it later.
@@ -129,7 +129,8 @@ pub struct MetaTimers {
     pub rewrite_ms: u64,
     /// Timeout of a request that finds no leader, unless its deadline is earlier.
     pub request_ms: u64,
-    /// Grace period after a restore, in which older unreferenced blocks are kept for a newer dump. 0: none.
+    /// Grace period after a restore, in which older unreferenced blocks stay in case a newer dump appears. 0:
+    /// none.
     pub reclaim_grace_ms: u64,
 }
 
