@@ -3,6 +3,11 @@
 //! Called for every stored record and every message. Holds: decoding never panics, and allocates at most a
 //! small multiple of the input's length. New enum variants go to the end; a changed struct needs a new
 //! version of its record. Checksums and frames are left to the callers, because they depend on the medium.
+//!
+//! The functions are `#[inline(never)]`, because the compiler then reuses an instance that a lower crate has
+//! made instead of making its own. `lib.rs` makes the instances for requests and replies.
+
+use std::any::type_name;
 
 use bincode::Options;
 use serde::Serialize;
@@ -22,39 +27,84 @@ pub struct CodecError {
 }
 
 fn options() -> impl Options {
-    bincode::DefaultOptions::new().with_limit(ENCODED_LEN_MAX).with_varint_encoding().reject_trailing_bytes()
+    bincode::DefaultOptions::new().with_varint_encoding().reject_trailing_bytes()
 }
 
-fn error<T>(what: &'static str) -> impl FnOnce(bincode::Error) -> CodecError {
-    move |e| CodecError { what, type_name: std::any::type_name::<T>(), reason: e.to_string() }
+fn error(what: &'static str, type_name: &'static str, cause: &bincode::ErrorKind) -> CodecError {
+    CodecError { what, type_name, reason: cause.to_string() }
+}
+
+/// Checks the length of an encoded value. With a limit in its options, bincode would need two more encoders
+/// for each type, and a further pass over each value.
+fn within_limit(len: bincode::Result<u64>, type_name: &'static str) -> Result<usize, CodecError> {
+    let len = len.map_err(|e| error("encode", type_name, &e))?;
+    let allowed = usize::try_from(len).ok().filter(|_| len <= ENCODED_LEN_MAX);
+    allowed.ok_or_else(|| error("encode", type_name, &bincode::ErrorKind::SizeLimit))
 }
 
 /// The bytes of `value`.
 ///
 /// # Errors
 /// They would be longer than [`ENCODED_LEN_MAX`].
+#[inline(never)]
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
-    options().serialize(value).map_err(error::<T>("encode"))
+    let mut out = Vec::with_capacity(encoded_len(value)?);
+    encode_into(value, &mut out)?;
+    Ok(out)
 }
 
 /// Appends the bytes of `value` to `out`.
 ///
 /// # Errors
 /// They would be longer than [`ENCODED_LEN_MAX`].
+#[inline(never)]
 pub fn encode_into<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Result<(), CodecError> {
-    options().serialize_into(out, value).map_err(error::<T>("encode"))
+    let start = out.len();
+    let written = value.serialize(&mut bincode::Serializer::new(&mut *out, options()));
+    keep_within_limit(written, out, start, type_name::<T>())
+}
+
+/// Leaves `out` as it was if the value that was written from `start` on has failed or is too long.
+fn keep_within_limit(
+    written: bincode::Result<()>,
+    out: &mut Vec<u8>,
+    start: usize,
+    type_name: &'static str,
+) -> Result<(), CodecError> {
+    let len = written.map(|()| (out.len() - start) as u64);
+    within_limit(len, type_name).map(drop).inspect_err(|_| out.truncate(start))
 }
 
 /// The number of bytes of `value`.
+#[inline(never)]
 pub(super) fn encoded_len<T: Serialize>(value: &T) -> Result<usize, CodecError> {
-    let len = options().serialized_size(value).map_err(error::<T>("encode"))?;
-    Ok(usize::try_from(len).unwrap_or(usize::MAX))
+    within_limit(options().serialized_size(value), type_name::<T>())
 }
 
 /// The value in `bytes`, which must contain nothing else.
 ///
 /// # Errors
 /// The bytes are too short, too long, or not a value of `T`.
+#[inline(never)]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    options().deserialize(bytes).map_err(error::<T>("decode"))
+    options()
+        .with_limit(ENCODED_LEN_MAX)
+        .deserialize(bytes)
+        .map_err(|e| error("decode", type_name::<T>(), &e))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_beyond_the_limit_is_refused_and_leaves_no_bytes() {
+        // The length of such a text takes five bytes.
+        let longest = "x".repeat(usize::try_from(ENCODED_LEN_MAX).unwrap() - 5);
+        assert_eq!(encode(&longest).unwrap().len() as u64, ENCODED_LEN_MAX);
+        let (too_long, mut out) = (longest + "x", vec![7]);
+        assert!(encode(&too_long).is_err());
+        assert!(encode_into(&too_long, &mut out).is_err());
+        assert_eq!(out, [7]);
+    }
 }
