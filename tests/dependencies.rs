@@ -164,8 +164,8 @@ fn the_client_alone_has_few_dependencies() {
     }
     assert_eq!(
         needed.into_iter().collect::<Vec<_>>().join(" "),
-        "bincode bytes crc32c futures parking_lot quick_cache rand reed-solomon-simd ring rustix rustls \
-         serde socket2 thiserror tokio tokio-util tracing xxhash-rust"
+        "bincode bytes crc32c futures parking_lot quick_cache quote rand reed-solomon-simd ring rustix rustls \
+         serde socket2 syn sync_wrapper thiserror tokio tokio-util tracing xxhash-rust"
     );
 }
 

@@ -30,6 +30,8 @@ const MAY_USE: &[(&str, &[&str])] = &[
     ("placement", &["types"]),
     ("wire", &["types"]),
     ("runtime", &["types", "wire"]),
+    // Only the code that the attribute generates uses `runtime`.
+    ("macros", &["runtime"]),
     ("net", &["types", "wire", "runtime"]),
     ("config", &["types", "wire"]),
     ("client", &["types", "namespace", "placement", "wire", "runtime", "net"]),
@@ -202,7 +204,7 @@ const LONG_FUNCTIONS: &[(&str, &str)] = &[
     ("src/base/namespace/golden.rs", "of_files_and_servers"),
     ("src/base/namespace/store/records/tests.rs", "record_bytes_are_frozen"),
     // A loop of attempts, whose branches all change the same local state.
-    ("src/client/blocks/download.rs", "ask_replicas"),
+    ("src/client/blocks/download.rs", "read_replica"),
     ("src/client/connection/metadata/retry.rs", "exchange"),
     // Each of these functions is a sequence of checks and steps whose order matters. Such a sequence is best
     // read in one piece.

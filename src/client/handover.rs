@@ -58,6 +58,7 @@ impl Frozen {
     }
 
     /// Ends this client, and leaves its session open.
+    #[macros::boxed]
     pub async fn leave(self) {
         let connection = &self.client.core.connection;
         connection.set_closed();
@@ -87,6 +88,7 @@ pub struct Inherited {
 #[doc(hidden)]
 impl Client {
     /// Gives delegated inodes back, and waits until all updates are answered.
+    #[macros::boxed]
     pub async fn freeze(&self) -> Result<Frozen, ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
         self.core.delegations.end_write_back(self.core.deadline()).await;
@@ -95,6 +97,7 @@ impl Client {
     }
 
     /// Closes the session of a new client, to make room for an inherited one.
+    #[macros::boxed]
     pub async fn close_session(&self) -> Result<(), ClientError> {
         let Some(session) = self.core.connection.live_session() else { return Ok(()) };
         match self
@@ -110,6 +113,7 @@ impl Client {
     }
 
     /// Makes sure that the session lives, and that this client's key may use it.
+    #[macros::boxed]
     pub async fn inherit(&self, handed: HandedClient) -> Result<Inherited, ClientError> {
         let (core, session) = (&self.core, Arc::new(Session::inherit(handed.session)));
         let request = MetaRequest::KeepAlive(KeepAlive { session: session.id(), handles: Vec::new() });
@@ -145,6 +149,7 @@ impl Client {
     }
 
     /// Continues the session. The other client must have left it.
+    #[macros::boxed]
     pub async fn resume(&self, inherited: &Inherited) {
         self.core.connection.adopt(inherited.session.clone()).await;
         self.core.reservations.inherit(&inherited.reservations);

@@ -148,6 +148,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers within `options.connect_timeout`, or if the key is unusable, missing or refused.
+    #[macros::boxed(Self)]
     pub async fn connect(addresses: &[NodeAddress], options: ClientOptions) -> Result<Self, ClientError> {
         let key = Key::from_env().map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidInput, e))?;
         Self::connect_with_key(addresses, options, key).await
@@ -158,6 +159,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::connect`].
+    #[macros::boxed(Self)]
     pub async fn connect_with_key(
         addresses: &[NodeAddress],
         options: ClientOptions,
@@ -258,6 +260,7 @@ impl Client {
     /// Makes the cluster keep this client's open files while its session has lapsed, even if they are
     /// removed. That is of use only for [shared](Client::share) files, which outlive their session.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn keep_files(&self) {
         self.core.connection.keeps_files.store(true, std::sync::atomic::Ordering::Relaxed);
         let Some(session) = self.core.connection.live_session() else { return };
@@ -396,6 +399,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers in time.
+    #[macros::boxed]
     pub async fn request(&self, request: &MetaRequest, timeout: Duration) -> Result<MetaReply, ClientError> {
         let deadline = runtime::now() + timeout;
         match (self.core.connection.request_with(request, AttemptLimit::Deadline, deadline).await?, request) {
@@ -422,6 +426,7 @@ impl Client {
     ///
     /// # Errors
     /// If the server is not in the map, refuses the request, or does not answer within `timeout`.
+    #[macros::boxed]
     pub async fn ask_data(
         &self,
         node: NodeId,
@@ -442,6 +447,7 @@ impl Client {
 
     /// Ends the session and closes all clones of this client. Bytes that were written to open files but not
     /// flushed are lost.
+    #[macros::boxed]
     pub async fn close(self) {
         self.core.delegations.end_write_back(self.core.deadline()).await;
         self.core.connection.set_closed();

@@ -80,6 +80,7 @@ impl Plugin {
     ///
     /// # Errors
     /// If the socket cannot be made, or another kind of file has its path.
+    #[macros::boxed]
     pub async fn serve(self, path: &Path) -> io::Result<Infallible> {
         if path.symlink_metadata().is_ok_and(|found| !found.file_type().is_socket()) {
             return Err(io::Error::other("it exists, and is not a socket"));

@@ -19,6 +19,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// One of the ids `config.node`, `config.node + step` and so on. With empty directories, the call waits for
 /// the metadata servers.
+#[macros::boxed]
 pub async fn succeeding_id(config: &DataConfig, key: Option<Key>, step: NonZeroU64) -> NodeId {
     let (first, directories) = (config.node_id(), config.directories.clone());
     match runtime::blocking("find owner", move || owner_of(&RealDisk, &directories)).await {

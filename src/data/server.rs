@@ -97,6 +97,7 @@ impl DataServer {
         Self::start_with(Arc::new(RealDisk), config, key, Some(program)).await
     }
 
+    #[macros::boxed(Self)]
     async fn start_with(
         disk: Arc<dyn Disk>,
         config: DataConfig,
@@ -208,6 +209,7 @@ impl DataServer {
     /// Stops all tasks, and frees the ports and directories. A put that is under way is acknowledged only if
     /// it completes. If a directory hangs, this call logs an error and returns without freeing it; the
     /// process then cannot end until that directory answers.
+    #[macros::boxed]
     pub async fn stop(self) {
         self.tasks.stop().await;
         let store = self.core.store.clone();

@@ -234,7 +234,7 @@ impl Bucket {
     pub(crate) async fn look(&self, key: Key, more: &[Note], with_extents: bool) -> Result<Look> {
         let own: &[Note] = if key.is_dir { &[Note::Head, Note::Implied] } else { &[Note::Head] };
         let (path, notes) = ([&self.path[..], &key.names].concat(), [own, more].concat());
-        let mut trail = Box::pin(self.client.find_object(ROOT_INODE, &path, &notes, with_extents)).await?;
+        let mut trail = self.client.find_object(ROOT_INODE, &path, &notes, with_extents).await?;
         let exists = trail.steps.get(self.path.len()).is_some_and(|bucket| bucket.kind == FileKind::Dir);
         Code::NoSuchBucket.unless(exists, "there is no such bucket")?;
         trail.steps.drain(..self.path.len());
@@ -366,9 +366,7 @@ impl Bucket {
                 .take(if unless_last { 1 } else { Update::UNLINKS_MAX })
                 .map(unlink)
                 .collect();
-            match Box::pin(self.client.change_object(ObjectUpdate::Remove { names, expect, unless_last }))
-                .await
-            {
+            match self.client.change_object(ObjectUpdate::Remove { names, expect, unless_last }).await {
                 Err(error) if is_outdated(&error) => {}
                 done => return Ok(done.map(|()| true)?),
             }
@@ -377,7 +375,7 @@ impl Bucket {
     }
 
     pub(crate) async fn set_note(&self, inode: InodeId, note: Note, bytes: Bytes) -> Result<()> {
-        Ok(Box::pin(self.client.change_object(ObjectUpdate::Note(inode, note, bytes))).await?)
+        Ok(self.client.change_object(ObjectUpdate::Note(inode, note, bytes)).await?)
     }
 }
 

@@ -59,7 +59,7 @@ async fn remove(
     clearing: Clearing,
 ) -> std::result::Result<(), ClientError> {
     let update = ObjectUpdate::Clear(Unlink { parent, name, dir: true }, clearing);
-    match Box::pin(client.change_object(update)).await {
+    match client.change_object(update).await {
         // Below format level 5, no directory is an empty prefix.
         Err(error) if error.is_unknown_to_servers() => Err(FsError::NotEmpty.into()),
         removed => removed,

@@ -71,6 +71,7 @@ impl Gateway {
     ///
     /// # Errors
     /// When the address or the certificate cannot be used.
+    #[macros::boxed(Self)]
     pub async fn start(client: &Client, options: Options) -> io::Result<Self> {
         let tls = options.tls.as_ref().map(acceptor).transpose()?;
         let bound = TcpListener::bind(options.listen).await;

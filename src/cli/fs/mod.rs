@@ -191,7 +191,7 @@ async fn dispatch(client: &Client, command: &FsCommand) -> Result<ExitCode, Fail
                     Err(e) if e.fs() == Some(FsError::Invalid) => {
                         failures.note::<()>(Err(format!("{e}: the root, `.` and `..` cannot be removed")));
                     }
-                    Err(e) => failures.note::<()>(Err(Box::pin(client.blame_snapshot(path, e)).await)),
+                    Err(e) => failures.note::<()>(Err(client.blame_snapshot(path, e).await)),
                     other => failures.note(other),
                 }
             }

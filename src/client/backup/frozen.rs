@@ -68,6 +68,7 @@ impl Deref for Frozen {
 }
 
 impl Frozen {
+    #[macros::boxed(Self)]
     pub(super) async fn open(client: &Client, snapshot: &Snapshot) -> Result<Self, ClientError> {
         Self::of(client, &snapshot.into()).await
     }
@@ -125,6 +126,7 @@ impl Frozen {
     }
 
     /// The tree as a copy has it that lacks these files.
+    #[macros::boxed]
     pub(super) async fn without(self, files: &[InodeId]) -> Result<Self, ClientError> {
         if files.is_empty() {
             return Ok(self);
@@ -207,8 +209,7 @@ impl Frozen {
             (inodes, names) = ours.touched_until(theirs);
         } else {
             for touch in
-                Box::pin(self.client.touched_between(self.number, other.number, self.below.or(other.below)))
-                    .await?
+                self.client.touched_between(self.number, other.number, self.below.or(other.below)).await?
             {
                 match touch {
                     Touch::Inode(inode) => inodes.insert(inode),

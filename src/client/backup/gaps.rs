@@ -147,6 +147,7 @@ pub(super) fn parse(list: &[u8]) -> io::Result<Vec<InodeId>> {
 
 /// The files that an incomplete stream lacks.
 #[doc(hidden)]
+#[macros::boxed]
 pub async fn gaps_of_stream(input: Input<'_>) -> io::Result<Vec<InodeId>> {
     let (header, mut reader) = Reader::open(input).await?;
     let (path, mut list) = ([header.snapshot.list_name().map_err(io::Error::other)?], Vec::new());
@@ -161,6 +162,7 @@ pub async fn gaps_of_stream(input: Input<'_>) -> io::Result<Vec<InodeId>> {
 impl Client {
     /// The files that an incomplete snapshot lacks.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn gaps_of(&self, copy: &Snapshot) -> Result<Vec<InodeId>, ClientError> {
         let tree = Frozen::open(self, copy).await?;
         let list = tree.child(tree.top(), &tree.origin().list_name()?).await?.ok_or(FsError::NotFound)?.attr;

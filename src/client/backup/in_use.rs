@@ -32,6 +32,7 @@ impl Client {
 
     /// As [`Client::use_snapshot`]. A client that has inherited the session continues a use under its `id`.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn use_snapshot_as(&self, id: u64, dir: InodeId, number: u32) -> InUse {
         let owner = LockOwner { kind: LockKind::Posix, id };
         let range = LockRange { first: number.into(), last: number.into() };

@@ -210,6 +210,7 @@ impl Client {
 
     /// The inventory of a received night, with the attributes that a restore gives back.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn inventory_of_night(&self, night: &Snapshot) -> Result<Inventory, ClientError> {
         Frozen::open(self, night).await?.with_originals(night, |_| true).await?.inventory(|| {}).await
     }
@@ -244,6 +245,7 @@ impl Frozen {
     }
 }
 
+#[macros::boxed]
 async fn entry(tree: &Frozen, seen: &Seen) -> Result<Entry, ClientError> {
     let contents = match Box::pin(contents(tree, &seen.attr)).await {
         Err(ClientError::BlockLost { .. } | ClientError::Fs(FsError::Denied)) => None,

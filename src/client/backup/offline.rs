@@ -18,6 +18,7 @@ use crate::types::{FileKind, Name};
 ///
 /// # Errors
 /// Those of `input`. The kind `InvalidData` if the stream is cut, damaged or of a later version.
+#[macros::boxed]
 pub async fn verify(input: Input<'_>, progress: &Progress) -> io::Result<Header> {
     let (mut header, mut reader) = open_whole(input).await?;
     while let Some((step, _)) = reader.next().await? {
@@ -81,6 +82,7 @@ pub async fn good_part(input: Input<'_>) -> io::Result<(Position, u64)> {
 
 /// The same for a stream that may have gaps.
 #[doc(hidden)]
+#[macros::boxed]
 pub async fn resumable_part(input: Input<'_>) -> io::Result<(Resumption, u64)> {
     let (mut good, mut len) = (Resumption::default(), 0);
     let read = async {
@@ -97,6 +99,7 @@ pub async fn resumable_part(input: Input<'_>) -> io::Result<(Resumption, u64)> {
     }
 }
 
+#[macros::boxed]
 async fn open_whole(input: Input<'_>) -> io::Result<(Header, Reader<'_>)> {
     let (header, reader) = Reader::open(input).await?;
     if header.is_resumed() {
@@ -175,6 +178,7 @@ impl Unpacker {
 
     /// Unpacks the next stream as far as it can be read. After damage, only [`Unpacker::finish`] may follow.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn salvage(self, input: Input<'_>) -> io::Result<(Self, Option<Damage>)> {
         let (mut header, mut reader) = match open_whole(input).await {
             Err(cause) if self.newest.is_some() => {
@@ -216,6 +220,7 @@ impl Unpacker {
     ///
     /// # Errors
     /// Those of the local filesystem; if no stream was unpacked.
+    #[macros::boxed]
     pub async fn finish(self) -> io::Result<Origin> {
         let Self { tree, newest } = self;
         let newest = newest.ok_or_else(|| bad("no stream was given"))?;

@@ -96,6 +96,7 @@ impl Client {
     /// # Errors
     /// [`FsError::NotFound`] if there is no such snapshot, or if it lacks the path.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn snapshot_part(
         &self,
         path: impl AsRef<Path>,

@@ -59,6 +59,7 @@ impl SnapshotReader {
     }
 
     /// As [`SnapshotView::read`].
+    #[macros::boxed]
     pub async fn read(&self, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
         let _reading = self.ahead.begin();
         let range = offset..offset.saturating_add(len.into());

@@ -90,6 +90,7 @@ impl Client {
 
     /// As [`Client::receive_snapshot`], also for a night of `pohmelfs backup`.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn receive_as(
         &self,
         night: Option<Nightly>,
@@ -112,6 +113,7 @@ impl Client {
     ///
     /// # Errors
     /// If the caller could not receive there.
+    #[macros::boxed]
     pub async fn receive_position(&self, target: impl AsRef<Path>) -> Result<Position, ClientError> {
         Ok(staging::resumption(self, target.as_ref()).boxed().await?.position)
     }
@@ -119,6 +121,7 @@ impl Client {
     /// The same for [`Client::send_readable`]. First ends a receive whose sender is silent, because that
     /// moves the position.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn resumption(&self, target: &Path) -> Result<Resumption, ClientError> {
         staging::vacate(self, target).boxed().await.at(target)?;
         staging::resumption(self, target).boxed().await
@@ -128,6 +131,7 @@ impl Client {
     ///
     /// # Errors
     /// If the caller could not receive there, or the receive still runs.
+    #[macros::boxed]
     pub async fn abort_receive(&self, target: impl AsRef<Path>) -> Result<(), ClientError> {
         let (rebuilder, target) = (Rebuilder::connect(self).await?, target.as_ref());
         let abort = async {
@@ -143,6 +147,7 @@ impl Client {
     /// Takes back the changes of an interrupted receive, and keeps its stream. The snapshot of the undone
     /// state gets the name `stem` and a number.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn undo_receive(&self, target: &Path, stem: &'static str) -> Result<(), ClientError> {
         if unfinished(&look(self, target).await?.1).is_none() {
             return Ok(());
@@ -155,6 +160,7 @@ impl Client {
 
     /// True if a receive has begun to change `dir`, or a directory above it, and has not ended.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn is_being_received(&self, mut dir: InodeId) -> Result<bool, ClientError> {
         while self.list_snapshots(Which::Of(dir), Some(UNFINISHED)).await?.is_empty() {
             if dir == ROOT_INODE {

@@ -74,6 +74,7 @@ impl Client {
     /// # Errors
     /// If the snapshots cannot be read.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn send_part(
         &self,
         part: &SnapshotPart,
@@ -87,6 +88,7 @@ impl Client {
     /// [`Progress::unreadable`]. The receiver's copy of `since` lacks the files `gaps`. With
     /// `all_attributes`, unchanged inodes get their attributes too.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn send_readable(
         &self,
         snapshot: &Snapshot,
@@ -197,6 +199,7 @@ impl Sending {
     ///
     /// # Errors
     /// Those of `output`; if the caller may not read a file; [`ClientError::BlockLost`].
+    #[macros::boxed]
     pub async fn write(self, output: Output<'_>, progress: &Progress) -> Result<(), ClientError> {
         output.write_all(&self.header.encode()?).await?;
         self.append(output, progress).await
@@ -204,6 +207,7 @@ impl Sending {
 
     /// Like [`Sending::write`], but without the header: for a file that has the first part of the stream.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn append(self, output: Output<'_>, progress: &Progress) -> Result<(), ClientError> {
         let (mut at, tree, mut steps) = (self.header.start, self.steps.plan.new.clone(), self.steps);
         let mut output = BufWriter::with_capacity(256 << 10, output);

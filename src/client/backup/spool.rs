@@ -99,7 +99,7 @@ impl Spool {
     pub(super) async fn read(&self, at: u64, len: u32) -> Result<Vec<u8>, ClientError> {
         let (core, mut bytes) = (&self.client.core, Vec::new());
         if let Some(file) = self.file.as_ref().filter(|_| at < self.filed_len) {
-            bytes.extend_from_slice(&Box::pin(file.read_at(at, len as usize)).await?);
+            bytes.extend_from_slice(&file.read_at(at, len as usize).await?);
         }
         for extent in self.held_in(&(at..at + u64::from(len))) {
             match (&extent.source, u32::try_from(extent.len)) {

@@ -213,10 +213,8 @@ impl<'a> Staging<'a> {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text).into());
         }
         self.dir = Some(dir.inode);
-        let steps =
-            Box::pin(client.open_at(dir.inode, &Name::new("steps")?, OpenOptions::writing())).await?.file;
-        let bytes =
-            Box::pin(client.open_at(dir.inode, &Name::new("bytes")?, OpenOptions::writing())).await?.file;
+        let steps = client.open_at(dir.inode, &Name::new("steps")?, OpenOptions::writing()).await?.file;
+        let bytes = client.open_at(dir.inode, &Name::new("bytes")?, OpenOptions::writing()).await?.file;
         rebuild::lock(client, steps.inode(), LockKind::Flock, LockRange::WHOLE).await?;
         if client.getattr(steps.inode()).await?.nlink == 0 {
             return Err(busy().into());

@@ -594,7 +594,7 @@ fn require_dir(seen: &Seen) -> Result<(), ClientError> {
 /// stay, as the journal of a later state of a database does not.
 async fn discard(client: &Client, unlink: Unlink) -> Result<(), ClientError> {
     let remover = Remover { process: 0, cause: Cause::Scratch };
-    match Box::pin(client.unlink_by(unlink.clone(), remover)).await {
+    match client.unlink_by(unlink.clone(), remover).await {
         Err(error) if is_refusal(&error) => remove(client, unlink.parent, unlink.name).await,
         removed => removed,
     }

@@ -36,6 +36,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::diff_snapshots`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn diff_parts(
         &self,
         first: &SnapshotPart,
@@ -84,6 +85,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::clone_snapshot`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn clone_part(
         &self,
         from: &SnapshotPart,
@@ -97,6 +99,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::create_snapshot`] and [`Client::clone_snapshot`].
+    #[macros::boxed]
     pub async fn clone_tree(
         &self,
         from: impl AsRef<Path>,
@@ -160,6 +163,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::roll_back`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn roll_back_part(
         &self,
         to: &SnapshotPart,

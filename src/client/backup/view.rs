@@ -12,6 +12,7 @@ use super::ranges::part;
 use crate::blocks::budget;
 use crate::blocks::cached::Manner;
 use crate::blocks::data_servers::Urgency;
+use crate::blocks::stream::AnyWriter;
 use crate::connection::unexpected;
 use crate::types::{
     Access, Attr, Cookie, DirEntry, Extent, ExtentSource, FileKind, FsError, InodeId, Listed, Name, Query,
@@ -53,8 +54,13 @@ impl Client {
 
     /// As [`Client::get_inode`], also for a client that shows a snapshot.
     #[doc(hidden)]
-    pub async fn get_shown(&self, inode: InodeId, mut writer: impl BlockWriter) -> Result<Attr, ClientError> {
-        let Some(number) = self.shown_snapshot() else { return self.get_inode(inode, writer).await };
+    pub async fn get_shown(&self, inode: InodeId, writer: impl BlockWriter) -> Result<Attr, ClientError> {
+        self.get_shown_into(inode, Box::new(writer)).await
+    }
+
+    #[macros::boxed]
+    async fn get_shown_into(&self, inode: InodeId, mut writer: AnyWriter<'_>) -> Result<Attr, ClientError> {
+        let Some(number) = self.shown_snapshot() else { return self.get_live(inode, writer).await };
         let (view, attr, mut at) = (self.view_of(number), self.access(inode, Access::READ).await?, 0);
         let is_hole = |extent: &Extent| extent.source == ExtentSource::Zero;
         while at < u64::MAX {
@@ -84,8 +90,7 @@ impl Client {
 #[doc(hidden)]
 impl SnapshotView {
     pub(super) async fn ask(&self, query: Query) -> Result<QueryReply, ClientError> {
-        let asked: crate::connection::Boxed<'_, _> = Box::pin(self.client.query_at(self.number, query));
-        asked.await
+        self.client.query_at(self.number, query).await
     }
 
     async fn one(&self, query: Query) -> Result<Seen, ClientError> {
@@ -95,10 +100,12 @@ impl SnapshotView {
         }
     }
 
+    #[macros::boxed]
     pub async fn seen(&self, inode: InodeId) -> Result<Seen, ClientError> {
         self.one(Query::Here { start: inode, names: Vec::new() }).await
     }
 
+    #[macros::boxed]
     pub async fn child(&self, dir: InodeId, name: &Name) -> Result<Option<Seen>, ClientError> {
         match self.one(Query::Steps { start: dir, names: vec![name.clone()] }).await {
             Err(error) if error.is_not_found() => Ok(None),
@@ -123,12 +130,14 @@ impl SnapshotView {
         Ok(trail)
     }
 
+    #[macros::boxed]
     pub async fn parent(&self, inode: InodeId) -> Result<InodeId, ClientError> {
         let reply = self.ask(Query::Parent { inode }).await?;
         if let QueryReply::Found(found) = reply { Ok(found.attr.inode) } else { Err(unexpected(&reply)) }
     }
 
     /// A page of a directory, and whether it is the last one.
+    #[macros::boxed]
     pub async fn list(
         &self,
         inode: InodeId,
@@ -142,6 +151,7 @@ impl SnapshotView {
     }
 
     /// As [`SnapshotView::list`], but without attributes if the key's users may not search the directory.
+    #[macros::boxed]
     pub async fn entries(
         &self,
         inode: InodeId,
@@ -159,16 +169,19 @@ impl SnapshotView {
         }
     }
 
+    #[macros::boxed]
     pub async fn read_link(&self, inode: InodeId) -> Result<Bytes, ClientError> {
         let reply = self.ask(Query::ReadLink { inode }).await?;
         if let QueryReply::Target(target) = reply { Ok(target) } else { Err(unexpected(&reply)) }
     }
 
+    #[macros::boxed]
     pub async fn xattr(&self, inode: InodeId, name: Bytes) -> Result<Bytes, ClientError> {
         let reply = self.ask(Query::GetXattr { inode, name }).await?;
         if let QueryReply::Xattr(value) = reply { Ok(value) } else { Err(unexpected(&reply)) }
     }
 
+    #[macros::boxed]
     pub async fn xattr_names(&self, inode: InodeId) -> Result<Vec<Bytes>, ClientError> {
         let reply = self.ask(Query::ListXattr { inode }).await?;
         if let QueryReply::Xattrs(names) = reply { Ok(names) } else { Err(unexpected(&reply)) }
@@ -213,6 +226,7 @@ impl SnapshotView {
     }
 
     /// Consecutive pieces of `len` bytes in all, or of fewer at the end of the file.
+    #[macros::boxed]
     pub async fn read(&self, inode: InodeId, offset: u64, len: u32) -> Result<Vec<Bytes>, ClientError> {
         let (mut pieces, mut at, mut end) = (Vec::new(), offset, offset.saturating_add(len.into()));
         while at < end {
@@ -292,6 +306,7 @@ impl SnapshotView {
     }
 
     /// As [`Client::seek_at`].
+    #[macros::boxed]
     pub async fn seek(&self, inode: InodeId, offset: u64, what: SeekFor) -> Result<u64, ClientError> {
         let (mut at, mut data_end) = (offset, offset);
         loop {

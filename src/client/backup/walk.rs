@@ -39,6 +39,7 @@ impl<'a> Walk<'a> {
         self.open.is_empty()
     }
 
+    #[macros::boxed]
     pub(super) async fn enter(&mut self, path: Names, dir: Seen) -> Result<(), ClientError> {
         if let Some((name, entry)) = self.tree.only().filter(|_| path.is_empty()) {
             let page = entry.iter().map(|seen| (name.clone(), seen.clone())).collect();
@@ -51,6 +52,7 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
+    #[macros::boxed]
     pub(super) async fn next(&mut self) -> Result<Option<Visit>, ClientError> {
         while let Some(open) = self.open.last_mut() {
             if let Some((name, seen)) = open.page.pop_front() {

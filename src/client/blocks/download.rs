@@ -19,7 +19,6 @@ use crate::types::{BlockRef, Checksum, ClusterMap, NodeState, SECTOR_LEN};
 use crate::wire::RpcError;
 use crate::wire::message::{DataReply, DataRequest};
 
-use super::super::connection::Boxed;
 use super::data_servers::{Answer, Awaited, DataServer, MOVING_GAP, MOVING_MAX, Urgency, Work};
 use super::fetches::Unread;
 use super::nearby::Distance;
@@ -186,18 +185,8 @@ impl Transfers {
     }
 
     /// `len` bytes of a block from one of its replicas.
-    fn read_replica<'a>(
-        &'a self,
-        block: &'a BlockRef,
-        offset: u32,
-        len: u32,
-        urgency: Urgency,
-        deadline: Instant,
-    ) -> Boxed<'a, Result<Bytes, Unread>> {
-        Box::pin(self.ask_replicas(block, offset, len, urgency, deadline))
-    }
-
-    async fn ask_replicas(
+    #[macros::boxed]
+    async fn read_replica(
         &self,
         block: &BlockRef,
         offset: u32,

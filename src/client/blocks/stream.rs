@@ -10,6 +10,7 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::runtime::Buffer;
@@ -50,7 +51,7 @@ pub trait BlockWriter: Send {
         async move {
             while len > 0 {
                 let part = usize::try_from(len).unwrap_or(usize::MAX).min(ZEROS.len());
-                self.take(Bytes::from_static(&ZEROS[..part])).await?;
+                BlockWriter::take(self, Bytes::from_static(&ZEROS[..part])).await?;
                 len -= part as u64;
             }
             Ok(())
@@ -84,5 +85,48 @@ impl<W: AsyncWrite + Unpin + Send> BlockWriter for W {
 
     async fn end(&mut self) -> io::Result<()> {
         self.flush().await
+    }
+}
+
+/// A [`BlockReader`] of any type. The code that uploads takes this, so that it is compiled only once.
+pub(crate) type AnyReader<'a> = Box<dyn DynReader + 'a>;
+
+/// A [`BlockWriter`] of any type, for the same reason.
+pub(crate) type AnyWriter<'a> = Box<dyn DynWriter + 'a>;
+
+/// The methods of [`BlockReader`], in a form that a trait object can have.
+pub(crate) trait DynReader: Send {
+    fn fill(&mut self, room: Buffer, from: usize) -> BoxFuture<'_, io::Result<(Buffer, usize)>>;
+    fn skipped_holes(&self) -> &[Range<u64>];
+}
+
+impl<R: BlockReader> DynReader for R {
+    fn fill(&mut self, room: Buffer, from: usize) -> BoxFuture<'_, io::Result<(Buffer, usize)>> {
+        Box::pin(BlockReader::fill(self, room, from))
+    }
+
+    fn skipped_holes(&self) -> &[Range<u64>] {
+        BlockReader::skipped_holes(self)
+    }
+}
+
+/// The methods of [`BlockWriter`], in a form that a trait object can have.
+pub(crate) trait DynWriter: Send {
+    fn take(&mut self, bytes: Bytes) -> BoxFuture<'_, io::Result<()>>;
+    fn take_hole(&mut self, len: u64) -> BoxFuture<'_, io::Result<()>>;
+    fn end(&mut self) -> BoxFuture<'_, io::Result<()>>;
+}
+
+impl<W: BlockWriter> DynWriter for W {
+    fn take(&mut self, bytes: Bytes) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(BlockWriter::take(self, bytes))
+    }
+
+    fn take_hole(&mut self, len: u64) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(BlockWriter::take_hole(self, len))
+    }
+
+    fn end(&mut self) -> BoxFuture<'_, io::Result<()>> {
+        Box::pin(BlockWriter::end(self))
     }
 }

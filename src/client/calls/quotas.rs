@@ -31,6 +31,7 @@ impl Client {
     ///
     /// # Errors
     /// [`FsError::Quota`] if the account uses more already, unless `force` is true.
+    #[macros::boxed]
     pub async fn set_quota(
         &self,
         account: Account,
@@ -50,6 +51,7 @@ impl Client {
 
     /// As [`Client::set_quota`], but waits for no mount: for an unused directory, or for a higher limit.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn set_quota_at_once(
         &self,
         account: Account,
@@ -78,6 +80,7 @@ impl Client {
     ///
     /// # Errors
     /// If the caller may not list the directory, or is neither root, the user nor in the group.
+    #[macros::boxed]
     pub async fn quota(&self, account: Account) -> Result<Quota, ClientError> {
         match self.ask_space(SpaceQuery::Quota(account)).await? {
             SpaceAnswer::Quota(quota) => Ok(quota),
@@ -92,6 +95,7 @@ impl Client {
     /// # Errors
     /// If the caller may not list the directory.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn other_quotas_at(&self, dir: InodeId) -> Result<Vec<Quota>, ClientError> {
         if self.key().is_some_and(|key| key.info().read_only) {
             return Ok(Vec::new());
@@ -110,6 +114,7 @@ impl Client {
     ///
     /// # Errors
     /// If the key is bound to a directory or to users.
+    #[macros::boxed]
     pub async fn quotas(&self) -> Result<Vec<Quota>, ClientError> {
         let (mut all, mut after) = (Vec::new(), None);
         loop {
@@ -143,7 +148,7 @@ impl Client {
             && let Ok(Err(_)) = self.core.charge(&session, Charge::Logged(&self.cred, &update()), false).await
         {
             // Bytes that cannot be stored now are covered by the overdraft of the quota.
-            Box::pin(self.core.claims.store_all()).await;
+            self.core.claims.store_all().await;
         }
     }
 
@@ -152,6 +157,7 @@ impl Client {
     /// # Errors
     /// If no server answers.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn narrow_to_quotas(
         &self,
         inode: InodeId,

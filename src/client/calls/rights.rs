@@ -37,6 +37,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
+    #[macros::boxed]
     pub async fn renew_tokens(&self) -> Result<(), ClientError> {
         self.core.connection.renew_tokens().await
     }
@@ -45,6 +46,7 @@ impl Client {
     ///
     /// # Errors
     /// If this client's key is not an admin's, or the cluster works below format level 3.
+    #[macros::boxed]
     pub async fn revoke_key(&self, serial: KeySerial) -> Result<(), ClientError> {
         self.change_rights(RightsRequest::Revoke(serial)).await
     }
@@ -53,6 +55,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
+    #[macros::boxed]
     pub async fn revoked_keys(&self) -> Result<Vec<KeySerial>, ClientError> {
         Ok(self.trust().await?.revoked)
     }
@@ -63,6 +66,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::revoke_key`].
+    #[macros::boxed]
     pub async fn replace_signing_key(&self) -> Result<(), ClientError> {
         self.change_rights(RightsRequest::Replace(self.trust().await?.generation)).await
     }

@@ -34,6 +34,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::connect_to`]. Also fails if the variable is not set.
+    #[macros::boxed(Self)]
     pub async fn from_env() -> Result<Self, ClientError> {
         let servers = std::env::var("POHMELFS_CLUSTER").ok().filter(|servers| !servers.is_empty());
         let advice = "no metadata servers: set POHMELFS_CLUSTER to HOST:PORT,HOST:PORT,...";
@@ -44,6 +45,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::get`]. Also fails if the memory for the contents cannot be allocated.
+    #[macros::boxed]
     pub async fn read(&self, path: impl AsRef<Path>) -> Result<Vec<u8>, ClientError> {
         let path = path.as_ref();
         for _ in 1..Self::GETS_MAX {
@@ -68,6 +70,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::read`]. Also fails if the contents are not UTF-8.
+    #[macros::boxed]
     pub async fn read_to_string(&self, path: impl AsRef<Path>) -> Result<String, ClientError> {
         let path = path.as_ref();
         let text = String::from_utf8(self.read(path).await?);
@@ -87,6 +90,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::open`].
+    #[macros::boxed]
     pub async fn create(&self, path: impl AsRef<Path>) -> Result<FileCursor, ClientError> {
         let options = OpenOptions { read: false, truncate: true, ..OpenOptions::writing() };
         Ok(self.open(path, options).await?.into_cursor())
@@ -96,6 +100,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::open`].
+    #[macros::boxed]
     pub async fn open_read(&self, path: impl AsRef<Path>) -> Result<FileCursor, ClientError> {
         Ok(self.open(path, OpenOptions::reading()).await?.into_cursor())
     }
@@ -106,6 +111,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::open`]. Also fails if both paths lead to the same file.
+    #[macros::boxed]
     pub async fn copy(&self, from: impl AsRef<Path>, to: impl AsRef<Path>) -> Result<u64, ClientError> {
         let (from, to) = (from.as_ref(), to.as_ref());
         let source = self.open(from, OpenOptions::reading()).await?;
@@ -183,6 +189,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::stat`], except "no such file".
+    #[macros::boxed]
     pub async fn exists(&self, path: impl AsRef<Path>) -> Result<bool, ClientError> {
         match self.stat(path).await {
             Err(e) if e.is_not_found() => Ok(false),
@@ -195,6 +202,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `opendir(3)`.
+    #[macros::boxed]
     pub async fn read_dir(
         &self,
         path: impl AsRef<Path>,

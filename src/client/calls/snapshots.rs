@@ -29,6 +29,7 @@ impl Client {
 
     /// As [`Client::create_snapshot`]. A snapshot that was `received` has the id and time of its source.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn create_snapshot_of(
         &self,
         dir: InodeId,
@@ -81,6 +82,7 @@ impl Client {
     ///
     /// # Errors
     /// If the path leads nowhere, and never had a snapshot.
+    #[macros::boxed]
     pub async fn snapshots(&self, dir: impl AsRef<Path>) -> Result<Vec<Snapshot>, ClientError> {
         self.snapshots_at(dir.as_ref(), None).await
     }
@@ -89,6 +91,7 @@ impl Client {
     ///
     /// # Errors
     /// [`FsError::NotFound`] if there is none of this name.
+    #[macros::boxed]
     pub async fn snapshot(&self, dir: impl AsRef<Path>, name: &str) -> Result<Snapshot, ClientError> {
         refuse(Snapshot::flaw_of_name(name))?;
         let found = self.snapshots_at(dir.as_ref(), Some(name)).await?.pop();
@@ -122,6 +125,7 @@ impl Client {
 
     /// Some snapshots, the oldest first.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn list_snapshots(
         &self,
         which: Which,
@@ -141,6 +145,7 @@ impl Client {
 
     /// True if any snapshot contains this directory.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn is_in_a_snapshot(&self, dir: InodeId) -> Result<bool, ClientError> {
         let mut next = Some(u32::MAX);
         while let Some(upto) = next {
@@ -161,6 +166,7 @@ impl Client {
     /// # Errors
     /// [`FsError::Busy`] if it is held. [`FsError::NotOwner`] if a schedule took it, or if another user did
     /// and the caller is not root.
+    #[macros::boxed]
     pub async fn remove_snapshot(&self, snapshot: &Snapshot) -> Result<(), ClientError> {
         self.update_snapshots(SnapshotUpdate::Remove { dir: snapshot.dir, number: snapshot.number })
             .await
@@ -171,6 +177,7 @@ impl Client {
     ///
     /// # Errors
     /// [`FsError::Busy`] if it is held.
+    #[macros::boxed]
     pub async fn force_remove_snapshot(&self, snapshot: &Snapshot) -> Result<(), ClientError> {
         self.update_snapshots(SnapshotUpdate::ForceRemove(snapshot.number)).await.map(drop)
     }
@@ -179,12 +186,14 @@ impl Client {
     ///
     /// # Errors
     /// [`FsError::NotFound`] if it was removed.
+    #[macros::boxed]
     pub async fn hold_snapshot(&self, snapshot: &Snapshot, is_held: bool) -> Result<(), ClientError> {
         self.update_snapshots(SnapshotUpdate::Hold(snapshot.number, is_held)).await.map(drop)
     }
 
     /// Adds to the ENOSPC of a removal at or below `path` the newest snapshot that may be its cause.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn blame_snapshot(&self, path: &Path, error: ClientError) -> ClientError {
         let path = if let ClientError::At { path, .. } = &error { path } else { path };
         if error.fs() == Some(FsError::NoSpace)
@@ -203,6 +212,7 @@ impl Client {
     ///
     /// # Errors
     /// [`FsError::NotOwner`] unless the caller is root, took the snapshot, or owns its directory.
+    #[macros::boxed]
     pub async fn mark_snapshot_sent(
         &self,
         snapshot: &Snapshot,
@@ -219,6 +229,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`Period::flaw_of_schedule`].
+    #[macros::boxed]
     pub async fn set_snapshot_schedule(
         &self,
         dir: impl AsRef<Path>,
@@ -233,6 +244,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
+    #[macros::boxed]
     pub async fn snapshot_schedules(&self) -> Result<Vec<Schedule>, ClientError> {
         let (mut all, mut next) = (Vec::new(), Some(InodeId(0)));
         while let Some(after) = next {
@@ -246,6 +258,7 @@ impl Client {
 
     /// Answers a query as of a snapshot. ESTALE if the snapshot is gone, or does not contain the inode.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn query_at(&self, number: u32, query: Query) -> Result<QueryReply, ClientError> {
         let mut skipped = 0;
         loop {
@@ -260,6 +273,7 @@ impl Client {
     /// What may differ between two snapshots of one directory, among the inodes that both have, and among the
     /// names of such directories and of removed ones. Entries may repeat. With `top`, only below it.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn touched_between(
         &self,
         one: u32,
@@ -284,6 +298,7 @@ impl Client {
 
     /// For each inode up to 1,024 of its paths below the directory of a snapshot.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn paths_at(
         &self,
         number: u32,

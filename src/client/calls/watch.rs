@@ -137,6 +137,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::watch`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn watch_inode(&self, dir: InodeId, since: Option<Cursor>) -> Result<Watch, ClientError> {
         self.watch_with(MetaRequest::Feed, dir, since).await
     }
@@ -146,6 +147,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::watch`]; if the cluster is below format level 6.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn watch_for_all_users(
         &self,
         dir: InodeId,
@@ -185,6 +187,7 @@ impl Client {
     /// # Errors
     /// If the directory is gone, or no server answers.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn pin_dir(&self, dir: InodeId) -> Result<(), ClientError> {
         if dir == ROOT_INODE {
             return Ok(());
@@ -253,6 +256,7 @@ impl Watch {
     /// # Errors
     /// ENOENT when the directory was removed; EACCES when it may no longer be listed; ETIMEDOUT while no
     /// server answers.
+    #[macros::boxed]
     pub async fn next(&mut self) -> Result<WatchItem, ClientError> {
         loop {
             if let Some(item) = self.next_ready() {

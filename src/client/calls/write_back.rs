@@ -33,6 +33,7 @@ impl Client {
     /// # Errors
     /// If no server answers.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn cluster_writes_back(&self) -> Result<bool, ClientError> {
         if !self.may_own() || self.core.connection.tokens.maps_users() {
             return Ok(false);
@@ -63,6 +64,7 @@ impl Client {
     /// - Changes of `inode` were lost since `mark` was made.
     /// - Changes of `inode` were lost earlier, and no sync of `inode` has reported that yet.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn sync_changes(&self, inode: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         self.core.delegations.sync(&self.core.connection).await?;
         self.core.losses.write().report(inode, mark)
@@ -70,6 +72,7 @@ impl Client {
 
     /// As [`Client::sync_changes`] for a directory, which also reports a loss whose directories are unknown.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn sync_directory(&self, dir: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
         self.core.delegations.sync(&self.core.connection).await?;
         self.core.losses.write().report_below(dir, mark)
@@ -129,6 +132,7 @@ impl Client {
 
     /// Returns when all changes that are in the log now are durable, or counted as lost. Has no deadline.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn store_changes(&self) {
         while self.core.delegations.flush_log(Some(self.core.deadline())).await.is_err() {}
     }

@@ -10,7 +10,6 @@ pub(crate) mod metadata;
 mod sessions;
 pub(crate) mod tokens;
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,7 +17,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
-use crate::runtime::{self, Handle, Instant, Tasks};
+use crate::runtime::{self, Boxed, Handle, Instant, Tasks};
 use crate::types::{
     BlockId, ClusterMap, Cred, Epoch, FsError, LogIndex, Query, QueryReply, SessionId, Token, codec,
 };
@@ -42,10 +41,6 @@ const FOUNDING_PAUSE: Duration = Duration::from_millis(100);
 /// How long the client avoids [`Query::Here`] after an older server refused it. Servers are upgraded one
 /// after the other, within minutes.
 const UNKNOWN_PAUSE: Duration = Duration::from_secs(10);
-
-/// The future of a call that waits for a server. Its code is compiled once, whereas that of an `async fn` is
-/// compiled again in every crate that awaits it.
-pub(super) type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + Sync + 'a>>;
 
 /// A cache whose contents depend on the map or the session. It hears of a new one before the call that has
 /// brought it returns. The connection may hold a lock meanwhile, so no method may wait or use the connection.
@@ -202,16 +197,15 @@ impl Connection {
         self.request_with(request, AttemptLimit::Short, deadline)
     }
 
-    pub(super) fn request_with<'a>(
-        &'a self,
-        request: &'a MetaRequest,
+    #[macros::boxed]
+    pub(super) async fn request_with(
+        &self,
+        request: &MetaRequest,
         limit: AttemptLimit,
         deadline: Instant,
-    ) -> Boxed<'a, Result<MetaReply, ClientError>> {
-        Box::pin(async move {
-            self.check_open()?;
-            Ok(self.exchange(deadline, limit, &mut Plain(request)).await?)
-        })
+    ) -> Result<MetaReply, ClientError> {
+        self.check_open()?;
+        Ok(self.exchange(deadline, limit, &mut Plain(request)).await?)
     }
 
     pub(super) async fn exchange(
@@ -372,7 +366,7 @@ impl Connection {
     /// # Errors
     /// When no server answers before `deadline`.
     pub(super) fn refresh_map(&self, deadline: Instant) -> Boxed<'_, Result<Arc<ClusterMap>, ClientError>> {
-        Box::pin(self.fetch_map(self.epoch(), deadline))
+        self.fetch_map(self.epoch(), deadline)
     }
 
     /// Fetches the map even if its epoch is the same: the free space in the map changes without a new epoch.
@@ -380,9 +374,10 @@ impl Connection {
     /// # Errors
     /// As [`Connection::refresh_map`].
     pub(super) fn fetch_room(&self, deadline: Instant) -> Boxed<'_, Result<Arc<ClusterMap>, ClientError>> {
-        Box::pin(self.fetch_map(Epoch(0), deadline))
+        self.fetch_map(Epoch(0), deadline)
     }
 
+    #[macros::boxed]
     async fn fetch_map(&self, newer_than: Epoch, deadline: Instant) -> Result<Arc<ClusterMap>, ClientError> {
         let query = Query::Map { newer_than };
         match self.query(&Cred::root(), &query, None, deadline).await?.result? {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::metadata::lockers::Lockers;
 use super::metadata::retry::{ATTEMPT_TIMEOUT, AttemptLimit};
 use super::metadata::session::Session;
-use super::{Boxed, Connection, put_off, unexpected};
+use super::{Connection, put_off, unexpected};
 use crate::error::ClientError;
 use crate::runtime::{self, Instant};
 use crate::types::feed::SessionPromise;
@@ -48,33 +48,32 @@ impl Connection {
         }
     }
 
-    fn next_session(&self, deadline: Instant) -> Boxed<'_, Result<Arc<Session>, ClientError>> {
-        Box::pin(async move {
-            let mut attempts = self.renewing.lock().await;
-            if let Some(session) = self.live_session() {
-                return Ok(session);
-            }
-            self.check_open()?;
-            if self.is_session_final.load(Ordering::Relaxed) {
-                let text = "the session has expired, and its locks with it: repeat the command";
-                return Err(std::io::Error::other(text).into());
-            }
-            let last = self.session.read().clone();
-            let session = loop {
-                let session = self.open(last.as_ref(), deadline).await.inspect_err(|error| {
-                    // A client whose key is refused cannot count on its locks.
-                    if let Some(last) = last.as_ref().filter(|_| error.is_about_key()) {
-                        last.pass_on(None, None, &[]);
-                    }
-                })?;
-                let Some(last) = &last else { break session };
-                if self.resume(last, &session, &mut attempts, deadline).await? {
-                    break session;
+    #[macros::boxed]
+    async fn next_session(&self, deadline: Instant) -> Result<Arc<Session>, ClientError> {
+        let mut attempts = self.renewing.lock().await;
+        if let Some(session) = self.live_session() {
+            return Ok(session);
+        }
+        self.check_open()?;
+        if self.is_session_final.load(Ordering::Relaxed) {
+            let text = "the session has expired, and its locks with it: repeat the command";
+            return Err(std::io::Error::other(text).into());
+        }
+        let last = self.session.read().clone();
+        let session = loop {
+            let session = self.open(last.as_ref(), deadline).await.inspect_err(|error| {
+                // A client whose key is refused cannot count on its locks.
+                if let Some(last) = last.as_ref().filter(|_| error.is_about_key()) {
+                    last.pass_on(None, None, &[]);
                 }
-            };
-            self.publish(session.clone());
-            Ok(session)
-        })
+            })?;
+            let Some(last) = &last else { break session };
+            if self.resume(last, &session, &mut attempts, deadline).await? {
+                break session;
+            }
+        };
+        self.publish(session.clone());
+        Ok(session)
     }
 
     async fn open(

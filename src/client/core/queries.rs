@@ -10,7 +10,6 @@ use super::super::ClientError;
 use super::super::coherence::claims::delegation_recalls::DelegationRecalls;
 use super::super::coherence::claims::exchange;
 use super::super::coherence::leases::{Asked, Local};
-use super::super::connection::Boxed;
 use super::super::connection::metadata::majority_read::Answer;
 use super::Core;
 use crate::runtime::Instant;
@@ -44,7 +43,7 @@ impl Core {
         if let Some(result) = self.answer_from_here(cred, &query) {
             return Ok(result?);
         }
-        Ok(Box::pin(self.query_since(cred, query, None, deadline)).await?.0)
+        Ok(self.query_since(cred, query, None, deadline).await?.0)
     }
 
     /// As [`Core::query_until`], but the answer need only include the updates up to the log index `since`.
@@ -52,6 +51,7 @@ impl Core {
     ///
     /// # Errors
     /// As [`Core::query`].
+    #[macros::boxed]
     pub(crate) async fn query_since(
         &self,
         cred: &Cred,
@@ -64,6 +64,7 @@ impl Core {
     }
 
     /// The rest of [`Core::query_since`] after its first `answer`.
+    #[macros::boxed]
     pub(crate) async fn query_past_claims(
         &self,
         cred: &Cred,
@@ -90,30 +91,27 @@ impl Core {
     /// Like [`Core::query_published`], but the answer includes all changes that holders made before the call.
     /// If `only_names` is true, the call recalls just one inode: the one that the query is about
     /// ([`Query::subject`]). The answer may then lack changes of other inodes.
-    pub(crate) fn query_past_delegations<'a>(
-        &'a self,
-        cred: &'a Cred,
-        query: &'a Query,
+    #[macros::boxed]
+    pub(crate) async fn query_past_delegations(
+        &self,
+        cred: &Cred,
+        query: &Query,
         mut since: Option<LogIndex>,
         only_names: bool,
         deadline: Instant,
-    ) -> Boxed<'a, Result<Answer, ClientError>> {
-        Box::pin(async move {
-            loop {
-                let (resends, mut unprotected) = self.delegations.unprotected_inodes();
-                let answer = self.query_past_others(cred, query, since.take(), only_names, deadline).await?;
-                let (resends_now, unprotected_now) = self.delegations.unprotected_inodes();
-                unprotected.extend(unprotected_now);
-                if query.subject().is_some()
-                    && !unprotected.is_empty()
-                    && rests_on(query, &answer, &unprotected)
-                {
-                    self.delegations.flush_log(Some(deadline)).await?;
-                } else if resends == resends_now {
-                    return Ok(answer);
-                }
+    ) -> Result<Answer, ClientError> {
+        loop {
+            let (resends, mut unprotected) = self.delegations.unprotected_inodes();
+            let answer = self.query_past_others(cred, query, since.take(), only_names, deadline).await?;
+            let (resends_now, unprotected_now) = self.delegations.unprotected_inodes();
+            unprotected.extend(unprotected_now);
+            if query.subject().is_some() && !unprotected.is_empty() && rests_on(query, &answer, &unprotected)
+            {
+                self.delegations.flush_log(Some(deadline)).await?;
+            } else if resends == resends_now {
+                return Ok(answer);
             }
-        })
+        }
     }
 
     /// Like [`Core::query_past_delegations`], but the answer may lack the steps of an ended session.
@@ -250,42 +248,41 @@ impl Core {
         }
     }
 
-    fn fetch_records<'a>(
-        &'a self,
+    #[macros::boxed]
+    async fn fetch_records(
+        &self,
         mut asked: Asked,
-        cred: &'a Cred,
-        query: &'a Query,
-    ) -> Boxed<'a, Option<FsResult<QueryReply>>> {
-        Box::pin(async move {
-            if let Query::Extents { inode, .. } = query {
-                // If the file is delegated, only its tail is here. Under a lease, all of it can be cached.
-                self.delegations.release(std::iter::once(*inode));
+        cred: &Cred,
+        query: &Query,
+    ) -> Option<FsResult<QueryReply>> {
+        if let Query::Extents { inode, .. } = query {
+            // If the file is delegated, only its tail is here. Under a lease, all of it can be cached.
+            self.delegations.release(std::iter::once(*inode));
+        }
+        let cred = &*self.connection.tokens.mapped(cred);
+        if self.records.await_renewal(&asked, cred, query).await {
+            match self.answer_here(cred, query, false) {
+                Local::Answer(reply, _) => return Some(reply),
+                Local::Other => return None,
+                Local::Ask(again) => asked = again,
             }
-            let cred = &*self.connection.tokens.mapped(cred);
-            if self.records.await_renewal(&asked, cred, query).await {
-                match self.answer_here(cred, query, false) {
-                    Local::Answer(reply, _) => return Some(reply),
-                    Local::Other => return None,
-                    Local::Ask(again) => asked = again,
-                }
-            }
-            let brought = self.records.fetch(&self.connection, &asked, cred, query).await?;
-            if self.delegations.is_unprotected() {
-                return None;
-            }
-            let delegation = self.delegations.usable();
-            let answer = self.records.take(
-                delegation.as_ref().map(|delegation| &delegation.records),
-                &asked,
-                brought,
-                cred,
-                query,
-            );
-            // This client may have become the holder of the inode meanwhile. Then the records of its
-            // delegation are newer than the leader's reply.
-            let answer = delegation.and_then(|delegation| delegation.answer(cred, query)).or(answer);
-            answer.filter(|answer| answer.iter().all(|reply| self.connection.tokens.back(reply)))
-        })
+        }
+        let brought = self.records.fetch(&self.connection, &asked, cred, query).await?;
+        if self.delegations.is_unprotected() {
+            return None;
+        }
+        let delegation = self.delegations.usable();
+        let answer = self.records.take(
+            delegation.as_ref().map(|delegation| &delegation.records),
+            &asked,
+            brought,
+            cred,
+            query,
+        );
+        // This client may have become the holder of the inode meanwhile. Then the records of its
+        // delegation are newer than the leader's reply.
+        let answer = delegation.and_then(|delegation| delegation.answer(cred, query)).or(answer);
+        answer.filter(|answer| answer.iter().all(|reply| self.connection.tokens.back(reply)))
     }
 }
 

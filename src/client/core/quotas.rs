@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::super::ClientError;
 use super::super::connection::metadata::session::Session;
-use super::super::connection::{Boxed, unexpected};
+use super::super::connection::unexpected;
 use super::super::reservations::{Balance, Charge, Charged, Lack};
 use super::Core;
 use crate::runtime::{self, Instant};
@@ -125,38 +125,37 @@ impl Core {
     }
 
     /// Gets from the cluster what is needed to charge a change, and charges it if `spends` is true.
-    pub(crate) fn charge<'a>(
-        &'a self,
-        session: &'a Arc<Session>,
-        charge: Charge<'a>,
+    #[macros::boxed]
+    pub(crate) async fn charge(
+        &self,
+        session: &Arc<Session>,
+        charge: Charge<'_>,
         spends: bool,
-    ) -> Boxed<'a, Result<Charged, ClientError>> {
-        Box::pin(async move {
-            let mut turn = None;
-            for _ in 0..ROUNDS_MAX {
-                let asked = match self.charge_now(session, charge, spends) {
-                    charged @ (Ok(_) | Err(Lack::Room)) => return Ok(charged),
-                    Err(_) if turn.is_none() => {
-                        turn = Some(self.reservations.asking.lock().await);
-                        Ok(())
-                    }
-                    Err(Lack::QuotaState) => self.learn_quota_state().await,
-                    Err(Lack::Payer(inode)) => {
-                        // The inode may exist only in the log so far.
-                        self.delegations.flush_log(Some(self.deadline())).await?;
-                        self.learn_payer(inode, self.deadline()).await
-                    }
-                    Err(Lack::Reservation(payer, need)) => self.reserve(session, payer, need).await,
-                };
-                match asked {
-                    // The change is sent at once, and gets an answer of its own.
-                    Err(ClientError::Fs(_) | ClientError::SessionExpired { .. }) => break,
-                    Err(error) if error.is_about_key() => break,
-                    other => other?,
+    ) -> Result<Charged, ClientError> {
+        let mut turn = None;
+        for _ in 0..ROUNDS_MAX {
+            let asked = match self.charge_now(session, charge, spends) {
+                charged @ (Ok(_) | Err(Lack::Room)) => return Ok(charged),
+                Err(_) if turn.is_none() => {
+                    turn = Some(self.reservations.asking.lock().await);
+                    Ok(())
                 }
+                Err(Lack::QuotaState) => self.learn_quota_state().await,
+                Err(Lack::Payer(inode)) => {
+                    // The inode may exist only in the log so far.
+                    self.delegations.flush_log(Some(self.deadline())).await?;
+                    self.learn_payer(inode, self.deadline()).await
+                }
+                Err(Lack::Reservation(payer, need)) => self.reserve(session, payer, need).await,
+            };
+            match asked {
+                // The change is sent at once, and gets an answer of its own.
+                Err(ClientError::Fs(_) | ClientError::SessionExpired { .. }) => break,
+                Err(error) if error.is_about_key() => break,
+                other => other?,
             }
-            Ok(Err(Lack::Room))
-        })
+        }
+        Ok(Err(Lack::Room))
     }
 
     /// Makes all later changes follow the limits that the cluster has now.

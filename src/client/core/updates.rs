@@ -5,7 +5,6 @@
 use std::sync::Arc;
 
 use super::super::ClientError;
-use super::super::connection::Boxed;
 use super::super::connection::metadata::session::Session;
 use super::Core;
 use crate::namespace;
@@ -19,6 +18,7 @@ impl Core {
     /// # Errors
     /// When the namespace refuses the update; when the session expired while the outcome was unknown; when
     /// the call's deadline has passed.
+    #[macros::boxed]
     pub(crate) async fn update(&self, cred: &Cred, update: Update) -> Result<UpdateReply, ClientError> {
         let deadline = self.deadline();
         loop {
@@ -68,32 +68,31 @@ impl Core {
     }
 
     /// The part of [`Core::update_in`] that may have to wait.
-    fn send_in<'a>(
-        &'a self,
-        session: &'a Arc<Session>,
-        cred: &'a Cred,
+    #[macros::boxed]
+    async fn send_in(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
         update: Update,
         instead: Option<Update>,
         deadline: Instant,
-    ) -> Boxed<'a, Result<UpdateReply, ClientError>> {
-        Box::pin(async move {
-            if !self.delegations.is_on() {
-                self.tell_loss(cred, &update).await?;
-            } else if let Some(reply) =
-                Box::pin(self.update_as_holder(session, cred, &update, Some(deadline))).await?
-            {
-                return Ok(reply);
-            }
-            let began = runtime::now();
-            self.send_within_quotas(
-                session,
-                cred,
-                instead.unwrap_or(update),
-                Some(self.delegations.prolong(deadline)),
-            )
-            .await
-            .inspect(|reply| self.delegations.note_sent(reply, began.elapsed()))
-        })
+    ) -> Result<UpdateReply, ClientError> {
+        if !self.delegations.is_on() {
+            self.tell_loss(cred, &update).await?;
+        } else if let Some(reply) =
+            Box::pin(self.update_as_holder(session, cred, &update, Some(deadline))).await?
+        {
+            return Ok(reply);
+        }
+        let began = runtime::now();
+        self.send_within_quotas(
+            session,
+            cred,
+            instead.unwrap_or(update),
+            Some(self.delegations.prolong(deadline)),
+        )
+        .await
+        .inspect(|reply| self.delegations.note_sent(reply, began.elapsed()))
     }
 
     /// As [`Core::update_in`], without a deadline: returns only with an answer, or when the session is gone.
@@ -101,20 +100,19 @@ impl Core {
     /// # Errors
     /// When the namespace refuses the update; when the session is gone, in which case the outcome may stay
     /// unknown for good.
-    pub(crate) fn update_for_sure<'a>(
-        &'a self,
-        session: &'a Arc<Session>,
-        cred: &'a Cred,
+    #[macros::boxed]
+    pub(crate) async fn update_for_sure(
+        &self,
+        session: &Arc<Session>,
+        cred: &Cred,
         update: Update,
-    ) -> Boxed<'a, Result<UpdateReply, ClientError>> {
-        Box::pin(async move {
-            if self.delegations.is_on()
-                && let Some(reply) = Box::pin(self.update_as_holder(session, cred, &update, None)).await?
-            {
-                return Ok(reply);
-            }
-            self.send_within_quotas(session, cred, update, None).await
-        })
+    ) -> Result<UpdateReply, ClientError> {
+        if self.delegations.is_on()
+            && let Some(reply) = Box::pin(self.update_as_holder(session, cred, &update, None)).await?
+        {
+            return Ok(reply);
+        }
+        self.send_within_quotas(session, cred, update, None).await
     }
 
     /// Does an update as a holder, if possible. Otherwise waits until all earlier steps are durable, and

@@ -29,6 +29,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::append`].
+    #[macros::boxed]
     pub async fn append_as(&self, cred: &Cred, data: Bytes) -> Result<u64, ClientError> {
         let mut state = self.0.state.lock().await;
         self.writable(&mut state).await?;

@@ -140,12 +140,14 @@ impl Client {
     ///
     /// # Errors
     /// When no server answers.
+    #[macros::boxed]
     pub async fn layout(&self, inode: InodeId) -> Result<Layout, ClientError> {
         Ok(self.core.policy_of(inode).await?.policy.layout(self.map().layout))
     }
 
     /// As [`Client::policy`], with the tier.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn tiered_policy(&self, inode: InodeId) -> Result<StoragePolicyOf, ClientError> {
         self.core.transfers.ask_tiered_policy(inode, self.core.deadline()).await
     }
@@ -154,18 +156,21 @@ impl Client {
     ///
     /// # Errors
     /// When no server answers, or the servers run a program too old to know policies.
+    #[macros::boxed]
     pub async fn policy(&self, inode: InodeId) -> Result<PolicyOf, ClientError> {
         self.core.transfers.ask_policy(inode, self.core.deadline()).await
     }
 
     /// True if `server` takes [`Client::compose_block`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn composes(&self, server: &DataNode) -> bool {
         self.core.transfers.composes(server).await
     }
 
     /// Lets `server` write the block that `rewrite` describes. This needs a server's key.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn compose_block(
         &self,
         rewrite: &Rewrite,
@@ -177,6 +182,7 @@ impl Client {
 
     /// Writes the block that `rewrite` describes.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn copy_block(&self, rewrite: &Rewrite) -> Result<BlockRef, ClientError> {
         self.core.transfers.copy_block(rewrite).await
     }

@@ -93,6 +93,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Fs`]: EACCES; ESTALE when the inode is gone, or when it is an orphan and the handle may
     /// have come too late to keep it alive.
+    #[macros::boxed]
     pub async fn hold(&self, inode: InodeId, access: Access) -> Result<Held, ClientError> {
         let query = if access.0 == 0 { Query::GetAttr { inode } } else { Query::Access { inode, access } };
         let (handle, attr) = self.hold_and(inode, query).await?;
@@ -104,6 +105,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `open(2)`. `create` and `create_new` have no effect here.
+    #[macros::boxed]
     pub async fn open_inode(&self, inode: InodeId, options: OpenOptions) -> Result<File, ClientError> {
         Ok(self.open_existing(inode, options).await?.0)
     }
@@ -130,6 +132,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `open(2)` with `O_NOFOLLOW`: ELOOP for a symlink, which the caller has to follow.
+    #[macros::boxed]
     pub async fn open_at(
         &self,
         parent: InodeId,
@@ -158,6 +161,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `open(2)` with `O_CREAT`.
+    #[macros::boxed]
     pub async fn create_open_at(
         &self,
         parent: InodeId,
@@ -215,6 +219,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::make`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn make_shared(&self, make: MakeNode) -> Result<(Attr, Option<File>), ClientError> {
         let (attr, created, handle) = self.make_held(Update::Make(make)).await?;
         let is_new = created && attr.kind == FileKind::File;
@@ -229,6 +234,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`]: EACCES, ENOTDIR, ENOENT.
+    #[macros::boxed]
     pub async fn tmpfile_open_at(
         &self,
         parent: InodeId,
@@ -245,6 +251,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::tmpfile_open_at`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn make_unnamed_shared(&self, make: MakeUnnamed) -> Result<(Attr, File), ClientError> {
         let (attr, _, handle) = self.make_held(Update::MakeUnnamed(make)).await?;
         let file = self.shared_file(handle, Some(&attr));
@@ -257,6 +264,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Fs`]: ENXIO if `offset` is at or beyond the end of the file, or if data is sought and
     /// only a hole follows.
+    #[macros::boxed]
     pub async fn seek_at(&self, inode: InodeId, offset: u64, what: SeekFor) -> Result<u64, ClientError> {
         self.seek_in(inode, offset, what, 1).await
     }

@@ -44,6 +44,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::flush`] and [`crate::Client::setattr_at`].
+    #[macros::boxed]
     pub async fn set_attr(&self, set: SetAttr) -> Result<Attr, ClientError> {
         let cred = self.0.client.cred.clone();
         let by_handle = self.0.options.write;
@@ -58,6 +59,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::set_attr`].
+    #[macros::boxed]
     pub async fn set_attr_as(&self, cred: &Cred, set: SetAttr, by_handle: bool) -> Result<Attr, ClientError> {
         let client = &self.0.client;
         let change = |set| Update::SetAttrs(SetAttrs { inode: self.inode(), set, by_handle });
@@ -77,6 +79,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::flush`] and of the update.
+    #[macros::boxed]
     pub async fn change_as(&self, cred: &Cred, update: Update) -> Result<Attr, ClientError> {
         let mut state = self.0.state.lock().await;
         let cut_to = match &update {
@@ -124,6 +127,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::flush`] and [`crate::Client::change_range`].
+    #[macros::boxed]
     pub async fn change_range(
         &self,
         offset: u64,
@@ -141,6 +145,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::flush`] and [`crate::Client::seek_at`].
+    #[macros::boxed]
     pub async fn seek(&self, offset: u64, what: SeekFor) -> Result<u64, ClientError> {
         self.seek_in(offset, what, 1).await
     }
@@ -150,6 +155,7 @@ impl File {
     /// # Errors
     /// Those of [`File::seek`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn seek_in(&self, offset: u64, what: SeekFor, unit_len: u64) -> Result<u64, ClientError> {
         match self.flush().await {
             Ok(()) => self.0.client.seek_in(self.inode(), offset, what, unit_len.max(1)).await,

@@ -56,6 +56,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::make`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn make_claimed(&self, make: MakeNode) -> Result<(Attr, Option<File>), ClientError> {
         let Some(mut claim) = self.core.claims.begin() else { return self.make_shared(make).await };
         match self.make_held(Update::MakeClaimed { make: make.clone(), number: claim.number }).await {
@@ -87,6 +88,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::write_at`] and [`File::flush`].
+    #[macros::boxed]
     pub async fn write_coherently(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
         self.wait_while_session_is_in_doubt().await;
         let mut state = self.0.state.lock().await;

@@ -33,6 +33,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::clone_range`].
+    #[macros::boxed]
     pub async fn clone_range_as(
         &self,
         cred: &Cred,

@@ -19,7 +19,7 @@ use crate::types::{
 };
 
 use super::super::blocks::budget;
-use super::super::blocks::stream::BlockReader;
+use super::super::blocks::stream::{AnyReader, DynReader};
 use super::super::blocks::upload::BlockIds;
 use super::super::connection::metadata::session::{Handle, Session};
 use super::super::{Client, ClientError};
@@ -36,7 +36,7 @@ pub(super) struct Contents {
 
 impl Contents {
     /// Reads just enough to tell whether the bytes of `reader` fit inline.
-    pub(super) async fn head_of(reader: &mut impl BlockReader) -> io::Result<Bytes> {
+    pub(super) async fn head_of(reader: &mut dyn DynReader) -> io::Result<Bytes> {
         let (head, len) = reader.fill(Buffer::new(INLINE_LEN_MAX + 1, 0, 0), 0).await?;
         Ok(head.freeze(len))
     }
@@ -96,15 +96,16 @@ impl Client {
     /// Fills `contents` with `head` and the rest of `reader`. The blocks follow the policy of the inode
     /// `place`, which is the file or its directory. After an error, `contents` has the blocks that were
     /// stored.
+    #[macros::boxed]
     pub(super) async fn upload(
         &self,
         head: Bytes,
-        mut reader: impl BlockReader,
+        mut reader: AnyReader<'_>,
         place: InodeId,
         contents: &mut Contents,
     ) -> Result<(), ClientError> {
         if head.len() > INLINE_LEN_MAX {
-            self.upload_blocks(&head, &mut reader, place, contents).await?;
+            self.upload_blocks(&head, &mut *reader, place, contents).await?;
         } else {
             contents.extents.push(Extent {
                 offset: 0,
@@ -117,10 +118,11 @@ impl Client {
         Ok(contents.make_room_for(reader.skipped_holes()).ok_or_else(misfit)?)
     }
 
+    #[macros::boxed]
     pub(super) async fn upload_blocks(
         &self,
         mut head: &[u8],
-        reader: &mut impl BlockReader,
+        reader: &mut dyn DynReader,
         place: InodeId,
         contents: &mut Contents,
     ) -> Result<(), ClientError> {

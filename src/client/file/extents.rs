@@ -508,6 +508,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`], with the errors of `stat(2)`.
+    #[macros::boxed]
     pub async fn locate(&self, inode: InodeId) -> Result<(Attr, Vec<Located>), ClientError> {
         let mut located = Vec::new();
         let mut at = 0;

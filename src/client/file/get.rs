@@ -19,7 +19,7 @@ use crate::types::{Access, Attr, FileKind, FsError, InodeId, Version};
 use super::super::blocks::budget::{self, Permit};
 use super::super::blocks::cached::Manner;
 use super::super::blocks::data_servers::Urgency;
-use super::super::blocks::stream::BlockWriter;
+use super::super::blocks::stream::{AnyWriter, BlockWriter, DynWriter};
 use super::super::error::At;
 use super::super::{Client, ClientError};
 use super::extents::{Content, Piece, PlanPage, Source};
@@ -58,6 +58,11 @@ impl Client {
     /// # Errors
     /// Those of [`Client::get`].
     pub async fn get_inode(&self, inode: InodeId, writer: impl BlockWriter) -> Result<Attr, ClientError> {
+        self.get_live(inode, Box::new(writer)).await
+    }
+
+    #[macros::boxed]
+    pub(crate) async fn get_live(&self, inode: InodeId, writer: AnyWriter<'_>) -> Result<Attr, ClientError> {
         let attr = self.access(inode, Access::READ).await?;
         match attr.kind {
             FileKind::File => {}
@@ -73,13 +78,14 @@ impl Client {
     }
 
     /// Writes the `wanted` bytes of the surveyed pages. The first page begins at `at`.
+    #[macros::boxed]
     pub(super) async fn get_begun(
         &self,
         Begun { attr, pages }: Begun,
         first: PlanPage,
         mut at: u64,
         wanted: Range<u64>,
-        mut writer: impl BlockWriter,
+        mut writer: AnyWriter<'_>,
     ) -> Result<Attr, ClientError> {
         let (mut first, inode) = (Some(first).filter(|first| first.attr.version == attr.version), attr.inode);
         for (end, surveyed) in pages {
@@ -99,7 +105,7 @@ impl Client {
                 }
                 at = page.next.unwrap_or(end);
                 let pieces = page.pieces.into_iter().filter_map(|piece| piece.within(&wanted)).collect();
-                self.copy_out(&attr, pieces, &mut writer).await?;
+                self.copy_out(&attr, pieces, &mut *writer).await?;
             }
         }
         writer.end().await?;
@@ -145,7 +151,7 @@ impl Client {
         &self,
         begun: &Attr,
         pieces: Vec<Piece>,
-        writer: &mut impl BlockWriter,
+        writer: &mut dyn DynWriter,
     ) -> Result<(), ClientError> {
         let (transfers, usual) = (&self.core.transfers, self.core.connection.options.blocks_in_flight.max(1));
         let (mut batches, mut depth) = (VecDeque::from(self.core.batches(pieces)), usual);

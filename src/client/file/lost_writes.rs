@@ -210,6 +210,7 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`]; [`ClientError::SessionExpired`] for lost bytes.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn flush_and_report(&self, told: &Told) -> Result<(), ClientError> {
         // If the flush itself fails, an earlier loss stays unreported, and a later call reports it.
         self.flush().await.inspect_err(|_| self.0.overlay.lock().was_told())?;
@@ -222,6 +223,7 @@ impl File {
     /// # Errors
     /// Those of [`File::flush_and_report`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn flush_and_remind(&self, told: &Told) -> Result<(), ClientError> {
         self.flush().await?;
         self.core().losses.read().check(self.inode(), told.mark.number().max(told.before))

@@ -22,6 +22,7 @@ impl File {
     /// # Errors
     /// Those of [`File::write_at`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn write_pages(
         &self,
         cred: &Cred,

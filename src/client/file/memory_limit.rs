@@ -84,6 +84,7 @@ impl File {
 
     /// Flushes, unless the file keeps no block or is in use. A running write or flush frees the memory
     /// itself.
+    #[macros::boxed]
     async fn flush_if_idle(self) {
         if let Ok(mut state) = self.0.state.try_lock()
             && !state.pending.is_empty()

@@ -162,6 +162,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `open(2)`.
+    #[macros::boxed]
     pub async fn open(&self, path: impl AsRef<Path>, options: OpenOptions) -> Result<File, ClientError> {
         let path = path.as_ref();
         if !options.create_new {
@@ -191,6 +192,7 @@ impl Client {
     /// # Errors
     /// When no session can be opened.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn share(&self, inode: InodeId) -> Result<File, ClientError> {
         let session = self.core.connection.session(self.core.deadline()).await?;
         Ok(self.shared_file(session.hold(inode), None))
@@ -266,6 +268,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`Client::getattr`].
+    #[macros::boxed]
     pub async fn attr(&self) -> Result<Attr, ClientError> {
         self.recover_writes().await?;
         // Read the overlay before the attributes. If a flush publishes the writes in between, they count
@@ -322,6 +325,7 @@ impl File {
     /// # Errors
     /// [`FsError::Invalid`] when the file is not open for reading; [`ClientError::BlockLost`]; those of a
     /// query.
+    #[macros::boxed]
     pub async fn read_at(&self, offset: u64, len: usize) -> Result<Bytes, ClientError> {
         if !self.0.options.read {
             return Err(FsError::Invalid.into());
@@ -392,6 +396,7 @@ impl File {
     ///
     /// # Errors
     /// Those of [`File::write_at`].
+    #[macros::boxed]
     pub async fn write_at_as(&self, cred: &Cred, offset: u64, data: Bytes) -> Result<(), ClientError> {
         let mut state = self.0.state.lock().await;
         state.may_grow_to(offset.saturating_add(data.len() as u64));
@@ -446,6 +451,7 @@ impl File {
     /// # Errors
     /// When blocks cannot be made durable (the file is then unchanged), or when no server confirms the
     /// publish in time. The bytes are kept, and the next flush tries again.
+    #[macros::boxed]
     pub async fn flush(&self) -> Result<(), ClientError> {
         let mut state = self.0.state.lock().await;
         self.flush_locked(&mut state).await
@@ -453,6 +459,7 @@ impl File {
 
     /// Like [`File::flush`], in the background: an error is only logged, and the next flush tries again.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn flush_behind(&self) {
         // `FAILURES` keeps repeated failures from flooding the log. All files share it, because their flushes
         // fail for the same reason, and each file is flushed again and again.

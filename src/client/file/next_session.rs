@@ -82,6 +82,7 @@ impl File {
     /// file lock, because the current session holds that lock. ([`File::flush_and_report`] and
     /// [`File::locks_lost`] report the bytes and locks that were lost with the old session.)
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn renew(&self) {
         if self.session().is_gone() {
             let mut state = self.0.state.lock().await;
@@ -97,6 +98,7 @@ impl File {
     /// # Errors
     /// Those of [`File::flush`], if it is still unknown whether the writes are kept.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn recover_writes(&self) -> Result<(), ClientError> {
         let is_undecided = || self.0.shared && !self.overlay().is_empty() && self.session().is_gone();
         if !is_undecided() {

@@ -62,6 +62,7 @@ impl Draft {
     }
 
     /// Ends the contents of [`Client::draft_from`]. `dirs` lead down to the place of the file.
+    #[macros::boxed]
     pub async fn finish(mut self, dirs: &[InodeId]) -> Result<Self, ClientError> {
         if self.contents.extents.len() > PUBLISH_EXTENTS_MAX {
             let file = self.unnamed.insert(self.client.unnamed_in(dirs).await?).inode();
@@ -71,11 +72,13 @@ impl Draft {
     }
 
     /// Sends a put of these contents. After a refusal, another put may take them.
+    #[macros::boxed]
     pub async fn put(&mut self, put: Put) -> Result<Attr, ClientError> {
         self.send(&self.client.clone(), ObjectUpdate::Put(put)).await
     }
 
     /// Sends a put or a copy of these contents, with the rights of `user`.
+    #[macros::boxed]
     pub async fn send(&mut self, user: &Client, update: ObjectUpdate) -> Result<Attr, ClientError> {
         let attr = user.send_with(&self.contents, Update::Object(Box::new(update))).await?;
         self.contents.extents.clear();
@@ -115,7 +118,7 @@ impl Survey {
     /// Writes a range of this state, or fails with the kind `StaleNetworkFileHandle`.
     pub async fn get(&self, range: Range<u64>, writer: impl BlockWriter) -> Result<(), ClientError> {
         self.client
-            .get_begun(self.begun.clone(), self.first.clone(), self.start, range, writer)
+            .get_begun(self.begun.clone(), self.first.clone(), self.start, range, Box::new(writer))
             .await
             .map(drop)
     }
@@ -137,7 +140,7 @@ impl Client {
     /// Stores the bytes of `reader` for a file in or below `dir`. [`Draft::finish`] must follow.
     pub async fn draft_from(&self, mut reader: impl BlockReader, dir: InodeId) -> Result<Draft, ClientError> {
         let (mut draft, head) = (self.draft(), Contents::head_of(&mut reader).await?);
-        self.upload(head, reader, dir, &mut draft.contents).await?;
+        self.upload(head, Box::new(reader), dir, &mut draft.contents).await?;
         Ok(draft)
     }
 
@@ -160,6 +163,7 @@ impl Client {
 
     /// Joins ranges of files without copying bytes. Fails with `Stale` if one of the files has changed.
     /// `dirs` lead down to the place of the result.
+    #[macros::boxed]
     pub async fn draft_of(
         &self,
         ranges: Vec<(Attr, Range<u64>)>,
@@ -207,11 +211,13 @@ impl Client {
     }
 
     /// Sends an update that needs no [`Draft`].
+    #[macros::boxed]
     pub async fn change_object(&self, update: ObjectUpdate) -> Result<(), ClientError> {
         self.core.update(&self.cred, Update::Object(Box::new(update))).await.map(drop)
     }
 
     /// See [`ObjectQuery::Find`].
+    #[macros::boxed]
     pub async fn find_object(
         &self,
         start: InodeId,
@@ -224,6 +230,7 @@ impl Client {
     }
 
     /// A page that has a key, or is the last. Sorts the directories that need it.
+    #[macros::boxed]
     pub async fn list_objects(&self, dir: InodeId, listing: Listing) -> Result<KeyPage, ClientError> {
         loop {
             let page: KeyPage = self.ask_objects(dir, ObjectQuery::List(listing.clone())).await?;
@@ -239,6 +246,7 @@ impl Client {
 
     /// Finds a range of a file as it was at `attr`. `extents` are all that it had then, if they are known.
     /// Fails with the kind `StaleNetworkFileHandle` if that state is out of reach.
+    #[macros::boxed]
     pub async fn survey_range(
         &self,
         attr: &Attr,
@@ -260,6 +268,7 @@ impl Client {
     }
 
     /// The present state of a file, even if the file grows all the time.
+    #[macros::boxed]
     pub async fn survey_object(&self, inode: InodeId) -> Result<Survey, ClientError> {
         let handle = self.core.connection.session(self.core.deadline()).await?.hold(inode);
         let first = self.core.plan_page(&self.cred, inode, 0, u64::MAX).await?;
@@ -274,11 +283,13 @@ impl Client {
     }
 
     /// All access keys of S3, with their secrets.
+    #[macros::boxed]
     pub async fn access_keys(&self) -> Result<Vec<AccessKey>, ClientError> {
         self.core.query(&self.cred, Query::AccessKeys).await?.objects().map_err(ClientError::Protocol)
     }
 
     /// Adds or revokes an access key.
+    #[macros::boxed]
     pub async fn change_access_keys(&self, update: AccessKeyUpdate) -> Result<(), ClientError> {
         self.core.update(&self.cred, Update::AccessKey(update)).await.map(drop)
     }

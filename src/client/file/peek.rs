@@ -31,6 +31,7 @@ impl File {
     /// # Errors
     /// Those of [`File::attr`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn attr_or_peek(&self) -> Result<Attr, ClientError> {
         self.recover_writes().await?;
         let overlay = self.overlay();
@@ -44,6 +45,7 @@ impl File {
     /// # Errors
     /// Those of a query; an I/O error if such a client cannot store its writes.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn sync_other_writers(&self) -> Result<(), ClientError> {
         let (core, query) = (self.core(), Query::GetAttr { inode: self.inode() });
         if core.answer_from_here(self.cred(), &query).is_some() {
@@ -78,6 +80,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::getattr`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn getattr_or_peek(&self, inode: InodeId) -> Result<Attr, ClientError> {
         let query = Query::GetAttr { inode };
         match self.core.answer_from_here(&self.cred, &query) {
@@ -91,6 +94,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::access`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn access_to_open(&self, inode: InodeId, access: Access) -> Result<Attr, ClientError> {
         if access.0 & Access::WRITE.0 == 0 {
             return self.access(inode, access).await;

@@ -13,7 +13,7 @@ use crate::types::{
     Access, Attr, FileKind, FsError, INLINE_LEN_MAX, InodeId, MakeNode, Name, SetAttr, SetTime, Timestamp,
 };
 
-use super::super::blocks::stream::BlockReader;
+use super::super::blocks::stream::{AnyReader, BlockReader};
 use super::super::error::At;
 use super::super::{Client, ClientError};
 use super::contents::Contents;
@@ -78,7 +78,7 @@ impl Client {
         name: Name,
         options: PutOptions,
     ) -> Result<Attr, ClientError> {
-        Box::pin(self.store(reader, (parent, name), true, options)).await
+        self.store(Box::new(reader), (parent, name), true, options).await
     }
 
     /// Like [`Client::put_at`], for a name that was free a moment ago.
@@ -90,17 +90,18 @@ impl Client {
         name: Name,
         options: PutOptions,
     ) -> Result<Attr, ClientError> {
-        Box::pin(self.store(reader, (parent, name), false, options)).await
+        self.store(Box::new(reader), (parent, name), false, options).await
     }
 
     /// Replaces the contents of an existing file.
     #[doc(hidden)]
     pub async fn put_over(&self, mut reader: impl BlockReader, file: &Replaced) -> Result<Attr, ClientError> {
         let head = Contents::head_of(&mut reader).await?;
-        Box::pin(self.store_over(head, reader, file)).await
+        self.store_over(head, Box::new(reader), file).await
     }
 
     /// Checks an existing target as an open would, because the update that writes it checks no permission.
+    #[macros::boxed]
     async fn replaceable(
         &self,
         dir: InodeId,
@@ -118,15 +119,16 @@ impl Client {
         }
     }
 
+    #[macros::boxed]
     async fn store(
         &self,
-        mut reader: impl BlockReader,
+        mut reader: AnyReader<'_>,
         (parent, name): (InodeId, Name),
         looks_first: bool,
         options: PutOptions,
     ) -> Result<Attr, ClientError> {
         let PutOptions { mode, exclusive, mtime } = options;
-        let head = Contents::head_of(&mut reader).await?;
+        let head = Contents::head_of(&mut *reader).await?;
         let mut old = None;
         if head.len() <= INLINE_LEN_MAX && reader.skipped_holes().is_empty() {
             let (kind, umask, content) = (FileKind::File, self.umask, head.clone());
@@ -164,10 +166,11 @@ impl Client {
         self.discard_unless(stored.await, parent, contents).await
     }
 
+    #[macros::boxed]
     async fn store_over(
         &self,
         head: Bytes,
-        reader: impl BlockReader,
+        reader: AnyReader<'_>,
         file: &Replaced,
     ) -> Result<Attr, ClientError> {
         let mut contents = Contents::default();

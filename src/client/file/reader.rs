@@ -72,6 +72,7 @@ impl Reader {
     ///
     /// # Errors
     /// [`ClientError::BlockLost`]; those of a query.
+    #[macros::boxed]
     pub async fn read(&self, offset: u64, len: u64) -> Result<Vec<Bytes>, ClientError> {
         let end = offset.saturating_add(len).min(SIZE_MAX);
         if offset >= end {

@@ -29,6 +29,7 @@ impl File {
     /// Those of [`File::flush`]. The bytes are kept for the next flush. That flush also sets `mtime`, unless
     /// the file is written again before it.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn flush_stamped(&self, cred: &Cred, mtime: Timestamp) -> Result<Option<Attr>, ClientError> {
         // The cluster checks no owner for a publish. Another client's chown first recalls the writes.
         let uid = self.core().connection.tokens.mapped(cred).uid;

@@ -23,6 +23,7 @@ impl Client {
     /// # Errors
     /// Those of `truncate(2)`.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn shorten(&self, inode: InodeId, size: u64, by_handle: bool) -> Result<(), ClientError> {
         for size in self.steps_to(inode, size).await? {
             if self.is_longer(inode, size).await? {

@@ -47,8 +47,7 @@ fn one(reply: QueryReply) -> Result<Attr, ClientError> {
 impl Client {
     async fn ask(&self, query: Query) -> Result<QueryReply, ClientError> {
         let Some(number) = self.shown_snapshot() else { return self.core.query(&self.cred, query).await };
-        let asked: crate::connection::Boxed<'_, _> = Box::pin(self.query_at(number, query));
-        asked.await
+        self.query_at(number, query).await
     }
 
     async fn change(&self, update: Update) -> Result<UpdateReply, ClientError> {
@@ -75,6 +74,7 @@ impl Client {
     /// EPERM if the caller is not root. EINVAL if `label` has control characters, or more than
     /// [`SetLabel::LEN_MAX`] bytes. EOPNOTSUPP if the cluster works at an older format level; this error
     /// names the members that keep the cluster at the older level.
+    #[macros::boxed]
     pub async fn set_label(&self, label: &str) -> Result<(), ClientError> {
         match self.change(Update::SetLabel(SetLabel { label: label.to_owned() })).await? {
             UpdateReply::Done => Ok(()),
@@ -120,6 +120,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`]: ENOTDIR, ESTALE.
+    #[macros::boxed]
     pub async fn parent_of(&self, inode: InodeId) -> Result<Found, ClientError> {
         self.found(Query::Parent { inode }).await
     }
@@ -128,6 +129,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `chmod(2)`, `chown(2)`, `truncate(2)` and `utimensat(2)`.
+    #[macros::boxed]
     pub async fn setattr_at(
         &self,
         inode: InodeId,
@@ -147,6 +149,7 @@ impl Client {
     /// # Errors
     /// If no server answers, or the cluster works below format level 3.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn report_reads(&self, reads: Vec<crate::types::Accessed>) -> Result<(), ClientError> {
         self.core.delegations.release(reads.iter().map(|read| read.inode));
         self.core.update(&self.cred, Update::Accessed(reads)).await.map(drop)
@@ -157,6 +160,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `open(2)`, `mkdir(2)`, `mknod(2)` and `symlink(2)`.
+    #[macros::boxed]
     pub async fn make(&self, make: MakeNode) -> Result<(Attr, bool), ClientError> {
         match self.change(Update::Make(make)).await? {
             UpdateReply::Made { attr, created } => Ok((attr, created)),
@@ -168,6 +172,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::make`].
+    #[macros::boxed]
     pub async fn mkdir_at(&self, parent: InodeId, name: Name, mode: u32) -> Result<Attr, ClientError> {
         let make = MakeNode {
             parent,
@@ -187,6 +192,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::make`].
+    #[macros::boxed]
     pub async fn create_at(
         &self,
         parent: InodeId,
@@ -212,6 +218,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::make`].
+    #[macros::boxed]
     pub async fn mknod_at(
         &self,
         parent: InodeId,
@@ -254,6 +261,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`]: EINVAL when the inode is not a symlink.
+    #[macros::boxed]
     pub async fn readlink_at(&self, inode: InodeId) -> Result<Bytes, ClientError> {
         match self.ask(Query::ReadLink { inode }).await? {
             QueryReply::Target(target) => Ok(target),
@@ -265,6 +273,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `link(2)`.
+    #[macros::boxed]
     pub async fn link_at(&self, inode: InodeId, parent: InodeId, name: Name) -> Result<Attr, ClientError> {
         self.change_attr(Update::Link(Link { inode, parent, name })).await
     }
@@ -282,6 +291,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `unlink(2)`.
+    #[macros::boxed]
     pub async fn unlink_at(&self, parent: InodeId, name: Name) -> Result<Option<Attr>, ClientError> {
         self.removed(Update::Unlink(Unlink { parent, name, dir: false })).await
     }
@@ -290,6 +300,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `rmdir(2)`.
+    #[macros::boxed]
     pub async fn rmdir_at(&self, parent: InodeId, name: Name) -> Result<(), ClientError> {
         self.removed(Update::Unlink(Unlink { parent, name, dir: true })).await.map(drop)
     }
@@ -298,6 +309,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `renameat2(2)`.
+    #[macros::boxed]
     pub async fn rename_at(&self, rename: Rename) -> Result<Option<Attr>, ClientError> {
         self.removed(Update::Rename(rename)).await
     }
@@ -306,6 +318,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `renameat2(2)` with `RENAME_WHITEOUT`.
+    #[macros::boxed]
     pub async fn rename_with_whiteout_at(&self, rename: Rename) -> Result<Option<Attr>, ClientError> {
         self.removed(Update::RenameWithWhiteout(rename)).await
     }
@@ -314,6 +327,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `fallocate(2)`.
+    #[macros::boxed]
     pub async fn change_range(&self, change: RangeChange) -> Result<Attr, ClientError> {
         self.change_attr(Update::Range(change)).await
     }
@@ -323,6 +337,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `getdents(2)`.
+    #[macros::boxed]
     pub async fn readdir_page(
         &self,
         inode: InodeId,
@@ -339,6 +354,7 @@ impl Client {
 
     /// Like [`Client::readdir_page`] with attributes, but also tells which entries have extended attributes.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn seen_page(
         &self,
         inode: InodeId,
@@ -356,6 +372,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`].
+    #[macros::boxed]
     pub async fn extents_page(
         &self,
         inode: InodeId,
@@ -386,6 +403,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `listxattr(2)`.
+    #[macros::boxed]
     pub async fn listxattr_at(&self, inode: InodeId) -> Result<Vec<Bytes>, ClientError> {
         match self.ask(Query::ListXattr { inode }).await? {
             QueryReply::Xattrs(names) => Ok(names),
@@ -420,6 +438,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
+    #[macros::boxed]
     pub async fn statfs(&self) -> Result<FsTotals, ClientError> {
         match self.ask(Query::StatFs).await? {
             QueryReply::Totals(totals) => Ok(totals),
@@ -431,6 +450,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
+    #[macros::boxed]
     pub async fn files_free(&self) -> Result<Option<u64>, ClientError> {
         let asked = self.core.connection.request(&MetaRequest::FilesFree, self.core.deadline()).await;
         match asked {
@@ -551,6 +571,7 @@ impl Client {
     /// # Errors
     /// Those of [`Client::readdir_page`].
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn page_with_attrs(
         &self,
         inode: InodeId,

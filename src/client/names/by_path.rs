@@ -73,6 +73,7 @@ impl Client {
     ///
     /// # Errors
     /// [`ClientError::Fs`] with the errors of `stat(2)`. The error names the path.
+    #[macros::boxed]
     pub async fn resolve(&self, path: impl AsRef<Path>, follow: bool) -> Result<Resolved, ClientError> {
         let path = path.as_ref();
         let (start, rest) = self.start_of(path.as_os_str().as_bytes()).at(path)?;
@@ -165,6 +166,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Fs`] if the path before the last name cannot be resolved. EINVAL if the path does not
     /// end in a name, such as `/` or `a/..`.
+    #[macros::boxed]
     pub async fn spot(&self, path: impl AsRef<Path>) -> Result<Spot, ClientError> {
         let path = path.as_ref();
         self.spot_of(path.as_os_str().as_bytes()).await.at(path)
@@ -208,6 +210,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::setattr_at`].
+    #[macros::boxed]
     pub async fn setattr(
         &self,
         path: impl AsRef<Path>,
@@ -223,6 +226,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `mkdir(2)`.
+    #[macros::boxed]
     pub async fn mkdir(&self, path: impl AsRef<Path>, mode: u32) -> Result<Attr, ClientError> {
         let path = path.as_ref();
         let spot = self.spot(path).await?;
@@ -233,6 +237,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `mkdir(2)`; ENOTDIR where something other than a directory is in the way.
+    #[macros::boxed]
     pub async fn mkdir_all(&self, path: impl AsRef<Path>, mode: u32) -> Result<Attr, ClientError> {
         let path = path.as_ref();
         // Begin at the end of the path: usually only the last directory is missing.
@@ -262,6 +267,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `mknod(2)`.
+    #[macros::boxed]
     pub async fn mknod(
         &self,
         path: impl AsRef<Path>,
@@ -278,6 +284,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `symlink(2)`.
+    #[macros::boxed]
     pub async fn symlink(
         &self,
         target: impl AsRef<Path>,
@@ -293,6 +300,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `readlink(2)`.
+    #[macros::boxed]
     pub async fn readlink(&self, path: impl AsRef<Path>) -> Result<Bytes, ClientError> {
         let path = path.as_ref();
         let inode = self.resolve(path, false).await?.found.attr.inode;
@@ -304,6 +312,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `link(2)`.
+    #[macros::boxed]
     pub async fn link(
         &self,
         existing: impl AsRef<Path>,
@@ -319,6 +328,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `unlink(2)`.
+    #[macros::boxed]
     pub async fn unlink(&self, path: impl AsRef<Path>) -> Result<Option<Attr>, ClientError> {
         let path = path.as_ref();
         let spot = self.spot(path).await?;
@@ -332,6 +342,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `rmdir(2)`.
+    #[macros::boxed]
     pub async fn rmdir(&self, path: impl AsRef<Path>) -> Result<(), ClientError> {
         let path = path.as_ref();
         let spot = self.spot(path).await?;
@@ -342,6 +353,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `renameat2(2)`; the error names `from`.
+    #[macros::boxed]
     pub async fn rename(
         &self,
         from: impl AsRef<Path>,
@@ -393,6 +405,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of `listxattr(2)`.
+    #[macros::boxed]
     pub async fn listxattr(&self, path: impl AsRef<Path>) -> Result<Vec<Bytes>, ClientError> {
         let path = path.as_ref();
         let inode = self.resolve(path, true).await?.found.attr.inode;

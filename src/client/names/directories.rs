@@ -79,6 +79,7 @@ impl DirStream {
     ///
     /// # Errors
     /// Those of [`DirStream::next`].
+    #[macros::boxed]
     pub async fn all(mut self) -> Result<Vec<DirEntry>, ClientError> {
         let mut all = Vec::new();
         while let Some(entry) = self.next().await? {
@@ -140,6 +141,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::resolve`]; ENOTDIR when `path` is not a directory.
+    #[macros::boxed]
     pub async fn readdir(&self, path: impl AsRef<Path>, with_attrs: bool) -> Result<DirStream, ClientError> {
         let path = path.as_ref();
         let attr = self.stat(path).await?;
@@ -305,6 +307,7 @@ impl Client {
 
     /// Tries to remove the names of `step` in one update. Returns the number of removed names; they are the
     /// first names of `step`.
+    #[macros::boxed]
     async fn unlink_many(&self, step: &[Unlink], is_one_by_one: &AtomicBool) -> Result<usize, ClientError> {
         if step.len() == 1 || is_one_by_one.load(Ordering::Relaxed) {
             return Ok(0);

@@ -47,6 +47,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::readdir_page`].
+    #[macros::boxed]
     pub async fn list_page(
         &self,
         inode: InodeId,
@@ -64,6 +65,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::steps_at`].
+    #[macros::boxed]
     pub async fn leased_steps_at(
         &self,
         start: InodeId,
@@ -80,6 +82,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::getattr`].
+    #[macros::boxed]
     pub async fn leased_here_at(&self, start: InodeId, _span: Duration) -> Result<Leased<Seen>, ClientError> {
         let (steps, _) = self.here_at(start, Vec::new()).await?;
         Ok((steps[0].clone(), None))

@@ -231,6 +231,7 @@ impl Waiter {
         }
     }
 
+    #[macros::boxed]
     async fn answer(&mut self) -> Answer {
         // `Err`: the runtime of the task is shutting down.
         (&mut self.answer).await.unwrap_or(Err(ClientError::Closed))?;
@@ -334,6 +335,7 @@ impl Client {
     /// # Errors
     /// If no server answers.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn confirm_locks(&self) -> Result<(), ClientError> {
         if self.are_locks_confirmed() {
             return Ok(());
@@ -353,6 +355,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
+    #[macros::boxed]
     pub async fn unlock(&self, unlock: Unlock) -> Result<(), ClientError> {
         let Unlock { inode, owner, range } = unlock;
         match self.core.connection.lockers().and_then(|lockers| lockers.give_up(inode, owner, range)) {
@@ -412,6 +415,7 @@ impl Client {
     ///
     /// # Errors
     /// ESTALE when the file is gone.
+    #[macros::boxed]
     pub async fn test_lock(&self, lock: Lock) -> Result<Option<HeldLock>, ClientError> {
         let session = self.session_id().unwrap_or(SessionId(0));
         match self.core.query(&self.cred, Query::TestLock { session, lock }).await? {

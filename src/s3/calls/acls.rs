@@ -255,7 +255,7 @@ impl Withheld {
         let (root, mode) = (call.client.with_cred(Cred::root()), made.mode | self.bits);
         let changed = if self.acl == Acl::Public {
             let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
-            Box::pin(call.client.setattr_at(made.inode, set, false)).await
+            call.client.setattr_at(made.inode, set, false).await
         } else {
             let bytes = settings::encode(&made, &Closed(mode, made.uid, made.gid))?;
             match Box::pin(root.setxattr_at(made.inode, Closed::NAME, bytes, XattrMode::Any)).await {
@@ -273,5 +273,5 @@ impl Withheld {
 
 async fn set_mode(call: &Call<'_>, attr: &Attr, mode: u32) -> Result<()> {
     let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
-    Ok(Box::pin(call.client.setattr_at(attr.inode, set, false)).await.map(drop)?)
+    Ok(call.client.setattr_at(attr.inode, set, false).await.map(drop)?)
 }

@@ -158,10 +158,10 @@ async fn remove(
     clearing: Clearing,
 ) -> std::result::Result<(), ClientError> {
     let root = call.client.with_cred(Cred::root());
-    if Box::pin(root.quota(Account::Dir(dir))).await?.limit != Limit::default() {
+    if root.quota(Account::Dir(dir)).await?.limit != Limit::default() {
         return Err(FsError::Exists.into());
     }
-    match Box::pin(call.client.change_object(ObjectUpdate::Clear(name.clone(), clearing))).await {
+    match call.client.change_object(ObjectUpdate::Clear(name.clone(), clearing)).await {
         // The format level is below 5.
         Err(error) if error.is_unknown_to_servers() => call.client.rmdir_at(name.parent, name.name).await,
         removed => removed,

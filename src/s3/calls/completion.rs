@@ -69,7 +69,7 @@ async fn join(
     let ranges = Vec::from_iter(found.into_iter().map(|(attr, _)| (attr.clone(), 0..attr.size)));
     let (bucket, conditions) =
         (Bucket { client: unfinished.client.clone(), ..call.bucket()? }, call.conditions());
-    let draft = Box::pin(bucket.client.draft_of(ranges.clone(), &look.dirs())).await;
+    let draft = bucket.client.draft_of(ranges.clone(), &look.dirs()).await;
     let attr = if matches!(draft, Err(ClientError::Fs(FsError::Quota))) {
         match Box::pin(bucket.put_in_place(look.clone(), &conditions, ranges.clone(), described.clone()))
             .await
@@ -115,7 +115,7 @@ async fn in_place_of(unfinished: &Unfinished, look: &Look, ranges: Vec<(Attr, Ra
     let inodes = Vec::from_iter(ranges.iter().map(|(part, _)| part.inode));
     let _held = unfinished.client.hold_objects(inodes).await?;
     Box::pin(unfinished.remove()).await?;
-    Ok(Box::pin(unfinished.client.draft_of(ranges, &look.dirs())).await?)
+    Ok(unfinished.client.draft_of(ranges, &look.dirs()).await?)
 }
 
 /// The parts that the document lists, if they are as it says.

@@ -94,7 +94,7 @@ pub(super) async fn object(call: &Call<'_>) -> Result<Response> {
     let draft = if whole.is_empty() {
         Ok(call.client.draft())
     } else {
-        Box::pin(call.client.draft_of(ranges.clone(), &look.dirs())).await
+        call.client.draft_of(ranges.clone(), &look.dirs()).await
     };
     let made = match draft {
         Err(ClientError::Fs(FsError::Quota)) => {
@@ -119,7 +119,7 @@ pub(super) async fn part(call: &Call<'_>) -> Result<Response> {
     let sums = sums(call, attr, range.clone(), unfinished.upload.algorithm).await?;
     let head = Head::of_copied_part(sums, &rights_of(&call.client, attr).await?)?;
     let (ranges, dirs) = (vec![(attr.clone(), range)], [unfinished.dir.inode]);
-    let draft = Box::pin(unfinished.client.draft_of(ranges, &dirs)).await?;
+    let draft = unfinished.client.draft_of(ranges, &dirs).await?;
     Ok(result("CopyPartResult", &unfinished.put_part(name, draft, &head).await?, &head))
 }
 
@@ -136,7 +136,7 @@ async fn sums(call: &Call<'_>, attr: &Attr, range: Range<u64>, algorithm: Option
         .unless(range.end - range.start <= LEN_MAX, "copy at most 5 GiB with such a request")?;
     let mut summing = Summing::new(algorithm);
     if !range.is_empty() {
-        let survey = Box::pin(call.client.survey_range(attr, None, range.clone())).await?;
+        let survey = call.client.survey_range(attr, None, range.clone()).await?;
         Box::pin(survey.get(range, &mut summing)).await?;
     }
     Ok(summing.finish())

@@ -49,7 +49,7 @@ impl Expiry {
         let (root, (dir, _)) = (&bucket.client, bucket.own(&[]).await?);
         let Some(lifecycle) = settings::get::<Lifecycle>(root, &dir).await? else { return Ok(()) };
         // A receive fails if anybody else changes its target.
-        if Box::pin(root.is_being_received(dir.inode)).await? {
+        if root.is_being_received(dir.inode).await? {
             return Ok(());
         }
         let (mut ages, asked) =

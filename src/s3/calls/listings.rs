@@ -70,7 +70,7 @@ impl<'c> Entries<'c> {
                 return Ok(None);
             }
             self.listing.limit = u16::try_from(wanted.min(4 * self.used) + SPARE).unwrap_or(PAGE_MAX);
-            let page = match Box::pin(self.client.list_objects(self.dir, self.listing.clone())).await {
+            let page = match self.client.list_objects(self.dir, self.listing.clone()).await {
                 // The directory has gone with its last key.
                 Err(error) if matches!(error.fs(), Some(FsError::NotFound | FsError::Stale)) => {
                     return Ok(None);

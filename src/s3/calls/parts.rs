@@ -101,7 +101,7 @@ async fn open_home(root: &Client, bucket: &Attr) -> std::result::Result<Attr, Cl
             }
         }
         let set = SetAttr { mode: Some((home.mode & !0o777) | wanted), ..SetAttr::default() };
-        Box::pin(root.setattr_at(home.inode, set, false)).await?;
+        root.setattr_at(home.inode, set, false).await?;
     }
     Ok(home)
 }
@@ -244,7 +244,7 @@ pub(crate) async fn remove_if(
 ) -> Result<()> {
     let Some(home) = home(client, bucket).await? else { return Ok(()) };
     // A receive fails if anybody else changes its target.
-    if Box::pin(client.is_being_received(bucket)).await? {
+    if client.is_being_received(bucket).await? {
         return Ok(());
     }
     let mut entries = Entries::new(client, home, "", false);

@@ -38,7 +38,7 @@ pub(super) async fn get(call: &Call<'_>) -> Result<Response> {
         // A file that a mount appends to changes after every look. It has no head that could get out of date,
         // so the answer may show a later state.
         let survey = if attempt > 0 && size_of(attr) > 0 && head::raw(&look.trail, Note::Head).is_empty() {
-            match Box::pin(call.client.survey_object(attr.inode)).await {
+            match call.client.survey_object(attr.inode).await {
                 Err(error) if is_outdated(&error) => continue,
                 survey => Some(survey?),
             }

@@ -149,11 +149,13 @@ impl Channel {
     /// Begins to connect, and waits until that has succeeded or failed. For a caller that makes a single
     /// call, whose time should go neither to a slow DNS server nor to the round trips of a connect.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn settle(&self) {
         // The call that follows reports a failure.
         drop(self.connected().await);
     }
 
+    #[macros::boxed]
     async fn send(
         &self,
         kind: u16,

@@ -39,6 +39,7 @@ pub(super) struct Shown {
 
 /// Waits until the key of either end of a connection was replaced or revoked, or has expired, and returns the
 /// reason. On a keyless connection, waits for ever.
+#[macros::boxed]
 pub(super) async fn outlived(shown: Option<&Shown>) -> String {
     match shown {
         Some(shown) => shown.own.outlived(&shown.since, &shown.info).await,

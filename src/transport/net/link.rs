@@ -224,6 +224,7 @@ impl Link {
     /// Call this after a last error was sent to the peer. Closes our direction, then reads and discards bytes
     /// for at most `bound`. Closing a socket with unread bytes would reset the connection, and the peer could
     /// lose that last error.
+    #[macros::boxed]
     pub(super) async fn linger(&mut self, bound: Duration) {
         match timeout(bound, self.pipe.drain()).await {
             Ok(Ok(())) | Err(_) => {}

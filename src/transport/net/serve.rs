@@ -62,6 +62,7 @@ pub(super) fn refuse(pipe: Pipe, shared: &Arc<Shared>) -> Option<impl Future<Out
     Some(turn_away(pipe, busy).map(move |()| drop(place)))
 }
 
+#[macros::boxed]
 async fn turn_away(pipe: Pipe, error: RpcError) {
     let mut link = Link::new(pipe, Decoder::new(|_| (0, 0)), BACKLOG_MAX, FAREWELL_TIMEOUT, HEAD_ROOM);
     farewell(&mut link, &Outbox::default(), PROTOCOL_VERSION, 0, &error).await;
@@ -93,6 +94,7 @@ pub(super) async fn guarded<H: Handler>(
 }
 
 /// Asks the caller for its key. `None`: the caller has left, or was refused and told why.
+#[macros::boxed]
 async fn let_in(
     mut pipe: Pipe,
     remote: SocketAddr,
@@ -226,6 +228,7 @@ fn bad_frame(remote: SocketAddr, reason: String) -> RpcError {
 }
 
 /// Sends one last error and closes the connection.
+#[macros::boxed]
 async fn farewell(link: &mut Link, outbox: &Outbox, version: u16, id: u64, error: &RpcError) {
     push_error(outbox, version, KIND_HELLO, id, error);
     match timeout(FAREWELL_TIMEOUT, link.flush(outbox)).await {
@@ -236,6 +239,7 @@ async fn farewell(link: &mut Link, outbox: &Outbox, version: u16, id: u64, error
 }
 
 /// Exchanges hellos. `None`: the peer left before it had sent a frame.
+#[macros::boxed]
 async fn welcome(
     link: &mut Link,
     outbox: &Outbox,

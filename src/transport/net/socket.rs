@@ -25,6 +25,7 @@ const LOCAL_LOOKUP_MAX: Duration = Duration::from_millis(400);
 /// Resolves `address`. A name that ends in `.localhost` means this machine (RFC 6761), so it becomes
 /// 127.0.0.1 if the resolver does not know it. The resolver is still asked first, because in a network of
 /// containers such a name may belong to a container. See [`look_up`] for `or_last`.
+#[macros::boxed]
 pub(super) async fn resolve(address: &NodeAddress, or_last: bool) -> io::Result<Vec<SocketAddr>> {
     // A simulation knows its hosts by their names.
     #[cfg(feature = "simulation")]
@@ -112,6 +113,7 @@ pub(super) fn set_options(stream: &TcpStream, silence: Duration) -> io::Result<(
 
 /// Resolves `address`, and listens on the first of its IP addresses that can be bound. If `unix_socket` is
 /// true, also listens on a Unix socket.
+#[macros::boxed]
 pub(super) async fn listen(address: &NodeAddress, unix_socket: bool) -> io::Result<Listener> {
     #[cfg(feature = "simulation")]
     if let Some(listening) = super::simulated::listen(address) {

@@ -51,6 +51,8 @@ pub use heap::trim_heap;
 pub use process::{cannot_listen, probe_threads, processor_count, resident_bytes, umask};
 pub use random::{Dice, random_below, random_secret, random_u64, random_u128, rng, shuffle};
 pub use rounds::Rounds;
+#[doc(hidden)]
+pub use task::Boxed;
 pub use task::{STOP_TIMEOUT, StopSignal, Task, Tasks, blocking, spawn, yield_now};
 #[doc(hidden)]
 pub use throughput::Throughput;

@@ -4,9 +4,10 @@
 //! Holds: a panic is logged with the name of its task and ends only that task; after [`Tasks::stop`] no task
 //! of the group runs any more.
 //!
-//! Work is boxed before tokio gets it. Otherwise the compiler would copy all of tokio's code for tasks at
-//! each place that spawns one.
+//! Work and its result are boxed before tokio gets them. Otherwise the compiler would copy all of tokio's
+//! code for tasks for each type of future or result.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -34,6 +35,21 @@ const BLOCKING_TIME: Duration = Duration::from_micros(250);
 
 /// How long [`Tasks::stop`] waits for aborted tasks to reach their next await.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The future of a function with the attribute `macros::boxed`. It is `Sync`, so that boxing takes no auto
+/// trait from a released future.
+pub type Boxed<'a, T> = sync_wrapper::SyncFuture<BoxFuture<'a, T>>;
+
+/// The result of a task, with its type erased.
+type Outcome = Box<dyn Any + Send>;
+
+fn erase<T: Send + 'static>(value: T) -> Outcome {
+    Box::new(value)
+}
+
+fn unbox<T: 'static>(outcome: Outcome) -> T {
+    *outcome.downcast().expect("a task returns the type with which it was spawned")
+}
 
 /// Tells a task that its group is stopping. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -104,7 +120,11 @@ impl Tasks {
     /// Starts a task that the stop signal cancels, wherever it waits.
     #[doc(hidden)]
     pub fn spawn_until_stop(&self, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
-        let (stop, future) = (self.stopping(), Box::pin(future));
+        self.spawn_boxed_until_stop(name, Box::pin(future));
+    }
+
+    fn spawn_boxed_until_stop(&self, name: &'static str, future: BoxFuture<'static, ()>) {
+        let stop = self.stopping();
         self.spawn(name, async move { stop.until(future).await.unwrap_or_default() });
     }
 
@@ -150,6 +170,7 @@ impl Tasks {
     }
 
     /// Like [`Tasks::stop`], but waits up to `bound`.
+    #[macros::boxed]
     pub async fn stop_within(&self, bound: Duration) {
         self.group.stop.cancel();
         self.group.tracker.close();
@@ -178,7 +199,8 @@ impl Tasks {
 #[derive(Debug)]
 #[must_use = "a task that is dropped is aborted"]
 pub struct Task<T> {
-    handle: JoinHandle<Option<T>>,
+    handle: JoinHandle<Option<Outcome>>,
+    unbox: fn(Outcome) -> T,
     detached: bool,
 }
 
@@ -187,7 +209,12 @@ pub fn spawn<T: Send + 'static>(
     name: &'static str,
     future: impl Future<Output = T> + Send + 'static,
 ) -> Task<T> {
-    Task { handle: tokio::spawn(guarded(name, Box::pin(future))), detached: false }
+    let future = Box::pin(future) as BoxFuture<'static, T>;
+    Task { handle: spawn_erased(name, Box::pin(future.map(erase))), unbox, detached: false }
+}
+
+fn spawn_erased(name: &'static str, future: BoxFuture<'static, Outcome>) -> JoinHandle<Option<Outcome>> {
+    tokio::spawn(guarded(name, future))
 }
 
 impl<T> Task<T> {
@@ -226,13 +253,18 @@ impl<T> Future for Task<T> {
     type Output = Option<T>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.handle).poll(cx).map(|joined| joined.ok().flatten())
+        Pin::new(&mut self.handle).poll(cx).map(|joined| joined.ok().flatten().map(self.unbox))
     }
 }
 
 /// Runs `f` on a thread for blocking work (disk) and gives its return value. A panic of `f` is logged with
 /// `name` and then continues in the caller. If the caller is dropped, `f` still runs to its end.
 pub async fn blocking<T: Send + 'static>(name: &'static str, f: impl FnOnce() -> T + Send + 'static) -> T {
+    unbox(blocking_erased(name, Box::new(|| erase(f()))).await)
+}
+
+#[macros::boxed]
+async fn blocking_erased(name: &'static str, f: Box<dyn FnOnce() -> Outcome + Send>) -> Outcome {
     #[cfg(feature = "simulation")]
     if super::simulated::is_simulated() {
         super::sleep(BLOCKING_TIME * u32::try_from(super::random_below(8)).unwrap_or(0)).await;
@@ -244,12 +276,12 @@ pub async fn blocking<T: Send + 'static>(name: &'static str, f: impl FnOnce() ->
         }
         return value;
     }
-    let job: Box<dyn FnOnce() -> T + Send> = Box::new(move || {
+    let job = move || {
         let value = f();
         #[cfg(feature = "server")]
         super::trim_heap();
         value
-    });
+    };
     match tokio::task::spawn_blocking(job).await {
         Ok(value) => value,
         Err(e) => match e.try_into_panic() {
@@ -282,7 +314,7 @@ async fn guarded<T: 'static>(name: &'static str, future: BoxFuture<'static, T>) 
     }
 }
 
-fn log_panic(name: &'static str, panic: &(dyn std::any::Any + Send)) {
+fn log_panic(name: &'static str, panic: &(dyn Any + Send)) {
     let text = panic
         .downcast_ref::<&str>()
         .copied()

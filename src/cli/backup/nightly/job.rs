@@ -144,7 +144,7 @@ impl<'a> Job<'a> {
                 Err(fault) => return Err(fault),
             });
         }
-        let night = Box::pin(self.client.create_snapshot_of(self.dir, &self.free_name(), None)).await?;
+        let night = self.client.create_snapshot_of(self.dir, &self.free_name(), None).await?;
         if let Some(doubt) = doubt(&night) {
             text::complain(&format!("the snapshot {doubt}"));
         }

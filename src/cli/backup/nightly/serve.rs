@@ -191,10 +191,10 @@ async fn receive(
         (if force { IfChanged::RollBack } else { IfChanged::Refuse }, Progress::default());
     // A target without a night may be somebody else's, which a stream that does not fit must leave alone.
     if !survey(client, dir).await?.nights.is_empty() {
-        Box::pin(client.undo_receive(dir, UNDONE)).await?;
+        client.undo_receive(dir, UNDONE).await?;
     }
     let night = Nightly { stem: UNDONE, all_attributes };
-    let received = Box::pin(client.receive_as(Some(night), input, dir, if_changed, &progress)).await;
+    let received = client.receive_as(Some(night), input, dir, if_changed, &progress).await;
     warn_of_left_out(&progress);
     let error = match received {
         Ok(copy) => return Ok((&copy).into()),
@@ -203,7 +203,7 @@ async fn receive(
         Err(error) => error,
     };
     if is_full(&error)
-        && let Err(why) = Box::pin(client.abort_receive(dir)).await
+        && let Err(why) = client.abort_receive(dir).await
     {
         text::complain(&format!("cannot free the stream that does not fit: {why}"));
     }
@@ -247,5 +247,5 @@ pub(super) async fn inspect(
     let changes = Box::pin(client.diff_snapshots(&night, None)).await?;
     let changes = changes.iter().filter(|one| !one.is_housekeeping());
     let changes = changes.map(|one| format!("{:?} has changed on the target since the backup", one.path));
-    Ok((Box::pin(client.inventory_of_night(&night)).await?, changes.collect()))
+    Ok((client.inventory_of_night(&night).await?, changes.collect()))
 }

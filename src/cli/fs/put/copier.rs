@@ -117,9 +117,7 @@ impl Copier for Putter<'_> {
                 return self.client.unlink_at(dir.inode, name).await.map(drop);
             }
             match self.client.rmdir_at(dir.inode, name).await {
-                Err(error) => {
-                    Err(Box::pin(self.client.blame_snapshot(&self.target.path(route), error)).await)
-                }
+                Err(error) => Err(self.client.blame_snapshot(&self.target.path(route), error).await),
                 removed => removed,
             }
         };

@@ -149,6 +149,7 @@ impl Client {
     ///
     /// # Errors
     /// If `dir` is no directory.
+    #[macros::boxed]
     pub async fn set_trash(&self, dir: impl AsRef<Path>, keep: Option<Duration>) -> Result<(), ClientError> {
         let (path, keep_ms) =
             (dir.as_ref(), keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)));
@@ -160,6 +161,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::trash`].
+    #[macros::boxed]
     pub async fn trash_rule(&self, path: impl AsRef<Path>) -> Result<(Duration, TrashTotals), ClientError> {
         match self.ask_space(SpaceQuery::Keep(self.living_dir(path.as_ref()).await?.1)).await? {
             SpaceAnswer::Keep { keep_ms, totals } => Ok((Duration::from_millis(keep_ms), totals)),
@@ -171,6 +173,7 @@ impl Client {
     ///
     /// # Errors
     /// If the caller may not search the directories of the path.
+    #[macros::boxed]
     pub async fn trash(&self, path: impl AsRef<Path>) -> Result<Vec<Trashed>, ClientError> {
         let (listing, _) = Box::pin(self.trash_at(&Path::new("/").join(path), None)).await?;
         Ok(listing.items.into_iter().map(|one| one.item).collect())
@@ -202,6 +205,7 @@ impl Client {
     ///
     /// # Errors
     /// If no server answers.
+    #[macros::boxed]
     pub async fn empty_trash(&self, items: &[Trashed]) -> Result<(), ClientError> {
         for items in items.chunks(SpaceUpdate::LIST_MAX) {
             self.update_space(SpaceUpdate::Empty(items.iter().map(|item| item.id).collect())).await?;
@@ -215,6 +219,7 @@ impl Client {
     /// Those of these calls; below format level 5 [`FsError::Unsupported`], or one that is unknown to the
     /// servers.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn unlink_by(&self, unlink: Unlink, mut remover: Remover) -> Result<(), ClientError> {
         if remover.cause != Cause::Scratch
             && let Some(database) = database_of(&unlink.name)
@@ -240,6 +245,7 @@ impl Client {
 
     /// The last directory of a path that exists.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn living_dir<'p>(&self, path: &'p Path) -> Result<(&'p Path, InodeId), ClientError> {
         for dir in path.ancestors() {
             match Box::pin(self.stat(Path::new("/").join(dir))).await {
@@ -253,6 +259,7 @@ impl Client {
         Err(ClientError::from(FsError::NotFound).at(path))
     }
 
+    #[macros::boxed]
     async fn search_trash<'p>(&self, path: &'p Path) -> Result<Search<'p>, ClientError> {
         // The search begins as high as the key allows: a directory of the path may have been removed and made
         // again, and its items belong to the old one.

@@ -94,6 +94,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of [`Client::trash`].
+    #[macros::boxed]
     pub async fn restore_trash(
         &self,
         path: impl AsRef<Path>,
@@ -105,6 +106,7 @@ impl Client {
     /// As [`Client::restore_trash`], but most files take no memory. So
     /// [`RestoredTrash::left_out_paths`] has the newest path, and may lack others.
     #[doc(hidden)]
+    #[macros::boxed]
     pub async fn restore_from_large_trash(
         &self,
         path: &Path,

@@ -178,6 +178,7 @@ impl Claims {
     }
 
     /// Publishes all writes that were made under a claim. False if one fails.
+    #[macros::boxed]
     pub(crate) async fn store_all(&self) -> bool {
         let claimants: Vec<_> = {
             let table = self.table.lock();

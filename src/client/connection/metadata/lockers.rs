@@ -217,6 +217,7 @@ impl Asked {
 
     /// Waits until no lock of this owner is being given back. While the guard lives, no other lock of the
     /// owner is given back, and new lock requests of the owner wait.
+    #[macros::boxed]
     pub(crate) async fn turn(&self) -> MutexGuard<'_, ()> {
         let turn = self.turn.lock().await;
         self.locker(|locker| locker.told_since = Ranges::default());

@@ -93,6 +93,7 @@ impl Key {
     ///
     /// # Errors
     /// If rustls refuses the settings.
+    #[macros::boxed]
     pub async fn for_browsers(&self) -> Result<Arc<ServerConfig>, rustls::Error> {
         let contents = self.fresh().await;
         let mut own = (*contents.own).clone();

@@ -1,0 +1,138 @@
+//! The attribute [`macro@boxed`], which makes the compiler generate the code of an `async fn` only once.
+//!
+//! The body of an `async fn` is a type, so the compiler treats it like generic code: each crate that awaits
+//! the function compiles it again, together with everything that it awaits. The remedy is type erasure. An
+//! ordinary function of the defining crate puts the future into a `Box<dyn Future>`, and callers see only
+//! that box. A `Box::pin` at the caller does not help, because it keeps the type.
+
+use proc_macro::{Span, TokenStream};
+use quote::{ToTokens, format_ident, quote};
+use syn::visit_mut::{self, VisitMut};
+use syn::{Error, FnArg, ItemFn, Lifetime, Pat, ReturnType, Signature, Type, Visibility, parse_quote};
+
+/// Compiles an `async fn` in its own crate, for one allocation in each call. The future must be `Send`.
+///
+/// The body moves unchanged into a private function, so it drops its arguments when it otherwise would. A
+/// `pub` function stays an `async fn` with the same signature. It may take `impl AsRef<Path>`, but no
+/// function can be generic in any other way.
+///
+/// Write `#[boxed(Self)]` for an associated function that does not take `self`.
+#[proc_macro_attribute]
+pub fn boxed(owner: TokenStream, function: TokenStream) -> TokenStream {
+    let expanded = syn::parse(function).and_then(|function| expand(function, !owner.is_empty()));
+    expanded.unwrap_or_else(|error| error.into_compile_error().into())
+}
+
+fn expand(function: ItemFn, is_associated: bool) -> syn::Result<TokenStream> {
+    let ItemFn { attrs, vis, sig, block } = function;
+    if sig.asyncness.is_none() || sig.generics.type_params().next().is_some() {
+        return Err(Error::new_spanned(sig, "`boxed` needs an `async fn` without type parameters"));
+    }
+    let owner = (is_associated || sig.receiver().is_some()).then(|| quote!(Self::));
+    let lints = Vec::from_iter(attrs.iter().filter(|attr| attr.path().is_ident("allow")));
+
+    let (mut outer, mut body) = (sig.clone(), sig);
+    let (mut names, mut arguments) = (Vec::new(), Vec::new());
+    for (index, input) in outer.inputs.iter_mut().enumerate() {
+        let name = simplify_pattern(input, index);
+        arguments.push(if is_any_path(input) { quote!(&#name.as_ref()) } else { quote!(#name) });
+        names.push(name);
+    }
+    let mut erased = outer.clone();
+    for input in body.inputs.iter_mut().chain(&mut erased.inputs).filter(|input| is_any_path(input)) {
+        if let FnArg::Typed(input) = input {
+            input.ty = parse_quote!(&(dyn AsRef<Path> + Sync));
+        }
+    }
+    return_box(&mut erased);
+
+    let body_name = format_ident!("{}_unboxed", outer.ident);
+    body.ident = body_name.clone();
+    let erase = quote!({ crate::runtime::Boxed::new(Box::pin(#owner #body_name(#(#names),*))) });
+    let entry = if matches!(vis, Visibility::Public(_)) {
+        let erased_name = format_ident!("{}_boxed", outer.ident);
+        erased.ident = erased_name.clone();
+        quote! {
+            #(#attrs)* #vis #outer { #owner #erased_name(#(#arguments),*).await }
+            #(#lints)* #[inline(never)] #erased #erase
+        }
+    } else {
+        quote!(#(#attrs)* #[inline(never)] #vis #erased #erase)
+    };
+    Ok(quote!(#entry #(#lints)* #body #block).into())
+}
+
+/// Replaces the pattern of an argument with a plain name, by which a wrapper can pass the argument on.
+fn simplify_pattern(input: &mut FnArg, index: usize) -> syn::Ident {
+    match input {
+        FnArg::Receiver(receiver) => {
+            if receiver.reference.is_none() {
+                receiver.mutability = None;
+            }
+            receiver.self_token.into()
+        }
+        FnArg::Typed(input) => {
+            let name = match &*input.pat {
+                Pat::Ident(pattern) => pattern.ident.clone(),
+                _ => format_ident!("argument_{index}"),
+            };
+            input.pat = parse_quote!(#name);
+            name
+        }
+    }
+}
+
+fn is_any_path(input: &FnArg) -> bool {
+    let text = |ty: &Type| ty.to_token_stream().to_string().replace(' ', "");
+    matches!(input, FnArg::Typed(input) if text(&input.ty) == "implAsRef<Path>")
+}
+
+/// Turns the signature of an `async fn` into that of a function which returns `Boxed<'call, _>`. Each
+/// lifetime of the arguments gets a name, and must outlive `'call`.
+fn return_box(sig: &mut Signature) {
+    let mut names = Vec::new();
+    let mut fresh = ReplaceElided(|| {
+        let name = Lifetime::new(&format!("'elided_{}", names.len()), Span::call_site().into());
+        names.push(name.clone());
+        name
+    });
+    sig.inputs.iter_mut().for_each(|input| fresh.visit_fn_arg_mut(input));
+    // An elided lifetime of the result is that of the first argument.
+    if let Some(first) = names.first() {
+        ReplaceElided(|| first.clone()).visit_return_type_mut(&mut sig.output);
+    }
+    sig.generics.params.extend(names.iter().map(|name| -> syn::GenericParam { parse_quote!(#name) }));
+    sig.generics.lifetimes_mut().for_each(|lifetime| lifetime.bounds.push(parse_quote!('call)));
+    sig.generics.params.push(parse_quote!('call));
+    sig.asyncness = None;
+    sig.output = match &sig.output {
+        ReturnType::Default => parse_quote!(-> crate::runtime::Boxed<'call, ()>),
+        ReturnType::Type(_, output) => parse_quote!(-> crate::runtime::Boxed<'call, #output>),
+    };
+}
+
+/// Replaces each elided lifetime with one that the closure gives.
+struct ReplaceElided<F>(F);
+
+impl<F: FnMut() -> Lifetime> VisitMut for ReplaceElided<F> {
+    fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
+        if lifetime.ident == "_" {
+            *lifetime = self.0();
+        }
+    }
+
+    fn visit_type_reference_mut(&mut self, reference: &mut syn::TypeReference) {
+        reference.lifetime.get_or_insert_with(|| parse_quote!('_));
+        visit_mut::visit_type_reference_mut(self, reference);
+    }
+
+    fn visit_receiver_mut(&mut self, receiver: &mut syn::Receiver) {
+        match &mut receiver.reference {
+            Some((_, lifetime)) => self.visit_lifetime_mut(lifetime.get_or_insert_with(|| parse_quote!('_))),
+            None => self.visit_type_mut(&mut receiver.ty),
+        }
+    }
+
+    /// The lifetimes in `Fn(&T)` belong to the closure's calls, and stay elided.
+    fn visit_parenthesized_generic_arguments_mut(&mut self, _: &mut syn::ParenthesizedGenericArguments) {}
+}
