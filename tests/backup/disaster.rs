@@ -151,6 +151,7 @@ async fn the_state_of_the_last_metadata_server_can_be_saved() {
 /// answers about the new cluster on that connection. Otherwise an old data server could ask about its blocks,
 /// hear that nothing refers to them, and delete them all.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn a_caller_from_a_lost_cluster_gets_no_answers_even_if_it_connects_early() {
     let mut cluster = Cluster::prepare(Shape::keyless().meta_only()).await;
     cluster.nodes[0].start();

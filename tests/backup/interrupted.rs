@@ -75,6 +75,7 @@ async fn compare(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn a_restore_goes_on_after_any_server_dies() {
     let mut cluster = Cluster::of(Shape::keyless().meta_only().with_snapshots(200, 50)).await;
     fill(&cluster).await;

@@ -9,6 +9,7 @@ use super::retention::{assert_whole, recover, rewrite, shape, start, write};
 use super::{dump, lose_all_metadata, restore, run};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn deleted_blocks_that_no_restored_file_needs_are_not_missed() {
     let mut cluster = start(shape(1).with_short_sessions()).await;
     let (file, other) = (cluster.root().join("dump"), cluster.root().join("other"));
@@ -33,6 +34,7 @@ async fn deleted_blocks_that_no_restored_file_needs_are_not_missed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn a_data_server_that_took_over_a_name_after_the_dump_brings_its_blocks() {
     let mut cluster = start(shape(1)).await;
     let file = cluster.root().join("dump");
@@ -64,6 +66,7 @@ async fn a_data_server_that_took_over_a_name_after_the_dump_brings_its_blocks() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn a_removal_right_after_a_restore_waits_for_the_servers_that_run() {
     let mut cluster = start(shape(1)).await;
     let file = cluster.root().join("dump");

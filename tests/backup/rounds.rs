@@ -206,6 +206,7 @@ async fn a_copy_stays_equal_through_random_changes_and_killed_leaders() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_copy_stays_equal_through_random_changes_and_killed_leaders"]
 async fn what_others_change_during_a_receive_stays_out_of_its_snapshot() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;

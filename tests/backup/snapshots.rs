@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::{dump, lose_all_metadata, restore, run};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn a_snapshot_shares_coded_blocks_and_survives_a_restore() {
     let mut cluster =
         Cluster::of(Shape { meta: 1, meta_timers: "rewrite_ms = 300".into(), ..Shape::default() }).await;

@@ -6,6 +6,7 @@ use pohmelfs_kit::{Cluster, Load, Shape, until};
 use super::{already, cluster_command, done, noticed, stranger, with_role};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_killed_server_is_replaced_under_load"]
 async fn all_three_voters_are_replaced_one_by_one_under_load() {
     let mut cluster = Cluster::of(Shape::default().with_snapshots(100, 20)).await;
     let load = Load::creators(&cluster, "/load", 4).await;

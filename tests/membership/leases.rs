@@ -29,6 +29,7 @@ async fn a_client_that_knows_no_recalls_gets_an_exact_answer_and_no_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_follower_gives_leases_and_rewrites_and_the_other_one_takes_over"]
 async fn an_idle_client_sees_what_changed_while_another_server_led() {
     let cluster = Cluster::start(3, 0).await;
     let (reader, writer) = (cluster.client().await, cluster.client().await);

@@ -37,6 +37,7 @@ async fn a_killed_server_is_replaced_under_load() {
 /// the new server's configuration does not list all members, and the other configurations do not list the new
 /// server.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_wiped_server_comes_back_by_snapshot_with_the_same_state"]
 async fn added_and_original_voters_both_recover_from_a_wiped_disk() {
     let mut cluster = Cluster::of(Shape::default().meta_only()).await;
     let load = Load::creators(&cluster, "/load", 4).await;

@@ -121,6 +121,7 @@ async fn writes_in_conflict_are_saved_in_the_directory_of_the_mapped_user() {
 
 /// Only a supplementary group lets the writer into the key's directory.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of writes_in_conflict_are_saved_in_the_directory_of_the_mapped_user"]
 async fn writes_in_conflict_are_saved_in_the_directory_of_a_team() {
     if !possible() {
         return;

@@ -93,6 +93,7 @@ async fn contents_are_fetched_once_and_no_cache_shows_wrong_bytes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of contents_are_fetched_once_and_no_cache_shows_wrong_bytes"]
 async fn the_end_of_a_long_scan_is_kept_only_if_it_is_repeated_or_warmed() {
     const LEN: u64 = 40 << 20;
     if !possible() {

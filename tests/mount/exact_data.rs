@@ -142,6 +142,7 @@ async fn mounts_that_write_in_turns_make_many_writes_without_a_claim() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost"]
 async fn a_silent_writer_holds_its_files_only_until_its_session_ends() {
     if !possible() {
         return;

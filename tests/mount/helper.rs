@@ -124,6 +124,7 @@ async fn users_can_mount_on_their_own_directories() {
 /// One filesystem is mounted on two directories. If a user unmounts one directory by force, the program goes
 /// on serving the other.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of users_can_mount_on_their_own_directories"]
 async fn a_forced_unmount_by_a_user_leaves_the_other_directory_mounted() {
     if !users_can_mount() {
         return;

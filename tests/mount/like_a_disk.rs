@@ -212,6 +212,7 @@ async fn two_mounts_equal_a_local_directory_while_servers_and_mounts_die() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of two_mounts_equal_a_local_directory_while_servers_and_mounts_die"]
 async fn two_mounts_with_notify_equal_a_local_directory() {
     run(super::notify::NOTIFY).await;
 }

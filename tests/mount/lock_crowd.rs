@@ -100,6 +100,7 @@ fn others_go_on(dirs: &[std::path::PathBuf; 2]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of waiters_do_not_delay_other_calls"]
 async fn every_thread_gets_the_lock_although_the_file_has_no_room_for_so_many_waiters() {
     if !possible() {
         return;

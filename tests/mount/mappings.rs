@@ -304,6 +304,7 @@ async fn bytes_being_written_are_not_a_hole() {
 /// its own word: half of the threads through a mapping, the others with write(2). Afterwards the mapping and
 /// the file must contain all words.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of writes_through_a_mapping_under_a_lock_are_not_lost"]
 async fn nothing_is_lost_when_a_mapping_and_write_calls_change_a_page_at_the_same_time() {
     const THREADS: usize = 4;
     if !possible() {

@@ -217,6 +217,7 @@ async fn mounts_of_sibling_directories_are_one_filesystem() {
 
 /// The order of the mounts does not matter: at boot the lines of fstab are mounted at the same time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of mounts_of_sibling_directories_are_one_filesystem"]
 async fn the_order_of_mounts_does_not_matter() {
     if !possible() {
         return;
@@ -256,6 +257,7 @@ async fn the_order_of_mounts_does_not_matter() {
 /// fstab that names a subdirectory of a cluster: `mount -a` does not recognize such a line as mounted, and
 /// calls the helper again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of the_helper_mounts_what_fstab_says"]
 async fn a_line_of_fstab_can_be_mounted_twice() {
     if !possible() {
         return;

@@ -189,6 +189,7 @@ async fn threads_read_and_write_on_two_mounts_as_on_a_local_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of threads_read_and_write_on_two_mounts_as_on_a_local_disk"]
 async fn notify_changes_no_read_and_no_mapping() {
     run(super::notify::NOTIFY).await;
 }

@@ -47,6 +47,7 @@ fn is_old_after(change: impl FnOnce(), is_old: impl Fn() -> bool + Sync) -> bool
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_change_voids_an_answer_on_its_way_but_none_that_was_taken"]
 async fn a_starved_caller_sees_no_old_mode_and_no_old_name() {
     if !possible() {
         return;

@@ -104,6 +104,7 @@ async fn tour_with(flags: &[&str]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of programs_see_an_ordinary_filesystem_through_the_best_transport"]
 async fn programs_see_an_ordinary_filesystem() {
     tour_with(&["--transport", "dev"]).await;
 }

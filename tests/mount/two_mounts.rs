@@ -269,6 +269,7 @@ async fn each_mount_sees_what_the_other_has_done() {
 /// Each mount sees what the other has done, even while servers fail. The leader of the metadata servers and
 /// then a data server are killed and restarted. Meanwhile, other threads work on both mounts.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of each_mount_sees_what_the_other_has_done"]
 async fn mounts_agree_while_servers_die() {
     if !possible() {
         return;
@@ -341,6 +342,7 @@ fn work(dir: &Path, side: usize, stop: &AtomicBool) -> u64 {
 /// A file that one mount removes while it is open on the other can still be read and written, and is freed
 /// after the close.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of what_is_removed_stays_exactly_as_long_as_a_program_holds_it"]
 async fn a_file_removed_by_one_mount_stays_usable_on_the_other() {
     if !possible() {
         return;

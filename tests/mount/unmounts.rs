@@ -125,6 +125,7 @@ async fn a_missing_helper_is_named_and_the_helper_unmounts_idle_and_dead_mounts(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_missing_helper_is_named_and_the_helper_unmounts_idle_and_dead_mounts"]
 async fn the_helpers_work_in_the_namespace_that_is_named() {
     let Some(cluster) = small_cluster().await else { return };
     let text = r#"

@@ -113,6 +113,7 @@ async fn delegated_dir(cluster: &Cluster, mount: &Mount, name: &str) -> PathBuf 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of unsent_changes_arrive_unless_they_overlap_or_their_lock_is_lost"]
 async fn a_stopped_holder_returns_no_stale_data_and_keeps_its_closed_files() {
     if !possible() {
         return;

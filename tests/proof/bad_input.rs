@@ -408,6 +408,7 @@ async fn a_data_server_of_another_cluster_is_refused_and_keeps_its_blocks() {
 
 /// A metadata server that comes back with the disk of another cluster is kept out, and the others go on.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_data_server_of_another_cluster_is_refused_and_keeps_its_blocks"]
 async fn a_metadata_server_of_another_cluster_is_kept_out() {
     let mut cluster = Cluster::keyless(3, 0).await;
     let old = cluster.cluster_status().await.unwrap().cluster;

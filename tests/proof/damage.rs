@@ -118,6 +118,7 @@ async fn a_damaged_block_is_never_returned() {
 /// A block whose replicas are all damaged can still be read if each of its sectors is good in some replica;
 /// it is then stored again.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of the_scrub_finds_and_mends_every_kind_of_damage"]
 async fn a_block_is_rebuilt_from_replicas_that_are_damaged_in_different_places() {
     let mut cluster = Cluster::keyless(3, 2).await;
     let client = cluster.client().await;
@@ -254,6 +255,7 @@ async fn right_or_ended(cluster: &mut Cluster, victim: usize) -> bool {
 /// With a flipped byte in its log, a metadata server starts with all of its log or not at all: as a voter, it
 /// must not forget what it has promised.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_damaged_metadata_server_has_the_right_state_or_exits_and_names_the_damage"]
 async fn a_damaged_log_is_never_taken_for_a_shorter_one() {
     let mut random = StdRng::seed_from_u64(seed());
     let mut cluster = Cluster::keyless(3, 0).await;

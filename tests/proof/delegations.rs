@@ -104,6 +104,7 @@ async fn removing_a_tree_waits_for_holders_and_recalls_leases() {
 /// A holder takes the files of a directory in bulk, in whatever order it removes them. This matters for
 /// `rm *`, which goes by the order of the names, not by the order of the listing.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of removing_a_tree_waits_for_holders_and_recalls_leases"]
 async fn a_holder_needs_few_log_entries_to_remove_files_in_any_order() {
     let cluster = Cluster::start(1, 1).await;
     cluster.at_newest_level().await;

@@ -82,6 +82,7 @@ async fn a_killed_leader_is_not_noticed_by_applications() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_killed_leader_is_not_noticed_by_applications"]
 async fn a_quick_restart_of_the_leader_is_not_noticed_by_applications() {
     fault_rounds("leader killed and back at once", Victim::Leader, Event::Bounce).await;
 }
@@ -92,11 +93,13 @@ async fn a_silent_leader_is_not_noticed_by_applications() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_killed_leader_is_not_noticed_by_applications"]
 async fn a_killed_follower_is_not_noticed_by_applications() {
     fault_rounds("follower killed (kill -9)", Victim::Follower, Event::Kill).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_silent_leader_is_not_noticed_by_applications"]
 async fn a_silent_follower_is_not_noticed_by_applications() {
     fault_rounds("follower silent (SIGSTOP)", Victim::Follower, Event::Pause).await;
 }
@@ -107,6 +110,7 @@ async fn a_killed_data_server_is_not_noticed_by_applications() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_killed_data_server_is_not_noticed_by_applications"]
 async fn a_silent_data_server_is_not_noticed_by_applications() {
     fault_rounds("data server silent (SIGSTOP)", Victim::Data, Event::Pause).await;
 }

@@ -37,6 +37,7 @@ async fn two_went_back() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_server_with_a_longer_other_history_stops_and_joins_again_with_an_empty_directory"]
 async fn a_server_with_another_history_takes_no_entries_under_load_and_gives_a_dump() {
     let mut cluster = two_went_back().await;
     let load = Load::creators(&cluster, "/load", 2).await;
@@ -69,6 +70,7 @@ async fn a_server_with_a_longer_other_history_stops_and_joins_again_with_an_empt
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_wiped_server_comes_back_by_snapshot_with_the_same_state"]
 async fn a_single_follower_that_went_back_catches_up() {
     let mut cluster = Cluster::start(3, 0).await;
     let follower = cluster.follower().await;

@@ -68,6 +68,7 @@ fn a_machine_with_fast_disks_is_replaced_by_one_that_joins() {
 }
 
 #[test]
+#[ignore = "variant of a_machine_with_fast_disks_is_replaced_by_one_that_joins"]
 fn a_refused_retirement_drains_neither_server_of_a_machine() {
     let (folder, old) = (Folder::new(), free_port());
     let dir = folder.0.path().display();

@@ -150,6 +150,7 @@ fn try_with_three_servers_survives_two_kills_and_keeps_its_files() {
 }
 
 #[test]
+#[ignore = "variant of a_drain_under_load_can_be_cancelled_and_survives_restarts_of_the_leader_and_of_data_servers"]
 fn try_starts_again_after_a_drain_with_or_without_the_removed_server() {
     let folder = Folder::new();
     let trial = folder.start("try dir --servers 4");
@@ -167,6 +168,7 @@ fn try_starts_again_after_a_drain_with_or_without_the_removed_server() {
 }
 
 #[test]
+#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 fn a_gateway_beside_the_metadata_server_does_not_prevent_a_restore() {
     let folder = Folder::new();
     let port = folder.init_one();

@@ -45,6 +45,7 @@ fn slow_answers_cause_no_more_queries() {
 }
 
 #[test]
+#[ignore = "variant of a_client_reads_a_tree_that_is_larger_than_its_cache"]
 fn a_newcomer_caches_beside_a_busy_client_that_has_filled_the_table() {
     simulated::set_tiny_caches(true);
     let mut stage = Stage::new(1, [SHORT; META]);

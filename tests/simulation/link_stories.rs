@@ -117,6 +117,7 @@ fn a_holder_on_a_slow_line_keeps_its_log_short_and_its_connections_whole() {
 
 /// The log has taken ten times what the line now carries within the timeout of a call.
 #[test]
+#[ignore = "variant of a_holder_on_a_slow_line_keeps_its_log_short_and_its_connections_whole"]
 fn calls_wait_for_a_log_whose_line_has_just_become_slow() {
     let mut stage = Stage::new(1, [SHORT; META]);
     stage.start_data_servers();

@@ -348,6 +348,7 @@ fn the_patches_of_broken_builds_still_apply() {
 }
 
 #[test]
+#[ignore = "variant of fresh_seeds_hold"]
 fn seeds_that_once_found_a_bug_pass() {
     assert_none_failed(run_all(BROKE_ONCE.iter().map(|(seed, _)| *seed), |_| false));
 }

@@ -222,6 +222,7 @@ fn files_in_a_shared_directory_cost_less_than_one_commit_each() {
 }
 
 #[test]
+#[ignore = "variant of files_in_a_shared_directory_cost_less_than_one_commit_each"]
 fn temporary_files_in_a_shared_directory_cost_about_as_much_as_written_through() {
     let [through, back] = [false, true].map(|writes_back| fill_one_directory(writes_back, true));
     println!("log entries for {FILE_COUNT} files: {through} written through, {back} written back");

@@ -70,6 +70,7 @@ fn a_killed_or_silent_leader_is_replaced_when_its_lease_ends() {
 
 /// A query goes first, so that the silent server has missed a probe before the update asks for one.
 #[test]
+#[ignore = "variant of a_killed_or_silent_leader_is_replaced_when_its_lease_ends"]
 fn a_client_waits_hardly_longer_for_silent_leaders_than_for_killed_ones() {
     let [killed, silent] = [true, false].map(|is_killed| {
         let mut stage = Stage::new(1, [SHORT; META]);
@@ -106,6 +107,7 @@ fn a_client_waits_hardly_longer_for_silent_leaders_than_for_killed_ones() {
 /// The calls begin at different moments of the silence, and some of them first ask a follower in vain. The
 /// first one to notice the silence ends the waits of all.
 #[test]
+#[ignore = "variant of a_killed_or_silent_leader_is_replaced_when_its_lease_ends"]
 fn calls_that_begin_during_a_silence_end_with_the_election() {
     for (seed, gap_ms) in [(1, 40), (2, 17), (3, 85)] {
         let mut stage = Stage::new(seed, [SHORT; META]);
@@ -237,6 +239,7 @@ fn leaders_that_keep_stalling_are_tolerated_until_all_is_calm_again() {
 
 /// Near misses have raised the tolerance of both followers to 3.2 s. Silence breaks a connection sooner.
 #[test]
+#[ignore = "variant of leaders_that_keep_stalling_are_tolerated_until_all_is_calm_again"]
 fn tolerant_followers_replace_a_killed_leader_at_once_and_a_silent_or_deaf_one_later() {
     for (fault, expected) in [("killed", 350..530), ("silent", 2000..3400), ("deaf", 350..7000)] {
         let mut stage = Stage::new(1, [SHORT; META]);

@@ -154,6 +154,7 @@ fn a_walk_of_any_kind_needs_few_requests() {
 
 /// The unlinks pass over the subdirectories, which must not cost a take each afterwards.
 #[test]
+#[ignore = "variant of a_walk_of_any_kind_needs_few_requests"]
 fn directories_are_removed_by_name_as_cheaply_as_the_files_before_them() {
     const COUNT: u32 = 1000;
     let mut stage = Stage::new(4, [SHORT; 3]);

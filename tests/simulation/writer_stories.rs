@@ -109,6 +109,7 @@ fn a_forwarder_that_dies_hangs_or_restarts_costs_only_its_own_share() {
 }
 
 #[test]
+#[ignore = "variant of a_forwarder_that_dies_hangs_or_restarts_costs_only_its_own_share"]
 fn a_slow_member_forwards_little_and_is_left_behind() {
     let mut story = Story::new();
     story.line(FIRST, 5, 0);

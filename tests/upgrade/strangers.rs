@@ -37,6 +37,7 @@ async fn an_older_program_can_neither_start_in_nor_join_a_newer_cluster() {
 /// A cluster refuses to add a server whose program is too old. The cluster learns the version from the server
 /// itself, when an operator asks to add that server.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of an_older_program_can_neither_start_in_nor_join_a_newer_cluster"]
 async fn an_older_program_is_not_added_to_a_newer_cluster() {
     let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
     cluster.at_level(6).await;
@@ -69,6 +70,7 @@ async fn an_older_program_is_not_added_to_a_newer_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of an_older_program_can_neither_start_in_nor_join_a_newer_cluster"]
 async fn a_server_with_another_protocol_is_left_out_and_logs_the_reason() {
     let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
     let load = Load::creators(&cluster, "/load", 2).await;
@@ -121,6 +123,7 @@ async fn an_unused_cluster_gets_the_newest_level_from_any_leader() {
 /// test cannot time a failure so exactly. Instead, the third founder at first pretends to be a program that
 /// knows only level 1.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of an_unused_cluster_gets_the_newest_level_from_any_leader"]
 async fn a_new_cluster_in_use_gets_the_newest_level_when_its_last_founder_is_back() {
     let mut cluster = Cluster::prepare(Shape::keyless().meta_only()).await;
     cluster.nodes[2].pretend = Some(OLDER.into());

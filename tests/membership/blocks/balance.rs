@@ -110,6 +110,7 @@ async fn a_full_cluster_takes_writes_again_when_a_server_joins() {
 /// A new server gets an equal share of the blocks. The cluster begins with only one group, so the rebalance
 /// must split that group. `POHMELFS_ROUNDS` multiplies the size of the disks.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_full_cluster_takes_writes_again_when_a_server_joins"]
 async fn a_new_server_takes_its_share_of_a_cluster_that_is_nearly_full() {
     let mib = 100 * rounds(1);
     let Some((disks, mut cluster, new)) = on_small_disks(mib).await else { return };

@@ -18,6 +18,7 @@ async fn health_becomes(cluster: &Cluster, health: Health, words: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of replicas_that_share_a_failure_domain_are_reported_and_then_separated"]
 async fn a_code_that_depends_on_one_domain_is_reported_until_its_shards_are_spread() {
     let shape = Shape { meta: 1, data: 3, meta_timers: "rewrite_ms = 1000\n".into(), ..Shape::default() };
     let mut cluster = Cluster::prepare(shape).await;

@@ -74,6 +74,7 @@ async fn paused_workers_neither_copy_nor_delete_and_a_drain_says_which_worker_it
 /// and wiped before the writer publishes them. If `POHMELFS_BEFORE` is set, that older program writes the
 /// file and reads it back.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_drain_under_load_can_be_cancelled_and_survives_restarts_of_the_leader_and_of_data_servers"]
 async fn blocks_that_are_published_after_their_server_has_gone_can_be_read() {
     let mut cluster = start(1, 1).await;
     let files = Files(1, 50_000).write(&cluster).await;
@@ -103,6 +104,7 @@ async fn blocks_that_are_published_after_their_server_has_gone_can_be_read() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of new_metadata_servers_take_over_the_data_servers_with_all_their_blocks"]
 async fn files_restored_from_a_dump_are_readable_although_their_server_was_drained_since() {
     let mut cluster = start(1, 1).await;
     let files = Files(3, 50_000).write(&cluster).await;

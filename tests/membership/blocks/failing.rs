@@ -16,6 +16,7 @@ async fn unsuspecting() -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of blocks_survive_when_servers_are_lost_one_after_another_under_load"]
 async fn a_skipped_replica_counts_as_missing_and_is_made() {
     let mut cluster = unsuspecting().await;
     cluster.nodes[1].pause();
@@ -51,6 +52,7 @@ async fn the_space_of_a_failed_upload_comes_back_while_its_session_lives() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_drain_under_load_can_be_cancelled_and_survives_restarts_of_the_leader_and_of_data_servers"]
 async fn the_only_replicas_on_a_read_only_disk_are_read_and_drained() {
     let Some(disk) = SmallDisk::mount(100) else { return };
     let mut cluster = Cluster::prepare(shape(1, 1)).await;

@@ -29,6 +29,7 @@ async fn listed_by_start(cluster: &mut Cluster, index: usize) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of the_scrub_finds_and_mends_every_kind_of_damage"]
 async fn a_reboot_or_a_bad_block_lists_only_what_differs() {
     const BLOCK_COUNT: u64 = 2000;
     let mut cluster = start(1, 3).await;

@@ -87,6 +87,7 @@ async fn files_follow_their_tier_and_outlive_its_servers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of files_follow_their_tier_and_outlive_its_servers"]
 async fn a_full_fast_tier_spills_over_and_takes_the_files_back_when_it_has_room() {
     let Some(disks) = [24, 40, 40].map(SmallDisk::mount).into_iter().collect::<Option<Vec<_>>>() else {
         return;

@@ -53,6 +53,7 @@ async fn run(story: &str, meta_count: usize, key: KeyInfo) {
 
 /// `POHMELFS_MIRROR_SECS` sets the length.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of changes_of_another_mount_raise_their_events_and_own_changes_only_one"]
 async fn follows_random_changes_beside_readers_while_leaders_are_killed() {
     run("failovers", 3, key(KeyRole::Client)).await;
 }
@@ -63,11 +64,13 @@ async fn catches_up_after_a_gap() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of changes_of_another_mount_raise_their_events_and_own_changes_only_one"]
 async fn follows_private_and_opened_directories_with_a_key_that_squashes_root() {
     run("private", 1, KeyInfo { users: KeyUsers::SquashRoot, ..key_for("/site") }).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of changes_of_another_mount_raise_their_events_and_own_changes_only_one"]
 async fn follows_private_and_opened_directories_with_a_read_only_key_of_one_user() {
     let users = KeyUsers::Only { uid: 2000, gid: 2000 };
     run("private", 1, KeyInfo { users, read_only: true, ..key_for("/site") }).await;

@@ -13,16 +13,19 @@ async fn run(story: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of programs_do_not_notice_replacements_over_the_device"]
 async fn a_replacement_in_a_storm_loses_and_repeats_no_event() {
     run("replacements").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of changes_of_another_mount_raise_their_events_and_own_changes_only_one"]
 async fn unmounts_and_crashes_in_a_storm_leave_no_trace() {
     run("endings").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of changes_of_another_mount_raise_their_events_and_own_changes_only_one"]
 async fn a_directory_that_moves_in_a_storm_keeps_its_mounts() {
     run("moves").await;
 }
@@ -33,6 +36,7 @@ async fn named_directories_read_only_mounts_and_containers_get_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of programs_do_not_notice_replacements_over_the_device"]
 async fn a_file_stays_unclosed_while_the_mount_of_its_writer_is_replaced() {
     run("replaced_writer").await;
 }

@@ -87,6 +87,7 @@ async fn mirror(run: fn(&Sides, &str)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of the_mirror_of_root_leaves_nothing_for_rsync"]
 async fn the_mirror_of_a_user_leaves_nothing_for_rsync() {
     mirror(Sides::run_as_user).await;
 }

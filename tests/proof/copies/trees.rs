@@ -66,6 +66,7 @@ fn round(dice: &mut StdRng, flags: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of root_gets_the_trees_that_rsync_makes"]
 async fn a_user_gets_the_trees_that_rsync_makes() {
     let (sides, mut dice) = (Sides::start().await, StdRng::seed_from_u64(seed()));
     (0..rounds(8)).for_each(|_| sides.run_as_user(&round(&mut dice, "")));

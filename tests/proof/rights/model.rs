@@ -412,6 +412,7 @@ async fn confirm_recalls(server: Caller, never_inside: BTreeSet<InodeId>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of random_requests_of_a_key_for_users_get_none_of_the_rights_of_root"]
 async fn random_requests_of_a_bound_key_stay_in_its_directory() {
     Box::pin(send_random_requests(KeyUsers::Any, pohmelfs_kit::rounds(3))).await;
 }

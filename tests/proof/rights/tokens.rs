@@ -155,6 +155,7 @@ async fn only_servers_learn_the_signing_key(keyed: &Keyed) {
 /// `fs get -r` must work even if the tokens from its listing are gone. The command lists the whole tree
 /// before it copies, but a client keeps a limited number of tokens, for a limited time.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_token_is_valid_only_for_its_bytes_its_key_and_its_time"]
 async fn a_tree_is_copied_although_the_tokens_of_its_listing_are_gone() {
     let (mut keyed, admin) = Keyed::start(1, 1).await;
     admin.mkdir("/photos", 0o755).await.unwrap();

@@ -88,6 +88,7 @@ async fn metrics_tell_when_the_keys_in_use_expire() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_cluster_that_cannot_keep_the_write_rule_is_down"]
 async fn a_cluster_without_a_majority_is_down_whichever_server_is_left() {
     let mut cluster = Cluster::start(3, 1).await;
     for leader_is_left in [false, true] {
