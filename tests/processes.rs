@@ -15,3 +15,8 @@ mod s3;
 mod server_process;
 mod siege;
 mod upgrade;
+
+/// Chooses the length of a costly test. `scripts/before-release` sets `POHMELFS_FULL` to get the full one.
+fn short_or_full<T>(short: T, full: T) -> T {
+    if std::env::var_os("POHMELFS_FULL").is_some() { full } else { short }
+}

@@ -174,7 +174,7 @@ async fn a_copy_stays_equal_through_random_changes_and_killed_leaders() {
     let unpacked = source.root().join("unpacked");
     let mut unpacker = Unpacker::new(&unpacked, &progress).unwrap();
     let mut history = Vec::<(Snapshot, Listing)>::new();
-    for round in 0..pohmelfs_kit::rounds(3) {
+    for round in 0..pohmelfs_kit::rounds(crate::short_or_full(2, 3)) {
         changes(&near, 6, &mut rng).await;
         near.create_snapshot("/w/src", &format!("unsent-{round}")).await.unwrap();
         changes(&near, 4, &mut rng).await;

@@ -334,7 +334,11 @@ fn compose_cluster_survives_kill_pause_and_disconnect_under_load() {
         "a single failure at a time is survived, yet:\n{}",
         state.failures.join("\n")
     );
-    assert!(state.acknowledged.len() >= 20, "only {} files", state.acknowledged.len());
+    assert!(
+        state.acknowledged.len() >= crate::short_or_full(15, 20),
+        "only {} files",
+        state.acknowledged.len()
+    );
     for &index in &state.acknowledged {
         let read = project.tool(&["fs", "cat", &format!("/load/{index}")], b"");
         assert!(read.status.success(), "/load/{index}: {}", String::from_utf8_lossy(&read.stderr));
@@ -395,6 +399,7 @@ fn faults(project: &Project, progress: &(Mutex<Progress>, Condvar)) {
             changed.wait_timeout_while(state, PATIENCE, |s| s.acknowledged.len() < goal).unwrap();
         assert!(!waited.timed_out(), "the load does not go on: {what}");
     };
+    let strikes_data_servers = crate::short_or_full(false, true);
     go_on("all well");
 
     let leader = project.leader();
@@ -403,15 +408,17 @@ fn faults(project: &Project, progress: &(Mutex<Progress>, Condvar)) {
     done("docker", &["start", &project.container(&leader)]);
     project.await_all_well();
 
-    done("docker", &["kill", &project.container("data-1")]);
-    go_on("data-1 killed");
-    done("docker", &["start", &project.container("data-1")]);
-    project.await_all_well();
+    if strikes_data_servers {
+        done("docker", &["kill", &project.container("data-1")]);
+        go_on("data-1 killed");
+        done("docker", &["start", &project.container("data-1")]);
+        project.await_all_well();
 
-    done("docker", &["pause", &project.container("data-2")]);
-    go_on("data-2 paused");
-    done("docker", &["unpause", &project.container("data-2")]);
-    project.await_all_well();
+        done("docker", &["pause", &project.container("data-2")]);
+        go_on("data-2 paused");
+        done("docker", &["unpause", &project.container("data-2")]);
+        project.await_all_well();
+    }
 
     let leader = project.leader();
     done("docker", &["pause", &project.container(&leader)]);
@@ -419,7 +426,7 @@ fn faults(project: &Project, progress: &(Mutex<Progress>, Condvar)) {
     done("docker", &["unpause", &project.container(&leader)]);
     project.await_all_well();
 
-    for node in [project.leader(), "data-3".to_owned()] {
+    for node in std::iter::once(project.leader()).chain(strikes_data_servers.then(|| "data-3".to_owned())) {
         let (network, container) = (project.network(), project.container(&node));
         done("docker", &["network", "disconnect", &network, &container]);
         go_on(&format!("{node} disconnected"));

@@ -83,7 +83,8 @@ def replace_under_load() -> None:
         churned, verified = pool.submit(churn, stop), pool.submit(verify, stop)
         try:
             until(lambda: os.path.exists("m/v.1.0") or verified.done())
-            for _ in range(int(os.environ.get("POHMELFS_REPLACEMENTS", "4"))):
+            usual = 4 if "POHMELFS_FULL" in os.environ else 2
+            for _ in range(int(os.environ.get("POHMELFS_REPLACEMENTS", usual))):
                 pohmelfs("mount", "--replace", "m")
                 after = stats()
                 assert after["pid"] != before["pid"] and after["session"] == before["session"]

@@ -109,7 +109,7 @@ async fn noise_on_every_port_does_no_harm() {
     let mut cluster = Cluster::keyless(3, 1).await;
     let load = Load::creators(&cluster, "/load", 4).await;
     let ports: Vec<String> = [0, 1, 2, 3].map(|i| cluster.nodes[i].address.clone()).into();
-    for _ in 0..rounds(2) {
+    for _ in 0..rounds(crate::short_or_full(1, 2)) {
         for (index, address) in ports.iter().enumerate() {
             for (what, bytes) in instead_of_hello(&mut random) {
                 let mut raw = Raw::mute(address).await.unwrap();

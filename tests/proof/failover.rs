@@ -39,7 +39,7 @@ async fn fault_rounds(what: &str, victim: Victim, event: Event) {
     let between = if matches!(victim, Victim::Data) { 3 } else { CALLS_BETWEEN };
     load.progress(between).await;
     let mut longest = Vec::new();
-    for round in 0..rounds(2) {
+    for round in 0..rounds(crate::short_or_full(1, 2)) {
         let hit = match victim {
             Victim::Leader => cluster.leader().await,
             Victim::Follower => cluster.follower().await,

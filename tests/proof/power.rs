@@ -6,7 +6,7 @@ use pohmelfs_kit::{Cluster, Load, rounds};
 #[tokio::test(flavor = "multi_thread")]
 async fn all_six_servers_killed_at_once_lose_nothing() {
     let mut cluster = Cluster::start(3, 3).await;
-    for round in 0..rounds(2) {
+    for round in 0..rounds(crate::short_or_full(1, 2)) {
         let names = Load::creators(&cluster, &format!("/names-{round}"), 12).await;
         let files = Load::writers(&cluster, &format!("/files-{round}"), 3, 300_000).await;
         names.progress(15).await;

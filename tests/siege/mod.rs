@@ -64,11 +64,11 @@ fn root() -> tempfile::TempDir {
 async fn a_short_siege_breaks_no_promise() {
     let plan = Plan {
         seed: seed(),
-        length: Duration::from_secs(number("POHMELFS_SIEGE_SECONDS").unwrap_or(20)),
-        window: Duration::from_secs(20),
+        length: Duration::from_secs(number("POHMELFS_SIEGE_SECONDS").unwrap_or(crate::short_or_full(10, 20))),
+        window: Duration::from_secs(crate::short_or_full(10, 20)),
         dirs: 2,
         clients: 3,
-        calls: 400,
+        calls: crate::short_or_full(200, 400),
     };
     let turn = Turn::take().await;
     let why = "partitions, failing disks, clock jumps: scripts/faults --minutes N has them, as root";

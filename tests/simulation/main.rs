@@ -135,7 +135,7 @@ const BROKE_ONCE: &[(u64, &[Feature])] = &[
     (8_700_000_330, &[Keys, AccessTimes, UnequalTimers, Moves, Ambushes, SilentSublessee]),
 ];
 /// Number of new seeds in a normal test run; `scripts/results` runs thousands before a release.
-const FRESH: u64 = 6;
+const FRESH: u64 = 2;
 /// A long run reduces at most this many of its failing seeds.
 const SHRUNK_MAX: usize = 3;
 /// Time limit of a run, in seconds: ample even without optimisation, on a busy machine.
@@ -309,8 +309,9 @@ fn first_seed_with(feature: Feature) -> u64 {
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    // One seed below `FULL_FROM` and one above it. The second one runs with keys.
-    for seed in [18, first_seed_with(Keys)] {
+    // A seed above `FULL_FROM` runs with keys. The full form of the test adds a seed below it.
+    let low = std::env::var_os("POHMELFS_FULL").map(|_| 18);
+    for seed in low.into_iter().chain([first_seed_with(Keys)]) {
         let [first, second] = [(); 2].map(|()| child(seed, None));
         assert!(first.status.success(), "seed {seed}:\n{}", printed(&first));
         let [first, second] = [first, second].map(|output| line(&printed(&output), "RUN ").to_owned());

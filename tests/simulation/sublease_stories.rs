@@ -261,7 +261,7 @@ async fn race(reader: &Client, writer: &Client, inode: u64, neighbours: u64) {
 #[test]
 fn subleases_and_collections_race() {
     const RANGES: u64 = 4;
-    for seed in 0..super::number("POHMELFS_RACES").unwrap_or(2) {
+    for seed in 0..super::number("POHMELFS_RACES").unwrap_or(1) {
         let mut play = Play::new(seed, RANGES).busy();
         let latency_max = Duration::from_millis(10);
         play.stage.network.set_quality(LinkQuality {

@@ -78,7 +78,7 @@ async fn mirror(run: fn(&Sides, &str)) {
     if !sides.shell("type rsync setfacl setfattr").output().unwrap().status.success() {
         return pohmelfs_kit::skip("needs rsync, acl and attr");
     }
-    for _ in 0..rounds(6) {
+    for _ in 0..rounds(crate::short_or_full(3, 6)) {
         let changes: String = (0..30).map(|_| change(&mut dice) + " || true\n").collect();
         run(&sides, &format!("{FUNCTIONS}{changes}{ROUND}"));
     }

@@ -80,6 +80,6 @@ async fn root_gets_the_trees_that_rsync_makes() {
         return pohmelfs_kit::skip("needs root");
     }
     let (sides, mut dice) = (Sides::start().await, StdRng::seed_from_u64(seed()));
-    (0..rounds(8)).for_each(|_| sides.run(&round(&mut dice, "--preserve")));
+    (0..rounds(crate::short_or_full(3, 8))).for_each(|_| sides.run(&round(&mut dice, "--preserve")));
     assert_eq!(sides.cluster.check().await, Vec::<String>::new());
 }
