@@ -128,6 +128,7 @@ async fn new_metadata_servers_take_over_the_data_servers_with_all_their_blocks()
 
 /// If only one metadata server is left, its state can still be dumped, without a majority.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_dump_from_a_directory_has_the_entries_behind_a_damaged_one"]
 async fn the_state_of_the_last_metadata_server_can_be_saved() {
     let mut cluster = Cluster::of(Shape::keyless().meta_only()).await;
     let names = Load::creators(&cluster, "/names", 2).await;

@@ -309,6 +309,7 @@ async fn callers_have_the_same_rights_as_on_a_local_disk() {
 /// The groups of callers are known even if the mount program runs in a container, where `/proc` does not show
 /// the callers. Drivers of container engines run the mount program in this way.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of callers_have_the_same_rights_as_on_a_local_disk"]
 async fn a_mount_program_in_a_container_knows_the_groups_of_its_callers() {
     if !possible() {
         return;

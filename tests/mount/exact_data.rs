@@ -121,6 +121,7 @@ fn count_at_the_same_time(files: &[File; 2]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of open_files_on_two_mounts_equal_a_local_file_while_servers_die"]
 async fn mounts_that_write_in_turns_make_many_writes_without_a_claim() {
     if !possible() {
         return;

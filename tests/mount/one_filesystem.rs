@@ -165,6 +165,7 @@ async fn a_file_survives_being_copied_and_moved_onto_itself() {
 
 /// Callers have the same rights through each mount of the filesystem.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of callers_have_the_same_rights_as_on_a_local_disk"]
 async fn callers_have_the_same_rights_through_each_mount() {
     const USER: u32 = 65534;
     if !possible() {

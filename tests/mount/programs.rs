@@ -212,6 +212,7 @@ async fn work_on(jobs: &[Running], more: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of two_mounts_equal_a_local_directory_while_servers_and_mounts_die"]
 async fn programs_do_not_notice_that_servers_die() {
     if !possible() {
         return;

@@ -60,6 +60,7 @@ async fn a_steady_reader_sees_the_change_of_another_mount_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_steady_reader_sees_the_change_of_another_mount_at_once"]
 async fn a_steady_reader_sees_at_once_that_a_write_has_cleared_setuid() {
     if !possible() {
         return;

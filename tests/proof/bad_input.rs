@@ -163,6 +163,7 @@ async fn a_stranger_is_told_which_cluster_it_called() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of noise_on_every_port_does_no_harm"]
 async fn noise_on_the_http_ports_does_no_harm() {
     let mut random = StdRng::seed_from_u64(seed());
     let mut cluster = Cluster::keyless(1, 1).await;

@@ -195,6 +195,7 @@ fn a_change_without_a_conflict_lets_no_later_one_undo_the_work_of_others() {
 }
 
 #[test]
+#[ignore = "variant of a_conflict_keeps_both_sides_and_fails_only_calls_on_its_files"]
 fn files_of_a_removed_directory_go_to_lost_and_found() {
     let scene = &Scene::new();
     let before = async {

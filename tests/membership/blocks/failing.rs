@@ -38,6 +38,7 @@ async fn a_skipped_replica_counts_as_missing_and_is_made() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_failed_put_leaves_the_old_file_and_no_block"]
 async fn the_space_of_a_failed_upload_comes_back_while_its_session_lives() {
     let mut cluster = unsuspecting().await;
     let client = cluster

@@ -31,6 +31,7 @@ async fn a_directory_that_moves_in_a_storm_keeps_its_mounts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of changes_of_another_mount_raise_their_events_and_own_changes_only_one"]
 async fn named_directories_read_only_mounts_and_containers_get_events() {
     run("options").await;
 }

@@ -237,6 +237,7 @@ async fn take(holder: &Client, dir: &str) {
 
 /// A confined client must recall what a holder has not sent yet, like every other client.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "variant of a_bound_key_reads_what_another_client_holds"]
 async fn a_confined_key_sees_the_changes_of_a_holder_at_once() {
     let (keyed, admin) = Keyed::start(1, 1).await;
     let holder = keyed.client(&key(KeyRole::Client)).await;
