@@ -8,6 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+#[path = "tidy/affected.rs"]
+mod affected;
 #[path = "tidy/bounds.rs"]
 mod bounds;
 #[path = "tidy/pages.rs"]
@@ -18,6 +20,8 @@ mod released;
 mod source;
 #[path = "tidy/targets.rs"]
 mod targets;
+#[path = "tidy/variants.rs"]
+mod variants;
 
 use source::{Source, blank, folders_used, functions, lines_with, paths_used, sources};
 

@@ -119,11 +119,11 @@ fn links_and_diagrams_work_in_the_book() {
 
 #[test]
 fn pages_for_users_and_operators_name_no_sources() {
-    let readme = read(&root().join("README.md"));
-    let tables = readme.split_once("| to use it |").unwrap().1.split_once("| to develop it |").unwrap().0;
+    let index = read(&root().join("docs/index.md"));
+    let tables = index.split_once("| to use it |").unwrap().1.split_once("| to develop it |").unwrap().0;
     assert!(links(tables).count() > 10);
     for page in links(tables) {
-        let text = read(&root().join(page));
+        let text = read(&root().join("docs").join(page));
         assert_eq!(sources_named(&text).next(), None, "{page}: name it in docs/promises.md instead");
     }
 }
