@@ -1,15 +1,18 @@
 #!/usr/bin/env bash
-# Checks formatting, lints, scripts, documentation, dependencies and the rules of the sources. This script
+# Checks formatting, lints, scripts, dependencies and the rules of the sources. This script
 # changes no source file; scripts/fix.sh applies fixes.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 if [ "${1:-}" = --help ] || [ "${1:-}" = -h ]; then
     cat <<'TEXT'
-usage: scripts/check.sh [--no-tests]
+usage: scripts/check.sh [--no-build | --no-tests | --release]
 
-Stops at the first rule that is broken, and changes no source file. --no-tests skips the rules that are
-written as tests. scripts/test --all uses that option, because it runs those tests with all the others.
+Stops at the first rule that is broken, and changes no source file.
+
+  --no-build   check only the formatting, the scripts and the patches of the broken builds
+  --no-tests   skip the rules that are written as tests; scripts/test --all runs them with the other tests
+  --release    also lint the program with the features that it ships with, and check the links of cargo doc
 TEXT
     exit 0
 fi
@@ -32,21 +35,24 @@ step "broken builds"
 # Check that all patches apply together, because scripts/simulate --broken builds them into one program.
 cat tests/simulation/broken/*.patch | git apply --check || { echo "a broken build does not fit the sources any more" >&2; exit 1; }
 
-step lints
-cargo clippy --workspace --all-targets --all-features --locked -- -D warnings
-# Lint the program as it ships, without the features `fuzz` and `simulation`. `--examples` gives the
-# dependencies the same features as in the command above, so cargo does not check them again.
-cargo clippy --lib --bins --examples --locked -- -D warnings
-# Lint the client alone, as other programs embed it.
-cargo clippy --lib --no-default-features --locked -- -D warnings
+[ "${1:-}" != --no-build ] || exit 0
 
-step documentation
-# With `--examples`, this too finds the dependencies checked.
-RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --lib --examples --locked
+step lints
+# The development build runs clippy (scripts/rustc-for-tests), and cargo repeats the warnings of finished crates.
+messages=$(scripts/dev build --all-targets --quiet --color never 2>&1) || { echo "$messages" >&2; exit 1; }
+if grep -q '^warning' <<<"$messages"; then echo "$messages" >&2; exit 1; fi
+# Lint the client alone, as other programs embed it.
+cargo clippy --lib --no-default-features --locked --quiet -- -D warnings
+
+if [ "${1:-}" = --release ]; then
+    step "the program as it ships, and its documentation"
+    cargo clippy --locked -- -D warnings
+    RUSTDOCFLAGS='-D warnings' cargo doc --workspace --exclude pohmelfs-python --no-deps --lib --locked
+fi
 
 if [ "${1:-}" != --no-tests ]; then
     step "dependencies and rules of the sources"
-    cargo test --workspace --locked --all-features --quiet --test dependencies --test tidy
+    scripts/dev test --quiet --test dependencies --test tidy
 fi
 # Check security advisories if cargo-deny is installed and can fetch their list. No other tool here knows that
 # list. scripts/before-release installs cargo-deny.

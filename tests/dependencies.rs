@@ -133,6 +133,15 @@ fn the_released_program_has_no_feature_for_tests() {
     assert_eq!(features, ["default", "server"].into());
 }
 
+/// If the Python module turned on a feature of another crate, its tests would compile the workspace again.
+#[test]
+fn the_python_module_shares_the_development_build() {
+    let tree = "tree --locked --workspace --all-features --prefix=none --format={p}|{f}";
+    let crates = |tree: &str| BTreeSet::from_iter(cargo(tree).lines().map(|line| line.replace(" (*)", "")));
+    let without = crates(&format!("{tree} --exclude=pohmelfs-python"));
+    assert_eq!(&without - &crates(tree), BTreeSet::new());
+}
+
 #[test]
 fn all_dependencies_are_allowed() {
     let rules = rules();

@@ -24,7 +24,7 @@ pub fn boxed(owner: TokenStream, function: TokenStream) -> TokenStream {
 }
 
 fn expand(function: ItemFn, is_associated: bool) -> syn::Result<TokenStream> {
-    let ItemFn { attrs, vis, sig, block } = function;
+    let ItemFn { attrs, vis, sig, block, .. } = function;
     if sig.asyncness.is_none() || sig.generics.type_params().next().is_some() {
         return Err(Error::new_spanned(sig, "`boxed` needs an `async fn` without type parameters"));
     }
@@ -66,9 +66,7 @@ fn expand(function: ItemFn, is_associated: bool) -> syn::Result<TokenStream> {
 fn simplify_pattern(input: &mut FnArg, index: usize) -> syn::Ident {
     match input {
         FnArg::Receiver(receiver) => {
-            if receiver.reference.is_none() {
-                receiver.mutability = None;
-            }
+            receiver.mutability = None;
             receiver.self_token.into()
         }
         FnArg::Typed(input) => {
@@ -127,10 +125,10 @@ impl<F: FnMut() -> Lifetime> VisitMut for ReplaceElided<F> {
     }
 
     fn visit_receiver_mut(&mut self, receiver: &mut syn::Receiver) {
-        match &mut receiver.reference {
-            Some((_, lifetime)) => self.visit_lifetime_mut(lifetime.get_or_insert_with(|| parse_quote!('_))),
-            None => self.visit_type_mut(&mut receiver.ty),
+        if let syn::ReceiverKind::Reference(_, lifetime, _) = &mut receiver.kind {
+            lifetime.get_or_insert_with(|| parse_quote!('_));
         }
+        visit_mut::visit_receiver_mut(self, receiver);
     }
 
     /// The lifetimes in `Fn(&T)` belong to the closure's calls, and stay elided.

@@ -63,6 +63,8 @@ impl Default for Place {
 fn run_at(place: &Place, program: &Path) -> Command {
     let words: Vec<OsString> = place.launcher.iter().cloned().chain([program.into()]).collect();
     let mut command = Command::new(&words[0]);
+    // Tests get deep stacks, but the program must do with the usual ones.
+    command.env_remove("RUST_MIN_STACK");
     command.args(&words[1..]);
     // Variables of the person or script that runs the tests must not configure the servers.
     for (name, _) in std::env::vars_os() {

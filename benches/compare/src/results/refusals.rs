@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn only_the_optimised_profile_release_passes() {
         assert!(release("it", "release,opt-level=3").is_ok());
-        for other in ["", "quick,opt-level=3", "release,opt-level=0", "release,opt-level=3,assertions"] {
+        for other in ["", "profiling,opt-level=3", "release,opt-level=0", "release,opt-level=3,assertions"] {
             assert!(release("it", other).is_err(), "{other}");
         }
     }
