@@ -73,8 +73,8 @@ fn innermost(table: &[MountEntry], path: &Path) -> Option<MountEntry> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::fuse::mountinfo::parse;
     use super::*;
+    use crate::fuse::mountinfo::parse;
 
     const TABLE: &[u8] = b"21 1 8:1 / / rw - ext4 /dev/sda rw\n\
         22 21 0:50 / /mnt/a\\040b rw,relatime shared:5 - fuse.pohmelfs x rw\n\

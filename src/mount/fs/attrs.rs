@@ -2,11 +2,11 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::super::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, XattrMode as KernelMode};
 use super::convert::{ACCESS_LIST, DEFAULT_LIST, errno};
 use super::kernel::Owner;
 use super::{MountFs, TTL, caller};
 use crate::client::{ClientError, File, SHORTEN_MIN};
+use crate::fuse::{Answer, Caller, Errno, SetAttr as KernelSet, XattrMode as KernelMode};
 use crate::types::{
     Access, Attr, Cred, FileKind, FsError, InodeId, MODE_BITS, SetAttr, SetAttrs, SetTime, Timestamp, Update,
     XattrMode,

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use super::super::fuse::{Caller, FS_TYPE, mountinfo};
+use crate::fuse::{Caller, FS_TYPE, mountinfo};
 use crate::runtime;
 use crate::types::Cred;
 

@@ -1,8 +1,8 @@
 //! Translates between the kernel and the cluster: flags, attributes, entries and errors.
 
-use super::super::fuse::{Attr as KernelAttr, Entry, Errno};
 use super::{MountFs, TTL};
 use crate::client::ClientError;
+use crate::fuse::{Attr as KernelAttr, Entry, Errno};
 use crate::runtime::Failures;
 use crate::types::{Attr, FileKind};
 
@@ -19,20 +19,20 @@ pub(super) const DEFAULT_LIST: &[u8] = b"system.posix_acl_default";
 
 /// Flags of `open(2)`. All but `O_DIRECTORY` and `O_DIRECT` are the same on every supported architecture.
 pub(super) mod flag {
-    pub(in super::super) const ACCESS_MODE: u32 = 0o3;
-    pub(in super::super) const WRITE_ONLY: u32 = 0o1;
+    pub(in crate::fs) const ACCESS_MODE: u32 = 0o3;
+    pub(in crate::fs) const WRITE_ONLY: u32 = 0o1;
     /// `__FMODE_EXEC`: the kernel opens a program to run it.
-    pub(in super::super) const TO_RUN: u32 = 0o40;
-    pub(in super::super) const EXCLUSIVE: u32 = 0o200;
-    pub(in super::super) const TRUNCATE: u32 = 0o1000;
-    pub(in super::super) const APPEND: u32 = 0o2000;
+    pub(in crate::fs) const TO_RUN: u32 = 0o40;
+    pub(in crate::fs) const EXCLUSIVE: u32 = 0o200;
+    pub(in crate::fs) const TRUNCATE: u32 = 0o1000;
+    pub(in crate::fs) const APPEND: u32 = 0o2000;
     /// `O_DSYNC`; `O_SYNC` has this bit too.
-    pub(in super::super) const DATA_SYNC: u32 = 0o10_000;
-    pub(in super::super) const NO_ATIME: u32 = 0o1_000_000;
-    pub(in super::super) const DIRECTORY: u32 = rustix::fs::OFlags::DIRECTORY.bits();
-    pub(in super::super) const DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
+    pub(in crate::fs) const DATA_SYNC: u32 = 0o10_000;
+    pub(in crate::fs) const NO_ATIME: u32 = 0o1_000_000;
+    pub(in crate::fs) const DIRECTORY: u32 = rustix::fs::OFlags::DIRECTORY.bits();
+    pub(in crate::fs) const DIRECT: u32 = rustix::fs::OFlags::DIRECT.bits();
     /// With any of these flags, a write is published before it returns.
-    pub(in super::super) const UNBUFFERED: u32 = APPEND | DATA_SYNC | DIRECT;
+    pub(in crate::fs) const UNBUFFERED: u32 = APPEND | DATA_SYNC | DIRECT;
 }
 
 /// The errno for an error. Errors of connections and servers also go to the log, because the errno says too

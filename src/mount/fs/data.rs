@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::fuse::{Answer, Caller, Errno, Seek};
 use super::convert::{errno, flag};
 use super::open_files::OpenFile;
 use super::{MountFs, caller};
 use crate::client::{File, SeekFor};
+use crate::fuse::{Answer, Caller, Errno, Seek};
 use crate::types::{Cred, FallocateMode, FsError, RangeChange, Update};
 
 /// Holes are reported in units of this length, as on local filesystems. GNU tar and bsdtar need each part of

@@ -9,12 +9,12 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
-use super::super::fuse::{Answer, Caller, DirPage, Errno, Opened};
 use super::convert::{errno, flag};
 use super::dir_cookies::{DirCookies, Next};
 use super::kernel::Arrival;
 use super::{MountFs, caller};
 use crate::client::{Client, ClientError};
+use crate::fuse::{Answer, Caller, DirPage, Errno, Opened};
 use crate::runtime::{self, Task};
 use crate::types::{Access, Cookie, FileKind, InodeId, Name};
 

@@ -8,10 +8,10 @@
 
 use std::collections::BTreeSet;
 
-use super::super::fuse::{Answer, Errno, Op, Request};
 use super::convert::ACCESS_LIST;
 use super::kernel::Arrival;
 use super::{MountFs, caller};
+use crate::fuse::{Answer, Errno, Op, Request};
 use crate::types::{Cred, InodeId};
 
 /// The groups that an access list names. After a version of 4 bytes, each entry has a tag, permissions and

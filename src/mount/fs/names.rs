@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::fuse::{Answer, Caller, Entry, Errno};
 use super::convert::errno;
 use super::{MountFs, TTL, caller, name};
 use crate::client::{Client, ClientError};
+use crate::fuse::{Answer, Caller, Entry, Errno};
 use crate::types::{
     Attr, Cred, FileKind, FsError, InodeId, Link, MakeNode, Rename, RenameMode, Unlink, Update,
 };

@@ -11,13 +11,13 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::super::fuse::{Answer, Caller, Errno, OpenFlags, Opened};
 use super::convert::{errno, flag};
 use super::locks::late_unlocks::TRY_AGAIN;
 use super::names::node;
 use super::open_files::OpenFile;
 use super::{MountFs, caller, locks};
 use crate::client::{ClientError, File, Reader, SHORTEN_MIN};
+use crate::fuse::{Answer, Caller, Errno, OpenFlags, Opened};
 use crate::runtime;
 use crate::types::{
     Access, Attr, Cred, FileKind, InodeId, LockOwner, LockRange, MODE_BITS, MakeNode, MakeUnnamed, SetAttr,

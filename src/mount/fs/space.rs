@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::fuse::{Answer, Errno, Statfs};
 use super::MountFs;
 use super::convert::errno;
+use crate::fuse::{Answer, Errno, Statfs};
 use crate::runtime::{self, Instant};
 use crate::types::{FsTotals, InodeId};
 
@@ -74,8 +74,8 @@ fn statfs_of(totals: &FsTotals, files_free: Option<u64>) -> Statfs {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::mounted;
     use super::*;
+    use crate::fs::tests::mounted;
     use pohmelfs_meta::testing::Fake;
 
     #[test]

@@ -13,10 +13,10 @@ use futures::{StreamExt, stream};
 use indicatif::HumanBytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::fuse::{Answer, Caller, Errno};
 use super::MountFs;
 use super::convert::errno;
 use crate::client::{ClientError, File, SyncMark};
+use crate::fuse::{Answer, Caller, Errno};
 use crate::runtime;
 use crate::types::{InodeId, ROOT_INODE};
 
@@ -167,9 +167,9 @@ impl MountFs {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::mounted;
     use super::*;
     use crate::fs::FsOptions;
+    use crate::fs::tests::mounted;
     use crate::fuse::Notifier;
     use pohmelfs_meta::testing::{Fake, Fault};
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::super::fuse::{
-    Answer, Caller, Errno, Filesystem, Interrupts, Lock as KernelLock, LockCall, LockKind as KernelLockKind,
-    Next, Notifier, Op, Request, SetAttr as KernelSet, XattrMode,
-};
 use super::locks::late_unlocks::TRY_AGAIN;
 use super::{FsOptions, MountFs};
 use crate::client::{Client, OpenOptions, PutOptions};
+use crate::fuse::{
+    Answer, Caller, Errno, Filesystem, Interrupts, Lock as KernelLock, LockCall, LockKind as KernelLockKind,
+    Next, Notifier, Op, Request, SetAttr as KernelSet, XattrMode,
+};
 use crate::runtime;
 use crate::types::{Attr, InodeId, Lock, LockKind, LockOwner, LockRange, ROOT_INODE, SetAttr};
 use pohmelfs_meta::testing::{Fake, Fault};

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::fuse::{Caller, Op};
 use super::caller;
 use super::convert::flag;
+use crate::fuse::{Caller, Op};
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 use crate::types::space::{Cause, Remover};

@@ -218,8 +218,8 @@ fn lock_out(lock: Lock) -> abi::FileLock {
 
 #[cfg(test)]
 mod tests {
-    use super::super::parse::rdev_in;
     use super::*;
+    use crate::fuse::parse::rdev_in;
 
     fn bytes(answer: Answer, expected: Expected) -> Result<Vec<u8>, Errno> {
         encode(answer, expected).map(|encoded| {

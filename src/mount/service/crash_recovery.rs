@@ -12,16 +12,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::fs::Backlog;
-use super::super::fuse::mountinfo::{self, Line, MountEntry};
-use super::super::fuse::{self, Connection, Errno, MountError, Request, Shows, Submount};
-use super::super::ipc::IpcStream;
-use super::super::shared_superblock::Others;
-use super::super::table;
 use super::submounts::{self, NotedSubmount, Shown, Submounts};
 use super::{Behind, HOPELESS_CLOSE_TIMEOUT, MountOptions, Server, Service, StartError, not_stored};
 use crate::client::{Client, ClientError};
+use crate::fs::Backlog;
+use crate::fuse::mountinfo::{self, Line, MountEntry};
+use crate::fuse::{self, Connection, Errno, MountError, Request, Shows, Submount};
+use crate::ipc::IpcStream;
 use crate::runtime;
+use crate::shared_superblock::Others;
+use crate::table;
 use crate::types::{FileKind, FsError, InodeId, ROOT_INODE};
 
 /// A forced unmount ends the connection first, and leaves the table within this time.

@@ -21,15 +21,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::fs::handover::HandedFs;
-use super::super::fs::{Atime, Feed, HandedNames, MountFs, OwedEchoes, Paused, Position};
-use super::super::fuse::{HandedTransport, HeldCall, Inherited, MountError, Notifier, Origin};
-use super::super::ipc::IpcStream;
-use super::super::shared_superblock::{self, Turn};
 use super::{Behind, MountOptions, Server, Service, StartError, fs_options, fuse_options};
 use crate::client::Client;
 use crate::client::handover::{Frozen, HandedClient};
+use crate::fs::handover::HandedFs;
+use crate::fs::{Atime, Feed, HandedNames, MountFs, OwedEchoes, Paused, Position};
+use crate::fuse::{HandedTransport, HeldCall, Inherited, MountError, Notifier, Origin};
+use crate::ipc::IpcStream;
 use crate::runtime::{self, Backoff};
+use crate::shared_superblock::{self, Turn};
 use crate::types::InodeId;
 
 /// The version of the messages, with all types in them. Raise it if an older program would misread them, and

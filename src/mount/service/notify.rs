@@ -4,10 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::fs::Feed;
-use super::super::fuse::MountError;
 use super::{MountOptions, Server, StartError};
 use crate::client::Client;
+use crate::fs::Feed;
+use crate::fuse::MountError;
 use crate::types::InodeId;
 
 /// The paths in the cluster of `dirs`, which lie below `subdir`. One inside another would report twice.

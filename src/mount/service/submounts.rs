@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use rustix::mount::{OpenTreeFlags, open_tree};
 use serde::{Deserialize, Serialize};
 
-use super::super::fuse::mountinfo::{self, Changes, Line};
-use super::super::ipc::IpcStream;
+use crate::fuse::mountinfo::{self, Changes, Line};
+use crate::ipc::IpcStream;
 use crate::runtime::{self, Instant};
 
 /// A mount that has left the table is kept for this long, because it may be the first sign of a crash.

@@ -15,9 +15,9 @@ use futures::FutureExt;
 use futures::future::Shared;
 use parking_lot::Mutex;
 
-use super::super::control::{PIECE_LEN, PREFIX};
-use super::super::fuse::{Answer, Caller, Errno, Op};
 use super::{MountFs, caller};
+use crate::control::{PIECE_LEN, PREFIX};
+use crate::fuse::{Answer, Caller, Errno, Op};
 use crate::runtime::{self, Instant, StopSignal, Task};
 use crate::types::InodeId;
 

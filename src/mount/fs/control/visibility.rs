@@ -6,10 +6,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::super::control::{ControlOp, ControlRequest};
-use super::super::super::fuse::Caller;
-use super::super::super::fuse::mountinfo::{self, MountEntry};
-use super::super::{MountFs, caller};
+use crate::control::{ControlOp, ControlRequest};
+use crate::fs::{MountFs, caller};
+use crate::fuse::Caller;
+use crate::fuse::mountinfo::{self, MountEntry};
 use crate::types::space::Account;
 use crate::types::{Cred, InodeId, KeyUsers};
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::super::super::control::{ControlOp, QuotaReport, TrashList};
 use super::visibility::Admitted;
 use crate::client::{Client, ClientError, ClientOptions};
+use crate::control::{ControlOp, QuotaReport, TrashList};
 use crate::types::Access;
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::space::Account;

@@ -6,14 +6,12 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use super::super::super::fuse::{
-    Answer, Attr, Entry, Errno, Interrupt, Op, OpenFlags, Opened, Request, Statfs,
-};
-use super::super::convert::{errno, flag};
-use super::super::kernel::{Dentry, number_of};
-use super::super::{MountFs, TTL};
 use super::dummies;
 use super::state::{REFUSED, Role};
+use crate::fs::convert::{errno, flag};
+use crate::fs::kernel::{Dentry, number_of};
+use crate::fs::{MountFs, TTL};
+use crate::fuse::{Answer, Attr, Entry, Errno, Interrupt, Op, OpenFlags, Opened, Request, Statfs};
 use crate::runtime;
 use crate::types::FileKind;
 
@@ -62,7 +60,7 @@ fn name_made_by(request: &Request) -> Option<Dentry> {
 
 impl MountFs {
     /// Answers any request of a mount with `-o notify`.
-    pub(in super::super) async fn serve_with_echoes(
+    pub(in crate::fs) async fn serve_with_echoes(
         &self,
         request: Request,
         interrupt: Interrupt,
@@ -227,7 +225,7 @@ impl MountFs {
         if dummies::is_dummy(*dir) {
             return Ok(None);
         }
-        let (dir, name) = (self.inode(*dir), super::super::name(name)?);
+        let (dir, name) = (self.inode(*dir), crate::fs::name(name)?);
         let found = Box::pin(async { self.reader_of(dir).await?.child_with_ttl(dir, name).await }).await;
         match found.map_err(|e| errno(&e)) {
             Ok((attr, _)) => {

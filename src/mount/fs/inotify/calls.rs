@@ -12,14 +12,14 @@ use rustix::fs::{
     self as sys, AtFlags, CWD, FallocateFlags, FileType, Mode, OFlags, StatxFlags, Timespec, Timestamps,
 };
 
-use super::super::super::fuse::{Device, Errno, Inside, PrivateMount, Request};
-use super::super::MountFs;
-use super::super::kernel::{Dentry, number_of};
 use super::answers::LOOK_PERIOD;
 use super::dummies;
 use super::echo::{Echo, Place, Step, Touch};
 use super::state::{AnswerPlan, EchoState, REFUSED, Role, Shift, Vacancy};
 use super::vacancies::SPARE;
+use crate::fs::MountFs;
+use crate::fs::kernel::{Dentry, number_of};
+use crate::fuse::{Device, Errno, Inside, PrivateMount, Request};
 use crate::runtime::{self, Instant};
 use crate::types::FileKind;
 

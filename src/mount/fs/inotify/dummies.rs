@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::super::super::fuse::{Answer, Attr, Entry};
+use crate::fuse::{Answer, Attr, Entry};
 use crate::runtime;
 use crate::types::{FileKind, Timestamp};
 

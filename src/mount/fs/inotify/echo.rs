@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::super::MountFs;
 use crate::client::{Change, ChangeKind, ChangedName, ClientError};
+use crate::fs::MountFs;
 use crate::types::{Cookie, FileKind, InodeId, Query};
 
 /// The `st_ino` of a directory, and a name in it.

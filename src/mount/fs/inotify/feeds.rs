@@ -13,13 +13,13 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 
-use super::super::super::fuse::{Device, Errno};
-use super::super::MountFs;
 use super::calls::Echoer;
 use super::echo::{Echo, Place, Step, Touch};
 use super::readers::{reader_of, squashes_root};
 use super::rescan::{Rescan, is_out_of_sight};
 use crate::client::{Change, ChangeKind, Client, ClientError, Cursor, Watch, WatchItem};
+use crate::fs::MountFs;
+use crate::fuse::{Device, Errno};
 use crate::runtime::{self, Failures, Instant, Tasks};
 use crate::types::{FileKind, InodeId};
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::MountFs;
-use super::super::kernel::number_of;
 use super::echo::Echo;
+use crate::fs::MountFs;
+use crate::fs::kernel::number_of;
 use crate::runtime::{self, Instant};
 use crate::types::FileKind;
 
@@ -111,14 +111,14 @@ struct HandedListing {
 
 impl MountFs {
     /// Notes that a program reads a directory.
-    pub(in super::super) fn note_listing(&self, dir: u64) {
+    pub(in crate::fs) fn note_listing(&self, dir: u64) {
         if self.shared.echo_state.is_on() {
             self.shared.echo_state.known.lock().dirs.entry(dir).or_default().is_read = true;
         }
     }
 
     /// Notes that a program learns of a name.
-    pub(in super::super) fn note_known(&self, dir: u64, name: &[u8], (number, kind): (u64, FileKind)) {
+    pub(in crate::fs) fn note_known(&self, dir: u64, name: &[u8], (number, kind): (u64, FileKind)) {
         let (state, kernel) = (&self.shared.echo_state, &self.shared.kernel);
         if !state.is_on() {
             return;
@@ -134,7 +134,7 @@ impl MountFs {
     }
 
     /// Nobody watches a directory that the kernel has dropped.
-    pub(in super::super) fn forget_known_names(&self, node: u64) {
+    pub(in crate::fs) fn forget_known_names(&self, node: u64) {
         if self.shared.echo_state.is_on() && !self.shared.kernel.has(self.inode(node)) {
             self.shared.echo_state.known.lock().remove_dir(number_of(node));
         }

@@ -6,11 +6,11 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use super::super::super::fuse::{Answer, Errno, Inside, Interrupt, Op, Request};
-use super::super::MountFs;
-use super::super::caller::SystemCall;
-use super::super::kernel::Attempt;
 use super::answers::LOOK_PERIOD;
+use crate::fs::MountFs;
+use crate::fs::caller::SystemCall;
+use crate::fs::kernel::Attempt;
+use crate::fuse::{Answer, Errno, Inside, Interrupt, Op, Request};
 use crate::runtime;
 
 /// Longest wait of an echo for a move. A repeated lookup waits half as long for an echo: enough for a recall.

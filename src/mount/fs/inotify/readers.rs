@@ -3,9 +3,9 @@
 //! A key with `--squash-root` gives the mount itself no rights, but its watchers may be any other user.
 //! Holds: the mount reads only what its key may read. The kernel decides who may watch a directory.
 
-use super::super::MountFs;
-use super::super::convert::ACCESS_LIST;
 use crate::client::{Client, ClientError};
+use crate::fs::MountFs;
+use crate::fs::convert::ACCESS_LIST;
 use crate::types::{Access, Cred, InodeId, KeyUsers};
 
 /// An access list is a version, and then entries of tag, permissions and id (`posix_acl_xattr_entry`).

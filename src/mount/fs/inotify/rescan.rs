@@ -6,12 +6,12 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
-use super::super::super::fuse::Errno;
-use super::super::MountFs;
-use super::super::convert::errno;
 use super::echo::{Echo, Place, Step, Touch};
 use super::known::Link;
 use crate::client::ClientError;
+use crate::fs::MountFs;
+use crate::fs::convert::errno;
+use crate::fuse::Errno;
 use crate::runtime::{self, Instant};
 use crate::types::{Attr, Cookie, FileKind, Query};
 

@@ -9,17 +9,17 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::SeqCst};
 
 use parking_lot::Mutex;
 
-use super::super::super::fuse::{Device, Errno};
-use super::super::kernel::Dentry;
 use super::echo::Place;
 use super::known::KnownNames;
+use crate::fs::kernel::Dentry;
+use crate::fuse::{Device, Errno};
 use crate::types::FileKind;
 
 /// Ends an echo. After any other error of a lookup, some kernels drop the name (`fuse_dentry_revalidate`).
 pub(super) const REFUSED: Errno = Errno::NOMEM;
 
 #[derive(Debug, Default)]
-pub(in super::super) struct EchoState {
+pub(in crate::fs) struct EchoState {
     /// The directories of `-o notify`, as paths in the cluster.
     pub(super) dirs: OnceLock<Vec<PathBuf>>,
     /// The id of the echoing thread, or 0.
@@ -71,7 +71,7 @@ pub(super) enum Shift {
 }
 
 impl EchoState {
-    pub(in super::super) fn is_on(&self) -> bool {
+    pub(in crate::fs) fn is_on(&self) -> bool {
         self.dirs.get().is_some()
     }
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::super::fuse::{Answer, Errno, Interrupt, Op, Request};
-use super::super::MountFs;
-use super::super::kernel::{Dentry, number_of};
 use super::answers::{uncached, wait_while};
 use super::state::{REFUSED, Shift, Vacancy};
+use crate::fs::MountFs;
+use crate::fs::kernel::{Dentry, number_of};
+use crate::fuse::{Answer, Errno, Interrupt, Op, Request};
 use crate::types::FileKind;
 
 /// How the names begin that exist only in the kernel.

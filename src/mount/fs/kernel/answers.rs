@@ -19,11 +19,11 @@ pub(super) const TICK: Duration = Duration::from_millis(10);
 
 /// The arrival of a request.
 #[derive(Clone, Copy, Debug)]
-pub(in super::super) struct Arrival {
-    pub(in super::super) thread: u32,
+pub(in crate::fs) struct Arrival {
+    pub(in crate::fs) thread: u32,
     /// The node of the request; for a request about names, their directory.
-    pub(in super::super) node: u64,
-    pub(in super::super) at: Instant,
+    pub(in crate::fs) node: u64,
+    pub(in crate::fs) at: Instant,
     /// [`Answers::given_up_count`] at that moment.
     given_up_count: u64,
 }

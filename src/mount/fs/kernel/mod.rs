@@ -44,10 +44,10 @@ use rustix::fs::RenameFlags;
 use tokio::sync::Notify;
 
 use self::wakeup::STARVED_MAX;
-use super::super::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
 use super::caller;
 use super::convert::{ACCESS_LIST, DEFAULT_LIST};
 use crate::client::Kernel;
+use crate::fuse::{Answer, Attr, Entry, Errno, Notifier, Op, Request};
 use crate::runtime::{self, Instant};
 use crate::types::{FileKind, InodeId, Name};
 

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::super::fuse::{Attr, Request};
 use super::answers::Arrival;
 use super::evicted_names::{self, EvictedNames};
 use super::wakeup::STARVED_MAX;
+use crate::fuse::{Attr, Request};
 use crate::runtime::Instant;
 use crate::types::{FileKind, Timestamp};
 
@@ -32,10 +32,10 @@ const DROP_PATIENCE: Duration = Duration::from_secs(4);
 const HELD_MAX: usize = 1024;
 
 /// The node of a directory, and a name in it.
-pub(in super::super) type Dentry = (u64, Arc<[u8]>);
+pub(in crate::fs) type Dentry = (u64, Arc<[u8]>);
 
 /// The `st_ino` of a node.
-pub(in super::super) const fn number_of(node: u64) -> u64 {
+pub(in crate::fs) const fn number_of(node: u64) -> u64 {
     node & (u64::MAX >> 8)
 }
 
@@ -81,7 +81,7 @@ struct More {
 
 /// What an echo has to do with a move. The kernel cannot move a directory while an echo holds its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in super::super) enum Attempt {
+pub(in crate::fs) enum Attempt {
     Free,
     /// An echo was in the way.
     Crossed,
@@ -492,7 +492,7 @@ impl Nodes {
 
 /// [`Nodes`] on their way to the next program.
 #[derive(Debug, Serialize, Deserialize)]
-pub(in super::super) struct HandedNodes {
+pub(in crate::fs) struct HandedNodes {
     nodes: Vec<HandedNode>,
     misses: BTreeSet<Dentry>,
     evicted_max: u64,

@@ -1,8 +1,8 @@
 //! What the mount remembers about the inodes of the kernel, for orders of events that a test cannot make the
 //! kernel produce.
 
-use super::super::super::fuse::{Attr, Caller};
 use super::*;
+use crate::fuse::{Attr, Caller};
 use crate::types::Timestamp;
 
 fn request(thread: u32, inode: u64, op: Op) -> Request {

@@ -14,11 +14,11 @@ use std::str::FromStr;
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
-use super::super::super::fuse::Errno;
 use super::held::HeldLocks;
 use super::lineage::Lineages;
 use crate::client::Client;
 use crate::client::fencing::{FileLocks, LockSet};
+use crate::fuse::Errno;
 use crate::types::{InodeId, Lock, LockKind, LockOwner, Unlock};
 
 /// Whose changes a lost exclusive lock stops, besides those of its own file.
@@ -115,7 +115,7 @@ impl Fence {
 
     /// The process of a thread, if the mount can see it.
     pub(super) fn process_of(&self, thread: u32) -> Option<u32> {
-        super::super::caller::process_and_parent(thread).map(|(process, _)| process)
+        crate::fs::caller::process_and_parent(thread).map(|(process, _)| process)
     }
 
     /// Notes a lock that is reported to its caller. It makes up for the same lock, if that was lost.

@@ -2,11 +2,11 @@
 
 use futures::future::BoxFuture;
 
-use super::super::convert::{errno, flag};
-use super::super::open_files::OpenFile;
-use super::super::{MountFs, caller};
 use super::fence::{FenceScope, Holder};
 use crate::client::fencing::{FileLocks, LockSet};
+use crate::fs::convert::{errno, flag};
+use crate::fs::open_files::OpenFile;
+use crate::fs::{MountFs, caller};
 use crate::fuse::{Answer, Errno, LockKind as KernelKind, Op, Request};
 use crate::types::{InodeId, Lock, LockKind};
 

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use tokio::sync::{RwLock, RwLockReadGuard};
 
-use super::super::MountFs;
-use super::super::open_files::OpenFile;
+use crate::fs::MountFs;
+use crate::fs::open_files::OpenFile;
 use crate::runtime;
 use crate::types::{LockOwner, LockRange, Unlock};
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-use super::super::caller;
+use crate::fs::caller;
 
 /// Deeper trees of processes are not followed.
 const DEPTH_MAX: usize = 64;

@@ -21,13 +21,13 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::super::fuse::{Answer, Errno, Interrupt, Lock as KernelLock, LockCall, LockKind as KernelKind};
 use super::caller::SystemCall;
 use super::convert::errno;
 use super::open_files::OpenFile;
 use super::{MountFs, caller};
 use crate::client::ClientError;
 use crate::client::fencing::FileLocks;
+use crate::fuse::{Answer, Errno, Interrupt, Lock as KernelLock, LockCall, LockKind as KernelKind};
 use crate::runtime::{self, Instant};
 use crate::types::{FsError, Lock, LockKind, LockOwner, LockRange, Unlock};
 

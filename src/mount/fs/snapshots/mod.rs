@@ -18,10 +18,6 @@ use tokio::sync::Notify;
 
 use self::numbers::{Node, Numbers, Tree, is_tagged};
 pub(super) use self::opens::Opens;
-use super::super::fuse::{
-    Answer, Attr as KernelAttr, Caller, DirPage, Entry, Errno, Interrupt, Lock, LockCall, LockKind, Op,
-    OpenFlags, Opened, Request, Seek,
-};
 use super::convert::flag;
 use super::convert::{IO_LEN, errno};
 use super::data::HOLE_UNIT;
@@ -31,6 +27,10 @@ use super::kernel::Piece;
 use super::{MountFs, caller, name};
 use crate::client::backup::SnapshotReader;
 use crate::client::{ClientError, SeekFor};
+use crate::fuse::{
+    Answer, Attr as KernelAttr, Caller, DirPage, Entry, Errno, Interrupt, Lock, LockCall, LockKind, Op,
+    OpenFlags, Opened, Request, Seek,
+};
 use crate::types::snapshots::Which;
 use crate::types::{Attr, Cookie, FileKind, Found, FsError, InodeId};
 

@@ -14,7 +14,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use serde::{Deserialize, Serialize};
 
-use super::super::super::fuse::{Errno, Request};
+use crate::fuse::{Errno, Request};
 use crate::types::InodeId;
 
 const PAST: u64 = 1 << 63;

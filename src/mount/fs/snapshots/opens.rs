@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::super::fuse::{Lock, LockCall, LockKind};
-use super::super::dir_cookies::{DirCookies, Next};
 use super::uses::Uses;
+use crate::fs::dir_cookies::{DirCookies, Next};
+use crate::fuse::{Lock, LockCall, LockKind};
 use crate::types::LockRange;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in super::super) struct Opens {
+pub(in crate::fs) struct Opens {
     last_handle: u64,
     /// By handle. A directory that is not here gives out the cookies themselves.
     #[serde(rename = "places")]

@@ -10,11 +10,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
-use super::super::super::fuse::Errno;
-use super::super::MountFs;
-use super::super::convert::errno;
 use crate::client::ClientError;
 use crate::client::backup::InUse;
+use crate::fs::MountFs;
+use crate::fs::convert::errno;
+use crate::fuse::Errno;
 use crate::runtime::{self, StopSignal};
 use crate::types::snapshots::Which;
 

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use super::super::super::fuse::{Caller, mountinfo};
-use super::super::{MountFs, caller};
 use crate::client::{Client, ClientError};
+use crate::fs::{MountFs, caller};
+use crate::fuse::{Caller, mountinfo};
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::{Access, Attr, FsError, InodeId};
 

@@ -14,19 +14,19 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 use zerocopy::{FromBytes, IntoBytes};
 
-use super::super::abi::InHeader;
-use super::super::connection::Connection;
-use super::super::device::{Device, DeviceSink};
-use super::super::filesystem::Filesystem;
-use super::super::handover_gate::{HandoverGate, HeldCall, Origin, Received, Stage};
-use super::super::interrupt::Interrupts;
-use super::super::mountpoint::Mountpoint;
-use super::super::notify::Notifier;
-use super::super::options::{Negotiated, Options, Transport};
-use super::super::ring_memory::{Layout, Region};
-use super::super::serve::Server;
-use super::super::uring::{Queues, Rings};
 use super::{Agreed, Mount, run};
+use crate::fuse::abi::InHeader;
+use crate::fuse::connection::Connection;
+use crate::fuse::device::{Device, DeviceSink};
+use crate::fuse::filesystem::Filesystem;
+use crate::fuse::handover_gate::{HandoverGate, HeldCall, Origin, Received, Stage};
+use crate::fuse::interrupt::Interrupts;
+use crate::fuse::mountpoint::Mountpoint;
+use crate::fuse::notify::Notifier;
+use crate::fuse::options::{Negotiated, Options, Transport};
+use crate::fuse::ring_memory::{Layout, Region};
+use crate::fuse::serve::Server;
+use crate::fuse::uring::{Queues, Rings};
 use crate::runtime::{self, Handle};
 
 /// Pause between two looks at the gate.
