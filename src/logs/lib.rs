@@ -53,6 +53,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_meta::rights", "pohmelfs::meta"),
     ("pohmelfs_meta::state::quarantine", "pohmelfs::meta::state::aside"),
     ("pohmelfs_meta::updates", "pohmelfs::meta"),
+    ("pohmelfs_mount::fs::closing", "pohmelfs::mount::fs::opening"),
     ("pohmelfs_mount::fs::inotify", "pohmelfs::mount::fs::echoes"),
     ("pohmelfs_mount::fs::kernel::mapped_writes", "pohmelfs::mount::fs::mapped_writes"),
     ("pohmelfs_mount::fs::snapshots", "pohmelfs::mount::fs::past"),

@@ -1,19 +1,23 @@
 //! A complete mount: client, filesystem, transport and background tasks; or a mount that joins a filesystem
 //! which another program serves (`shared_superblock`).
 //!
+//! A start connects the client, and joins a suitable filesystem if this machine has one, so that both mounts
+//! share their caches. Otherwise it mounts a new one. `handover` passes a running mount to a new program, and
+//! `crash_recovery` replaces a mount whose program has died.
+//!
 //! The command line calls [`Service::start`], waits for [`Service::gone`], then calls [`Service::stop`].
 //! Holds: after a successful start the directory answers; after a failed start nothing is mounted and no
 //! session is left open; at the end everything that was written is durable, or the error names it.
 
 #[doc(hidden)]
 pub mod crash_recovery;
+mod figures;
 #[doc(hidden)]
 pub mod handover;
 mod notify;
 #[doc(hidden)]
 pub mod submounts;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,18 +25,19 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use self::crash_recovery::Served;
-use super::caches::{self, Caches};
+use self::figures::Status;
+use super::caches::Caches;
 use super::fs::{Atime, Echoes, FsOptions, MountFs};
-use super::fuse::{self, Mount, MountError, Notifier, Stats};
+use super::fuse::{self, Mount, MountError, Notifier};
 use super::ipc::IpcStream;
 pub use super::options::MountOptions;
 use super::shared_superblock::{self, DeviceSocket, Joined, Joiners, Others, Turn};
-use super::status::{MountStatus, OpStatus, StatusSocket};
+use super::status::StatusSocket;
 use super::table;
 use super::unmount::{self, NotStored, UnmountServer};
 use crate::client::{Client, ClientError, ClientOptions};
 use crate::net::UnixSocket;
-use crate::runtime::{self, Instant, Tasks};
+use crate::runtime::{self, Tasks};
 use crate::types::snapshots::Flush;
 use crate::types::{Cred, FileKind, InodeId, ROOT_INODE};
 
@@ -143,8 +148,8 @@ impl Service {
                 connect_timeout: options.connect_timeout,
                 session_ttl: extras.session_ttl.unwrap_or(ClientOptions::default().session_ttl),
                 channel_count: 2,
-                // Half of the memory is for blocks in flight and dirty bytes, the other half for read-ahead and
-                // the cache.
+                // Half of the memory is for blocks in flight and dirty bytes, the other half for read-ahead
+                // and the cache.
                 memory_max: memory / 8 * 3,
                 dirty_max: memory / 8,
                 read_ahead_max: memory / 4,
@@ -522,7 +527,7 @@ impl Server {
         fs.keep_pages(options.keeps_pages());
         fs.set_fence(options.fence());
         if let Some(number) = snapshot {
-            fs.show_snapshot(number);
+            fs.snapshots().show_snapshot(number);
         }
         let top = if root == ROOT_INODE { Path::new("/") } else { &options.subdir };
         let fuse = fuse_options(options).rooted_at(top, subdir);
@@ -612,7 +617,10 @@ impl Server {
         );
         settings.insert("transport".to_owned(), mount.negotiated().transport.name().to_owned());
         settings.extend(
-            self.fs.shown_snapshot().map(|n| (shared_superblock::SNAPSHOT.to_owned(), n.to_string())),
+            self.fs
+                .snapshots()
+                .shown_snapshot()
+                .map(|n| (shared_superblock::SNAPSHOT.to_owned(), n.to_string())),
         );
         let status = Status {
             stats: mount.stats(),
@@ -656,86 +664,5 @@ impl Server {
         }
         self.last_task.stop().await;
         stored.map_err(not_stored).and(unmounted)
-    }
-}
-
-/// Collects the status of the mount.
-struct Status {
-    stats: Arc<Stats>,
-    fs: MountFs,
-    dir: String,
-    device: String,
-    cluster: Vec<String>,
-    root: String,
-    shares: bool,
-    settings: BTreeMap<String, String>,
-    memory_max: u64,
-    since: Instant,
-}
-
-impl Status {
-    fn now(&self) -> MountStatus {
-        let stats = self.stats.snapshot();
-        let client = self.fs.client();
-        let (open_files, open_dirs) = self.fs.open_counts();
-        let (cache_bytes, cache_hits, cache_misses) = client.cache_use();
-        let (records, claims) = (client.record_use(), client.claim_use());
-        let written = client.write_back_use();
-        let limit = (caches::MEMORY_LIMIT.to_owned(), client.cache_max().to_string());
-        let notify = shared_superblock::notify_setting(self.fs.notified_dirs());
-        let micros = |d: Duration| u64::try_from(d.as_micros()).unwrap_or(u64::MAX);
-        let op = |op: &fuse::OpSnapshot| OpStatus {
-            name: op.name.to_owned(),
-            count: op.count,
-            errors: op.errors,
-            total_us: micros(op.total),
-            p50_us: micros(op.quantile(0.5)),
-            p99_us: micros(op.quantile(0.99)),
-        };
-        let dirs = table::all_of(&self.device).into_iter().map(|entry| entry.dir.display().to_string());
-        let dirs: Vec<String> = dirs.collect();
-        // Report the directory with which this process started. If that one is unmounted, report another.
-        let first = dirs.iter().find(|dir| **dir == self.dir).or(dirs.first()).unwrap_or(&self.dir).clone();
-        MountStatus {
-            version: env!("CARGO_PKG_VERSION").to_owned(),
-            pid: std::process::id(),
-            dir: first,
-            dirs,
-            cluster: self.cluster.clone(),
-            cluster_id: client.map().cluster.to_string(),
-            root: self.root.clone(),
-            shares: self.shares,
-            settings: self.settings.clone().into_iter().chain([limit]).chain(notify).collect(),
-            session: client.session_id().map_or(0, |s| s.0),
-            uptime_s: self.since.elapsed().as_secs(),
-            transport: stats.negotiated.map_or_else(String::new, |n| n.transport.name().to_owned()),
-            io_len_max: stats.negotiated.map_or(0, |n| n.io_len_max),
-            in_flight: stats.in_flight,
-            interrupts: stats.interrupts,
-            lock_waits_refused: stats.lock_waits_refused,
-            open_files: open_files as u64,
-            open_dirs: open_dirs as u64,
-            dirty_bytes: client.dirty_len() as u64,
-            cache_bytes,
-            cache_hits,
-            cache_misses,
-            record_bytes: records.len,
-            leases: client.lease_count(),
-            record_hits: records.answered,
-            record_misses: records.asked,
-            record_recalls: records.recalled,
-            claims: claims.held,
-            claim_recalls: claims.recalled,
-            owned_inodes: written.delegated,
-            owned_recalls: written.recalled,
-            logged_changes: written.changes,
-            batches: written.batches,
-            unsent_changes: written.unsent,
-            unsent_bytes: written.unsent_len,
-            lost_changes: client.lost_count(),
-            memory_max: self.memory_max,
-            resident_bytes: runtime::resident_bytes(),
-            ops: stats.ops.iter().map(op).collect(),
-        }
     }
 }

@@ -139,7 +139,7 @@ impl UnmountServer {
     /// Stores everything, and logs the progress.
     pub(super) async fn store(&self) -> Stored {
         let told = self.lost_told.load(Ordering::Relaxed);
-        let mut storing = Box::pin(self.fs.store_all());
+        let mut storing = Box::pin(self.fs.syncer().store_all());
         let mut is_named = false;
         loop {
             // If `storing` is dropped, the writes stay in their files and in the log.
@@ -149,8 +149,8 @@ impl UnmountServer {
                 () = self.given_up() => return Err(self.unsent("the unmount was forced".to_owned())),
                 () = runtime::sleep(LOG_PERIOD) => {}
             }
-            let files = (!is_named).then(|| logs::tracing::field::debug(self.fs.backlog_names()));
-            logs::warn!(files, "waiting for the cluster to store {}", self.fs.backlog());
+            let files = (!is_named).then(|| logs::tracing::field::debug(self.fs.syncer().backlog_names()));
+            logs::warn!(files, "waiting for the cluster to store {}", self.fs.syncer().backlog());
             is_named = true;
         }
         match self.fs.client().lost_count().saturating_sub(told) {
@@ -161,7 +161,7 @@ impl UnmountServer {
 
     /// Logs and returns what is not stored now.
     pub(super) fn unsent(&self, reason: String) -> NotStored {
-        let (backlog, mut names) = (self.fs.backlog(), self.fs.backlog_names());
+        let (backlog, mut names) = (self.fs.syncer().backlog(), self.fs.syncer().backlog_names());
         logs::error!(reason, files = ?names, "not stored: {backlog}");
         let more = names.len().saturating_sub(NAMED_MAX);
         names.truncate(NAMED_MAX);
@@ -220,7 +220,7 @@ impl UnmountServer {
             let stored = loop {
                 match runtime::timeout(REPORT_PERIOD, &mut storing).await {
                     Ok(stored) => break stored,
-                    Err(_) => send(stream, &Report::Waiting(self.fs.backlog())).await?,
+                    Err(_) => send(stream, &Report::Waiting(self.fs.syncer().backlog())).await?,
                 }
             };
             send(stream, &Report::Done(stored.clone())).await?;

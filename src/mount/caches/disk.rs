@@ -1,4 +1,4 @@
-//! The cache on a local disk, as the client sees it: a disk that fails or hangs is left alone for a while.
+//! The cache on a local disk, behind a circuit breaker: a disk that fails or hangs is left alone for a while.
 //!
 //! Holds: no call waits longer than [`PATIENCE`], and a hung disk keeps at most [`CALLS_MAX`] threads.
 //! Not here: the files (`folder`).

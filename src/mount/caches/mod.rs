@@ -1,7 +1,9 @@
-//! Where a mount keeps the contents that it has read: in as much memory as the machine can spare (`memory`),
-//! and on a local disk (`disk`, `folder`).
+//! A read cache with two tiers: as much memory as the machine can spare (`memory`), and a local disk (`disk`,
+//! `folder`).
 //!
-//! Holds: these caches keep blocks, which never change, so they are exact. (Decision 0046.)
+//! Holds: both tiers keep parts of blocks. Blocks never change, so the cache needs no invalidation (decision
+//! 0046).
+//!
 //! Not here: the kernel's pages (`fs/kernel/page_cache`).
 
 mod disk;

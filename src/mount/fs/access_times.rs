@@ -10,13 +10,15 @@
 //! mount, the report of an earlier read does not overwrite that time.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::MountFs;
-use crate::client::ClientError;
+use super::Common;
+use super::kernel::{KernelCache, PageCache};
+use crate::client::{Client, ClientError};
 use crate::runtime::{self, StopSignal};
 use crate::types::{Accessed, Attr, FileKind, InodeId, Level, Timestamp, Update};
 
@@ -65,7 +67,7 @@ struct Noted {
 
 /// The access times that the cluster may not have yet.
 #[derive(Debug, Default)]
-pub(super) struct AccessTimes {
+struct PendingReads {
     table: Mutex<HashMap<InodeId, Noted>>,
     /// Held while a batch is on its way.
     sending: tokio::sync::Mutex<()>,
@@ -82,9 +84,9 @@ fn after_read(attr: &Attr, atime: Timestamp, now: Timestamp) -> Option<Timestamp
     is_due.then(|| now.max(Timestamp(changed.0.saturating_add(1))))
 }
 
-impl AccessTimes {
+impl PendingReads {
     /// The access time of an inode, including reads on this mount that the cluster may not know yet.
-    pub(super) fn of(&self, attr: &Attr) -> Timestamp {
+    fn of(&self, attr: &Attr) -> Timestamp {
         let table = self.table.lock();
         let noted = table.get(&attr.inode).filter(|noted| noted.read.before == attr.atime);
         noted.map_or(attr.atime, |noted| noted.read.at)
@@ -100,7 +102,7 @@ impl AccessTimes {
 
     /// Forgets the reads of an inode whose access time is about to be set. Programs that read a file and then
     /// restore its old access time rely on this.
-    pub(super) async fn forget(&self, inode: InodeId) {
+    async fn forget(&self, inode: InodeId) {
         let noted = self.table.lock().remove(&inode);
         if noted.is_some_and(|noted| noted.is_sent) {
             drop(self.sending.lock().await);
@@ -126,23 +128,43 @@ impl AccessTimes {
     }
 }
 
-impl MountFs {
+/// Notes the reads on a mount, and reports them to the cluster.
+#[derive(Debug)]
+pub(super) struct AccessTimes {
+    pending: PendingReads,
+    atime: Atime,
+    client: Client,
+    kernel: Arc<KernelCache>,
+    page_cache: Arc<PageCache>,
+}
+
+impl AccessTimes {
+    pub(super) fn new(common: &Common, page_cache: &Arc<PageCache>) -> Self {
+        Self {
+            pending: PendingReads::default(),
+            atime: common.options.atime,
+            client: common.client.clone(),
+            kernel: common.kernel.clone(),
+            page_cache: page_cache.clone(),
+        }
+    }
+
     fn keeps_access_time(&self, kind: FileKind) -> bool {
-        let is_wanted = match self.shared.options.atime {
+        let is_wanted = match self.atime {
             Atime::All => true,
             Atime::NoDirs => kind != FileKind::Dir,
             Atime::Off => false,
         };
-        is_wanted && !self.shared.accesses.is_refused.load(Ordering::Relaxed)
+        is_wanted && !self.pending.is_refused.load(Ordering::Relaxed)
     }
 
     /// Notes a read of the inode that has these attributes.
     pub(super) fn note_read(&self, attr: &Attr) {
-        let accesses = &self.shared.accesses;
+        let pending = &self.pending;
         if self.keeps_access_time(attr.kind)
-            && let Some(at) = after_read(attr, accesses.of(attr), runtime::wall_clock())
+            && let Some(at) = after_read(attr, pending.of(attr), runtime::wall_clock())
         {
-            accesses.note(attr, at);
+            pending.note(attr, at);
         }
     }
 
@@ -150,14 +172,14 @@ impl MountFs {
     /// itself reports it.
     pub(super) async fn note_read_of(&self, inode: InodeId, kind: FileKind) {
         if self.keeps_access_time(kind)
-            && let Ok(attr) = self.shared.client.getattr(inode).await
+            && let Ok(attr) = self.client.getattr(inode).await
         {
             self.note_read(&attr);
         }
     }
 
     /// Reports access times until the stop signal, and then once more.
-    pub async fn report_reads(self, stop: StopSignal) {
+    pub(super) async fn report_reads(&self, stop: StopSignal) {
         let reporting = async {
             loop {
                 runtime::sleep(PERIOD).await;
@@ -179,31 +201,41 @@ impl MountFs {
             level = %Level::ACCESS_TIMES,
             "reads set no access times until the cluster has this format level"
         );
-        let accesses = &self.shared.accesses;
-        accesses.is_refused.store(true, Ordering::Relaxed);
-        accesses.table.lock().clear();
+        let pending = &self.pending;
+        pending.is_refused.store(true, Ordering::Relaxed);
+        pending.table.lock().clear();
         runtime::sleep(REFUSED_PAUSE).await;
-        accesses.is_refused.store(false, Ordering::Relaxed);
+        pending.is_refused.store(false, Ordering::Relaxed);
     }
 
     /// Sends the reads that are not reported yet. If an inode is delegated (write-back), reporting a read
     /// would release that inode. So such a read is reported only after the mount has released the inode for
     /// another reason, or when the mount ends.
     pub(super) async fn report(&self, is_last: bool) -> Result<(), ClientError> {
-        let (accesses, client) = (&self.shared.accesses, &self.shared.client);
-        let mut inodes = accesses.unsent();
+        let (pending, client) = (&self.pending, &self.client);
+        let mut inodes = pending.unsent();
         inodes.retain(|inode| is_last || !client.is_delegated(*inode));
         // Sort, because inodes with neighbouring numbers share pages of the servers' databases.
         inodes.sort_unstable();
         for inodes in inodes.chunks(Update::ACCESSED_MAX) {
-            // Without leases, the report would recall this mount's own names with the long life.
-            if let Some(until) = self.shared.kernel.long_ttl_until() {
-                self.renew_leases(until).await;
+            // Without leases, the report would recall this mount's own names with the long TTL.
+            if let Some(until) = self.kernel.long_ttl_until() {
+                self.page_cache.renew_leases(until).await;
             }
-            let _sending = accesses.sending.lock().await;
-            client.report_reads(accesses.take(inodes)).await?;
+            let _sending = pending.sending.lock().await;
+            client.report_reads(pending.take(inodes)).await?;
         }
         Ok(())
+    }
+
+    /// See [`PendingReads::of`].
+    pub(super) fn of(&self, attr: &Attr) -> Timestamp {
+        self.pending.of(attr)
+    }
+
+    /// See [`PendingReads::forget`].
+    pub(super) async fn forget(&self, inode: InodeId) {
+        self.pending.forget(inode).await;
     }
 }
 

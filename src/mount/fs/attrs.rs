@@ -51,7 +51,7 @@ impl ForOwner<'_> {
 
 impl MountFs {
     fn attr_answer(&self, attr: &Attr) -> Answer {
-        Answer::Attr { attr: self.attr_out(attr), ttl: TTL }
+        Answer::Attr { attr: self.shared.entries.attr_out(attr), ttl: TTL }
     }
 
     /// Answers the kernel's request for attributes. The kernel names an open file before it reads that file
@@ -70,7 +70,7 @@ impl MountFs {
         {
             return Ok(self.attr_answer(&attr));
         }
-        self.unmask(inode).await?;
+        self.shared.mappings.unmask(inode).await?;
         let answer = self.getattr(inode).await?;
         if let Answer::Attr { attr, .. } = &answer
             && attr.kind == FileKind::File
@@ -88,19 +88,24 @@ impl MountFs {
     }
 
     pub(super) async fn getattr(&self, inode: InodeId) -> Result<Answer, Errno> {
-        if let Some(file) = self.shared.inodes.get(inode).filter(|_| !self.is_only_read(inode)) {
+        if let Some(file) =
+            self.shared.inodes.get(inode).filter(|_| !self.shared.page_cache.is_only_read(inode))
+        {
             // Includes this mount's unpublished writes.
             return Ok(self.attr_answer(&file.attr_or_peek().await.map_err(|e| errno(&e))?));
         }
         let (attr, ttl) = self.shared.client.attr_with_ttl(inode).await.map_err(|e| errno(&e))?;
         // A program may have opened the file meanwhile, so `ttl_of` checks again whether the file is open.
-        Ok(Answer::Attr { ttl: self.ttl_of(&attr, ttl), attr: self.attr_out(&attr) })
+        Ok(Answer::Attr {
+            ttl: self.shared.entries.ttl_of(&attr, ttl),
+            attr: self.shared.entries.attr_out(&attr),
+        })
     }
 
     /// Credentials for a change that only the owner of `inode` may make. `gid` is the new group, if the
     /// change sets one: the owner then counts as a member of that group.
     fn for_owner<'c>(&self, caller: &'c Caller, inode: InodeId, gid: Option<u32>) -> ForOwner<'c> {
-        let owner = self.told_owner(inode).filter(|_| self.acting.is_none());
+        let owner = self.shared.owner_cache.told_owner(inode).filter(|_| self.acting.is_none());
         let is_owner = owner.is_some();
         let cred = owner.map(|owner| Cred { groups: gid.into_iter().collect(), ..owner });
         ForOwner { caller, cred: cred.unwrap_or_else(|| caller::cred(caller)), is_owner }
@@ -125,7 +130,9 @@ impl MountFs {
         inode: InodeId,
         to: Option<u32>,
     ) -> Result<bool, ClientError> {
-        let Some(owner) = self.told_owner(inode).filter(|owner| to.is_some_and(|to| to != owner.uid)) else {
+        let Some(owner) =
+            self.shared.owner_cache.told_owner(inode).filter(|owner| to.is_some_and(|to| to != owner.uid))
+        else {
             return Ok(false);
         };
         if caller.uid == 0 {
@@ -155,7 +162,7 @@ impl MountFs {
             None => self.change_attrs(caller, inode, set).await?,
         };
         if let Some(kernel) = kernel
-            && let Err(error) = self.setattr_ended(&kernel, &attr, truncates).await
+            && let Err(error) = self.shared.mappings.setattr_ended(&kernel, &attr, truncates).await
         {
             logs::debug!(inode = inode.0, %error, "cannot drop the pages of a file");
         }
@@ -172,7 +179,10 @@ impl MountFs {
             None => self.shared.client.getattr(inode).await,
         };
         let attr = attr.map_err(|e| errno(&e))?;
-        if attr.kind == FileKind::Dir || attr.mode & SET_IDS == 0 || self.is_correcting_size(caller.pid) {
+        if attr.kind == FileKind::Dir
+            || attr.mode & SET_IDS == 0
+            || self.shared.size_limits.is_correcting_size(caller.pid)
+        {
             return Ok(attr);
         }
         let cred = match caller.uid {
@@ -213,12 +223,12 @@ impl MountFs {
             return self.drop_set_ids(&caller, inode).await;
         }
         if set.atime.is_some() {
-            self.shared.accesses.forget(inode).await;
+            self.shared.access_times.forget(inode).await;
         }
         // Bytes that were written through a mapping would set the time again when they arrive. During a
         // truncate, the kernel writes no page back.
         if set.mtime.is_some() && set.size.is_none() && self.shared.inodes.may_be_dirty(inode) {
-            self.shared.notifier.drop_pages(self.number(inode)).await?;
+            self.shared.notifier.drop_pages(self.shared.kernel.number(inode)).await?;
         }
         // Publish earlier writes first. Otherwise a later flush would undo the change.
         if let (Some(file), Some(mtime)) = (&file, only_mtime(&set))

@@ -25,7 +25,7 @@ impl MountFs {
         let period = (self.shared.options.flush_age / 2).clamp(LOOK_PERIOD / 4, LOOK_PERIOD);
         let mut next_look = runtime::now() + period;
         let mut freeing = Box::pin(self.shared.client.free_memory(|| self.shared.inodes.unpublished()));
-        let mut sweeping = Box::pin(self.sweep_lost_pages());
+        let mut sweeping = Box::pin(self.shared.lost_pages.sweep_lost_pages());
         loop {
             tokio::select! {
                 () = stop.stopped() => break,
@@ -38,8 +38,8 @@ impl MountFs {
                 () = runtime::sleep_until(next_look) => {
                     next_look = runtime::now() + period;
                     self.shared.files.all().iter().for_each(|open| open.reader.rest());
-                    self.shared.past.rest_readers();
-                    self.report_lost_locks();
+                    self.shared.snapshots.rest_readers();
+                    self.shared.fenced_calls.report_lost_locks();
                     // Look for new due files only after all files from the previous check have begun their
                     // flush. Otherwise some files would never be flushed.
                     if due.is_empty() {

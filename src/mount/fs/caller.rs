@@ -294,7 +294,7 @@ impl SystemCall {
 /// A descriptor that a caller has of a file on a mount.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Descriptor {
-    /// Its position before the current call.
+    /// The file position before the current call.
     pub(super) position: u64,
     /// The major and minor number of the filesystem.
     pub(super) device: (u32, u32),

@@ -1,16 +1,11 @@
-//! Translates between the kernel and the cluster: flags, attributes, entries and errors.
+//! Translates between the kernel and the cluster: flags, names of attributes, and errors.
 
-use super::{MountFs, TTL};
 use crate::client::ClientError;
-use crate::fuse::{Attr as KernelAttr, Entry, Errno};
+use crate::fuse::Errno;
 use crate::runtime::Failures;
-use crate::types::{Attr, FileKind};
 
 /// The I/O size that `st_blksize` advises: the length of the kernel's longest request.
 pub(super) const IO_LEN: u32 = 1 << 20;
-
-/// Length of a memory page. A write through a mapping fills at least one page.
-const PAGE_LEN: u64 = 4096;
 
 /// The attribute that holds the access list of an inode.
 pub(super) const ACCESS_LIST: &[u8] = b"system.posix_acl_access";
@@ -46,43 +41,4 @@ pub(super) fn errno(error: &ClientError) -> Errno {
         logs::warn!(%error, failures, "operation failed");
     }
     Errno::from_raw_os_error(error.errno())
-}
-
-impl MountFs {
-    /// Attributes for the kernel.
-    pub(super) fn attr_out(&self, attr: &Attr) -> KernelAttr {
-        self.tell_owner(attr);
-        // Programs that copy sparse files treat a file with `st_blocks` of 0 as one large hole. Bytes written
-        // through a mapping may not have reached the mount yet. So if a file may have such bytes, report at
-        // least one page as used.
-        let is_empty = attr.kind == FileKind::File && attr.used == 0 && attr.size > 0;
-        let used = if is_empty && self.shared.inodes.may_be_dirty(attr.inode) { PAGE_LEN } else { attr.used };
-        KernelAttr {
-            inode: self.number(attr.inode),
-            kind: attr.kind,
-            mode: attr.mode,
-            nlink: attr.nlink,
-            uid: attr.uid,
-            gid: attr.gid,
-            rdev: attr.rdev,
-            size: attr.size,
-            blocks: used.div_ceil(512),
-            block_size: if attr.kind == FileKind::File { IO_LEN } else { 4096 },
-            atime: self.shared.accesses.of(attr),
-            mtime: attr.mtime,
-            ctime: attr.ctime,
-            btime: attr.btime,
-        }
-    }
-
-    /// An entry for the kernel.
-    pub(super) fn entry(&self, attr: &Attr) -> Entry {
-        Entry {
-            inode: self.number(attr.inode),
-            generation: 0,
-            attr: self.attr_out(attr),
-            entry_ttl: TTL,
-            attr_ttl: TTL,
-        }
-    }
 }

@@ -1,16 +1,14 @@
-//! Contents of open files: read, write, fallocate, copies within the mount, and the search for data and
-//! holes.
+//! Contents of open files: read, fallocate, copies within the mount, and the search for data and holes.
+//!
+//! Not here: writes (`open_files/writer`).
 
-use std::sync::Arc;
-
-use bytes::Bytes;
-
+use super::MountFs;
 use super::convert::{errno, flag};
+use super::kernel::Piece;
 use super::open_files::OpenFile;
-use super::{MountFs, caller};
-use crate::client::{File, SeekFor};
+use crate::client::SeekFor;
 use crate::fuse::{Answer, Caller, Errno, Seek};
-use crate::types::{Cred, FallocateMode, FsError, RangeChange, Update};
+use crate::types::{FallocateMode, FsError, RangeChange, Update};
 
 /// Holes are reported in units of this length, as on local filesystems. GNU tar and bsdtar need each part of
 /// a sparse file to end at a multiple of 512 bytes. Otherwise they pad the parts differently and misread each
@@ -46,77 +44,36 @@ fn lacking(offset: u64, len: u64, size: u64, used: u64) -> u64 {
     behind.max(len.saturating_sub(used))
 }
 
-/// The rights with which a caller writes through an open file. These rights decide whether the file keeps its
-/// setuid bit.
-fn writer(open: &OpenFile, caller: &Caller) -> Cred {
-    if caller.uid == open.cred.uid { open.cred.clone() } else { caller::bare_cred(caller) }
-}
-
-impl OpenFile {
-    /// Returns the `File` through which this opener makes a change; fails with EIO if the opener has lost a
-    /// lock. If the change has to wait, the client checks for a lost lock again after the wait.
-    pub(super) fn to_change(&self) -> Result<File, Errno> {
-        if !self.keeps_locks() {
-            return Err(Errno::IO);
-        }
-        Ok(self.file.on_lock(self.locked.lock().map(|(lost, _)| lost)).aware_of(&self.told))
-    }
-}
-
 impl MountFs {
-    pub(super) fn file(&self, handle: u64) -> Result<Arc<OpenFile>, Errno> {
-        self.shared.files.get(handle).ok_or(Errno::BADF)
+    /// Answers a read request. It comes from a direct read, unless it `fills_pages` of the kernel.
+    pub(super) async fn read_call(
+        &self,
+        piece: Piece,
+        handle: u64,
+        len: u32,
+        flags: u32,
+        fills_pages: bool,
+    ) -> Result<Answer, Errno> {
+        let filled = fills_pages.then(|| self.shared.files.get(handle).ok_or(Errno::BADF)).transpose()?;
+        if let Some(open) = &filled {
+            self.shared.workarounds.fill_begun(open, piece, len);
+        }
+        let answer = self.read(handle, piece.offset, len, flags).await?;
+        match (&answer, filled) {
+            (Answer::Data(parts), None) => self.shared.pinned_reads.secure(piece, parts).await?,
+            (Answer::Data(parts), Some(open)) => open.kernel.fill_ended(piece.offset, len, parts),
+            _ => {}
+        }
+        Ok(answer)
     }
 
     pub(super) async fn read(&self, handle: u64, offset: u64, len: u32, flags: u32) -> Result<Answer, Errno> {
-        let open = self.file(handle)?;
+        let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         let bytes = open.reader.read(offset, u64::from(len)).await.map_err(|e| errno(&e))?;
         if let Some(attr) = open.reader.found().filter(|_| flags & flag::NO_ATIME == 0) {
-            self.note_read(&attr);
+            self.shared.access_times.note_read(&attr);
         }
         Ok(Answer::Data(bytes))
-    }
-
-    pub(super) async fn write(
-        &self,
-        caller: Caller,
-        handle: u64,
-        offset: u64,
-        data: Bytes,
-        flags: u32,
-        from_cache: bool,
-    ) -> Result<Answer, Errno> {
-        let open = self.file(handle)?;
-        let file = open.to_change()?;
-        let len = u32::try_from(data.len()).map_err(|_| Errno::INVAL)?;
-        // The kernel does not know which process changed a mapped page.
-        let cred = if from_cache { open.cred.clone() } else { writer(&open, &caller) };
-        self.shared.inodes.wrote(open.file.inode());
-        open.has_written.store(true, std::sync::atomic::Ordering::Relaxed);
-        if flags & flag::APPEND != 0 && !from_cache {
-            if file.append_as(&cred, data).await.map_err(|e| errno(&e))? < offset {
-                Box::pin(self.correct_size(caller.pid, file.inode())).await;
-            }
-            if flags & (flag::DATA_SYNC | flag::DIRECT) != 0 {
-                open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
-            }
-            return Ok(Answer::Written(len));
-        }
-        // Use the flags of this write request, not those of the open: a remount can set `-o sync` while the
-        // file is open.
-        if from_cache {
-            open.kernel
-                .guard_pages(file)
-                .write_pages(&cred, offset, data, self.shared.options.timeout / 2)
-                .await
-                .map_err(|e| errno(&e))?;
-        } else if flags & flag::UNBUFFERED != 0 {
-            file.write_at_as(&cred, offset, data).await.map_err(|e| errno(&e))?;
-            open.file.flush_and_report(&open.told).await.map_err(|e| errno(&e))?;
-        } else {
-            file.write_coherently(&cred, offset, data).await.map_err(|e| errno(&e))?;
-        }
-        Ok(Answer::Written(len))
     }
 
     pub(super) async fn fallocate(
@@ -127,7 +84,7 @@ impl MountFs {
         len: u64,
         mode: u32,
     ) -> Result<Answer, Errno> {
-        let open = self.file(handle)?;
+        let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         open.kernel.change_begun(caller.pid);
         let file = open.to_change()?;
         let (inode, mode) = (file.inode(), fallocate_mode(mode)?);
@@ -135,7 +92,7 @@ impl MountFs {
             self.has_room(&open, offset, len).await?;
         }
         let change = RangeChange { inode, offset, len, mode };
-        file.change_as(&writer(&open, &caller), Update::Range(change)).await.map_err(|e| errno(&e))?;
+        file.change_as(&open.cred_of(&caller), Update::Range(change)).await.map_err(|e| errno(&e))?;
         if matches!(mode, FallocateMode::Allocate | FallocateMode::Zero) {
             open.kernel.change_ended(offset.saturating_add(len));
         }
@@ -160,17 +117,18 @@ impl MountFs {
         (to, to_offset): (u64, u64),
         len: u64,
     ) -> Result<Answer, Errno> {
-        let (from, to) = (self.file(from)?, self.file(to)?);
+        let (from, to) =
+            (self.shared.files.get(from).ok_or(Errno::BADF)?, self.shared.files.get(to).ok_or(Errno::BADF)?);
         if !from.readable || !to.writable {
             return Err(Errno::BADF);
         }
         to.kernel.change_begun(caller.pid);
-        let (target, cred) = (to.to_change()?, writer(&to, &caller));
+        let (target, cred) = (to.to_change()?, to.cred_of(&caller));
         loop {
             // The attributes include this mount's unpublished writes. That is the right size, because
             // `clone_range_as` publishes these writes before it copies.
             let source = from.file.attr().await.map_err(|e| errno(&e))?;
-            self.note_read(&source);
+            self.shared.access_times.note_read(&source);
             let part = len.min(source.size.saturating_sub(from_offset));
             if part == 0 {
                 // Do not pass a length of 0 to the library: there it means "copy up to the end".
@@ -196,12 +154,12 @@ impl MountFs {
     }
 
     pub(super) async fn lseek(&self, handle: u64, offset: u64, seek: Seek) -> Result<Answer, Errno> {
-        let open = self.file(handle)?;
+        let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
         let what = match seek {
             Seek::Data => SeekFor::Data,
             Seek::Hole => SeekFor::Hole,
         };
-        self.fetch_mapped_writes(&open).await?;
+        self.shared.mappings.fetch_mapped_writes(&open).await?;
         let found = open.file.seek_in(offset, what, HOLE_UNIT).await;
         found.map(Answer::Position).map_err(|e| errno(&e))
     }

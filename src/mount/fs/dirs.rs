@@ -5,14 +5,20 @@
 //! they come from the client's records, not from the fetched page.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use super::access_times::AccessTimes;
 use super::convert::{errno, flag};
 use super::dir_cookies::{DirCookies, Next};
-use super::kernel::Arrival;
-use super::{MountFs, caller};
+use super::entries::Entries;
+use super::inotify::Inotify;
+use super::kernel::{Arrival, KernelCache, PageCache};
+use super::open_files::{HandedHandles, Handles, OpenInodes};
+use super::syncfs::Syncer;
+use super::{Common, caller};
 use crate::client::{Client, ClientError};
 use crate::fuse::{Answer, Caller, DirPage, Errno, Opened};
 use crate::runtime::{self, Task};
@@ -28,7 +34,7 @@ const DOT_DOT: u64 = 2;
 
 /// An open directory.
 #[derive(Debug)]
-pub(super) struct OpenDir {
+struct OpenDir {
     inode: InodeId,
     /// Opened with `O_NOATIME`.
     no_atime: bool,
@@ -49,7 +55,7 @@ pub(super) struct HandedDir {
 
 impl OpenDir {
     /// `None` while the directory is being read.
-    pub(super) fn handed(&self) -> Option<HandedDir> {
+    fn handed(&self) -> Option<HandedDir> {
         let Reader { cookies, at, ahead } = &*self.reader.try_lock().ok()?;
         Some(HandedDir {
             inode: self.inode,
@@ -60,7 +66,7 @@ impl OpenDir {
         })
     }
 
-    pub(super) fn inherit(handed: HandedDir, client: &Client) -> Self {
+    fn inherit(handed: HandedDir, client: &Client) -> Self {
         let HandedDir { inode, no_atime, cookies, at, after } = handed;
         let reader = Mutex::new(Reader { cookies, at, ahead: Ahead { after, ..Ahead::default() } });
         Self { inode, no_atime, reader, sync_mark: client.sync_mark() }
@@ -170,51 +176,96 @@ async fn read_page(
     }
 }
 
-impl MountFs {
+/// The open directories of a mount.
+#[derive(Debug)]
+pub(super) struct Directories {
+    handles: Handles<OpenDir>,
+    long_cookies: bool,
+    client: Client,
+    kernel: Arc<KernelCache>,
+    inodes: Arc<OpenInodes>,
+    page_cache: Arc<PageCache>,
+    syncer: Arc<Syncer>,
+    access_times: Arc<AccessTimes>,
+    entries: Arc<Entries>,
+    inotify: Arc<Inotify>,
+}
+
+impl Directories {
+    pub(super) fn new(
+        common: &Common,
+        page_cache: &Arc<PageCache>,
+        syncer: &Arc<Syncer>,
+        access_times: &Arc<AccessTimes>,
+        entries: &Arc<Entries>,
+        inotify: &Arc<Inotify>,
+    ) -> Self {
+        Self {
+            handles: Handles::default(),
+            long_cookies: common.options.long_cookies,
+            client: common.client.clone(),
+            kernel: common.kernel.clone(),
+            inodes: common.inodes.clone(),
+            page_cache: page_cache.clone(),
+            syncer: syncer.clone(),
+            access_times: access_times.clone(),
+            entries: entries.clone(),
+            inotify: inotify.clone(),
+        }
+    }
+
     pub(super) async fn fsyncdir(&self, handle: u64) -> Result<Answer, Errno> {
-        let dir = self.shared.dirs.get(handle).ok_or(Errno::BADF)?;
-        self.sync_closed(dir.inode, &dir.sync_mark).await.map_err(|e| errno(&e))?;
+        let dir = self.handles.get(handle).ok_or(Errno::BADF)?;
+        self.syncer.sync_closed(dir.inode, &dir.sync_mark).await.map_err(|e| errno(&e))?;
         Ok(Answer::Done)
     }
 
-    pub(super) async fn opendir(&self, caller: Caller, inode: InodeId, flags: u32) -> Result<Answer, Errno> {
-        if let Some(client) = &self.acting {
+    pub(super) async fn opendir(
+        &self,
+        acting: Option<&Client>,
+        caller: Caller,
+        inode: InodeId,
+        flags: u32,
+    ) -> Result<Answer, Errno> {
+        if let Some(client) = acting {
             client.access(inode, Access::READ).await.map_err(|e| errno(&e))?;
         }
-        let is_long = self.shared.options.long_cookies || goes_on_elsewhere(&caller, flags);
+        let is_long = self.long_cookies || goes_on_elsewhere(&caller, flags);
         let cookies = if is_long { DirCookies::long() } else { DirCookies::default() };
         let reader = Mutex::new(Reader { cookies, at: 0, ahead: Ahead::default() });
-        let (no_atime, sync_mark) = (flags & flag::NO_ATIME != 0, self.shared.client.sync_mark());
-        let handle = self.shared.dirs.insert(OpenDir { inode, no_atime, reader, sync_mark });
-        self.shared.kernel.opened_dir(inode);
+        let (no_atime, sync_mark) = (flags & flag::NO_ATIME != 0, self.client.sync_mark());
+        let handle = self.handles.insert(OpenDir { inode, no_atime, reader, sync_mark });
+        self.kernel.opened_dir(inode);
         Ok(Answer::Open(Opened { handle, ..Opened::default() }))
     }
 
-    pub(super) fn releasedir(&self, handle: u64) {
-        self.shared.dirs.remove(handle);
+    pub(super) fn releasedir(&self, handle: u64) -> Answer {
+        self.handles.remove(handle);
+        Answer::Done
     }
 
     pub(super) async fn readdir(
         &self,
+        client: &Client,
         arrival: Arrival,
         handle: u64,
         offset: u64,
         room: u32,
         plus: bool,
     ) -> Result<Answer, Errno> {
-        let dir = self.shared.dirs.get(handle).ok_or(Errno::BADF)?;
+        let dir = self.handles.get(handle).ok_or(Errno::BADF)?;
         let mut page = DirPage::new(room, plus);
-        let number = self.number(dir.inode);
-        self.note_listing(number);
+        let number = self.kernel.number(dir.inode);
+        self.inotify.note_listing(number);
         if offset == 0 && !dir.no_atime {
-            self.note_read_of(dir.inode, FileKind::Dir).await;
+            self.access_times.note_read_of(dir.inode, FileKind::Dir).await;
         }
         if offset < DOT && !page.push(number, DOT, FileKind::Dir, b".") {
             return Ok(Answer::Directory(page));
         }
         if offset < DOT_DOT {
             // A removed directory has no parent and no entries.
-            let parent = match self.parent_number(dir.inode).await {
+            let parent = match self.parent_number(client, dir.inode).await {
                 Err(e) if e == Errno::NOENT => return Ok(Answer::Directory(DirPage::new(room, plus))),
                 // A reader who may not search the directory cannot follow `..` anyway.
                 Err(e) if e == Errno::ACCESS => number,
@@ -246,7 +297,11 @@ impl MountFs {
             if !self.push(arrival, &mut page, dir.inode, line, position) {
                 break;
             }
-            self.note_known(number, line.name.as_bytes(), (self.number(line.inode), line.kind));
+            self.inotify.note_known(
+                number,
+                line.name.as_bytes(),
+                (self.kernel.number(line.inode), line.kind),
+            );
             (*at, ahead.after) = (position, line.cookie.0);
             current.lines.pop_front();
         }
@@ -268,7 +323,7 @@ impl MountFs {
         match ahead.next.take() {
             // None: the runtime is shutting down.
             Some((after, next)) if after == ahead.after => next.await.unwrap_or(Err(ClientError::Closed)),
-            _ => read_page(self.shared.client.clone(), dir.inode, ahead.after, with_attrs).await,
+            _ => read_page(self.client.clone(), dir.inode, ahead.after, with_attrs).await,
         }
     }
 
@@ -280,7 +335,7 @@ impl MountFs {
             && ahead.next.is_none()
         {
             let after = last.cookie.0;
-            let next = read_page(self.shared.client.clone(), dir.inode, after, with_attrs);
+            let next = read_page(self.client.clone(), dir.inode, after, with_attrs);
             ahead.next = Some((after, runtime::spawn("mount-list-ahead", next)));
         }
     }
@@ -291,27 +346,40 @@ impl MountFs {
         let name = line.name.as_bytes();
         // Leave the attributes out if other clients are changing them, or if the file is open on this mount,
         // where writes change them. The kernel then asks for the attributes later.
-        let is_told = page.is_plus() && self.shared.inodes.get(line.inode).is_none();
-        let told = || self.shared.client.cached_child_with_ttl(dir, &line.name);
+        let is_told = page.is_plus() && self.inodes.get(line.inode).is_none();
+        let told = || self.client.cached_child_with_ttl(dir, &line.name);
         // The name may lead to another inode by now.
         let told =
             is_told.then(told).flatten().filter(|(attr, ttl)| !ttl.is_zero() && attr.inode == line.inode);
         match told
-            .and_then(|(attr, ttl)| self.shared.kernel.list(arrival, name, self.cached_entry(&attr, ttl)))
+            .and_then(|(attr, ttl)| self.kernel.list(arrival, name, self.entries.cached_entry(&attr, ttl)))
         {
             Some(mut entry) => {
-                self.prolong(arrival, &mut entry);
+                self.page_cache.prolong(arrival, &mut entry);
                 page.push_plus(&entry, position, name)
             }
-            None => page.push(self.number(line.inode), position, line.kind, name),
+            None => page.push(self.kernel.number(line.inode), position, line.kind, name),
         }
     }
 
-    async fn parent_number(&self, inode: InodeId) -> Result<u64, Errno> {
-        if inode == self.shared.options.root {
-            return Ok(self.number(inode));
+    async fn parent_number(&self, client: &Client, inode: InodeId) -> Result<u64, Errno> {
+        if inode == self.kernel.root() {
+            return Ok(self.kernel.number(inode));
         }
-        let parent = self.client().parent_of(inode).await.map_err(|e| errno(&e))?;
-        Ok(self.number(parent.attr.inode))
+        let parent = client.parent_of(inode).await.map_err(|e| errno(&e))?;
+        Ok(self.kernel.number(parent.attr.inode))
+    }
+
+    pub(super) fn open_count(&self) -> usize {
+        self.handles.len()
+    }
+
+    /// The state for the next program. `None` while a directory is being read.
+    pub(super) fn handed(&self) -> Option<HandedHandles<HandedDir>> {
+        self.handles.handed(OpenDir::handed)
+    }
+
+    pub(super) fn inherit(&self, handed: HandedHandles<HandedDir>) -> Option<()> {
+        self.handles.inherit(handed, |dir| Some(OpenDir::inherit(dir, &self.client)))
     }
 }

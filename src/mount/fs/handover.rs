@@ -10,12 +10,12 @@ use std::io;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::dirs::{HandedDir, OpenDir};
+use super::dirs::HandedDir;
 use super::kernel::HandedNodes;
 use super::locks::fence::HandedFence;
 use super::locks::owners::HandedOwners;
 use super::open_files::{HandedHandles, HandedInodes, OpenFile};
-use super::snapshots::{HandedPast, Opens};
+use super::snapshots::{HandedSnapshots, Opens};
 use super::{MountFs, Shared};
 use crate::client::Reader;
 use crate::client::handover::HandedTold;
@@ -28,7 +28,7 @@ pub(crate) struct HandedFs {
     files: HandedHandles<HandedFile>,
     dirs: HandedHandles<HandedDir>,
     owners: HandedOwners,
-    past: HandedPast,
+    past: HandedSnapshots,
     #[serde(default)]
     past_opens: Opens,
     /// The files whose close the feed of changes waits for.
@@ -82,8 +82,8 @@ impl MountFs {
         for open in self.shared.files.all() {
             open.file.renew().await;
         }
-        self.store_received().await.map_err(io::Error::other)?;
-        if let Err(error) = self.report(true).await {
+        self.shared.syncer.store_received().await.map_err(io::Error::other)?;
+        if let Err(error) = self.shared.access_times.report(true).await {
             logs::debug!(%error, "the last access times are not stored");
         }
         Ok(())
@@ -91,36 +91,36 @@ impl MountFs {
 
     /// The state, while no request runs. `None` if there is unfinished work.
     pub(crate) fn handed(&self) -> Option<HandedFs> {
-        let Shared { kernel, inodes, files, dirs, owners, .. } = &*self.shared;
+        let Shared { kernel, inodes, files, dirs, locks, snapshots, .. } = &*self.shared;
         if self.is_busy() || !inodes.unpublished().is_empty() {
             return None;
         }
         let writers = files.all().into_iter().filter(|open| open.writable && open.file.is_being_written());
+        let ((owners, fence), (past, past_opens)) = (locks.handed(), snapshots.handed());
         Some(HandedFs {
             nodes: kernel.handed(),
             inodes: inodes.handed(self.client()),
             files: files.handed(|open| Some(handed_file(open)))?,
-            dirs: dirs.handed(OpenDir::handed)?,
-            owners: owners.handed(),
-            fence: self.shared.fence.handed(),
-            past: self.shared.past.handed(),
-            past_opens: self.shared.past.opens.lock().clone(),
+            dirs: dirs.handed()?,
+            owners,
+            fence,
+            past,
+            past_opens,
             being_written: writers.map(|open| open.file.inode()).collect(),
         })
     }
 
     /// Takes the state, before the first request. Asks no server.
     pub(crate) async fn inherit(&self, handed: HandedFs) -> io::Result<()> {
-        let Shared { client, kernel, inodes, files, dirs, owners, .. } = &*self.shared;
+        let Shared { client, kernel, inodes, files, dirs, locks, snapshots, .. } = &*self.shared;
         kernel.inherit(handed.nodes);
-        self.shared.past.inherit(handed.past);
-        *self.shared.past.opens.lock() = handed.past_opens;
-        self.shared.fence.inherit(client, [owners.inherit(handed.owners), handed.fence].concat());
+        snapshots.inherit(handed.past, handed.past_opens);
+        locks.inherit(handed.owners, handed.fence);
         inodes.inherit(client, handed.inodes).await.map_err(io::Error::other)?;
         for file in handed.being_written.into_iter().filter_map(|inode| inodes.get(inode)) {
             file.begin_writing();
         }
-        dirs.inherit(handed.dirs, |dir| Some(OpenDir::inherit(dir, client)))
+        dirs.inherit(handed.dirs)
             .and(files.inherit(handed.files, |file| self.inherit_file(file)))
             .ok_or_else(|| io::Error::other("an open file has no open inode"))
     }
@@ -128,9 +128,9 @@ impl MountFs {
     fn inherit_file(&self, handed: HandedFile) -> Option<OpenFile> {
         let HandedFile { inode, told, cred, readable, writable, is_cached, lockers, locked, opener } = handed;
         let inodes = &self.shared.inodes;
-        let (file, kernel, (owed, endings)) =
+        let (file, kernel, (late_unlocks, closes)) =
             (inodes.get(inode)?, inodes.kernel(inode)?, inodes.unlocks(inode));
-        self.note_opener(inode, &kernel, readable);
+        self.shared.workarounds.note_opener(inode, &kernel, readable);
         let (told, reader) = (file.inherit_told(told), Reader::new(file.clone()));
         let (lockers, locked) =
             (Mutex::new(lockers), Mutex::new(locked.map(|lost| (lost, LockRange::WHOLE))));
@@ -146,8 +146,8 @@ impl MountFs {
             is_cached,
             lockers,
             locked,
-            owed,
-            endings,
+            late_unlocks,
+            closes,
             kernel,
         })
     }

@@ -44,16 +44,18 @@ impl MountFs {
         arrival: Arrival,
     ) -> Result<Answer, Errno> {
         let mut unstated = all_groups(request.caller.pid);
-        let (inode, stated) = (self.inode(request.inode), &mut request.caller.groups);
+        let (inode, stated) = (self.shared.kernel.inode(request.inode), &mut request.caller.groups);
         let (mut inodes, mut entries) = (vec![inode], Vec::new());
         match &request.op {
             Op::Setattr(set) => stated.extend(set.gid.filter(|gid| unstated.remove(gid))),
-            Op::Link { target, .. } => inodes.push(self.inode(*target)),
+            Op::Link { target, .. } => inodes.push(self.shared.kernel.inode(*target)),
             // A directory that changes its parent must be writable.
             Op::Rename { name, new_parent, new_name, .. } if *new_parent != request.inode => {
-                inodes.push(self.inode(*new_parent));
-                entries =
-                    vec![(inode, super::name(name)?), (self.inode(*new_parent), super::name(new_name)?)];
+                inodes.push(self.shared.kernel.inode(*new_parent));
+                entries = vec![
+                    (inode, super::name(name)?),
+                    (self.shared.kernel.inode(*new_parent), super::name(new_name)?),
+                ];
             }
             _ => {}
         }

@@ -1,9 +1,17 @@
 //! The filesystem that the kernel sees: each operation becomes calls of the client library.
 //!
-//! The transport calls [`MountFs::call`]. Reading order: `caller`, `convert`, `open_files`, then one file for
-//! each family of operations: `names`, `attrs`, `space`, `opening`, `data`, `dirs`, `locks`. `kernel` has
-//! the workarounds for what the kernel caches and does by itself; `background_flush`, `access_times` and
-//! `inotify` run in the background.
+//! The transport calls [`MountFs::call`], and the request passes these stages:
+//!
+//! 1. With `-o notify`, `inotify` answers the requests that the mount's own thread has caused.
+//! 2. `snapshots` answers the requests that concern a snapshot.
+//! 3. `kernel` applies the workarounds for what the kernel caches and does by itself.
+//! 4. `timeouts` limits the time of the operation, and `locks` refuses it if it relies on a lost lock.
+//! 5. The operation runs: in `names`, `attrs`, `opening`, `data`, `closing`, `dirs`, `locks`, `space`,
+//!    `syncfs` or `control`.
+//!
+//! The state belongs to the parts, such as `Locks` and `Directories`, which `Shared::new` connects. The first
+//! four families of operations have no state of their own, so they are methods of [`MountFs`]. Read `caller`,
+//! `open_files` and `entries` first, because most operations use them.
 //!
 //! Holds: a query about names and attributes gets the answer that the cluster would give, mostly from records
 //! that the client keeps under leases. The kernel keeps such an answer for some milliseconds. During that
@@ -16,11 +24,13 @@ mod access_times;
 mod attrs;
 mod background_flush;
 mod caller;
+mod closing;
 mod control;
 mod convert;
 mod data;
 mod dir_cookies;
 mod dirs;
+mod entries;
 pub(crate) mod handover;
 mod inotify;
 mod kernel;
@@ -34,9 +44,9 @@ mod space;
 mod syncfs;
 #[cfg(test)]
 mod tests;
+mod timeouts;
 mod trash_removers;
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -44,38 +54,39 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use crate::client::Client;
-use crate::runtime::{self, Handle, StopSignal};
+use crate::runtime::{Handle, StopSignal};
 use crate::types::{InodeId, KeyUsers, Name};
 
-use super::fuse::{Answer, Errno, Filesystem, Interrupt, LockKind, Negotiated, Notifier, Op, Request};
+use super::fuse::{Answer, Errno, Filesystem, Interrupt, Negotiated, Notifier, Op, Request};
 
 use self::access_times::AccessTimes;
 pub use self::access_times::Atime;
-use self::dirs::OpenDir;
+use self::closing::Closer;
+use self::control::Control;
+use self::dirs::Directories;
+use self::entries::Entries;
+use self::inotify::Inotify;
 pub(crate) use self::inotify::{Echoes, Feed, HandedNames, OwedEchoes, Paused, Position};
-use self::kernel::{Arrival, KernelCache, Piece, Workarounds, Write};
+use self::kernel::{
+    Arrival, CreateRaces, KernelCache, LostPages, Mappings, OwnerCache, PageCache, Piece, PinnedReads,
+    SearchRights, SizeLimits, Workarounds, Write,
+};
 use self::locks::fence::Fence;
 #[doc(hidden)]
 pub use self::locks::fence::FenceScope;
-use self::locks::owners::Owners;
+use self::locks::{FencedCalls, Locks};
+use self::open_files::writer::Writer;
 use self::open_files::{Handles, OpenFile, OpenInodes};
-use self::space::LastSpace;
+use self::snapshots::Snapshots;
+use self::space::Space;
 #[doc(hidden)]
 pub use self::syncfs::Backlog;
+use self::syncfs::Syncer;
+use self::timeouts::Timeouts;
+use self::trash_removers::Removers;
 
 /// How long the kernel may keep names and attributes without a lease: not at all.
 const TTL: Duration = Duration::ZERO;
-
-/// A whole operation may take the timeout of one client call plus this much. The operation has its own
-/// deadline, so that it ends in time even if it makes several calls.
-const DEADLINE_SLACK: Duration = Duration::from_secs(1);
-
-/// How long an operation may continue after the mount is gone: enough for the election of a leader.
-const UNMOUNT_GRACE: Duration = Duration::from_secs(5);
-
-/// Pause between two checks whether bytes are moving to or from data servers. The checks do not miss a
-/// transfer over a slow link, because such a transfer moves bytes all the time.
-const MOVING_PERIOD: Duration = Duration::from_secs(1);
 
 /// A read of up to this many bytes stays in the thread that received it: waking another thread would cost
 /// more than the read.
@@ -111,30 +122,137 @@ pub struct MountFs {
     acting: Option<Client>,
 }
 
-#[derive(Debug)]
-struct Shared {
-    client: Client,
+/// What most parts need. Each part copies its share of this when it is made.
+struct Common {
+    options: FsOptions,
     /// True if the key is bound to users. The cluster then does not rely on the checks of the kernel.
     maps_users: bool,
+    client: Client,
     /// The runtime for tasks that outlive their request.
     home: Handle,
-    options: FsOptions,
-    inodes: OpenInodes,
-    files: Handles<OpenFile>,
-    owners: Owners,
-    fence: Fence,
-    dirs: Handles<OpenDir>,
     notifier: Notifier,
     kernel: Arc<KernelCache>,
-    workarounds: Workarounds,
+    inodes: Arc<OpenInodes>,
+    files: Arc<Handles<OpenFile>>,
+}
+
+impl Common {
+    fn new(client: Client, options: FsOptions, notifier: Notifier) -> Self {
+        let kernel = Arc::new(KernelCache::new(options.root, notifier.clone()));
+        client.attach_kernel(kernel.clone());
+        let maps_users = client.key().is_some_and(|key| key.info().users != KeyUsers::Any);
+        let (inodes, files) = Default::default();
+        Self { options, maps_users, client, home: Handle::current(), notifier, kernel, inodes, files }
+    }
+}
+
+/// The parts that the operations call.
+#[derive(Debug)]
+struct Shared {
+    options: FsOptions,
+    maps_users: bool,
     /// True if files that programs may map are read and written through the kernel's cache.
     uses_page_cache: AtomicBool,
-    past: snapshots::Past,
-    control: control::ControlRequests,
-    accesses: AccessTimes,
-    space: LastSpace,
-    removers: trash_removers::Removers,
-    echo_state: inotify::EchoState,
+    client: Client,
+    notifier: Notifier,
+    kernel: Arc<KernelCache>,
+    inodes: Arc<OpenInodes>,
+    files: Arc<Handles<OpenFile>>,
+    create_races: CreateRaces,
+    removers: Removers,
+    fence: Arc<Fence>,
+    size_limits: Arc<SizeLimits>,
+    mappings: Arc<Mappings>,
+    lost_pages: Arc<LostPages>,
+    page_cache: Arc<PageCache>,
+    pinned_reads: Arc<PinnedReads>,
+    owner_cache: Arc<OwnerCache>,
+    workarounds: Workarounds,
+    locks: Arc<Locks>,
+    fenced_calls: FencedCalls,
+    closer: Arc<Closer>,
+    syncer: Arc<Syncer>,
+    access_times: Arc<AccessTimes>,
+    entries: Arc<Entries>,
+    inotify: Arc<Inotify>,
+    dirs: Directories,
+    space: Arc<Space>,
+    timeouts: Arc<Timeouts>,
+    snapshots: Snapshots,
+    control: Control,
+    #[cfg(test)]
+    writer: Arc<Writer>,
+}
+
+impl Shared {
+    /// Connects the parts. Each one knows only parts that are made before it, so there is no cycle.
+    fn new(common: Common) -> Self {
+        let (fence, size_limits) = (Arc::default(), Arc::default());
+        let writer = Arc::new(Writer::new(&common, &size_limits));
+        let mappings = Arc::new(Mappings::new(&common, &writer));
+        let lost_pages = Arc::new(LostPages::new(&common, &fence, &mappings));
+        let page_cache = Arc::new(PageCache::new(&common, &fence));
+        let pinned_reads = Arc::new(PinnedReads::new(&common, &mappings));
+        let owner_cache = Arc::new(OwnerCache::new(&common));
+        let search_rights = Arc::new(SearchRights::new(&common));
+        let workarounds = Workarounds::new(
+            &common,
+            &writer,
+            &mappings,
+            &page_cache,
+            &pinned_reads,
+            &owner_cache,
+            &search_rights,
+        );
+        let locks = Arc::new(Locks::new(&common, &fence, &mappings, &lost_pages));
+        let fenced_calls = FencedCalls::new(&common, &fence, &lost_pages);
+        let closer = Arc::new(Closer::new(&common, &page_cache, &locks));
+        let syncer = Arc::new(Syncer::new(&common, &mappings));
+        let access_times = Arc::new(AccessTimes::new(&common, &page_cache));
+        let entries =
+            Arc::new(Entries::new(&common, &page_cache, &owner_cache, &search_rights, &access_times));
+        let inotify = Arc::new(Inotify::new(&common));
+        let dirs = Directories::new(&common, &page_cache, &syncer, &access_times, &entries, &inotify);
+        let space = Arc::new(Space::new(&common));
+        let timeouts = Arc::new(Timeouts::new(&common));
+        let snapshots = Snapshots::new(&common, &pinned_reads, &entries, &space, &timeouts);
+        let control = Control::new(&common);
+        let Common { options, maps_users, client, notifier, kernel, inodes, files, .. } = common;
+        Self {
+            options,
+            maps_users,
+            uses_page_cache: AtomicBool::new(false),
+            client,
+            notifier,
+            kernel,
+            inodes,
+            files,
+            create_races: CreateRaces::default(),
+            removers: Removers::default(),
+            fence,
+            size_limits,
+            mappings,
+            lost_pages,
+            page_cache,
+            pinned_reads,
+            owner_cache,
+            workarounds,
+            locks,
+            fenced_calls,
+            closer,
+            syncer,
+            access_times,
+            entries,
+            inotify,
+            dirs,
+            space,
+            timeouts,
+            snapshots,
+            control,
+            #[cfg(test)]
+            writer,
+        }
+    }
 }
 
 impl MountFs {
@@ -142,29 +260,7 @@ impl MountFs {
     /// with the same `notifier`. Must be called in the runtime that the client was made in.
     #[must_use]
     pub fn new(client: Client, options: FsOptions, notifier: Notifier) -> Self {
-        let kernel = Arc::new(KernelCache::new(options.root, notifier.clone()));
-        client.attach_kernel(kernel.clone());
-        let shared = Shared {
-            maps_users: client.key().is_some_and(|key| key.info().users != KeyUsers::Any),
-            client,
-            home: Handle::current(),
-            options,
-            notifier,
-            kernel,
-            workarounds: Workarounds::default(),
-            uses_page_cache: AtomicBool::new(false),
-            past: snapshots::Past::default(),
-            control: control::ControlRequests::default(),
-            accesses: AccessTimes::default(),
-            space: LastSpace::default(),
-            removers: trash_removers::Removers::default(),
-            echo_state: inotify::EchoState::default(),
-            inodes: OpenInodes::default(),
-            files: Handles::default(),
-            owners: Owners::default(),
-            fence: Fence::default(),
-            dirs: Handles::default(),
-        };
+        let shared = Shared::new(Common::new(client, options, notifier));
         Self { shared: Arc::new(shared), acting: None }
     }
 
@@ -177,7 +273,175 @@ impl MountFs {
     /// Numbers of open files and open directories.
     #[must_use]
     pub fn open_counts(&self) -> (usize, usize) {
-        (self.shared.files.len(), self.shared.dirs.len())
+        (self.shared.files.len(), self.shared.dirs.open_count())
+    }
+
+    /// Chooses whose changes a lost lock stops.
+    #[doc(hidden)]
+    pub fn set_fence(&self, scope: FenceScope) {
+        self.shared.fence.set_scope(scope);
+    }
+
+    pub(crate) fn syncer(&self) -> &Syncer {
+        &self.shared.syncer
+    }
+
+    pub(crate) fn snapshots(&self) -> &Snapshots {
+        &self.shared.snapshots
+    }
+
+    pub(crate) fn inotify(&self) -> &Arc<Inotify> {
+        &self.shared.inotify
+    }
+
+    /// Turns `-o pagecache` on or off.
+    pub(crate) fn keep_pages(&self, is_on: bool) {
+        self.shared.page_cache.set_on(is_on);
+    }
+
+    /// Notes the minor device number that the kernel has given to the filesystem.
+    pub(crate) fn mounted_as(&self, minor: u32) {
+        self.shared.kernel.set_minor(minor);
+    }
+
+    /// Keeps the kernel's names and attributes exact, until the stop signal.
+    pub(crate) async fn watch_kernel(self, stop: StopSignal) {
+        let Shared { kernel, client, .. } = &*self.shared;
+        // Both jobs are needless once the mount stops.
+        tokio::select! {
+            () = stop.stopped() => {}
+            () = kernel.clone().watch_answers(|node, span| client.is_protected(kernel.inode(node), span)) => {}
+            () = kernel.clone().drop_removed_names() => {}
+        }
+    }
+
+    /// Reports access times until the stop signal, and then once more.
+    pub async fn report_reads(self, stop: StopSignal) {
+        self.shared.access_times.report_reads(stop).await;
+    }
+
+    /// Keeps schedules from removing the snapshots that are in use, until the stop signal.
+    pub(crate) async fn use_snapshots(self, stop: StopSignal) {
+        self.shared.snapshots.use_snapshots(stop).await;
+    }
+
+    /// Ends abandoned control requests, until the stop signal.
+    pub(crate) async fn sweep_control_requests(self, stop: StopSignal) {
+        self.shared.control.sweep(stop).await;
+    }
+}
+
+/// The stages of a request, in their order.
+impl MountFs {
+    /// Sends a request to the snapshots, or through the kernel workarounds to the live files.
+    async fn serve(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        let Shared { workarounds, snapshots, .. } = &*self.shared;
+        if workarounds.refuses(&request).await {
+            return Err(Errno::STALE);
+        }
+        let acting = || self.acting_for(&request)?.acting;
+        if snapshots.concerns(&request)
+            && let Some(answer) = Box::pin(snapshots.answer(&request, acting, &interrupt)).await
+        {
+            return answer;
+        }
+        workarounds.around(request, |request, arrival| self.answer(request, arrival, interrupt)).await
+    }
+
+    /// Answers a request before its deadline, or soon after its caller is killed.
+    async fn answer(
+        &self,
+        request: Request,
+        arrival: Arrival,
+        interrupt: Interrupt,
+    ) -> Result<Answer, Errno> {
+        let Shared { kernel, fenced_calls, locks, timeouts, removers, control, .. } = &*self.shared;
+        let (pid, inode) = (request.caller.pid, kernel.inode(request.inode));
+        let reliance = fenced_calls.reliance(&request);
+        if let Op::SetlkWait(call) = request.op {
+            return fenced_calls.fenced(reliance, Box::pin(locks.setlk_wait(call, pid, interrupt))).await;
+        }
+        let moves_bytes = timeouts.moves_bytes(&request);
+        removers.note(&request.caller, inode, &request.op);
+        let acting = self.acting_for(&request);
+        let fs = acting.as_ref().unwrap_or(self);
+        let running: BoxFuture<'_, _> = match control::step_of(&request.op) {
+            Some((name, set)) => Box::pin(control.step(fs.client(), request.caller, inode, name, set)),
+            None if fs.may_lack_groups() => Box::pin(self.dispatch_with_deciding_groups(request, arrival)),
+            None => fs.dispatch(request, arrival),
+        };
+        let running = fenced_calls.fenced(reliance, running);
+        timeouts.limit(running, moves_bytes, pid, &interrupt).await
+    }
+
+    fn dispatch(&self, request: Request, arrival: Arrival) -> BoxFuture<'_, Result<Answer, Errno>> {
+        let Shared { kernel, workarounds, locks, closer, dirs, space, syncer, .. } = &*self.shared;
+        let Request { inode: number, caller, op, unique } = request;
+        let inode = kernel.inode(number);
+        match op {
+            Op::Lookup { name } => Box::pin(self.lookup(inode, name)),
+            Op::Getattr { handle } => Box::pin(self.stat(caller.pid, inode, handle)),
+            Op::Setattr(set) => Box::pin(self.setattr(caller, inode, set)),
+            Op::Readlink => Box::pin(self.readlink(inode)),
+            Op::Symlink { name, target } => Box::pin(self.symlink(caller, inode, name, target)),
+            Op::Mknod { name, mode, umask, rdev } => {
+                Box::pin(self.mknod(caller, inode, name, mode, umask, rdev))
+            }
+            Op::Mkdir { name, mode, umask } => Box::pin(self.mkdir(caller, inode, name, mode, umask)),
+            Op::Unlink { name } => Box::pin(self.remove(caller, inode, name, false)),
+            Op::Rmdir { name } => Box::pin(self.remove(caller, inode, name, true)),
+            Op::Rename { name, new_parent, new_name, flags } => {
+                Box::pin(self.rename(caller, inode, name, kernel.inode(new_parent), new_name, flags))
+            }
+            Op::Link { target, name } => Box::pin(self.link(kernel.inode(target), inode, name)),
+            Op::Open { flags, kill_suid_sgid } => {
+                Box::pin(self.open(caller::without_privileges(caller, kill_suid_sgid), inode, flags))
+            }
+            Op::Create { name, mode, umask, flags, .. } => {
+                Box::pin(self.create(caller, inode, name, mode, umask, flags))
+            }
+            Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
+            // Only a request from read(2) has a lock owner.
+            Op::Read { handle, offset, len, flags, lock_owner } => {
+                let piece = Piece { thread: caller.pid, source: number, offset, arrived: arrival.at };
+                Box::pin(self.read_call(piece, handle, len, flags, lock_owner.is_none()))
+            }
+            Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
+                let caller = caller::without_privileges(caller, kill_suid_sgid);
+                let write = Write { caller, handle, offset, data, flags };
+                Box::pin(workarounds.write_call(unique, write, from_cache))
+            }
+            Op::Statfs if syncfs::is_umount(&caller) => Box::pin(std::future::ready(Err(Errno::NOTSUP))),
+            Op::Statfs => Box::pin(space.statfs(inode)),
+            Op::Release { handle, flock_owner, .. } => Box::pin(closer.release(handle, flock_owner)),
+            Op::Fsync { handle, .. } => Box::pin(self.fsync(handle)),
+            Op::SetXattr { name, value, mode, acl_kill_sgid } => {
+                Box::pin(self.setxattr(caller, inode, name, value, mode, acl_kill_sgid))
+            }
+            Op::GetXattr { name, .. } => Box::pin(self.getxattr(caller.pid, inode, name)),
+            Op::ListXattr { .. } => Box::pin(self.listxattr(caller, inode)),
+            Op::RemoveXattr { name } => Box::pin(self.removexattr(caller, inode, name)),
+            Op::Flush { handle, lock_owner } => Box::pin(closer.flush(handle, lock_owner)),
+            Op::Opendir { flags } => Box::pin(dirs.opendir(self.acting.as_ref(), caller, inode, flags)),
+            Op::Readdir { handle, offset, room, plus } => {
+                Box::pin(dirs.readdir(self.client(), arrival, handle, offset, room, plus))
+            }
+            Op::Releasedir { handle } => Box::pin(std::future::ready(Ok(dirs.releasedir(handle)))),
+            Op::Fsyncdir { handle, .. } => Box::pin(dirs.fsyncdir(handle)),
+            Op::Destroy => Box::pin(std::future::ready(Ok(Answer::Done))),
+            Op::Access { mask } => Box::pin(self.access(caller, inode, mask)),
+            Op::Fallocate { handle, offset, len, mode } => {
+                Box::pin(self.fallocate(caller, handle, offset, len, mode))
+            }
+            Op::Lseek { handle, offset, seek } => Box::pin(self.lseek(handle, offset, seek)),
+            Op::Syncfs => Box::pin(syncer.syncfs()),
+            Op::CopyFileRange { handle, offset, to_handle, to_offset, len, .. } => {
+                Box::pin(self.copy_range(caller, (handle, offset), (to_handle, to_offset), len))
+            }
+            Op::Getlk(call) => Box::pin(locks.getlk(call)),
+            // `answer` handles `SetlkWait` itself, without a deadline.
+            Op::Setlk(call) | Op::SetlkWait(call) => Box::pin(locks.setlk(call)),
+        }
     }
 
     /// A clone of the filesystem that asks with the caller's own rights. `None` if the mount may ask as root.
@@ -196,202 +460,12 @@ impl MountFs {
             acting: Some(self.shared.client.with_cred(caller::cred(&request.caller))),
         })
     }
-
-    /// Keeps the kernel's names and attributes exact, until the stop signal.
-    pub(crate) async fn watch_kernel(self, stop: StopSignal) {
-        let Shared { kernel, client, .. } = &*self.shared;
-        // Both jobs are needless once the mount stops.
-        tokio::select! {
-            () = stop.stopped() => {}
-            () = kernel.clone().watch_answers(|node, span| client.is_protected(self.inode(node), span)) => {}
-            () = kernel.clone().drop_removed_names() => {}
-        }
-    }
-
-    /// The inode that the kernel knows as `node`.
-    fn inode(&self, node: u64) -> InodeId {
-        if node == Request::ROOT { self.shared.options.root } else { InodeId(kernel::number_of(node)) }
-    }
-
-    /// The number by which the kernel knows an inode.
-    fn number(&self, inode: InodeId) -> u64 {
-        self.shared.kernel.number(inode)
-    }
-
-    fn dispatch(&self, request: Request, arrival: Arrival) -> BoxFuture<'_, Result<Answer, Errno>> {
-        let Request { inode: number, caller, op, unique } = request;
-        let inode = self.inode(number);
-        match op {
-            Op::Lookup { name } => Box::pin(self.lookup(inode, name)),
-            Op::Getattr { handle } => Box::pin(self.stat(caller.pid, inode, handle)),
-            Op::Setattr(set) => Box::pin(self.setattr(caller, inode, set)),
-            Op::Readlink => Box::pin(self.readlink(inode)),
-            Op::Symlink { name, target } => Box::pin(self.symlink(caller, inode, name, target)),
-            Op::Mknod { name, mode, umask, rdev } => {
-                Box::pin(self.mknod(caller, inode, name, mode, umask, rdev))
-            }
-            Op::Mkdir { name, mode, umask } => Box::pin(self.mkdir(caller, inode, name, mode, umask)),
-            Op::Unlink { name } => Box::pin(self.remove(caller, inode, name, false)),
-            Op::Rmdir { name } => Box::pin(self.remove(caller, inode, name, true)),
-            Op::Rename { name, new_parent, new_name, flags } => {
-                Box::pin(self.rename(caller, inode, name, self.inode(new_parent), new_name, flags))
-            }
-            Op::Link { target, name } => Box::pin(self.link(self.inode(target), inode, name)),
-            Op::Open { flags, kill_suid_sgid } => {
-                Box::pin(self.open(caller::without_privileges(caller, kill_suid_sgid), inode, flags))
-            }
-            Op::Create { name, mode, umask, flags, .. } => {
-                Box::pin(self.create(caller, inode, name, mode, umask, flags))
-            }
-            Op::Tmpfile { mode, umask, flags } => Box::pin(self.tmpfile(caller, inode, mode, umask, flags)),
-            // Only a request from read(2) has a lock owner.
-            Op::Read { handle, offset, len, flags, lock_owner } => {
-                let piece = Piece { thread: caller.pid, source: number, offset, arrived: arrival.at };
-                Box::pin(self.read_call(piece, handle, len, flags, lock_owner.is_none()))
-            }
-            Op::Write { handle, offset, data, flags, from_cache, kill_suid_sgid, .. } => {
-                let caller = caller::without_privileges(caller, kill_suid_sgid);
-                Box::pin(self.write_call(unique, Write { caller, handle, offset, data, flags }, from_cache))
-            }
-            Op::Statfs if syncfs::is_umount(&caller) => Box::pin(std::future::ready(Err(Errno::NOTSUP))),
-            Op::Statfs => Box::pin(self.statfs(inode)),
-            Op::Release { handle, flock_owner, .. } => Box::pin(self.release(handle, flock_owner)),
-            Op::Fsync { handle, .. } => Box::pin(self.fsync(handle)),
-            Op::SetXattr { name, value, mode, acl_kill_sgid } => {
-                Box::pin(self.setxattr(caller, inode, name, value, mode, acl_kill_sgid))
-            }
-            Op::GetXattr { name, .. } => Box::pin(self.getxattr(caller.pid, inode, name)),
-            Op::ListXattr { .. } => Box::pin(self.listxattr(caller, inode)),
-            Op::RemoveXattr { name } => Box::pin(self.removexattr(caller, inode, name)),
-            Op::Flush { handle, lock_owner } => Box::pin(self.flush(handle, lock_owner)),
-            Op::Opendir { flags } => Box::pin(self.opendir(caller, inode, flags)),
-            Op::Readdir { handle, offset, room, plus } => {
-                Box::pin(self.readdir(arrival, handle, offset, room, plus))
-            }
-            Op::Releasedir { handle } => {
-                self.releasedir(handle);
-                Box::pin(std::future::ready(Ok(Answer::Done)))
-            }
-            Op::Fsyncdir { handle, .. } => Box::pin(self.fsyncdir(handle)),
-            Op::Destroy => Box::pin(std::future::ready(Ok(Answer::Done))),
-            Op::Access { mask } => Box::pin(self.access(caller, inode, mask)),
-            Op::Fallocate { handle, offset, len, mode } => {
-                Box::pin(self.fallocate(caller, handle, offset, len, mode))
-            }
-            Op::Lseek { handle, offset, seek } => Box::pin(self.lseek(handle, offset, seek)),
-            Op::Syncfs => Box::pin(self.syncfs()),
-            Op::CopyFileRange { handle, offset, to_handle, to_offset, len, .. } => {
-                Box::pin(self.copy_range(caller, (handle, offset), (to_handle, to_offset), len))
-            }
-            Op::Getlk(call) => Box::pin(self.getlk(call)),
-            // `answer` handles `SetlkWait` itself, without a deadline.
-            Op::Setlk(call) | Op::SetlkWait(call) => Box::pin(self.setlk(call)),
-        }
-    }
-}
-
-impl MountFs {
-    /// True if a request moves bytes of files, or first waits until earlier writes are stored. On a slow link
-    /// that may take long.
-    fn moves_bytes(&self, request: &Request) -> bool {
-        let inode = self.inode(request.inode);
-        let stores_first = match &request.op {
-            Op::Read { .. }
-            | Op::Write { .. }
-            | Op::Fsync { .. }
-            | Op::Fsyncdir { .. }
-            | Op::Syncfs
-            | Op::Flush { .. }
-            | Op::Fallocate { .. }
-            | Op::CopyFileRange { .. } => return true,
-            // These operations first fetch bytes that were written through mappings.
-            Op::Lseek { .. } | Op::Setlk(_) if self.shared.inodes.may_be_dirty(inode) => return true,
-            // These operations first wait until earlier writes are published. For extended attributes, the
-            // reason is that publishing removes the file's capabilities, which are such an attribute.
-            Op::Setattr(_)
-            | Op::Lseek { .. }
-            | Op::SetXattr { .. }
-            | Op::GetXattr { .. }
-            | Op::ListXattr { .. } => true,
-            Op::Open { flags, .. } => flags & convert::flag::TRUNCATE != 0,
-            Op::Setlk(call) => call.lock.kind != LockKind::Exclusive,
-            _ => false,
-        };
-        let file = if stores_first { self.shared.inodes.get(inode) } else { None };
-        file.is_some_and(|file| !file.overlay().is_empty())
-    }
-
-    /// Returns when a request has timed out. If the request moves bytes of files (`moves_bytes`), its timeout
-    /// begins anew each time the client is seen to move bytes. Any request waits for a log that advances.
-    async fn out_of_time(&self, moves_bytes: bool) {
-        let patience = self.shared.options.timeout + DEADLINE_SLACK;
-        let mut deadline = runtime::now() + patience;
-        while moves_bytes && runtime::now() < deadline {
-            runtime::sleep_until(deadline.min(runtime::now() + MOVING_PERIOD)).await;
-            if self.shared.client.is_moving() {
-                deadline = runtime::now() + patience;
-            }
-        }
-        loop {
-            runtime::sleep_until(deadline).await;
-            deadline = self.shared.client.prolong(deadline);
-            if deadline <= runtime::now() {
-                return;
-            }
-        }
-    }
-
-    /// Answers a request before its deadline, or soon after its caller is killed.
-    async fn answer(
-        &self,
-        request: Request,
-        arrival: Arrival,
-        interrupt: Interrupt,
-    ) -> Result<Answer, Errno> {
-        let pid = request.caller.pid;
-        let reliance = self.reliance(&request);
-        if let Op::SetlkWait(call) = request.op {
-            return self.fenced(reliance, Box::pin(self.setlk_wait(call, pid, interrupt))).await;
-        }
-        let moves_bytes = self.moves_bytes(&request);
-        let mut out_of_time = pin!(self.out_of_time(moves_bytes));
-        self.shared.removers.note(&request.caller, self.inode(request.inode), &request.op);
-        let acting = self.acting_for(&request);
-        let fs = acting.as_ref().unwrap_or(self);
-        let running: BoxFuture<'_, _> = match control::step_of(&request.op) {
-            Some((name, set)) => Box::pin(fs.control(request.caller, self.inode(request.inode), name, set)),
-            None if fs.may_lack_groups() => Box::pin(self.dispatch_with_deciding_groups(request, arrival)),
-            None => fs.dispatch(request, arrival),
-        };
-        let mut running = self.fenced(reliance, running);
-        // A dropped operation may have an update on its way; the client makes sure that the update takes
-        // effect at most once.
-        tokio::select! {
-            biased;
-            answer = &mut running => return answer,
-            () = &mut out_of_time => return Err(Errno::TIMEDOUT),
-            () = interrupt.interrupted() => {}
-            () = caller::dying_unheard(pid) => return Err(Errno::INTR),
-        }
-        // The caller got a signal. As on a local disk, the operation continues unless a signal kills the
-        // caller. In another PID namespace the mount cannot see that, so such a caller waits for the answer.
-        tokio::select! {
-            biased;
-            answer = &mut running => return answer,
-            () = &mut out_of_time => return Err(Errno::TIMEDOUT),
-            () = caller::dying(pid, || interrupt.is_unmounted()) => {}
-        }
-        if !interrupt.is_unmounted() {
-            return Err(Errno::INTR);
-        }
-        runtime::timeout(UNMOUNT_GRACE, running).await.unwrap_or(Err(Errno::TIMEDOUT))
-    }
 }
 
 impl Filesystem for MountFs {
     async fn call(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        if self.shared.echo_state.is_on() {
-            return Box::pin(self.serve_with_echoes(request, interrupt)).await;
+        if self.shared.inotify.is_on() {
+            return Box::pin(self.shared.inotify.intercept(self).serve(request, interrupt)).await;
         }
         self.serve(request, interrupt).await
     }
@@ -452,9 +526,9 @@ impl Filesystem for MountFs {
     }
 
     fn forget(&self, inode: u64, count: u64) {
-        self.shared.past.forget(inode, count);
+        self.shared.snapshots.forget(inode, count);
         self.shared.kernel.forget(inode, count);
-        self.forget_known_names(inode);
+        self.shared.inotify.forget_known_names(inode);
     }
 }
 

@@ -1,13 +1,12 @@
 //! Operations on names: lookup, create, link, rename and remove.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::convert::errno;
-use super::{MountFs, TTL, caller, name};
+use super::kernel::check_link_source;
+use super::{MountFs, caller, name};
 use crate::client::{Client, ClientError};
-use crate::fuse::{Answer, Caller, Entry, Errno};
+use crate::fuse::{Answer, Caller, Errno};
 use crate::types::{
     Attr, Cred, FileKind, FsError, InodeId, Link, MakeNode, Rename, RenameMode, Unlink, Update,
 };
@@ -35,47 +34,24 @@ impl MountFs {
     pub(super) async fn lookup(&self, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
         let attr = match &of[..] {
             // The kernel asks this for a file handle, if no program here has the inode.
-            b"." => match self.shared.client.getattr(parent).await {
-                Ok(attr) if attr.nlink == 0 => return Err(Errno::STALE),
-                found => found,
-            },
+            b"." => return self.shared.entries.by_handle(parent).await,
             b".." if parent == self.shared.options.root => self.shared.client.getattr(parent).await,
             b".." => self.client().parent_of(parent).await.map(|found| found.attr),
             _ => {
                 let name = name(&of)?;
                 if let Some(dir) = self.client().cached_shared_dir(parent, &name) {
                     // The entry has no time to live, so a `stat` asks for the times by itself.
-                    return Ok(Answer::Entry(self.entry(&dir)));
+                    return Ok(Answer::Entry(self.shared.entries.entry(&dir)));
                 }
                 let found = self.client().child_with_ttl(parent, name).await;
                 let (attr, ttl) = found.map_err(|e| errno(&e))?;
-                return Ok(Answer::Entry(self.cached_entry(&self.with_own_writes(attr).await?, ttl)));
+                return Ok(Answer::Entry(
+                    self.shared.entries.cached_entry(&self.shared.entries.with_own_writes(attr).await?, ttl),
+                ));
             }
         };
         let attr = attr.map_err(|e| errno(&e))?;
-        Ok(Answer::Entry(self.entry(&self.with_own_writes(attr).await?)))
-    }
-
-    /// How long the kernel may cache the attributes of an inode, given that no other client changes the inode
-    /// for `ttl`. Zero if the file is open on this mount, because each write changes its attributes. Also
-    /// zero for a setuid or setgid file: a write may clear these bits, and the kernel would not notice.
-    pub(super) fn ttl_of(&self, attr: &Attr, ttl: Duration) -> Duration {
-        const SET_IDS: u32 = 0o6000;
-        let sets_ids = attr.kind == FileKind::File && attr.mode & SET_IDS != 0;
-        let may_change = self.shared.inodes.get(attr.inode).is_some() && !self.is_only_read(attr.inode);
-        if sets_ids || may_change { TTL } else { ttl }
-    }
-
-    /// An entry that the kernel may cache, given that no other client changes it for `ttl`.
-    pub(super) fn cached_entry(&self, attr: &Attr, ttl: Duration) -> Entry {
-        Entry { entry_ttl: self.name_ttl(ttl), attr_ttl: self.ttl_of(attr, ttl), ..self.entry(attr) }
-    }
-
-    /// `attr` with this mount's unpublished writes to the inode.
-    pub(super) async fn with_own_writes(&self, attr: Attr) -> Result<Attr, Errno> {
-        let Some(file) = self.shared.inodes.written(attr.inode) else { return Ok(attr) };
-        // Ask again: the writes may have been published after `attr` was read.
-        file.attr_or_peek().await.map_err(|e| errno(&e))
+        Ok(Answer::Entry(self.shared.entries.entry(&self.shared.entries.with_own_writes(attr).await?)))
     }
 
     pub(super) async fn make(&self, caller: &Caller, make: MakeNode) -> Result<(Attr, bool), Errno> {
@@ -92,7 +68,7 @@ impl MountFs {
     ) -> Result<Answer, Errno> {
         let make = node(parent, &of, FileKind::Dir, mode, umask)?;
         let (attr, _) = self.make(&caller, make).await?;
-        Ok(Answer::Entry(self.entry(&attr)))
+        Ok(Answer::Entry(self.shared.entries.entry(&attr)))
     }
 
     pub(super) async fn mknod(
@@ -106,7 +82,7 @@ impl MountFs {
     ) -> Result<Answer, Errno> {
         let make = MakeNode { rdev, ..node(parent, &of, kind_of(mode)?, mode, umask)? };
         let (attr, _) = self.make(&caller, make).await?;
-        Ok(Answer::Entry(self.entry(&attr)))
+        Ok(Answer::Entry(self.shared.entries.entry(&attr)))
     }
 
     pub(super) async fn symlink(
@@ -118,22 +94,22 @@ impl MountFs {
     ) -> Result<Answer, Errno> {
         let make = MakeNode { content: target, ..node(parent, &of, FileKind::Symlink, 0o777, 0)? };
         let (attr, _) = self.make(&caller, make).await?;
-        Ok(Answer::Entry(self.entry(&attr)))
+        Ok(Answer::Entry(self.shared.entries.entry(&attr)))
     }
 
     pub(super) async fn readlink(&self, inode: InodeId) -> Result<Answer, Errno> {
         let target = self.shared.client.readlink_at(inode).await.map_err(|e| errno(&e))?;
-        self.note_read_of(inode, FileKind::Symlink).await;
+        self.shared.access_times.note_read_of(inode, FileKind::Symlink).await;
         Ok(Answer::data(target))
     }
 
     pub(super) async fn link(&self, inode: InodeId, parent: InodeId, of: Bytes) -> Result<Answer, Errno> {
         let name = name(&of)?;
-        self.check_link_source(inode).await?;
+        check_link_source(&self.shared.client, self.acting.as_ref(), inode).await?;
         self.client().store_before(|| Update::Link(Link { inode, parent, name: name.clone() })).await;
         let linked = self.client().link_at(inode, parent, name).await;
         let attr = linked.map_err(|e| errno(&e))?;
-        Ok(Answer::Entry(self.entry(&self.with_own_writes(attr).await?)))
+        Ok(Answer::Entry(self.shared.entries.entry(&self.shared.entries.with_own_writes(attr).await?)))
     }
 
     /// Makes a call that may remove a name in the name of `caller`, so that the trash knows the remover.

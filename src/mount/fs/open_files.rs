@@ -3,6 +3,8 @@
 //! Holds: from its first open until its last byte is published, an inode has at most one [`File`] on this
 //! mount. So the writes of all openers have one order.
 
+pub(super) mod writer;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,12 +12,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use super::caller;
 use super::kernel::{HandedKernelInode, KernelInode, Owner};
-use super::locks::Endings;
+use super::locks::PendingCloses;
 use super::locks::held::around;
-use super::locks::late_unlocks::LateUnlocks;
+use super::locks::late_unlocks::{LateUnlocks, TRY_AGAIN};
 use crate::client::handover::Losses;
 use crate::client::{Client, ClientError, File, Reader, Told, Untold};
+use crate::fuse::{Caller, Errno};
+use crate::runtime;
 use crate::types::{Cred, InodeId, LockRange};
 
 /// Open files or directories, by the handle that the kernel has for each.
@@ -121,9 +126,9 @@ pub(super) struct OpenFile {
     /// when the locks were taken, and a range that covers them all.
     pub(super) locked: Mutex<Option<(u64, LockRange)>>,
     /// Locks on the file that stay until the bytes written under them are stored.
-    pub(super) owed: Arc<LateUnlocks>,
+    pub(super) late_unlocks: Arc<LateUnlocks>,
     /// Closes of the file that are giving locks back.
-    pub(super) endings: Arc<Endings>,
+    pub(super) closes: Arc<PendingCloses>,
     pub(super) kernel: Arc<KernelInode>,
 }
 
@@ -156,6 +161,21 @@ impl OpenFile {
     pub(super) fn keeps_locks(&self) -> bool {
         self.locked.lock().is_none_or(|(lost, _)| lost == self.file.locks_lost())
     }
+
+    /// Returns the `File` through which this opener makes a change; fails with EIO if the opener has lost a
+    /// lock. If the change has to wait, the client checks for a lost lock again after the wait.
+    pub(super) fn to_change(&self) -> Result<File, Errno> {
+        if !self.keeps_locks() {
+            return Err(Errno::IO);
+        }
+        Ok(self.file.on_lock(self.locked.lock().map(|(lost, _)| lost)).aware_of(&self.told))
+    }
+
+    /// The rights with which a caller writes through this opener. They decide whether the file keeps its
+    /// setuid bit.
+    pub(super) fn cred_of(&self, caller: &Caller) -> Cred {
+        if caller.uid == self.cred.uid { self.cred.clone() } else { caller::bare_cred(caller) }
+    }
 }
 
 #[derive(Debug)]
@@ -169,8 +189,8 @@ struct Slot {
     written: bool,
     /// The owner that the mount last reported to the kernel.
     owner: Option<Owner>,
-    owed: Arc<LateUnlocks>,
-    endings: Arc<Endings>,
+    late_unlocks: Arc<LateUnlocks>,
+    closes: Arc<PendingCloses>,
     kernel: Arc<KernelInode>,
 }
 
@@ -199,8 +219,8 @@ impl OpenInodes {
             releases: 0,
             written: false,
             owner: None,
-            owed: Arc::default(),
-            endings: Arc::default(),
+            late_unlocks: Arc::default(),
+            closes: Arc::default(),
             kernel: Arc::default(),
         });
         slot.opens += 1;
@@ -261,9 +281,9 @@ impl OpenInodes {
     }
 
     /// Locks of the file that are given back late, and closes that are giving locks back.
-    pub(super) fn unlocks(&self, inode: InodeId) -> (Arc<LateUnlocks>, Arc<Endings>) {
+    pub(super) fn unlocks(&self, inode: InodeId) -> (Arc<LateUnlocks>, Arc<PendingCloses>) {
         let inodes = self.slots.lock();
-        inodes.get(&inode).map(|slot| (slot.owed.clone(), slot.endings.clone())).unwrap_or_default()
+        inodes.get(&inode).map(|slot| (slot.late_unlocks.clone(), slot.closes.clone())).unwrap_or_default()
     }
 
     /// Notes which owner of an open inode the mount has reported, or is about to report, to the kernel.
@@ -317,6 +337,16 @@ impl OpenInodes {
         let inodes = self.slots.lock();
         inodes.values().map(|slot| &slot.file).filter(|f| !f.overlay().is_empty()).cloned().collect()
     }
+
+    /// Called when a task that ran after a close has ended. While nobody has the file open, goes on trying to
+    /// store its bytes, however long an outage lasts.
+    pub(super) async fn finish_close(&self, inode: InodeId) {
+        while let Some(file) = self.forget_if_closed(inode) {
+            if !file.store_closed(|| !self.is_open(inode)).await {
+                runtime::sleep(TRY_AGAIN).await;
+            }
+        }
+    }
 }
 
 /// [`OpenInodes`] on their way to the next program.
@@ -339,7 +369,7 @@ struct HandedInode {
 impl OpenInodes {
     /// True while work goes on that a close or an unlock has left behind.
     pub(super) fn are_closing(&self) -> bool {
-        self.slots.lock().values().any(|slot| slot.releases > 0 || !slot.endings.are_over())
+        self.slots.lock().values().any(|slot| slot.releases > 0 || !slot.closes.are_over())
     }
 
     pub(super) fn handed(&self, client: &Client) -> HandedInodes {

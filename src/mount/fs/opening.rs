@@ -1,27 +1,20 @@
-//! Opening, creating (with and without a name), closing and flushing files.
+//! Opens files, creates them with and without a name, and answers `fsync(2)`.
 //!
-//! Opening an existing file takes one query and no update; closing a file without writes or locks takes no
-//! request at all.
+//! Opening an existing file takes one query and no update.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
 
 use super::convert::{errno, flag};
-use super::locks::late_unlocks::TRY_AGAIN;
 use super::names::node;
 use super::open_files::OpenFile;
-use super::{MountFs, caller, locks};
+use super::{MountFs, caller};
 use crate::client::{ClientError, File, Reader, SHORTEN_MIN};
 use crate::fuse::{Answer, Caller, Errno, OpenFlags, Opened};
-use crate::runtime;
 use crate::types::{
-    Access, Attr, Cred, FileKind, InodeId, LockOwner, LockRange, MODE_BITS, MakeNode, MakeUnnamed, SetAttr,
-    SetAttrs, Unlock, Update,
+    Access, Attr, Cred, FileKind, InodeId, MODE_BITS, MakeNode, MakeUnnamed, SetAttr, SetAttrs, Update,
 };
 
 /// How often a create begins anew because the file that it found is gone already.
@@ -55,7 +48,7 @@ struct Opening<'a> {
 impl Drop for Opening<'_> {
     fn drop(&mut self) {
         if !self.done {
-            self.fs.close(self.file.inode());
+            self.fs.shared.closer.close(self.file.inode());
         }
     }
 }
@@ -65,8 +58,8 @@ impl Opening<'_> {
         self.done = true;
         let file = self.file.clone();
         let shared = &self.fs.shared;
-        let (owed, endings) = shared.inodes.unlocks(file.inode());
-        let kernel = self.fs.note_open(&file, is_readable(flags), is_writable(flags));
+        let (late_unlocks, closes) = shared.inodes.unlocks(file.inode());
+        let kernel = self.fs.shared.workarounds.note_open(&file, is_readable(flags), is_writable(flags));
         // An append never uses the kernel's cache, which would split it at the end of a page.
         let may_be_mapped = is_readable(flags) && flags & (flag::APPEND | flag::DIRECT) == 0;
         let is_cached = reads_pages || (may_be_mapped && shared.uses_page_cache.load(Ordering::Relaxed));
@@ -82,8 +75,8 @@ impl Opening<'_> {
             is_cached,
             lockers: Mutex::default(),
             locked: Mutex::default(),
-            owed,
-            endings,
+            late_unlocks,
+            closes,
             kernel,
         };
         let flags =
@@ -135,14 +128,15 @@ impl MountFs {
         // it fills a new one. If the refresh fails, the kernel drops the pages itself.
         let is_fresh = kernel.has_pages()
             && flags & flag::TRUNCATE == 0
-            && self.refresh_pages(&opening.file, &kernel).await.is_ok();
-        let reads_pages = self.choose_pages(&attr, flags);
+            && self.shared.mappings.refresh_pages(&opening.file, &kernel).await.is_ok();
+        let reads_pages = self.shared.page_cache.choose_pages(&attr, flags);
         let mut opened = opening.finish((caller.pid, cred), flags, reads_pages);
-        opened.flags.keep_cache = (reads_pages && self.keeps_pages(&attr, opened.handle)) || is_fresh;
+        opened.flags.keep_cache =
+            (reads_pages && self.shared.page_cache.keeps_pages(&attr, opened.handle)) || is_fresh;
         if reads_pages && opened.flags.keep_cache && flags & flag::NO_ATIME == 0 {
-            self.note_read(&attr);
+            self.shared.access_times.note_read(&attr);
         }
-        self.end_create_race(caller.pid);
+        self.shared.create_races.end(caller.pid);
         Ok(Answer::Open(opened))
     }
 
@@ -189,7 +183,11 @@ impl MountFs {
             if let Some(file) = file {
                 break (Opening { file: self.shared.inodes.adopt(file), fs: self, done: false }, attr, cred);
             }
-            let rights = self.rights_after_race(&caller, parent, &attr).await?;
+            let rights = self
+                .shared
+                .create_races
+                .rights_after_race(&self.shared.client, &caller, parent, &attr)
+                .await?;
             let (opening, used) = match self.open_made(rights, attr.inode, flags).await {
                 Err(Errno::STALE) if repeats.next().is_some() => continue,
                 opened => opened?,
@@ -197,11 +195,11 @@ impl MountFs {
             if flags & flag::TRUNCATE != 0 {
                 attr = opening.truncate(&cred, used).await?;
             }
-            break (opening, self.with_own_writes(attr).await?, cred);
+            break (opening, self.shared.entries.with_own_writes(attr).await?, cred);
         };
-        self.end_create_race(caller.pid);
+        self.shared.create_races.end(caller.pid);
         let opened = opening.finish((caller.pid, cred), flags, false);
-        Ok(Answer::Create(self.entry(&attr), opened))
+        Ok(Answer::Create(self.shared.entries.entry(&attr), opened))
     }
 
     /// Opens an existing file in place of creating one, if `rights` permit that: the kernel found no such
@@ -230,151 +228,7 @@ impl MountFs {
         let (attr, file) = made.map_err(|e| errno(&e))?;
         let cred = self.writer(&caller, attr.mode);
         let opening = Opening { file: self.shared.inodes.adopt(file), fs: self, done: false };
-        Ok(Answer::Create(self.entry(&attr), opening.finish((caller.pid, cred), flags, false)))
-    }
-
-    /// Removes an opener. A task publishes the remaining unpublished writes.
-    pub(super) fn close(&self, inode: InodeId) {
-        if let Some(file) = self.shared.inodes.close(inode) {
-            let fs = self.clone();
-            let _home = self.shared.home.enter();
-            runtime::spawn("mount-release", async move {
-                if let Err(error) = file.flush().await {
-                    logs::warn!(inode = inode.0, %error, "a closed file cannot be stored yet");
-                }
-                fs.finish_close(inode).await;
-            })
-            .detach();
-        }
-    }
-
-    /// Called when a task that ran after a close has ended. While nobody has the file open, goes on trying to
-    /// store its bytes, however long an outage lasts.
-    pub(super) async fn finish_close(&self, inode: InodeId) {
-        while let Some(file) = self.shared.inodes.forget_if_closed(inode) {
-            if !file.store_closed(|| !self.shared.inodes.is_open(inode)).await {
-                runtime::sleep(TRY_AGAIN).await;
-            }
-        }
-    }
-
-    pub(super) async fn release(&self, handle: u64, flock_owner: Option<u64>) -> Result<Answer, Errno> {
-        let Some(open) = self.shared.files.remove(handle) else { return Ok(Answer::Done) };
-        let inode = open.file.inode();
-        if open.writable {
-            open.file.closed_by_writer();
-            self.shared.kernel.closed(inode, &open.kernel);
-        }
-        if open.kernel.has_pages() {
-            self.note_close(handle, &open);
-        }
-        // Forget the lock owners first, because the kernel may reuse their numbers from now on.
-        let numbers = std::mem::take(&mut *open.lockers.lock());
-        let mut unlocks: Vec<Unlock> =
-            numbers.into_iter().flat_map(|number| self.shared.owners.closed(number, inode, handle)).collect();
-        let flock = Unlock { inode, owner: locks::flock_owner(handle), range: LockRange::WHOLE };
-        unlocks.iter().chain([&flock]).for_each(|unlock| self.shared.fence.release(*unlock));
-        unlocks.extend(flock_owner.map(|_| flock));
-        unlocks.retain(|unlock| self.shared.client.has_locked(inode, unlock.owner));
-        if unlocks.is_empty() {
-            self.close(inode);
-            return Ok(Answer::Done);
-        }
-        let (ending, fs) = (open.endings.begin(), self.clone());
-        let _home = self.shared.home.enter();
-        // End the locks in a task, which continues if the request is given up. No later request would give
-        // these locks back.
-        runtime::spawn("mount-release", async move {
-            fs.end_locks(&open, unlocks).await;
-            fs.close(inode);
-            drop(ending);
-        })
-        .detach();
-        Ok(Answer::Done)
-    }
-
-    /// `close(2)` of one descriptor; the open file may have more. Publishes writes, reports lost ones, and
-    /// releases the record locks of the process.
-    pub(super) async fn flush(&self, handle: u64, lock_owner: u64) -> Result<Answer, Errno> {
-        let open = self.shared.files.get(handle).ok_or(Errno::BADF)?;
-        let inode = open.file.inode();
-        self.note_close(handle, &open);
-        open.lockers.lock().remove(&lock_owner);
-        // Register the close before the owner is forgotten. If the cluster grants the owner another lock
-        // after that, the lock request then waits for this close.
-        let ending = open.endings.begin();
-        // Forget the owner at once, because the kernel may reuse its number. Do so whichever descriptor is
-        // closed: the process may have taken its locks through another one.
-        let owner = self.shared.owners.leave(lock_owner, inode);
-        if let Some(owner) = owner {
-            self.shared.fence.release(Unlock { inode, owner, range: LockRange::WHOLE });
-        }
-        let owner = owner.filter(|owner| self.shared.client.has_locked(inode, *owner));
-        let ending = owner.map(|_| ending);
-        // The kernel interrupts the closes of a process that is being killed. So a close that has writes to
-        // publish or locks to give back must continue even if its request is given up.
-        let goes_on = !open.file.overlay().is_empty() || owner.is_some();
-        if !goes_on {
-            return self.close_one(open, None).await;
-        }
-        let (told, answer) = oneshot::channel();
-        // Keep the shared `File`, even beyond the last close. A program that opens the file again then sees
-        // that this close is still running, and waits until the close has given its locks back.
-        let (is_kept, fs) = (self.shared.inodes.keep(inode), self.clone());
-        {
-            let _home = self.shared.home.enter();
-            let mut closing = Box::pin(async move {
-                let closed = fs.close_one(open, owner.map(|owner| (lock_owner, owner))).await;
-                drop(ending);
-                if is_kept {
-                    fs.finish_close(inode).await;
-                }
-                // The request may have been given up.
-                let _ = told.send(closed);
-            });
-            // Poll once on this thread. If the file is delegated (write-back), the close only adds to the
-            // holder's log, and need not wake another thread.
-            if (&mut closing).now_or_never().is_none() {
-                runtime::spawn("mount-flush", closing).detach();
-            }
-        }
-        // Err: the runtime is shutting down.
-        answer.await.unwrap_or(Err(Errno::IO))
-    }
-
-    /// Does the work of one close. `owner` is the lock owner whose locks on the file end now, together with
-    /// the kernel's number for that owner.
-    async fn close_one(&self, open: Arc<OpenFile>, owner: Option<(u64, LockOwner)>) -> Result<Answer, Errno> {
-        let flushed = match owner {
-            _ if open.writable => open.file.flush_and_remind(&open.told).await,
-            // This descriptor is read-only, but the owner may have written under its locks through another
-            // descriptor.
-            Some(_) => open.file.flush().await,
-            None => Ok(()),
-        };
-        // The kernel writes the pages of a mapping through any opener.
-        let has_written =
-            open.has_written.load(Ordering::Relaxed) || (open.writable && open.kernel.has_pages());
-        if let Some((number, owner)) = owner {
-            let unlock = Unlock { inode: open.file.inode(), owner, range: LockRange::WHOLE };
-            match &flushed {
-                // Unlock after the flush, so that the next lock holder sees the writes. If the flush failed
-                // because the session has expired, the lock is lost anyway, so the unlock need not wait.
-                Ok(()) | Err(ClientError::SessionExpired { .. }) => {
-                    self.shared.client.unlock(unlock).await.map_err(|e| errno(&e))?;
-                }
-                // Pages of a mapping were refused, and nothing is left to store.
-                Err(ClientError::Io(_)) if open.file.overlay().is_empty() => {
-                    self.shared.client.unlock(unlock).await.map_err(|e| errno(&e))?;
-                }
-                Err(_) => self.unlock_later(open, unlock, Some(number)).await,
-            }
-        }
-        match flushed {
-            // The bytes that lack room are those of other openers, whose own close reports them.
-            Err(error) if error.is_lack_of_room() && !has_written => Ok(Answer::Done),
-            flushed => flushed.map(|()| Answer::Done).map_err(|e| errno(&e)),
-        }
+        Ok(Answer::Create(self.shared.entries.entry(&attr), opening.finish((caller.pid, cred), flags, false)))
     }
 
     pub(super) async fn fsync(&self, handle: u64) -> Result<Answer, Errno> {
@@ -383,7 +237,7 @@ impl MountFs {
         if let Err(error) = open.file.flush_and_report(&open.told).await {
             // A program that has learnt of a loss may begin anew.
             if open.kernel.has_pages() {
-                self.try_drop_lost_pages().await;
+                self.shared.lost_pages.try_drop_lost_pages().await;
             }
             return Err(errno(&error));
         }
@@ -398,7 +252,7 @@ impl MountFs {
         if knows_all && !open.kernel.has_pages() && open.kernel.is_current(&open.file, open.file.version()) {
             return Ok(Answer::Done);
         }
-        if let Err(error) = self.refresh_pages(&open.file, &open.kernel).await {
+        if let Err(error) = self.shared.mappings.refresh_pages(&open.file, &open.kernel).await {
             // Only log the error: the bytes are stored, so fsync has succeeded.
             logs::warn!(inode = open.file.inode().0, %error, "mappings of a file may show old contents: its pages could not be dropped");
         }

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::MountFs;
+use super::Common;
 use super::convert::errno;
+use crate::client::Client;
 use crate::fuse::{Answer, Errno, Statfs};
 use crate::runtime::{self, Instant};
 use crate::types::{FsTotals, InodeId};
@@ -23,14 +24,22 @@ const COUNT_32_MAX: u64 = u32::MAX as u64;
 /// larger, but it could overflow when a program adds to it.
 const FILES_FREE: u64 = 1 << 48;
 
-/// The last answer, and the moment until which the mount may repeat it.
-#[derive(Debug, Default)]
-pub(super) struct LastSpace(Mutex<Option<(Instant, InodeId, Statfs)>>);
+/// Answers `statfs(2)`, with a cache of one answer.
+#[derive(Debug)]
+pub(super) struct Space {
+    /// The last answer, and the moment until which the mount may repeat it.
+    last: Mutex<Option<(Instant, InodeId, Statfs)>>,
+    client: Client,
+}
 
-impl MountFs {
+impl Space {
+    pub(super) fn new(common: &Common) -> Self {
+        Self { last: Mutex::default(), client: common.client.clone() }
+    }
+
     pub(super) async fn statfs(&self, inode: InodeId) -> Result<Answer, Errno> {
-        let (client, asked) = (&self.shared.client, runtime::now());
-        let last = *self.shared.space.0.lock();
+        let (client, asked) = (&self.client, runtime::now());
+        let last = *self.last.lock();
         if let Some((.., space)) =
             last.filter(|(until, of, _)| asked < *until && (*of == inode || client.has_no_quotas()))
         {
@@ -41,7 +50,7 @@ impl MountFs {
         client.narrow_to_quotas(inode, &mut totals, &mut files_free).await.map_err(|e| errno(&e))?;
         let space = statfs_of(&totals, files_free);
         if client.writes_back() {
-            *self.shared.space.0.lock() = Some((asked + REPEATED_FOR, inode, space));
+            *self.last.lock() = Some((asked + REPEATED_FOR, inode, space));
         }
         Ok(Answer::Statfs(space))
     }
@@ -96,11 +105,11 @@ mod tests {
     async fn only_a_mount_that_writes_back_repeats_a_recent_answer() {
         let fake = Fake::start(1, 0).await;
         let (fs, other) = (mounted(&fake).await, fake.client().await);
-        let used = async || match fs.statfs(crate::types::ROOT_INODE).await {
+        let used = async || match fs.shared.space.statfs(crate::types::ROOT_INODE).await {
             Ok(Answer::Statfs(space)) => space.files - space.files_free,
             other => panic!("no statfs: {other:?}"),
         };
-        let expire_at = |at| fs.shared.space.0.lock().as_mut().unwrap().0 = at;
+        let expire_at = |at| fs.shared.space.last.lock().as_mut().unwrap().0 = at;
         let before = used().await;
         other.write("/a", b"").await.unwrap();
         assert_eq!(used().await, before + 1);

@@ -7,15 +7,18 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use indicatif::HumanBytes;
 use serde::{Deserialize, Serialize};
 
-use super::MountFs;
+use super::Common;
 use super::convert::errno;
-use crate::client::{ClientError, File, SyncMark};
+use super::kernel::{KernelCache, Mappings};
+use super::open_files::{Handles, OpenFile, OpenInodes};
+use crate::client::{Client, ClientError, File, SyncMark};
 use crate::fuse::{Answer, Caller, Errno};
 use crate::runtime;
 use crate::types::{InodeId, ROOT_INODE};
@@ -76,21 +79,43 @@ async fn flush_all(files: Vec<File>) -> Result<(), ClientError> {
     flushes.buffer_unordered(AT_A_TIME).collect::<Vec<_>>().await.into_iter().collect()
 }
 
-impl MountFs {
+/// Stores the backlog of a mount, and describes it.
+#[derive(Debug)]
+pub(crate) struct Syncer {
+    timeout: Duration,
+    client: Client,
+    kernel: Arc<KernelCache>,
+    inodes: Arc<OpenInodes>,
+    files: Arc<Handles<OpenFile>>,
+    mappings: Arc<Mappings>,
+}
+
+impl Syncer {
+    pub(super) fn new(common: &Common, mappings: &Arc<Mappings>) -> Self {
+        Self {
+            timeout: common.options.timeout,
+            client: common.client.clone(),
+            kernel: common.kernel.clone(),
+            inodes: common.inodes.clone(),
+            files: common.files.clone(),
+            mappings: mappings.clone(),
+        }
+    }
+
     /// What is not durable now.
     pub(crate) fn backlog(&self) -> Backlog {
-        let log = self.shared.client.unstored();
-        Backlog { changes: log.changes, len: log.len, open_files: self.shared.inodes.unpublished().len() }
+        let log = self.client.unstored();
+        Backlog { changes: log.changes, len: log.len, open_files: self.inodes.unpublished().len() }
     }
 
     /// The files and directories of the backlog. Asks no server.
     pub(crate) fn backlog_names(&self) -> Vec<String> {
-        [self.shared.client.unstored_paths(usize::MAX), self.unpublished_names()].concat()
+        [self.client.unstored_paths(usize::MAX), self.unpublished_names()].concat()
     }
 
     /// The open files of the backlog.
     pub(crate) fn unpublished_names(&self) -> Vec<String> {
-        let open = self.shared.inodes.unpublished();
+        let open = self.inodes.unpublished();
         open.iter().map(File::shown_path).collect()
     }
 
@@ -98,9 +123,9 @@ impl MountFs {
     pub(crate) async fn store_all(&self) -> Result<(), StoreError> {
         self.while_progressing(async {
             let (mut seen, mut fetched) = (BTreeSet::new(), Ok(()));
-            for open in self.shared.files.all() {
+            for open in self.files.all() {
                 if seen.insert(open.file.inode()) {
-                    fetched = fetched.and(self.fetch_mapped_writes(&open).await);
+                    fetched = fetched.and(self.mappings.fetch_mapped_writes(&open).await);
                 }
             }
             self.store_received().await.and(fetched.map_err(StoreError::Pages))
@@ -110,7 +135,7 @@ impl MountFs {
 
     /// `syncfs(2)` and `sync(2)`. The kernel has already written its pages back.
     pub(super) async fn syncfs(&self) -> Result<Answer, Errno> {
-        let client = &self.shared.client;
+        let client = &self.client;
         let mark = client.sync_mark();
         self.while_progressing(self.store_received()).await.map_err(|error| {
             // `sync(2)` cannot return an error.
@@ -129,17 +154,17 @@ impl MountFs {
 
     /// The fsync of a directory: stores the log and what closed files have left behind, and reports losses.
     pub(super) async fn sync_closed(&self, dir: InodeId, mark: &SyncMark) -> Result<(), ClientError> {
-        let client = &self.shared.client;
-        flush_all(self.shared.inodes.left_behind()).await?;
-        client.sync_directory(if dir == self.shared.options.root { ROOT_INODE } else { dir }, mark).await
+        let client = &self.client;
+        flush_all(self.inodes.left_behind()).await?;
+        client.sync_directory(if dir == self.kernel.root() { ROOT_INODE } else { dir }, mark).await
     }
 
     /// Stores what the mount has received. Files come first, because their flushes may add to the log.
     pub(super) async fn store_received(&self) -> Result<(), StoreError> {
-        let flushed = flush_all(self.shared.inodes.unpublished()).await;
+        let flushed = flush_all(self.inodes.unpublished()).await;
         // A log without changes may still have steps that give inodes back. They are not worth a wait.
-        if self.shared.client.unstored().changes > 0 {
-            self.shared.client.store_changes().await;
+        if self.client.unstored().changes > 0 {
+            self.client.store_changes().await;
         }
         flushed.map_err(StoreError::Flush)
     }
@@ -148,8 +173,8 @@ impl MountFs {
         &self,
         work: impl Future<Output = Result<(), StoreError>>,
     ) -> Result<(), StoreError> {
-        let (client, timeout) = (&self.shared.client, self.shared.options.timeout);
-        let look = || (client.unstored().progress, self.shared.inodes.unpublished().len());
+        let (client, timeout) = (&self.client, self.timeout);
+        let look = || (client.unstored().progress, self.inodes.unpublished().len());
         let (mut work, mut moved) = (pin!(work), runtime::now());
         let (mut sent, mut files_min) = look();
         while moved.elapsed() < timeout {
@@ -169,6 +194,7 @@ impl MountFs {
 mod tests {
     use super::*;
     use crate::fs::FsOptions;
+    use crate::fs::MountFs;
     use crate::fs::tests::mounted;
     use crate::fuse::Notifier;
     use pohmelfs_meta::testing::{Fake, Fault};
@@ -185,10 +211,10 @@ mod tests {
         let inode = InodeId(entry.inode);
         fs.shared.inodes.get(inode).unwrap().write_at(0, vec![7; LEN].into()).await.unwrap();
         fake.data.values().for_each(|server| server.set(Fault::Refuses));
-        fs.flush(opened.handle, 1).await.unwrap_err();
-        fs.release(opened.handle, None).await.unwrap();
+        fs.shared.closer.flush(opened.handle, 1).await.unwrap_err();
+        fs.shared.closer.release(opened.handle, None).await.unwrap();
         for _ in 0..3 {
-            fs.sync_closed(ROOT_INODE, &fs.client().sync_mark()).await.unwrap_err();
+            fs.shared.syncer.sync_closed(ROOT_INODE, &fs.client().sync_mark()).await.unwrap_err();
         }
         fake.expire_sessions();
         (fs, inode)
@@ -207,7 +233,7 @@ mod tests {
         fake.data.values().for_each(|server| server.set(Fault::None));
         until_forgotten(&fs, inode).await;
         assert!(fake.client().await.read("/a").await.unwrap() == [7; LEN]);
-        assert_eq!(fs.syncfs().await, Ok(Answer::Done));
+        assert_eq!(fs.shared.syncer.syncfs().await, Ok(Answer::Done));
     }
 
     #[tokio::test]
@@ -218,7 +244,10 @@ mod tests {
         other.write("/a", b"other").await.unwrap();
         until_forgotten(&fs, inode).await;
         assert_eq!((other.read("/a").await.unwrap(), fs.client().lost_count()), (b"other".into(), 1));
-        assert_eq!((fs.syncfs().await, fs.syncfs().await), (Err(Errno::IO), Ok(Answer::Done)));
+        assert_eq!(
+            (fs.shared.syncer.syncfs().await, fs.shared.syncer.syncfs().await),
+            (Err(Errno::IO), Ok(Answer::Done))
+        );
     }
 
     #[tokio::test]
@@ -229,7 +258,7 @@ mod tests {
         let _open = other.share(inode).await.unwrap();
         other.unlink("/a").await.unwrap();
         until_forgotten(&fs, inode).await;
-        assert_eq!(fs.syncfs().await, Ok(Answer::Done));
+        assert_eq!(fs.shared.syncer.syncfs().await, Ok(Answer::Done));
     }
 
     /// Few kernels send this request, so no test with a real mount covers it.
@@ -239,10 +268,14 @@ mod tests {
         let fs = mounted(&fake).await;
         let made = fs.create(Caller::default(), ROOT_INODE, "a".into(), 0o100_644, 0, READ_WRITE).await;
         let Ok(Answer::Create(_, opened)) = made else { panic!("not made: {made:?}") };
-        fs.write(Caller::default(), opened.handle, 0, "text".into(), READ_WRITE, false).await.unwrap();
-        assert_eq!(fs.backlog().to_string(), "writes to 1 open file");
-        assert_eq!(fs.syncfs().await, Ok(Answer::Done));
-        assert_eq!(fs.backlog(), Backlog::default());
+        fs.shared
+            .writer
+            .write(Caller::default(), opened.handle, 0, "text".into(), READ_WRITE, false)
+            .await
+            .unwrap();
+        assert_eq!(fs.shared.syncer.backlog().to_string(), "writes to 1 open file");
+        assert_eq!(fs.shared.syncer.syncfs().await, Ok(Answer::Done));
+        assert_eq!(fs.shared.syncer.backlog(), Backlog::default());
         assert_eq!(fake.client().await.stat("/a").await.unwrap().size, 4);
     }
 }

@@ -64,6 +64,10 @@ async fn open(fs: &MountFs, inode: InodeId, flags: u32) -> u64 {
     }
 }
 
+async fn overwrite(fs: &MountFs, handle: u64, data: impl Into<bytes::Bytes>) -> Result<Answer, Errno> {
+    fs.shared.writer.write(root(), handle, 0, data.into(), READ_WRITE, false).await
+}
+
 /// A call about record locks of the kernel's `owner` on the bytes from `start` to `end`.
 fn record(handle: u64, owner: u64, kind: KernelLockKind, (start, end): (u64, u64)) -> LockCall {
     LockCall { handle, owner, lock: KernelLock { start, end, kind, pid: 1 }, flock: false }
@@ -83,7 +87,7 @@ async fn a_file_that_may_not_be_linked_gets_no_name() {
     let linked = fs.link(sealed, ROOT_INODE, "a".into()).await;
     assert_eq!(linked, Err(Errno::NOENT));
     let (free, handle) = made(fs.tmpfile(root(), ROOT_INODE, 0o100_666, 0o027, READ_WRITE).await);
-    fs.write(root(), handle, 0, "text".into(), READ_WRITE, false).await.unwrap();
+    overwrite(&fs, handle, "text").await.unwrap();
     match fs.link(free, ROOT_INODE, "a".into()).await {
         Ok(Answer::Entry(entry)) => {
             assert_eq!((entry.attr.mode, entry.attr.nlink, entry.attr.size), (0o640, 1, 4));
@@ -103,7 +107,7 @@ async fn a_copy_includes_dirty_bytes_and_stops_at_the_end_of_the_source() {
     };
     let ((a, from), (b, to)) = (create("a").await, create("b").await);
     let write = async |handle, text: &'static str| {
-        fs.write(root(), handle, 0, text.into(), READ_WRITE, false).await.unwrap();
+        overwrite(&fs, handle, text).await.unwrap();
     };
     let copy = async |from, to, len| fs.copy_range(root(), from, to, len).await;
     let read = async |handle| match fs.read(handle, 0, 100, READ_ONLY).await {
@@ -151,16 +155,20 @@ async fn a_lock_stays_until_the_bytes_written_under_it_are_stored() {
     let owner = LockOwner { kind: LockKind::Posix, id: 8 };
     let lock = |wait| Lock { inode, owner, pid: 2, range: LockRange::WHOLE, write: true, wait };
     let is_locked = async || other.lock(lock(false)).await.is_err_and(|e| e.errno() == 11);
-    let write = async || fs.write(root(), handle, 0, vec![7; 100_000].into(), READ_WRITE, false).await;
+    let write = async || overwrite(&fs, handle, vec![7; 100_000]).await;
     let fail = |fault: fn() -> Fault| fake.data.values().for_each(|server| server.set(fault()));
 
     // The first round gives the lock back by an unlock, the second by a close.
     for closes in [false, true] {
-        fs.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+        fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
         write().await.unwrap();
         fail(|| Fault::Refuses);
-        let given_back =
-            if closes { fs.flush(handle, 7).await } else { fs.setlk(call(KernelLockKind::Unlock)).await };
+        let unlock = call(KernelLockKind::Unlock);
+        let given_back = if closes {
+            fs.shared.closer.flush(handle, 7).await
+        } else {
+            fs.shared.locks.setlk(unlock).await
+        };
         assert!(given_back.is_err(), "{given_back:?}");
         assert!(is_locked().await);
         fail(|| Fault::None);
@@ -169,11 +177,11 @@ async fn a_lock_stays_until_the_bytes_written_under_it_are_stored() {
         other.release_owner(inode, owner).await.unwrap();
     }
     // An owner that locks again before the late unlock keeps the lock.
-    fs.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+    fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
     write().await.unwrap();
     fail(|| Fault::Refuses);
-    assert!(fs.setlk(call(KernelLockKind::Unlock)).await.is_err());
-    fs.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+    assert!(fs.shared.locks.setlk(call(KernelLockKind::Unlock)).await.is_err());
+    fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
     fail(|| Fault::None);
     while fs.fsync(handle).await.is_err() {}
     runtime::sleep(TRY_AGAIN * 2).await;
@@ -190,10 +198,10 @@ async fn an_unlock_whose_request_is_given_up_still_happens() {
         fake.client().await,
     );
     let (inode, handle) = create(&fs, "a").await;
-    fs.setlk(record(handle, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
-    fs.write(root(), handle, 0, vec![7; 100_000].into(), READ_WRITE, false).await.unwrap();
+    fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    overwrite(&fs, handle, vec![7; 100_000]).await.unwrap();
     fake.data.values().for_each(|server| server.set(Fault::Silent));
-    let unlocked = fs.setlk(record(handle, 7, KernelLockKind::Unlock, (0, 9)));
+    let unlocked = fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Unlock, (0, 9)));
     assert!(runtime::timeout(Duration::from_millis(50), unlocked).await.is_err());
     fake.data.values().for_each(|server| server.set(Fault::None));
     other.lock(Lock { wait: true, ..theirs(inode, 0, 9) }).await.unwrap();
@@ -208,9 +216,9 @@ async fn a_shared_lock_publishes_what_was_written_under_the_exclusive_one() {
     let (inode, handle) = create(&fs, "a").await;
     for (len, flock) in [(50_000, false), (100_000, true)] {
         let call = |kind| LockCall { flock, ..record(handle, 7, kind, (0, 9)) };
-        fs.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
-        fs.write(root(), handle, 0, vec![7; len].into(), READ_WRITE, false).await.unwrap();
-        fs.setlk(call(KernelLockKind::Shared)).await.unwrap();
+        fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+        overwrite(&fs, handle, vec![7; len]).await.unwrap();
+        fs.shared.locks.setlk(call(KernelLockKind::Shared)).await.unwrap();
         assert_eq!(other.getattr(inode).await.unwrap().size, len as u64);
     }
 }
@@ -227,24 +235,25 @@ async fn a_wait_for_a_lock_outlives_the_close_of_another_descriptor() {
     let (outlives, ends) = ((reads, Ok(Answer::Done)), (waits, Err(Errno::BADF)));
     for (round, (closed, told)) in [outlives.clone(), ends.clone(), outlives, ends].into_iter().enumerate() {
         if round == 2 {
-            fs.setlk(record(elsewhere, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+            fs.shared.locks.setlk(record(elsewhere, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
         }
         other.lock(theirs).await.unwrap();
         let others = async {
-            while !fs.shared.owners.on(7, inode).is_some_and(|owner| fs.client().has_locked(inode, owner)) {
+            let owners = fs.shared.locks.owners();
+            while !owners.on(7, inode).is_some_and(|owner| fs.client().has_locked(inode, owner)) {
                 runtime::sleep(Duration::from_millis(5)).await;
             }
-            fs.flush(closed, 7).await.unwrap();
+            fs.shared.closer.flush(closed, 7).await.unwrap();
             other.release_owner(inode, theirs.owner).await.unwrap();
         };
         let call = record(waits, 7, KernelLockKind::Exclusive, (0, 9));
-        let (locked, ()) = tokio::join!(fs.setlk_wait(call, 0, interrupts.of(1)), others);
+        let (locked, ()) = tokio::join!(fs.shared.locks.setlk_wait(call, 0, interrupts.of(1)), others);
         assert_eq!(locked, told);
         if told.is_ok() {
             // The mount gives locks back in a task, after its answer. Give such a task time to run.
             runtime::sleep(Duration::from_millis(50)).await;
             assert_eq!(other.lock(theirs).await.unwrap_err().errno(), 11);
-            fs.flush(waits, 7).await.unwrap();
+            fs.shared.closer.flush(waits, 7).await.unwrap();
         }
         // The process has closed the file, so no lock may be left behind: the other client gets it.
         other.lock(Lock { wait: true, ..theirs }).await.unwrap();
@@ -259,14 +268,14 @@ async fn the_lock_of_a_killed_program_is_waited_for() {
     let fake = Fake::start(1, 0).await;
     let fs = mounted(&fake).await;
     let (inode, first) = create(&fs, "a").await;
-    fs.setlk(record(first, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    fs.shared.locks.setlk(record(first, 7, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
     fake.meta[0].set(Fault::Waits(400));
-    assert!(runtime::timeout(Duration::from_millis(50), fs.flush(first, 7)).await.is_err());
-    fs.release(first, None).await.unwrap();
+    assert!(runtime::timeout(Duration::from_millis(50), fs.shared.closer.flush(first, 7)).await.is_err());
+    fs.shared.closer.release(first, None).await.unwrap();
     runtime::sleep(Duration::from_millis(50)).await;
     fake.meta[0].set(Fault::None);
     let next = open(&fs, inode, READ_WRITE).await;
-    fs.setlk(record(next, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    fs.shared.locks.setlk(record(next, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
 }
 
 /// The kernel may give a new open file the owner number of an old one before it reports the end of the old
@@ -278,14 +287,14 @@ async fn a_late_release_keeps_the_locks_of_the_next_open_file() {
     let (inode, first) = create(&fs, "a").await;
     let next = open(&fs, inode, READ_WRITE).await;
     for (handle, bytes) in [(first, (0, 99)), (next, (50, 59))] {
-        fs.setlk(record(handle, 7, KernelLockKind::Exclusive, bytes)).await.unwrap();
+        fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Exclusive, bytes)).await.unwrap();
     }
-    fs.release(first, None).await.unwrap();
+    fs.shared.closer.release(first, None).await.unwrap();
     for bytes in [theirs(inode, 0, 49), theirs(inode, 60, 99)] {
         other.lock(Lock { wait: true, ..bytes }).await.unwrap();
     }
     assert_eq!(other.lock(theirs(inode, 50, 59)).await.unwrap_err().errno(), 11);
-    fs.release(next, None).await.unwrap();
+    fs.shared.closer.release(next, None).await.unwrap();
     other.lock(Lock { wait: true, ..theirs(inode, 50, 59) }).await.unwrap();
 }
 
@@ -300,7 +309,7 @@ async fn the_owner_of_an_open_file_is_not_forgotten() {
     fs.setattr(root(), inode, to(100_000)).await.unwrap();
     let listed = other.getattr(inode).await.unwrap();
     for number in 1..5000 {
-        fs.attr_out(&Attr { inode: InodeId(inode.0 + number), ..listed.clone() });
+        fs.shared.entries.attr_out(&Attr { inode: InodeId(inode.0 + number), ..listed.clone() });
     }
     let caller = Caller { uid: 100_000, ..root() };
     fs.setattr(caller.clone(), inode, to(100_033)).await.unwrap();
@@ -321,9 +330,9 @@ async fn the_process_id_of_a_lock_holder_on_another_machine_is_not_told() {
     let (fs, other) = (mounted(&fake).await, fake.client().await);
     let (inode, handle) = create(&fs, "a").await;
     other.lock(theirs(inode, 0, 9)).await.unwrap();
-    fs.setlk(record(handle, 7, KernelLockKind::Exclusive, (10, 19))).await.unwrap();
+    fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Exclusive, (10, 19))).await.unwrap();
     for (bytes, pid) in [((0, 9), 0), ((10, 19), 1)] {
-        match fs.getlk(record(handle, 8, KernelLockKind::Exclusive, bytes)).await {
+        match fs.shared.locks.getlk(record(handle, 8, KernelLockKind::Exclusive, bytes)).await {
             Ok(Answer::Lock(held)) => assert_eq!((held.start, held.pid), (bytes.0, pid)),
             other => panic!("not asked: {other:?}"),
         }
@@ -338,21 +347,22 @@ async fn a_program_that_has_unlocked_writes_on_when_another_loses_its_lock() {
     let fs = mounted(&fake).await;
     let (inode, first) = create(&fs, "a").await;
     let second = open(&fs, inode, READ_WRITE).await;
-    let write = async |handle| fs.write(root(), handle, 0, "text".into(), READ_WRITE, false).await;
+    let write = async |handle| overwrite(&fs, handle, "text").await;
     for kind in [KernelLockKind::Exclusive, KernelLockKind::Unlock] {
-        fs.setlk(record(first, 7, kind, (0, 9))).await.unwrap();
+        fs.shared.locks.setlk(record(first, 7, kind, (0, 9))).await.unwrap();
     }
-    fs.setlk(record(second, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    fs.shared.locks.setlk(record(second, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
     write(second).await.unwrap();
     fake.expire_sessions();
     assert!(fs.fsync(second).await.is_err());
     assert_eq!(write(second).await, Err(Errno::IO));
     write(first).await.unwrap();
     // A further lock does not make up for the lost one, unless it repeats it.
-    assert_eq!(fs.setlk(record(second, 8, KernelLockKind::Exclusive, (10, 19))).await, Err(Errno::IO));
-    assert_eq!(fs.setlk(record(second, 8, KernelLockKind::Shared, (10, 19))).await, Err(Errno::IO));
+    for kind in [KernelLockKind::Exclusive, KernelLockKind::Shared] {
+        assert_eq!(fs.shared.locks.setlk(record(second, 8, kind, (10, 19))).await, Err(Errno::IO));
+    }
     assert_eq!(write(second).await, Err(Errno::IO));
-    fs.setlk(record(second, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
+    fs.shared.locks.setlk(record(second, 8, KernelLockKind::Exclusive, (0, 9))).await.unwrap();
     write(second).await.unwrap();
 }
 
@@ -363,9 +373,9 @@ async fn a_lost_lock_cannot_grow_and_keeps_local_programs_out() {
     let fs = mounted(&fake).await;
     let (inode, first) = create(&fs, "a").await;
     let second = open(&fs, inode, READ_WRITE).await;
-    let lock = async |handle, kind, bytes| fs.setlk(record(handle, handle, kind, bytes)).await;
+    let lock = async |handle, kind, bytes| fs.shared.locks.setlk(record(handle, handle, kind, bytes)).await;
     lock(first, Shared, (0, 9)).await.unwrap();
-    fs.write(root(), first, 0, "text".into(), READ_WRITE, false).await.unwrap();
+    overwrite(&fs, first, "text").await.unwrap();
     fake.expire_sessions();
     assert!(fs.fsync(first).await.is_err());
     assert_eq!(lock(first, Exclusive, (0, 9)).await, Err(Errno::IO));
@@ -374,7 +384,7 @@ async fn a_lost_lock_cannot_grow_and_keeps_local_programs_out() {
     lock(first, Unlock, (5, 9)).await.unwrap();
     lock(second, Exclusive, (5, 19)).await.unwrap();
     assert_eq!(lock(second, Exclusive, (0, 4)).await, Err(Errno::AGAIN));
-    fs.release(first, None).await.unwrap();
+    fs.shared.closer.release(first, None).await.unwrap();
     lock(second, Exclusive, (0, 4)).await.unwrap();
 }
 
@@ -383,7 +393,7 @@ async fn unstorable() -> (Fake, MountFs, InodeId, u64) {
     let fake = Fake::start(1, 3).await;
     let fs = MountFs::new(fake.client_within(Duration::from_secs(1)).await, usual(), Notifier::default());
     let (inode, handle) = create(&fs, "a").await;
-    fs.write(root(), handle, 0, vec![7; 10_000].into(), READ_WRITE, false).await.unwrap();
+    overwrite(&fs, handle, vec![7; 10_000]).await.unwrap();
     fake.data.values().for_each(|server| server.set(Fault::Refuses));
     (fake, fs, inode, handle)
 }
@@ -393,9 +403,9 @@ async fn unstorable() -> (Fake, MountFs, InodeId, u64) {
 async fn written_in_vain(is_synced: bool) -> (Fake, MountFs, u64) {
     let (fake, fs, inode, handle) = unstorable().await;
     fake.data.values().for_each(|server| server.set(Fault::Full));
-    let told = if is_synced { fs.fsync(handle).await } else { fs.flush(handle, 1).await };
+    let told = if is_synced { fs.fsync(handle).await } else { fs.shared.closer.flush(handle, 1).await };
     told.unwrap_err();
-    fs.release(handle, None).await.unwrap();
+    fs.shared.closer.release(handle, None).await.unwrap();
     while fs.shared.inodes.get(inode).is_some() {
         runtime::sleep(Duration::from_millis(10)).await;
     }
@@ -416,7 +426,7 @@ async fn the_next_program_that_syncs_a_file_is_told_of_lost_bytes() {
 #[tokio::test]
 async fn a_loss_that_an_fsync_has_reported_is_not_reported_again() {
     let (_fake, fs, later) = written_in_vain(true).await;
-    fs.write(root(), later, 0, vec![8; 10_000].into(), READ_WRITE, false).await.unwrap();
+    overwrite(&fs, later, vec![8; 10_000]).await.unwrap();
     fs.fsync(later).await.unwrap();
 }
 
@@ -428,7 +438,7 @@ async fn bytes_of_a_closed_file_stay_when_it_is_opened_again_in_time() {
     let file = fs.shared.inodes.close(inode).expect("something is to be flushed");
     file.flush().await.unwrap_err();
     let later = open(&fs, inode, READ_WRITE).await;
-    fs.finish_close(inode).await;
+    fs.shared.inodes.finish_close(inode).await;
     fake.data.values().for_each(|server| server.set(Fault::None));
     fs.fsync(later).await.unwrap();
     assert_eq!(fake.client().await.stat("/a").await.unwrap().size, 10_000);
@@ -466,7 +476,7 @@ async fn calls_that_wait_for_bytes_time_out_together_when_none_move() {
         Notifier::default(),
     );
     let (inode, handle) = create(&fs, "a").await;
-    fs.write(root(), handle, 0, vec![7; 10_000].into(), READ_WRITE, false).await.unwrap();
+    overwrite(&fs, handle, vec![7; 10_000]).await.unwrap();
     fake.data.values().for_each(|server| server.set(Fault::Silent));
     let interrupts = Arc::<Interrupts>::default();
     let sync = |unique| {
@@ -487,7 +497,7 @@ async fn a_signal_that_does_not_kill_does_not_end_an_fsync() {
     let interrupts = Arc::<Interrupts>::default();
     fake.data.values().for_each(|server| server.set(Fault::Late(300)));
     for (unique, pid) in [(1, std::process::id()), (2, 0)] {
-        fs.write(root(), handle, 0, vec![7; 10_000].into(), READ_WRITE, false).await.unwrap();
+        overwrite(&fs, handle, vec![7; 10_000]).await.unwrap();
         interrupts.interrupt(unique);
         let (caller, op) = (Caller { pid, ..root() }, Op::Fsync { handle, data_only: false });
         let synced = fs.call(Request { unique, inode: inode.0, caller, op }, interrupts.of(unique));
@@ -533,7 +543,9 @@ impl Kernel {
                 }
                 // The mount must serve this write while one of its handlers waits for the drop.
                 if let Some((file, text)) = written.lock().take() {
-                    handle.block_on(mount.write(root(), file, 0, text.into(), READ_WRITE, true)).unwrap();
+                    handle
+                        .block_on(mount.shared.writer.write(root(), file, 0, text.into(), READ_WRITE, true))
+                        .unwrap();
                 }
                 dropped.fetch_add(1, Ordering::SeqCst);
                 pages.done();
@@ -580,9 +592,9 @@ async fn pages_are_dropped_after_a_lock_if_others_have_changed_the_file() {
         for kind in [KernelLockKind::Shared, KernelLockKind::Unlock] {
             let call = LockCall { flock, ..record(handle, 7, kind, (0, 9)) };
             if kind == KernelLockKind::Shared {
-                fs.setlk_wait(call, 0, Arc::<Interrupts>::default().of(1)).await.unwrap();
+                fs.shared.locks.setlk_wait(call, 0, Arc::<Interrupts>::default().of(1)).await.unwrap();
             } else {
-                fs.setlk(call).await.unwrap();
+                fs.shared.locks.setlk(call).await.unwrap();
             }
         }
         kernel.dropped()
@@ -597,7 +609,7 @@ async fn pages_are_dropped_after_a_lock_if_others_have_changed_the_file() {
     assert_eq!((kernel.dropped(), lock(true).await), (1, 0));
     // The kernel itself drops the pages that a write(2) of this mount covers.
     for text in ["mine", "mine too"] {
-        fs.write(root(), handle, 0, text.into(), READ_WRITE, false).await.unwrap();
+        overwrite(&fs, handle, text).await.unwrap();
         fs.fsync(handle).await.unwrap();
     }
     assert_eq!((kernel.dropped(), lock(false).await), (0, 0));
@@ -611,7 +623,7 @@ async fn what_was_written_through_a_mapping_is_published_before_its_lock_is_give
     let (kernel, fs) = Kernel::start(&fake).await;
     let other = fake.client().await;
     let (inode, handle) = create(&fs, "a").await;
-    fs.write(root(), handle, 0, "0".into(), READ_WRITE, false).await.unwrap();
+    overwrite(&fs, handle, "0").await.unwrap();
     let seen = async || {
         let mut bytes = Vec::new();
         other.get("/a", &mut bytes).await.unwrap();
@@ -619,17 +631,17 @@ async fn what_was_written_through_a_mapping_is_published_before_its_lock_is_give
     };
     for (text, flock, ends) in [("1", false, KernelLockKind::Unlock), ("2", true, KernelLockKind::Shared)] {
         let call = |kind| LockCall { flock, ..record(handle, 7, kind, (0, 9)) };
-        fs.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
+        fs.shared.locks.setlk(call(KernelLockKind::Exclusive)).await.unwrap();
         kernel.touch(&fs, inode, handle, Some(text)).await;
-        fs.setlk(call(ends)).await.unwrap();
+        fs.shared.locks.setlk(call(ends)).await.unwrap();
         assert_eq!(seen().await, text);
-        fs.setlk(call(KernelLockKind::Unlock)).await.unwrap();
+        fs.shared.locks.setlk(call(KernelLockKind::Unlock)).await.unwrap();
     }
     // The holder of a shared lock writes nothing, so the pages stay.
     kernel.dropped();
     kernel.touch(&fs, inode, handle, None).await;
     for kind in [KernelLockKind::Shared, KernelLockKind::Unlock] {
-        fs.setlk(record(handle, 8, kind, (0, 9))).await.unwrap();
+        fs.shared.locks.setlk(record(handle, 8, kind, (0, 9))).await.unwrap();
     }
     assert_eq!(kernel.dropped(), 0);
 }
@@ -645,7 +657,7 @@ async fn a_lock_whose_request_was_given_up_is_given_back() {
     let (inode, handle) = create(&fs, "a").await;
     fs.shared.files.get(handle).unwrap().kernel.page_read();
     publish(&other, "text").await;
-    let locked = fs.setlk(record(handle, 7, KernelLockKind::Exclusive, (0, 9)));
+    let locked = fs.shared.locks.setlk(record(handle, 7, KernelLockKind::Exclusive, (0, 9)));
     assert!(runtime::timeout(Duration::from_millis(200), locked).await.is_err());
     other.lock(Lock { wait: true, ..theirs(inode, 0, 9) }).await.unwrap();
 }
@@ -657,8 +669,7 @@ async fn a_file_that_is_being_written_shows_blocks_in_all_attributes() {
     let fake = Fake::start(1, 3).await;
     let fs = mounted(&fake).await;
     let (inode, handle) = create(&fs, "a").await;
-    let write =
-        async || fs.write(root(), handle, 0, vec![7; 100_000].into(), READ_WRITE, false).await.unwrap();
+    let write = async || overwrite(&fs, handle, vec![7; 100_000]).await.unwrap();
     let blocks = |answer: Result<Answer, Errno>| match answer.unwrap() {
         Answer::Attr { attr, .. } => (attr.size, attr.blocks),
         Answer::Entry(entry) | Answer::Create(entry, _) => (entry.attr.size, entry.attr.blocks),
@@ -679,7 +690,7 @@ async fn a_file_that_is_being_written_shows_blocks_in_all_attributes() {
     // A small file is stored inline, but its `st_blocks` is 1 all the same.
     let (small, handle) = create(&fs, "small").await;
     for is_synced in [false, true] {
-        fs.write(root(), handle, 0, "x".into(), READ_WRITE, false).await.unwrap();
+        overwrite(&fs, handle, "x").await.unwrap();
         if is_synced {
             fs.fsync(handle).await.unwrap();
         }

@@ -20,13 +20,13 @@ use super::{abi, sys};
 /// Which requests pass.
 #[derive(Clone, Copy, Debug)]
 pub enum Stage {
-    /// All.
+    /// All requests pass.
     Open,
-    /// Those that other requests may wait for.
+    /// Only those requests pass for which other requests may wait.
     Draining,
-    /// None.
+    /// No request passes.
     Closed,
-    /// None, and no thread reads the device.
+    /// No request passes, and no thread reads the device.
     Sealed,
 }
 

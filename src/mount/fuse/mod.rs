@@ -1,5 +1,9 @@
 //! The kernel's FUSE protocol, over `/dev/fuse` and over io_uring.
 //!
+//! This module does the job of libfuse's low-level API: requests name inodes by number, and may be answered
+//! in any order. Each handler is a future. The receiving thread polls it once, so an answer from a cache
+//! wakes no other thread; a handler that has to wait continues as a task.
+//!
 //! [`Mount::start`] mounts a [`Filesystem`]. Requests of the kernel arrive there as [`Request`]s, and its
 //! [`Answer`]s go back.
 //! Not here: the contents of the filesystem; this module knows nothing of the client.

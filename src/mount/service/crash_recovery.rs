@@ -266,10 +266,10 @@ impl Service {
         let (fs, log) = (&server.fs, server.fs.client().unstored());
         // Paths are costly to find, and those of a log that moves are outdated at once.
         let is_stuck = log.changes > 0 && log.progress == before.progress;
-        let mut names = if is_stuck { fs.backlog_names() } else { fs.unpublished_names() };
+        let mut names = if is_stuck { fs.syncer().backlog_names() } else { fs.syncer().unpublished_names() };
         names.truncate(NAMED_MAX);
         let (open_files, servers) = (fs.open_counts().0, self.servers());
-        AtStake { open_files, backlog: fs.backlog(), names, progress: log.progress, servers }
+        AtStake { open_files, backlog: fs.syncer().backlog(), names, progress: log.progress, servers }
     }
 
     pub(super) async fn recover(
@@ -325,7 +325,8 @@ impl Service {
         options: MountOptions,
     ) -> Result<(), StartError> {
         // Look first: after the detach, a failure would leave the bare directory open to writers.
-        let is_past = matches!(&self.behind, Behind::Own(server) if server.fs.shown_snapshot().is_some());
+        let is_past =
+            matches!(&self.behind, Behind::Own(server) if server.fs.snapshots().shown_snapshot().is_some());
         if !is_past && client.stat(&options.subdir).await.map_err(StartError::Subdir)?.kind != FileKind::Dir {
             return Err(StartError::NotDirectory(options.subdir));
         }

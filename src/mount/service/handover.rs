@@ -1,4 +1,5 @@
-//! Hands a running mount to another program (decision 0052).
+//! A hot upgrade: passes the descriptors and the state of a running mount to another program
+//! (decision 0052).
 //!
 //! ```text
 //! old                                                 new
@@ -136,7 +137,7 @@ impl Service {
             let paused = server.echoes.pause().await;
             let (frozen, mut state) = Box::pin(server.come_to_rest()).await?;
             (state.feeds, state.owed_echoes) = (paused.positions(), paused.owed());
-            state.known_names = server.fs.handed_names();
+            state.known_names = server.fs.inotify().handed_names();
             if server.fs.client().write_back_use().lost > 0 {
                 return Err(io::Error::other(
                     "it has lost changes, which programs must learn of: see its log, unmount, and mount again",
@@ -289,9 +290,9 @@ impl Server {
         let server = Self::around(mount, fs, &options);
         server.joiners.lock().extend(joiners.into_iter().map(Arc::new));
         let feeds = state.feeds.into_iter().map(Feed::at).collect();
-        server.fs.inherit_names(state.known_names);
+        server.fs.inotify().inherit_names(state.known_names);
         server.echoes.inherit(state.owed_echoes).await;
-        server.echoes.start(&server.fs, server.mount.own_device(), feeds, &server.tasks).await;
+        server.echoes.start(server.fs.inotify(), server.mount.own_device(), feeds, &server.tasks).await;
         server.mount.reopen().await;
         Ok(server)
     }

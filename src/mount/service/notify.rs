@@ -54,9 +54,9 @@ impl Server {
             }
         }
         let server = Self::start(client, dir, options, root).await?;
-        server.echoes.start(&server.fs, server.mount.own_device(), feeds, &server.tasks).await;
+        server.echoes.start(server.fs.inotify(), server.mount.own_device(), feeds, &server.tasks).await;
         if !notify.is_empty()
-            && let Err(error) = server.echoes.prepare(&server.fs, server.mount.own_device()).await
+            && let Err(error) = server.echoes.prepare(server.fs.inotify(), server.mount.own_device()).await
         {
             let why = format!(
                 "-o notify does not work here: {error}; it needs Linux 5.15, /proc, and the root of the machine \

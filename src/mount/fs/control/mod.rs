@@ -8,6 +8,7 @@ mod visibility;
 mod work;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,10 +16,12 @@ use futures::FutureExt;
 use futures::future::Shared;
 use parking_lot::Mutex;
 
-use super::{MountFs, caller};
+use super::kernel::KernelCache;
+use super::{Common, caller};
+use crate::client::Client;
 use crate::control::{PIECE_LEN, PREFIX};
 use crate::fuse::{Answer, Caller, Errno, Op};
-use crate::runtime::{self, Instant, StopSignal, Task};
+use crate::runtime::{self, Handle, Instant, StopSignal, Task};
 use crate::types::InodeId;
 
 /// Most requests at a time, of one user and of all. Each keeps a session and its result. Others wait.
@@ -48,7 +51,7 @@ struct Open {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct ControlRequests(Mutex<BTreeMap<Ticket, Open>>);
+struct ControlRequests(Mutex<BTreeMap<Ticket, Open>>);
 
 impl ControlRequests {
     /// False if there are too many requests for a new one.
@@ -81,10 +84,31 @@ pub(super) fn step_of(op: &Op) -> Option<(Bytes, bool)> {
     name.starts_with(PREFIX.as_bytes()).then(|| (name.clone(), matches!(op, Op::SetXattr { .. })))
 }
 
-impl MountFs {
+/// Runs the control requests of a mount.
+#[derive(Debug)]
+pub(super) struct Control {
+    requests: ControlRequests,
+    timeout: Duration,
+    client: Client,
+    home: Handle,
+    kernel: Arc<KernelCache>,
+}
+
+impl Control {
+    pub(super) fn new(common: &Common) -> Self {
+        Self {
+            requests: ControlRequests::default(),
+            timeout: common.options.timeout,
+            client: common.client.clone(),
+            home: common.home.clone(),
+            kernel: common.kernel.clone(),
+        }
+    }
+
     /// Answers one step of a request. `is_set` for `setxattr(2)`, which needs a writable mount.
-    pub(super) async fn control(
+    pub(super) async fn step(
         &self,
+        client: &Client,
         caller: Caller,
         dir: InodeId,
         name: Bytes,
@@ -98,7 +122,7 @@ impl MountFs {
             dir,
             number: number.parse().map_err(|_| Errno::INVAL)?,
         };
-        let requests = &self.shared.control;
+        let requests = &self.requests;
         match (is_set, step.split_once('.')) {
             (true, None) if step == "write" => {
                 requests.with(ticket, |open| open.may_write = true).map(|()| Answer::Done)
@@ -112,7 +136,7 @@ impl MountFs {
             }
             (false, Some(("read", offset))) => {
                 let offset: usize = offset.parse().map_err(|_| Errno::INVAL)?;
-                let result = self.result_of(caller, ticket).await?;
+                let result = self.result_of(client, caller, ticket).await?;
                 if offset >= result.len() {
                     requests.0.lock().remove(&ticket);
                     return Ok(Answer::Xattr(Bytes::new()));
@@ -124,18 +148,19 @@ impl MountFs {
     }
 
     /// Begins the request if it does not run yet.
-    async fn result_of(&self, caller: Caller, ticket: Ticket) -> Result<Bytes, Errno> {
-        let requests = &self.shared.control;
+    async fn result_of(&self, client: &Client, caller: Caller, ticket: Ticket) -> Result<Bytes, Errno> {
+        let requests = &self.requests;
         let result = match requests.with(ticket, |open| open.result.clone())? {
             Some(result) => result,
             None => {
                 let (text, may_write) = requests.with(ticket, |open| (open.text.clone(), open.may_write))?;
                 // The caller waits in this very request, so it is still who the kernel has named.
-                let admitted = self.admit_control(&caller, ticket.dir, &text, may_write).await;
+                let admitted =
+                    visibility::admit(client, &self.kernel, &caller, ticket.dir, &text, may_write).await;
                 // What the user has just removed may still be in the log.
-                self.shared.client.store_changes().await;
-                let work = work::run(self.shared.client.clone(), self.shared.options.timeout, admitted);
-                let _home = self.shared.home.enter();
+                self.client.store_changes().await;
+                let work = work::run(self.client.clone(), self.timeout, admitted);
+                let _home = self.home.enter();
                 let result = runtime::spawn("mount-control", work).shared();
                 requests.with(ticket, |open| open.result.insert(result).clone())?
             }
@@ -144,8 +169,8 @@ impl MountFs {
     }
 
     /// Ends the requests that nobody waits for, and all of them at `stop`.
-    pub(crate) async fn sweep_control_requests(self, stop: StopSignal) {
-        let (requests, idle_max) = (&self.shared.control, IDLE_MAX + self.shared.options.timeout);
+    pub(super) async fn sweep(&self, stop: StopSignal) {
+        let (requests, idle_max) = (&self.requests, IDLE_MAX + self.timeout);
         while runtime::timeout(SWEEP_PERIOD, stop.stopped()).await.is_err() {
             requests.0.lock().retain(|ticket, open| {
                 open.asked.elapsed() < idle_max

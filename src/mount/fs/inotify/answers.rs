@@ -6,11 +6,11 @@
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
-use super::dummies;
 use super::state::{REFUSED, Role};
+use super::{Interceptor, dummies};
+use crate::fs::TTL;
 use crate::fs::convert::{errno, flag};
 use crate::fs::kernel::{Dentry, number_of};
-use crate::fs::{MountFs, TTL};
 use crate::fuse::{Answer, Attr, Entry, Errno, Interrupt, Op, OpenFlags, Opened, Request, Statfs};
 use crate::runtime;
 use crate::types::FileKind;
@@ -58,14 +58,10 @@ fn name_made_by(request: &Request) -> Option<Dentry> {
     }
 }
 
-impl MountFs {
+impl Interceptor<'_> {
     /// Answers any request of a mount with `-o notify`.
-    pub(in crate::fs) async fn serve_with_echoes(
-        &self,
-        request: Request,
-        interrupt: Interrupt,
-    ) -> Result<Answer, Errno> {
-        let state = &self.shared.echo_state;
+    pub(in crate::fs) async fn serve(self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
+        let state = &self.inotify.state;
         // The kernel may send these for other programs from any thread.
         let is_foreign = matches!(
             request.op,
@@ -86,7 +82,7 @@ impl MountFs {
     }
 
     async fn serve_beside_echoes(&self, mut request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        let state = &self.shared.echo_state;
+        let state = &self.inotify.state;
         self.pass_vacancy(&mut request).await;
         let made = name_made_by(&request);
         let (node, rename_count) = (request.inode, state.rename_count.load(SeqCst));
@@ -101,9 +97,9 @@ impl MountFs {
         let mut answer = answer?;
         if let Some(name) = made
             && let Some(attr) =
-                self.shared.kernel.named(&name).and_then(|node| self.shared.kernel.last_attr(node))
+                self.inotify.kernel.named(&name).and_then(|node| self.inotify.kernel.last_attr(node))
         {
-            self.note_known(number_of(name.0), &name.1, (attr.inode, attr.kind));
+            self.inotify.note_known(number_of(name.0), &name.1, (attr.inode, attr.kind));
         }
         match &mut answer {
             // A file that is open for writing cannot be run.
@@ -128,7 +124,7 @@ impl MountFs {
 
     async fn serve_echo(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
         let (node, is_dummy) = (request.inode, dummies::is_dummy(request.inode));
-        let shift = self.shared.echo_state.plan.lock().shift.clone();
+        let shift = self.inotify.state.plan.lock().shift.clone();
         if let (Op::Lookup { name }, Some(shift)) = (&request.op, shift) {
             return Box::pin(self.shift(shift, (node, name[..].into()), request, interrupt)).await;
         }
@@ -143,9 +139,9 @@ impl MountFs {
             Op::Setattr(_) => {
                 // The kernel takes this answer however late it is. So others wait until the echo has asked
                 // once more.
-                self.shared.echo_state.withheld.store(number_of(node), SeqCst);
+                self.inotify.state.withheld.store(number_of(node), SeqCst);
                 let (attr, _) = self.true_attr(node, request, interrupt).await?;
-                if let Some(kernel) = self.shared.inodes.kernel(self.inode(node)) {
+                if let Some(kernel) = self.inotify.inodes.kernel(self.inotify.kernel.inode(node)) {
                     kernel.attrs_forced(attr.size);
                 }
                 Ok(Answer::Attr { attr, ttl: TTL })
@@ -156,21 +152,22 @@ impl MountFs {
                 self.serve_as_reader(Request { op, ..request }, interrupt).await
             }
             Op::Readdir { .. } => self.serve_as_reader(request, interrupt).await,
-            Op::GetXattr { .. } => self.serve(request, interrupt).await,
+            Op::GetXattr { .. } => self.next.serve(request, interrupt).await,
             _ => self.pretend(&request),
         }
     }
 
     /// Passes on a request of an echo that reads a directory.
     async fn serve_as_reader(&self, mut request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        let reader = self.reader_of(self.inode(request.inode)).await.map_err(|e| errno(&e))?;
+        let reader =
+            self.inotify.reader_of(self.inotify.kernel.inode(request.inode)).await.map_err(|e| errno(&e))?;
         (request.caller.uid, request.caller.gid) = (reader.cred().uid, reader.cred().gid);
-        Box::pin(self.serve(request, interrupt)).await
+        Box::pin(self.next.serve(request, interrupt)).await
     }
 
     /// Answers a request for a change without making it.
     fn pretend(&self, request: &Request) -> Result<Answer, Errno> {
-        let (call, plan) = (self.shared.kernel.begin(request), self.shared.echo_state.plan.lock());
+        let (call, plan) = (self.inotify.kernel.begin(request), self.inotify.state.plan.lock());
         let is_granted = !plan.names.is_empty() && plan.granted.len() == plan.names.len();
         match request.op {
             Op::Mknod { .. } | Op::Mkdir { .. } if is_granted => Ok(dummies::entry(plan.dummy)),
@@ -192,14 +189,14 @@ impl MountFs {
     }
 
     async fn hear_knock(&self) -> Answer {
-        let prunes = self.shared.echo_state.plan.lock().prunes.take();
+        let prunes = self.inotify.state.plan.lock().prunes.take();
         // Older kernels refuse this.
         if let Some((device, node)) = prunes
             && runtime::blocking("mount-prune", move || device.prune(node)).await.is_ok()
         {
-            wait_while(FORGET_PATIENCE, || self.shared.kernel.has(self.inode(node))).await;
+            wait_while(FORGET_PATIENCE, || self.inotify.kernel.has(self.inotify.kernel.inode(node))).await;
         }
-        self.shared.echo_state.plan.lock().is_heard = true;
+        self.inotify.state.plan.lock().is_heard = true;
         Answer::Statfs(Statfs::default())
     }
 
@@ -211,10 +208,10 @@ impl MountFs {
         interrupt: Interrupt,
     ) -> Result<(Attr, Duration), Errno> {
         let request = Request { inode: node, op: Op::Getattr { handle: None }, ..request };
-        match self.serve(request, interrupt).await {
+        match self.next.serve(request, interrupt).await {
             Ok(Answer::Attr { attr, ttl }) => Ok((attr, ttl)),
             Err(Errno::STALE | Errno::NOENT) => {
-                Ok((Attr { nlink: 0, ..self.shared.kernel.last_attr(node).ok_or(REFUSED)? }, TTL))
+                Ok((Attr { nlink: 0, ..self.inotify.kernel.last_attr(node).ok_or(REFUSED)? }, TTL))
             }
             other => Err(other.err().unwrap_or(REFUSED)),
         }
@@ -225,12 +222,14 @@ impl MountFs {
         if dummies::is_dummy(*dir) {
             return Ok(None);
         }
-        let (dir, name) = (self.inode(*dir), crate::fs::name(name)?);
-        let found = Box::pin(async { self.reader_of(dir).await?.child_with_ttl(dir, name).await }).await;
+        let (dir, name) = (self.inotify.kernel.inode(*dir), crate::fs::name(name)?);
+        let found =
+            Box::pin(async { self.inotify.reader_of(dir).await?.child_with_ttl(dir, name).await }).await;
         match found.map_err(|e| errno(&e)) {
-            Ok((attr, _)) => {
-                Ok(Some((self.number(attr.inode), attr.kind == FileKind::File && attr.nlink > 1)))
-            }
+            Ok((attr, _)) => Ok(Some((
+                self.inotify.kernel.number(attr.inode),
+                attr.kind == FileKind::File && attr.nlink > 1,
+            ))),
             Err(Errno::NOENT | Errno::STALE) => Ok(None),
             Err(error) => Err(error),
         }
@@ -238,8 +237,8 @@ impl MountFs {
 
     /// After an eviction, the kernel may have names that are not noted.
     fn may_be_unnoted(&self, name: &Dentry) -> bool {
-        self.shared.kernel.has_evicted()
-            && self.shared.echo_state.vacancy.lock().as_ref().is_none_or(|vacancy| vacancy.name != *name)
+        self.inotify.kernel.has_evicted()
+            && self.inotify.state.vacancy.lock().as_ref().is_none_or(|vacancy| vacancy.name != *name)
     }
 
     async fn look_up_for_echo(
@@ -248,7 +247,7 @@ impl MountFs {
         request: Request,
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
-        let (state, kernel) = (&self.shared.echo_state, &self.shared.kernel);
+        let (state, kernel) = (&self.inotify.state, &self.inotify.kernel);
         let (role, number, dummy, fetches, is_old) = {
             let mut plan = state.plan.lock();
             plan.granted.retain(|other| *other != name);
@@ -260,7 +259,7 @@ impl MountFs {
             None if *name.1 == *b"." && !fetches => return Err(Errno::STALE),
             None => return self.serve_as_reader(request, interrupt).await,
             // The kernel may have the snapshots under this name.
-            Some(_) if self.shared.past.concerns(&request) => return Err(REFUSED),
+            Some(_) if self.next.snapshots().concerns(&request) => return Err(REFUSED),
             Some(role) => role,
         };
         let call = kernel.begin(&request);
@@ -276,7 +275,8 @@ impl MountFs {
             }
             (Role::Real, ..) | (Role::Dummy, Some(_), _) => return Err(REFUSED),
             (Role::Dummy, None, _) => {
-                let is_free = now.is_none_or(|(now, _)| now == number) && !kernel.has(self.inode(number));
+                let is_free = now.is_none_or(|(now, _)| now == number)
+                    && !kernel.has(self.inotify.kernel.inode(number));
                 return if is_free { Ok(dummies::entry(dummy)) } else { Err(REFUSED) };
             }
             (_, Some(held), Some((now, _))) if number_of(held) == now => return Err(REFUSED),
@@ -307,14 +307,17 @@ impl MountFs {
     /// Fails unless a directory has the name to which the echo moves it. The next lookup of a wrong name
     /// would detach the mounts inside.
     async fn check_target(&self, number: u64) -> Result<(), Errno> {
-        let state = &self.shared.echo_state;
+        let state = &self.inotify.state;
         let target = state.plan.lock().names.iter().find(|(_, role)| *role == Role::Target).cloned();
         if self.true_child(&target.ok_or(REFUSED)?.0).await?.is_some_and(|(now, _)| now == number) {
             return Ok(());
         }
         // Without the place, the event is a weaker one.
-        if let Ok(Ok(place)) =
-            runtime::timeout(SEARCH_MAX, Box::pin(self.place_of_dir(self.inode(number)))).await
+        if let Ok(Ok(place)) = runtime::timeout(
+            SEARCH_MAX,
+            Box::pin(self.inotify.place_of_dir(self.inotify.kernel.inode(number))),
+        )
+        .await
         {
             *state.true_place.lock() = place;
         }
@@ -324,16 +327,16 @@ impl MountFs {
     /// Fails if a program may depend on a wrong name: a directory or an open file that has only moved would
     /// read as deleted, and mounts inside would be detached.
     async fn check_unneeded(&self, node: u64, name: &Dentry) -> Result<(), Errno> {
-        let (kernel, inode) = (&self.shared.kernel, self.inode(node));
+        let (kernel, inode) = (&self.inotify.kernel, self.inotify.kernel.inode(node));
         let is_unneeded = if kernel.last_attr(node).is_some_and(|attr| attr.kind != FileKind::Dir) {
-            !self.shared.inodes.is_open(inode) || self.shared.echo_state.plan.lock().loser == Some(node)
+            !self.inotify.inodes.is_open(inode) || self.inotify.state.plan.lock().loser == Some(node)
         } else {
             kernel.is_at(node, name) == Some(false)
         };
         if is_unneeded {
             return Ok(());
         }
-        match Box::pin(self.client().getattr(inode)).await.map_err(|e| errno(&e)) {
+        match Box::pin(self.inotify.client.getattr(inode)).await.map_err(|e| errno(&e)) {
             Ok(attr) if attr.nlink > 0 => Err(REFUSED),
             Ok(_) | Err(Errno::STALE | Errno::NOENT) => Ok(()),
             Err(error) => Err(error),

@@ -13,11 +13,10 @@ use rustix::fs::{
 };
 
 use super::answers::LOOK_PERIOD;
-use super::dummies;
 use super::echo::{Echo, Place, Step, Touch};
 use super::state::{AnswerPlan, EchoState, REFUSED, Role, Shift, Vacancy};
 use super::vacancies::SPARE;
-use crate::fs::MountFs;
+use super::{Inotify, dummies};
 use crate::fs::kernel::{Dentry, number_of};
 use crate::fuse::{Device, Errno, Inside, PrivateMount, Request};
 use crate::runtime::{self, Instant};
@@ -38,7 +37,7 @@ struct Spot {
 
 /// The echoing thread.
 pub(super) struct Echoer<'e> {
-    fs: &'e MountFs,
+    inotify: &'e Inotify,
     state: &'e EchoState,
     device: &'e Device,
     inside: Inside<'e>,
@@ -67,12 +66,12 @@ fn refresh(file: &OwnedFd) -> Result<(), Errno> {
 impl Echoer<'_> {
     /// Runs `work` as in [`PrivateMount::with`]. Only one such thread may run at a time.
     pub(super) fn with(
-        fs: &MountFs,
+        inotify: &Inotify,
         device: &Device,
         work: impl FnOnce(&Echoer<'_>) -> Result<(), Errno> + Send,
     ) -> Result<(), Errno> {
         PrivateMount::with(device, |mount| {
-            let state = &fs.shared.echo_state;
+            let state = &inotify.state;
             *state.plan.lock() = AnswerPlan::default();
             state.has_stalled.store(false, SeqCst);
             state.thread.store(rustix::thread::gettid().as_raw_nonzero().get().cast_unsigned(), SeqCst);
@@ -82,7 +81,7 @@ impl Echoer<'_> {
             if !state.plan.lock().is_heard {
                 return Err(Errno::SRCH);
             }
-            let echoer = Echoer { fs, state, device, inside: mount.enter()?, failure: Cell::new(None) };
+            let echoer = Echoer { inotify, state, device, inside: mount.enter()?, failure: Cell::new(None) };
             work(&echoer)?;
             echoer.failure.get().map_or(Ok(()), Err)
         })
@@ -121,7 +120,7 @@ impl Echoer<'_> {
         echo.advance(|echo| {
             let next = self.take_step(echo);
             self.end_vacancy();
-            (!self.state.has_stalled.load(SeqCst)).then_some(next).inspect(|_| self.fs.note_raised(echo))
+            (!self.state.has_stalled.load(SeqCst)).then_some(next).inspect(|_| self.inotify.note_raised(echo))
         });
         if let Some((file, _)) = echo.loser.filter(|(_, kind)| *kind != FileKind::Dir) {
             for file in self.open_all(file) {
@@ -162,7 +161,7 @@ impl Echoer<'_> {
         if self.state.has_stalled.load(SeqCst) {
             return None;
         }
-        let done = self.fs.call_between_moves(&self.inside, call);
+        let done = self.inotify.call_between_moves(&self.inside, call);
         if let Err(error) = done
             && !RACES.contains(&error)
         {
@@ -191,14 +190,14 @@ impl Echoer<'_> {
 
     /// Opens the nodes that the kernel has of an inode. Only a directory can have several.
     fn open_all(&self, number: u64) -> Vec<OwnedFd> {
-        let nodes = self.fs.shared.kernel.possible_nodes(number);
+        let nodes = self.inotify.kernel.possible_nodes(number);
         nodes.into_iter().filter_map(|node| self.call(|| self.inside.open(node))).collect()
     }
 
     fn spots(&self, (dir, name): &Place) -> Vec<Spot> {
         let spot =
             |node| Some(Spot { dir: self.call(|| self.inside.open(node))?, name: (node, name.clone()) });
-        self.fs.shared.kernel.possible_nodes(*dir).into_iter().filter_map(spot).collect()
+        self.inotify.kernel.possible_nodes(*dir).into_iter().filter_map(spot).collect()
     }
 
     fn open_name(&self, spot: &Spot, plan: AnswerPlan) -> Option<OwnedFd> {
@@ -218,13 +217,12 @@ impl Echoer<'_> {
 
     /// Makes the kernel drop a name that a program has looked at, but does not use. True if it has done so.
     fn prune(&self, spot: &Spot) -> bool {
-        let shared = &self.fs.shared;
-        let held =
-            shared.kernel.named(&spot.name).filter(|node| !shared.inodes.is_open(self.fs.inode(*node)));
+        let Inotify { kernel, inodes, .. } = self.inotify;
+        let held = kernel.named(&spot.name).filter(|node| !inodes.is_open(kernel.inode(*node)));
         held.is_some_and(|node| {
             let plan = AnswerPlan { prunes: Some((self.device.clone(), node)), ..AnswerPlan::default() };
             self.cued(plan, || self.inside.mount.knock());
-            let is_dropped = shared.kernel.named(&spot.name).is_none();
+            let is_dropped = kernel.named(&spot.name).is_none();
             if is_dropped {
                 self.state.vacancy.lock().get_or_insert(Vacancy {
                     name: spot.name.clone(),
@@ -257,7 +255,7 @@ impl Echoer<'_> {
     /// Reports the end of a name with `exact`, or else as a change of what the kernel has under that name.
     fn leave(&self, echo: &Echo, at: &Place, exact: impl Fn(&Spot) -> bool) {
         for spot in self.spots(at).iter().filter(|spot| !exact(spot)) {
-            let held = self.fs.shared.kernel.named(&spot.name);
+            let held = self.inotify.kernel.named(&spot.name);
             let is_told = match echo.kind {
                 FileKind::Dir => self.insist(spot, true, &exact),
                 _ => held == Some(echo.number) && !self.look_up(spot) && exact(spot),
@@ -309,7 +307,7 @@ impl Echoer<'_> {
     /// Moves the directory with this name aside. A file cannot move unheard, so it keeps the name unless
     /// the caller `drops_file`.
     fn vacate(&self, spot: &Spot, drops_file: bool) -> Option<Vacancy> {
-        let kernel = &self.fs.shared.kernel;
+        let kernel = &self.inotify.kernel;
         self.end_vacancy();
         if kernel.named(&spot.name).is_some_and(|node| kernel.is_dir(node)) {
             let spare = format!("{SPARE}{:x}", dummies::new(FileKind::Dir));
@@ -375,7 +373,7 @@ impl Echoer<'_> {
         }
         // In place of MOVE_SELF. A file that the kernel has under its new name has had a weaker event, or
         // was found there just now.
-        let is_found = || to.is_some_and(|to| self.fs.shared.kernel.named(to) == Some(echo.number));
+        let is_found = || to.is_some_and(|to| self.inotify.kernel.named(to) == Some(echo.number));
         if is_real != Some(true) && echo.kind != FileKind::Dir && !is_found() {
             Step::Nudge
         } else {
@@ -387,7 +385,7 @@ impl Echoer<'_> {
     fn rename_whole(&self, echo: &Echo, from: &Place, to: &Place) -> Option<bool> {
         let [source] = <[Spot; 1]>::try_from(self.spots(from)).ok()?;
         let mut targets = self.spots(to);
-        if targets.is_empty() && self.fs.shared.kernel.named(&source.name).is_some() {
+        if targets.is_empty() && self.inotify.kernel.named(&source.name).is_some() {
             let (dir, _) =
                 self.cued(AnswerPlan { fetches: true, ..AnswerPlan::default() }, || self.inside.open(to.0))?;
             targets.push(Spot { dir, name: to.clone() });
@@ -441,19 +439,19 @@ impl Echoer<'_> {
         // A lookup would drop the dummy's name, and watchers with IN_EXCL_UNLINK would then hear nothing.
         self.state.withheld.store(echo.number, SeqCst);
         let is_touched = found.is_ok_and(|found| dummies::is_dummy(found.stx_ino))
-            && !self.fs.shared.kernel.has(self.fs.inode(echo.number))
+            && !self.inotify.kernel.has(self.inotify.kernel.inode(echo.number))
             && self.touch_file(&file, touch);
         self.state.withheld.store(0, SeqCst);
         is_touched
     }
 
     fn touch_real(&self, number: u64, file: &OwnedFd, touch: Touch) -> bool {
-        let inode = self.fs.inode(number);
+        let inode = self.inotify.kernel.inode(number);
         let is_harmless = match touch {
             Touch::Attrib => true,
             // This call sets the kernel's size of the file, on which a writer's appends and mappings depend.
             Touch::Modify => {
-                self.fs.shared.files.find(|open| open.writable && open.file.inode() == inode).is_none()
+                self.inotify.files.find(|open| open.writable && open.file.inode() == inode).is_none()
             }
             Touch::Write => {
                 // Flag first, then look; the start of a program does both in the other order.

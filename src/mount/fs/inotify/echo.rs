@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use super::Inotify;
 use crate::client::{Change, ChangeKind, ChangedName, ClientError};
-use crate::fs::MountFs;
 use crate::types::{Cookie, FileKind, InodeId, Query};
 
 /// The `st_ino` of a directory, and a name in it.
@@ -25,7 +25,7 @@ pub(super) enum Step {
     /// Like `Create`, for a name that a rescan has found.
     Find(Place),
     Remove(Place),
-    /// From and to. `None` is a place outside the watched directory.
+    /// The old and the new place. `None` is a place outside the watched directory.
     Rename(Option<Place>, Option<Place>),
     Touch(Place, Touch),
     /// ATTRIB, under the name that the kernel has.
@@ -95,13 +95,14 @@ impl Echo {
     }
 }
 
-impl MountFs {
+impl Inotify {
     /// The echoes of a change.
     pub(super) async fn echoes_of(&self, change: &Change) -> Vec<Echo> {
-        let place = |at: &ChangedName| -> Place { (self.number(at.parent), at.name.as_bytes().into()) };
-        let (number, kind) = (self.number(change.inode), change.file_kind);
+        let place =
+            |at: &ChangedName| -> Place { (self.kernel.number(at.parent), at.name.as_bytes().into()) };
+        let (number, kind) = (self.kernel.number(change.inode), change.file_kind);
         let (at, from) = (place(&change.at), change.from.as_ref().map(place));
-        let mut loser = change.replaced.map(|(inode, kind)| (self.number(inode), kind));
+        let mut loser = change.replaced.map(|(inode, kind)| (self.kernel.number(inode), kind));
         // Without its own departure, a mirror would keep the contents of a directory that is replaced.
         let mut echoes = Vec::new();
         if let Some(dir @ (_, FileKind::Dir)) = loser {
@@ -129,7 +130,7 @@ impl MountFs {
                 if change.moved
                     && !change.is_own
                     && kind == FileKind::Dir
-                    && self.shared.kernel.has(change.inode) =>
+                    && self.kernel.has(change.inode) =>
             {
                 let to = Box::pin(self.place_of_dir(change.inode)).await.ok().flatten();
                 Step::Rename(Some(at), to)
@@ -151,7 +152,9 @@ impl MountFs {
         loop {
             let (entries, is_end) = reader.readdir_page(parent, after, Query::READDIR_MAX, false).await?;
             match (entries.iter().find(|entry| entry.inode == dir), entries.last()) {
-                (Some(entry), _) => return Ok(Some((self.number(parent), entry.name.as_bytes().into()))),
+                (Some(entry), _) => {
+                    return Ok(Some((self.kernel.number(parent), entry.name.as_bytes().into())));
+                }
                 (None, Some(last)) if !is_end => after = last.cookie,
                 _ => return Ok(None),
             }

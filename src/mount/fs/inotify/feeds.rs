@@ -13,12 +13,12 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
 
+use super::Inotify;
 use super::calls::Echoer;
 use super::echo::{Echo, Place, Step, Touch};
 use super::readers::{reader_of, squashes_root};
 use super::rescan::{Rescan, is_out_of_sight};
 use crate::client::{Change, ChangeKind, Client, ClientError, Cursor, Watch, WatchItem};
-use crate::fs::MountFs;
 use crate::fuse::{Device, Errno};
 use crate::runtime::{self, Failures, Instant, Tasks};
 use crate::types::{FileKind, InodeId};
@@ -61,22 +61,24 @@ pub(crate) struct OwedEchoes(Vec<(u64, Place)>);
 
 impl Position {
     /// Calls [`Position::is_displaced`] when that is `due`, and sets the next time.
-    async fn look(&self, fs: &MountFs, due: &mut Instant) -> bool {
+    async fn look(&self, inotify: &Inotify, due: &mut Instant) -> bool {
         runtime::sleep_until(*due).await;
-        let is_displaced = self.is_displaced(fs).await;
+        let is_displaced = self.is_displaced(inotify).await;
         *due = runtime::now() + PATH_PERIOD;
         is_displaced
     }
 
     /// True if the path leads to another directory of this mount. Until then, the feed follows its own.
-    async fn is_displaced(&self, fs: &MountFs) -> bool {
-        let Some((dir, _)) = self.reached.filter(|(dir, _)| *dir != fs.root()) else { return false };
+    async fn is_displaced(&self, inotify: &Inotify) -> bool {
+        let Some((dir, _)) = self.reached.filter(|(dir, _)| *dir != inotify.kernel.root()) else {
+            return false;
+        };
         let path = Path::new(&self.path);
-        if dir_at(fs, path).await.is_none_or(|now| now == dir) {
+        if dir_at(inotify, path).await.is_none_or(|now| now == dir) {
             return false;
         }
         for above in path.ancestors() {
-            if dir_at(fs, above).await == Some(fs.root()) {
+            if dir_at(inotify, above).await == Some(inotify.kernel.root()) {
                 return true;
             }
         }
@@ -85,8 +87,8 @@ impl Position {
 }
 
 /// `None` also in an outage, which the feed itself reports.
-async fn dir_at(fs: &MountFs, path: &Path) -> Option<InodeId> {
-    let attr = Box::pin(fs.client().resolve(path, true)).await.ok()?.found.attr;
+async fn dir_at(inotify: &Inotify, path: &Path) -> Option<InodeId> {
+    let attr = Box::pin(inotify.client.resolve(path, true)).await.ok()?.found.attr;
     (attr.kind == FileKind::Dir).then_some(attr.inode)
 }
 
@@ -109,7 +111,7 @@ impl Feed {
         Self { position, watch: None, rescan: None, next_look: runtime::now() + PATH_PERIOD }
     }
 
-    /// From now on, no change is missed. Returns a warning if some cannot be seen.
+    /// Opens the feed, so that no later change is missed. Returns a warning if some cannot be seen.
     pub(crate) async fn open(&mut self, client: &Client) -> Result<Option<&'static str>, ClientError> {
         let (dir, since) = match self.position.reached {
             Some((dir, cursor)) => (dir, Some(cursor)),
@@ -130,28 +132,28 @@ impl Feed {
         Ok(warning)
     }
 
-    async fn next(&mut self, fs: &MountFs) -> Result<Vec<Echo>, ClientError> {
+    async fn next(&mut self, inotify: &Inotify) -> Result<Vec<Echo>, ClientError> {
         if let Some(rescan) = &mut self.rescan {
-            let echoes = Box::pin(rescan.next(fs)).await?;
+            let echoes = Box::pin(rescan.next(inotify)).await?;
             self.rescan.take_if(|_| echoes.is_none());
             return Ok(echoes.unwrap_or_default());
         }
         let (Some(watch), Some((dir, _))) = (&mut self.watch, self.position.reached) else {
             let has_missed = self.position.reached.is_none();
-            if let Some(warning) = self.open(fs.client()).await? {
+            if let Some(warning) = self.open(&inotify.client).await? {
                 logs::warn!("{warning}");
             }
             if has_missed {
-                self.begin_rescan(fs, true, None);
+                self.begin_rescan(inotify, true, None);
             }
             return Ok(Vec::new());
         };
         let (position, next_look) = (&self.position, &mut self.next_look);
         // In a busy tree, each change would cut a look short.
-        let is_displaced = runtime::now() >= *next_look && position.look(fs, next_look).await;
+        let is_displaced = runtime::now() >= *next_look && position.look(inotify, next_look).await;
         let displaced = async {
             if !is_displaced {
-                while !position.look(fs, next_look).await {}
+                while !position.look(inotify, next_look).await {}
             }
         };
         let read = tokio::select! {
@@ -167,41 +169,45 @@ impl Feed {
         self.position.reached = Some((dir, watch.cursor()));
         let complete_at = watch.complete_at();
         match item {
-            Some(WatchItem::Change(change)) => return Ok(self.follow(fs, &change).await),
-            Some(WatchItem::Gap(_)) => self.begin_rescan(fs, false, complete_at),
+            Some(WatchItem::Change(change)) => return Ok(self.follow(inotify, &change).await),
+            Some(WatchItem::Gap(_)) => self.begin_rescan(inotify, false, complete_at),
             _ => {}
         }
         Ok(Vec::new())
     }
 
-    async fn follow(&mut self, fs: &MountFs, change: &Change) -> Vec<Echo> {
-        let mut echoes = fs.echoes_of(change).await;
+    async fn follow(&mut self, inotify: &Inotify, change: &Change) -> Vec<Echo> {
+        let mut echoes = inotify.echoes_of(change).await;
         if change.is_own {
-            echoes.drain(..).for_each(|echo| fs.note_raised(&echo));
+            echoes.drain(..).for_each(|echo| inotify.note_raised(&echo));
         }
         if change.kind == ChangeKind::Changed && change.moved {
-            let (dir, at) =
-                (fs.number(change.inode), (fs.number(change.at.parent), change.at.name.as_bytes().into()));
+            let (dir, at) = (
+                inotify.kernel.number(change.inode),
+                (inotify.kernel.number(change.at.parent), change.at.name.as_bytes().into()),
+            );
             echoes.push(Echo::of((dir, FileKind::Dir), Step::Find(at)));
-            self.rescan = Some(Rescan::of_opened(fs, dir));
+            self.rescan = Some(Rescan::of_opened(inotify, dir));
         }
         echoes
     }
 
-    fn begin_rescan(&mut self, fs: &MountFs, is_new: bool, complete_at: Option<Instant>) {
+    fn begin_rescan(&mut self, inotify: &Inotify, is_new: bool, complete_at: Option<Instant>) {
         logs::warn!(dir = ?self.position.path, "a gap in the changes for -o notify: comparing the directories that the kernel has");
-        self.rescan =
-            self.position.reached.map(|(dir, _)| Rescan::after_gap(fs, fs.number(dir), is_new, complete_at));
+        self.rescan = self
+            .position
+            .reached
+            .map(|(dir, _)| Rescan::after_gap(inotify, inotify.kernel.number(dir), is_new, complete_at));
     }
 
     /// Fills the queue until that is closed.
-    async fn read(mut self, index: usize, fs: MountFs, queue: mpsc::Sender<Item>) {
+    async fn read(mut self, index: usize, inotify: Arc<Inotify>, queue: mpsc::Sender<Item>) {
         let failures = Failures::new();
         loop {
             if let Some((dir, _)) = self.position.reached {
-                fs.shared.echo_state.known.lock().tops.insert(index, fs.number(dir));
+                inotify.state.known.lock().tops.insert(index, inotify.kernel.number(dir));
             }
-            let echoes = match self.next(&fs).await {
+            let echoes = match self.next(&inotify).await {
                 Ok(echoes) => echoes,
                 Err(error) => {
                     if let Some(failures) = failures.failed(&error) {
@@ -213,10 +219,12 @@ impl Feed {
                     }
                     // Another directory may get the path, or this one may be opened to the key again.
                     self.watch = None;
-                    Vec::from_iter(self.position.reached.take().map(|(dir, _)| Echo::nudge(fs.number(dir))))
+                    Vec::from_iter(
+                        self.position.reached.take().map(|(dir, _)| Echo::nudge(inotify.kernel.number(dir))),
+                    )
                 }
             };
-            echoes.iter().for_each(|echo| fs.note_queued(echo));
+            echoes.iter().for_each(|echo| inotify.note_queued(echo));
             let mut echoes = echoes.into_iter();
             loop {
                 let echo = echoes.next();
@@ -303,15 +311,15 @@ impl Progress {
     }
 
     /// Drops items up to the first one that somebody may hear.
-    fn skip_unheard(&mut self, fs: &MountFs) {
+    fn skip_unheard(&mut self, inotify: &Inotify) {
         let is_heard =
-            |echo: &Echo| echo.audience().any(|number| !fs.shared.kernel.possible_nodes(number).is_empty());
+            |echo: &Echo| echo.audience().any(|number| !inotify.kernel.possible_nodes(number).is_empty());
         while self.batch.front().is_some_and(|item| !item.echo.as_ref().is_some_and(is_heard)) {
             self.pop();
         }
     }
 
-    fn raise(&mut self, fs: &MountFs, echoer: &Echoer<'_>) {
+    fn raise(&mut self, inotify: &Inotify, echoer: &Echoer<'_>) {
         let began = runtime::now();
         while let Some(Item { echo: Some(echo), at, .. }) = self.batch.front_mut()
             && began.elapsed() < BATCH_MAX.1
@@ -322,12 +330,12 @@ impl Progress {
             }
             if makes_dir && at.elapsed() < LATE {
                 echoer.wait_for_watcher((runtime::now() + FIND_MAX).max(*at + SCAN_MAX));
-                if !fs.shared.kernel.possible_nodes(echo.number).is_empty() {
+                if !inotify.kernel.possible_nodes(echo.number).is_empty() {
                     echoer.wait_for_watcher(runtime::now() + SCAN_MAX);
                 }
             }
             self.pop();
-            self.skip_unheard(fs);
+            self.skip_unheard(inotify);
         }
     }
 }
@@ -357,22 +365,28 @@ impl Echoes {
     }
 
     /// Starts the tasks. Without feeds, nothing changes.
-    pub(crate) async fn start(&self, fs: &MountFs, device: Device, feeds: Vec<Feed>, tasks: &Tasks) {
+    pub(crate) async fn start(
+        &self,
+        inotify: &Arc<Inotify>,
+        device: Device,
+        feeds: Vec<Feed>,
+        tasks: &Tasks,
+    ) {
         if feeds.is_empty() {
             return;
         }
         self.0.lock().await.positions = feeds.iter().map(|feed| feed.position.clone()).collect();
-        fs.shared
-            .echo_state
+        inotify
+            .state
             .dirs
             .get_or_init(|| feeds.iter().map(|feed| PathBuf::from(&feed.position.path)).collect());
         let (sender, receiver) = mpsc::channel(QUEUE_MAX);
         let readers = feeds
             .into_iter()
             .enumerate()
-            .map(|(index, feed)| Box::pin(feed.read(index, fs.clone(), sender.clone())));
+            .map(|(index, feed)| Box::pin(feed.read(index, inotify.clone(), sender.clone())));
         let (reading, stop) = (futures::future::join_all(readers), tasks.stopping());
-        let raising = self.clone().raise(fs.clone(), device, receiver);
+        let raising = self.clone().raise(inotify.clone(), device, receiver);
         tasks.spawn("mount-notify", async move {
             // Nobody watches a mount that has stopped.
             tokio::select! {
@@ -384,11 +398,11 @@ impl Echoes {
     }
 
     /// Prepares a new filesystem after [`Echoes::start`]. Fails if echoes cannot work on this machine.
-    pub(crate) async fn prepare(&self, fs: &MountFs, device: Device) -> Result<(), Errno> {
-        let (paused, fs) = (self.pause().await, fs.clone());
+    pub(crate) async fn prepare(&self, inotify: &Arc<Inotify>, device: Device) -> Result<(), Errno> {
+        let (paused, inotify) = (self.pause().await, inotify.clone());
         runtime::blocking("mount-echo", move || {
             let _paused = paused;
-            Echoer::with(&fs, &device, |echoer| echoer.prepare())
+            Echoer::with(&inotify, &device, |echoer| echoer.prepare())
         })
         .await
     }
@@ -398,7 +412,7 @@ impl Echoes {
         Paused(self.0.clone().lock_owned().await)
     }
 
-    async fn raise(self, fs: MountFs, device: Device, mut queue: mpsc::Receiver<Item>) {
+    async fn raise(self, inotify: Arc<Inotify>, device: Device, mut queue: mpsc::Receiver<Item>) {
         let (failures, mut period_end, mut first) = (Failures::new(), runtime::now(), None);
         loop {
             let Paused(mut progress) = self.pause().await;
@@ -411,7 +425,7 @@ impl Echoes {
             {
                 progress.push(item);
             }
-            progress.skip_unheard(&fs);
+            progress.skip_unheard(&inotify);
             if progress.batch.is_empty() {
                 drop(progress);
                 if first.is_none() {
@@ -419,7 +433,7 @@ impl Echoes {
                 }
                 continue;
             }
-            let (own, device) = (fs.clone(), device.clone());
+            let (own, device) = (inotify.clone(), device.clone());
             // The thread keeps the lock, because it goes on if this task is stopped.
             let (raised, has_advanced) = runtime::blocking("mount-echo", move || {
                 let len = progress.batch.len();
@@ -433,20 +447,13 @@ impl Echoes {
             // ENOTCONN: the filesystem is unmounted.
             if let Err(error) = raised
                 && error != Errno::NOTCONN
-                && !fs.shared.echo_state.has_stalled.load(SeqCst)
+                && !inotify.state.has_stalled.load(SeqCst)
                 && let Some(failures) = failures.failed(error)
             {
                 logs::warn!(%error, failures, "cannot raise all events for -o notify");
             }
             runtime::sleep(if has_advanced { BATCH_PAUSE } else { RETRY_PAUSE }).await;
         }
-    }
-}
-
-impl MountFs {
-    /// The directories of `-o notify`, as paths in the cluster.
-    pub(crate) fn notified_dirs(&self) -> &[PathBuf] {
-        self.shared.echo_state.dirs.get().map_or(&[], Vec::as_slice)
     }
 }
 

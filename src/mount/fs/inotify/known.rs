@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::Inotify;
 use super::echo::Echo;
-use crate::fs::MountFs;
 use crate::fs::kernel::number_of;
 use crate::runtime::{self, Instant};
 use crate::types::FileKind;
@@ -36,7 +36,7 @@ pub(super) struct Listing {
 
 #[derive(Debug, Default)]
 pub(super) struct KnownNames {
-    /// By `st_ino`.
+    /// The known names in each directory, by its `st_ino`.
     pub(super) dirs: HashMap<u64, Listing>,
     /// The directories of `-o notify`, by the index of their feed.
     pub(super) tops: HashMap<usize, u64>,
@@ -109,22 +109,22 @@ struct HandedListing {
     is_lost: bool,
 }
 
-impl MountFs {
+impl Inotify {
     /// Notes that a program reads a directory.
     pub(in crate::fs) fn note_listing(&self, dir: u64) {
-        if self.shared.echo_state.is_on() {
-            self.shared.echo_state.known.lock().dirs.entry(dir).or_default().is_read = true;
+        if self.state.is_on() {
+            self.state.known.lock().dirs.entry(dir).or_default().is_read = true;
         }
     }
 
     /// Notes that a program learns of a name.
     pub(in crate::fs) fn note_known(&self, dir: u64, name: &[u8], (number, kind): (u64, FileKind)) {
-        let (state, kernel) = (&self.shared.echo_state, &self.shared.kernel);
+        let (state, kernel) = (&self.state, &self.kernel);
         if !state.is_on() {
             return;
         }
         let mut known = state.known.lock();
-        if !known.dirs.contains_key(&dir) && kernel.has(self.inode(dir)) {
+        if !known.dirs.contains_key(&dir) && kernel.has(self.kernel.inode(dir)) {
             known.dirs.insert(dir, Listing::default());
         }
         known.add(dir, (name.into(), number), kind);
@@ -133,10 +133,10 @@ impl MountFs {
         }
     }
 
-    /// Nobody watches a directory that the kernel has dropped.
+    /// Forgets the names in a directory that the kernel has dropped, because nobody watches it.
     pub(in crate::fs) fn forget_known_names(&self, node: u64) {
-        if self.shared.echo_state.is_on() && !self.shared.kernel.has(self.inode(node)) {
-            self.shared.echo_state.known.lock().remove_dir(number_of(node));
+        if self.state.is_on() && !self.kernel.has(self.kernel.inode(node)) {
+            self.state.known.lock().remove_dir(number_of(node));
         }
     }
 
@@ -145,7 +145,7 @@ impl MountFs {
         for (place, since) in echo.names().into_iter().zip([Some(runtime::now()), None]) {
             let Some((dir, name)) = place else { continue };
             self.note_known(*dir, name, (echo.number, echo.kind));
-            let (mut known, link) = (self.shared.echo_state.known.lock(), (name.clone(), echo.number));
+            let (mut known, link) = (self.state.known.lock(), (name.clone(), echo.number));
             if let Some(noted) = known.dirs.get_mut(dir).and_then(|listing| listing.links.get_mut(&link)) {
                 noted.1 = since;
             }
@@ -157,7 +157,7 @@ impl MountFs {
         let [from, to] = echo.names();
         let ended = [from.zip(Some(echo.number)), to.zip(echo.loser.map(|loser| loser.0))];
         for ((dir, name), number) in ended.into_iter().flatten() {
-            self.shared.echo_state.known.lock().remove(*dir, &(name.clone(), number));
+            self.state.known.lock().remove(*dir, &(name.clone(), number));
         }
         if let Some((dir, name)) = to {
             self.note_known(*dir, name, (echo.number, echo.kind));
@@ -171,11 +171,11 @@ impl MountFs {
             is_read: listing.is_read,
             is_lost: listing.is_lost,
         };
-        HandedNames(self.shared.echo_state.known.lock().dirs.iter().map(handed).collect())
+        HandedNames(self.state.known.lock().dirs.iter().map(handed).collect())
     }
 
     pub(crate) fn inherit_names(&self, handed: HandedNames) {
-        let mut known = self.shared.echo_state.known.lock();
+        let mut known = self.state.known.lock();
         for HandedListing { dir, links, is_read, is_lost } in handed.0 {
             known.dirs.insert(dir, Listing { is_read, is_lost, ..Listing::default() });
             links.into_iter().for_each(|(link, kind)| known.add(dir, link, kind));

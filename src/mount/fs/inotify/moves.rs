@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use super::answers::LOOK_PERIOD;
-use crate::fs::MountFs;
+use super::{Inotify, Interceptor};
 use crate::fs::caller::SystemCall;
 use crate::fs::kernel::Attempt;
 use crate::fuse::{Answer, Errno, Inside, Interrupt, Op, Request};
@@ -20,10 +20,10 @@ const CALL_MAX: Duration = Duration::from_millis(20);
 /// `renameat2`, and the numbers of all calls that rename on x86 and Arm, also for 32-bit programs.
 const RENAMES: [libc::c_long; 8] = [libc::SYS_renameat2, 38, 82, 264, 302, 329, 353, 382];
 
-impl MountFs {
+impl Inotify {
     /// Makes a system call of an echo, after the moves of other callers.
     pub(super) fn call_between_moves<T>(&self, inside: &Inside<'_>, call: impl FnOnce() -> T) -> T {
-        let (state, kernel, began) = (&self.shared.echo_state, &self.shared.kernel, runtime::now());
+        let (state, kernel, began) = (&self.state, &self.kernel, runtime::now());
         // Flag first, then look; a lookup does both in the other order.
         state.is_calling.store(true, SeqCst);
         while began.elapsed() < MOVE_MAX
@@ -37,10 +37,12 @@ impl MountFs {
         state.is_calling.store(false, SeqCst);
         done
     }
+}
 
+impl Interceptor<'_> {
     /// Answers a request of another caller.
     pub(super) async fn serve_moving(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        let (kernel, thread, dir) = (&self.shared.kernel, request.caller.pid, request.inode);
+        let (kernel, thread, dir) = (&self.inotify.kernel, request.caller.pid, request.inode);
         let is_lookup = matches!(request.op, Op::Lookup { .. });
         let has_move = |wanted| {
             is_lookup
@@ -56,7 +58,7 @@ impl MountFs {
         {
             kernel.mark_moves(thread, dir, Attempt::Excused);
         }
-        let answer = self.serve(request, interrupt).await;
+        let answer = self.next.serve(request, interrupt).await;
         if has_move(Attempt::Free) && !self.echo_returns(CALL_MAX).await {
             kernel.mark_moves(thread, dir, Attempt::Crossed);
         }
@@ -66,7 +68,7 @@ impl MountFs {
     /// False if an echo stays in its system call for that long.
     async fn echo_returns(&self, patience: Duration) -> bool {
         let deadline = runtime::now() + patience;
-        while self.shared.echo_state.is_calling.load(SeqCst) {
+        while self.inotify.state.is_calling.load(SeqCst) {
             if runtime::now() >= deadline {
                 return false;
             }

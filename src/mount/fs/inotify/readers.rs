@@ -3,8 +3,8 @@
 //! A key with `--squash-root` gives the mount itself no rights, but its watchers may be any other user.
 //! Holds: the mount reads only what its key may read. The kernel decides who may watch a directory.
 
+use super::Inotify;
 use crate::client::{Client, ClientError};
-use crate::fs::MountFs;
 use crate::fs::convert::ACCESS_LIST;
 use crate::types::{Access, Cred, InodeId, KeyUsers};
 
@@ -55,8 +55,8 @@ async fn first_reader(
     Ok(None)
 }
 
-impl MountFs {
+impl Inotify {
     pub(super) async fn reader_of(&self, dir: InodeId) -> Result<Client, ClientError> {
-        Box::pin(reader_of(self.client(), dir)).await
+        Box::pin(reader_of(&self.client, dir)).await
     }
 }

@@ -6,10 +6,10 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
+use super::Inotify;
 use super::echo::{Echo, Place, Step, Touch};
 use super::known::Link;
 use crate::client::ClientError;
-use crate::fs::MountFs;
 use crate::fs::convert::errno;
 use crate::fuse::Errno;
 use crate::runtime::{self, Instant};
@@ -31,7 +31,7 @@ pub(super) struct Rescan {
     top: u64,
     /// No change from before this moment is missing.
     complete_at: Option<Instant>,
-    /// The last one is next.
+    /// The stack of remaining tasks.
     tasks: Vec<Task>,
     /// Whether each directory lies below the top.
     is_inside: HashMap<u64, bool>,
@@ -39,19 +39,20 @@ pub(super) struct Rescan {
 }
 
 impl Rescan {
-    /// For all directories that the kernel has below `top`, which `is_new` at its path or not.
-    pub(super) fn after_gap(fs: &MountFs, top: u64, is_new: bool, complete_at: Option<Instant>) -> Self {
-        let kernel = &fs.shared.kernel;
+    /// Plans the rescan of all directories that the kernel has below `top`, which `is_new` at its path or
+    /// not.
+    pub(super) fn after_gap(inotify: &Inotify, top: u64, is_new: bool, complete_at: Option<Instant>) -> Self {
+        let kernel = &inotify.kernel;
         let mut dirs = BTreeSet::from_iter(kernel.numbers().into_iter().filter(|node| kernel.is_dir(*node)));
-        dirs.extend(fs.shared.echo_state.known.lock().dirs.keys());
+        dirs.extend(inotify.state.known.lock().dirs.keys());
         let mut last = vec![Task::Nudges];
-        last.extend((is_new && fs.inode(top) != fs.root()).then_some(Task::Top));
+        last.extend((is_new && inotify.kernel.inode(top) != inotify.kernel.root()).then_some(Task::Top));
         Self::new(top, complete_at, &Vec::from_iter(dirs), last)
     }
 
-    /// For a directory whose changes the key could not see until now.
-    pub(super) fn of_opened(fs: &MountFs, top: u64) -> Self {
-        Self::new(top, None, &fs.shared.echo_state.known.lock().below(top), Vec::new())
+    /// Plans the rescan of a directory whose changes the key could not see until now.
+    pub(super) fn of_opened(inotify: &Inotify, top: u64) -> Self {
+        Self::new(top, None, &inotify.state.known.lock().below(top), Vec::new())
     }
 
     fn new(top: u64, complete_at: Option<Instant>, dirs: &[u64], mut tasks: Vec<Task>) -> Self {
@@ -61,15 +62,15 @@ impl Rescan {
     }
 
     /// The next echoes, or `None` at the end.
-    pub(super) async fn next(&mut self, fs: &MountFs) -> Result<Option<Vec<Echo>>, ClientError> {
+    pub(super) async fn next(&mut self, inotify: &Inotify) -> Result<Option<Vec<Echo>>, ClientError> {
         let Some(task) = self.tasks.pop() else { return Ok(None) };
         let echoes = match task {
-            Task::Departures(dir) => self.departures(fs, dir).await,
-            Task::Arrivals(dir, after) => self.arrivals(fs, dir, after).await,
-            Task::Top => fs.place_of_dir(fs.inode(self.top)).await.map(|place| {
+            Task::Departures(dir) => self.departures(inotify, dir).await,
+            Task::Arrivals(dir, after) => self.arrivals(inotify, dir, after).await,
+            Task::Top => inotify.place_of_dir(inotify.kernel.inode(self.top)).await.map(|place| {
                 Vec::from_iter(place.map(|at| Echo::of((self.top, FileKind::Dir), Step::Find(at))))
             }),
-            Task::Nudges => Ok(fs.shared.kernel.numbers().into_iter().map(Echo::nudge).collect()),
+            Task::Nudges => Ok(inotify.kernel.numbers().into_iter().map(Echo::nudge).collect()),
         };
         match echoes {
             Err(error) if is_out_of_sight(&error) => Ok(Some(Vec::new())),
@@ -77,39 +78,47 @@ impl Rescan {
         }
     }
 
-    async fn lies_inside(&mut self, fs: &MountFs, mut dir: u64) -> Result<bool, ClientError> {
+    async fn lies_inside(&mut self, inotify: &Inotify, mut dir: u64) -> Result<bool, ClientError> {
         let mut way = HashSet::new();
-        while !self.is_inside.contains_key(&dir) && fs.inode(dir) != fs.root() && way.insert(dir) {
-            let parent = fs.reader_of(fs.inode(dir)).await?.parent_of(fs.inode(dir)).await?;
-            dir = fs.number(parent.attr.inode);
+        while !self.is_inside.contains_key(&dir)
+            && inotify.kernel.inode(dir) != inotify.kernel.root()
+            && way.insert(dir)
+        {
+            let parent = inotify
+                .reader_of(inotify.kernel.inode(dir))
+                .await?
+                .parent_of(inotify.kernel.inode(dir))
+                .await?;
+            dir = inotify.kernel.number(parent.attr.inode);
         }
         let is_inside = self.is_inside.get(&dir) == Some(&true);
         self.is_inside.extend(way.into_iter().map(|dir| (dir, is_inside)));
         Ok(is_inside)
     }
 
-    async fn departures(&mut self, fs: &MountFs, dir: u64) -> Result<Vec<Echo>, ClientError> {
-        if !self.lies_inside(fs, dir).await? {
+    async fn departures(&mut self, inotify: &Inotify, dir: u64) -> Result<Vec<Echo>, ClientError> {
+        if !self.lies_inside(inotify, dir).await? {
             return Ok(Vec::new());
         }
-        let known = &fs.shared.echo_state.known;
+        let known = &inotify.state.known;
         let listing = known.lock().dirs.get(&dir).cloned().unwrap_or_default();
         if listing.is_lost {
             // A watcher of the parent forgets all that was inside, and lists it again.
-            let place = if dir == self.top { None } else { fs.place_of_dir(fs.inode(dir)).await? };
+            let place =
+                if dir == self.top { None } else { inotify.place_of_dir(inotify.kernel.inode(dir)).await? };
             known.lock().dirs.entry(dir).and_modify(|listing| listing.is_lost = false);
             self.departed.extend(place.clone());
             return Ok(Vec::from_iter(place.map(|at| Echo::departure((dir, FileKind::Dir), at, true))));
         }
-        let (reader, mut gone) = (fs.reader_of(fs.inode(dir)).await?, listing.links);
+        let (reader, mut gone) = (inotify.reader_of(inotify.kernel.inode(dir)).await?, listing.links);
         let mut without_file: HashSet<_> = gone.keys().map(|link| link.0.clone()).collect();
         let mut next = Some(Cookie(0));
         while let Some(after) = next.filter(|_| !gone.is_empty()) {
             let (entries, is_end) =
-                reader.readdir_page(fs.inode(dir), after, Query::READDIR_MAX, false).await?;
+                reader.readdir_page(inotify.kernel.inode(dir), after, Query::READDIR_MAX, false).await?;
             next = entries.last().filter(|_| !is_end).map(|last| last.cookie);
             for entry in entries {
-                gone.remove(&(entry.name.as_bytes().into(), fs.number(entry.inode)));
+                gone.remove(&(entry.name.as_bytes().into(), inotify.kernel.number(entry.inode)));
                 if entry.kind != FileKind::Dir {
                     without_file.remove(entry.name.as_bytes());
                 }
@@ -124,7 +133,7 @@ impl Rescan {
                 continue;
             }
             let lives_on = kind == FileKind::Dir
-                && match reader.getattr(fs.inode(number)).await {
+                && match reader.getattr(inotify.kernel.inode(number)).await {
                     Err(error) if is_out_of_sight(&error) => false,
                     attr => attr?.nlink > 0,
                 };
@@ -133,21 +142,27 @@ impl Rescan {
         Ok(echoes)
     }
 
-    async fn arrivals(&mut self, fs: &MountFs, dir: u64, after: Cookie) -> Result<Vec<Echo>, ClientError> {
+    async fn arrivals(
+        &mut self,
+        inotify: &Inotify,
+        dir: u64,
+        after: Cookie,
+    ) -> Result<Vec<Echo>, ClientError> {
         if self.is_inside.get(&dir) != Some(&true) {
             return Ok(Vec::new());
         }
-        let reader = fs.reader_of(fs.inode(dir)).await?;
-        let (entries, is_end) = reader.page_with_attrs(fs.inode(dir), after, Query::READDIR_MAX).await?;
+        let reader = inotify.reader_of(inotify.kernel.inode(dir)).await?;
+        let (entries, is_end) =
+            reader.page_with_attrs(inotify.kernel.inode(dir), after, Query::READDIR_MAX).await?;
         self.tasks.extend(entries.last().filter(|_| !is_end).map(|last| Task::Arrivals(dir, last.cookie)));
         let mut echoes = Vec::new();
         for entry in entries {
             let attr = &entry.seen.attr;
             let (file, at): (_, Place) =
-                ((fs.number(attr.inode), attr.kind), (dir, entry.name.as_bytes().into()));
+                ((inotify.kernel.number(attr.inode), attr.kind), (dir, entry.name.as_bytes().into()));
             let is_recent = self.is_recent(attr);
             let is_new = self.departed.contains(&at)
-                || self.is_new(fs, dir, &(at.1.clone(), file.0)).unwrap_or(is_recent);
+                || self.is_new(inotify, dir, &(at.1.clone(), file.0)).unwrap_or(is_recent);
             echoes.extend(is_new.then(|| Echo::of(file, Step::Find(at.clone()))));
             let is_written = attr.kind == FileKind::File && (is_new || is_recent);
             echoes
@@ -157,8 +172,8 @@ impl Rescan {
     }
 
     /// Whether a watcher may have missed a name. `None` if no program has listed its directory.
-    fn is_new(&self, fs: &MountFs, dir: u64, link: &Link) -> Option<bool> {
-        let known = fs.shared.echo_state.known.lock();
+    fn is_new(&self, inotify: &Inotify, dir: u64, link: &Link) -> Option<bool> {
+        let known = inotify.state.known.lock();
         let listing = known.dirs.get(&dir)?;
         match listing.links.get(link) {
             // The program that has listed a name during the gap need not be the watcher.

@@ -19,7 +19,7 @@ use crate::types::FileKind;
 pub(super) const REFUSED: Errno = Errno::NOMEM;
 
 #[derive(Debug, Default)]
-pub(in crate::fs) struct EchoState {
+pub(super) struct EchoState {
     /// The directories of `-o notify`, as paths in the cluster.
     pub(super) dirs: OnceLock<Vec<PathBuf>>,
     /// The id of the echoing thread, or 0.
@@ -33,7 +33,7 @@ pub(in crate::fs) struct EchoState {
     pub(super) true_place: Mutex<Option<Place>>,
     /// True during a system call of an echo.
     pub(super) is_calling: AtomicBool,
-    /// Odd while an echo renames.
+    /// A sequence counter, as in a seqlock: it is odd while an echo renames.
     pub(super) rename_count: AtomicU64,
     /// The inode about which other callers get no answer now, or 0.
     pub(super) withheld: AtomicU64,
@@ -71,7 +71,7 @@ pub(super) enum Shift {
 }
 
 impl EchoState {
-    pub(in crate::fs) fn is_on(&self) -> bool {
+    pub(super) fn is_on(&self) -> bool {
         self.dirs.get().is_some()
     }
 

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::Interceptor;
 use super::answers::{uncached, wait_while};
 use super::state::{REFUSED, Shift, Vacancy};
-use crate::fs::MountFs;
 use crate::fs::kernel::{Dentry, number_of};
 use crate::fuse::{Answer, Errno, Interrupt, Op, Request};
 use crate::types::FileKind;
@@ -23,7 +23,7 @@ const SPARE_NAMES_MAX: usize = 4096;
 /// Longest wait of another caller for a vacancy to end. It may hold the lock that the echo needs.
 const CONTENDED_MAX: Duration = Duration::from_millis(50);
 
-impl MountFs {
+impl Interceptor<'_> {
     pub(super) async fn shift(
         &self,
         shift: Shift,
@@ -31,7 +31,7 @@ impl MountFs {
         request: Request,
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
-        let (state, kernel) = (&self.shared.echo_state, &self.shared.kernel);
+        let (state, kernel) = (&self.inotify.state, &self.inotify.kernel);
         let (node, attr) = match shift {
             Shift::Aside(name) => {
                 let (now, node) = (self.true_child(&name).await?, kernel.named(&name).ok_or(REFUSED)?);
@@ -71,7 +71,7 @@ impl MountFs {
 
     /// Prepares the request of another caller. A miss of a spare name would detach the mounts below it.
     pub(super) async fn pass_vacancy(&self, request: &mut Request) {
-        let (state, dir) = (&self.shared.echo_state, request.inode);
+        let (state, dir) = (&self.inotify.state, request.inode);
         if matches!(request.op, Op::Lookup { .. } | Op::Getattr { .. } | Op::Opendir { .. }) {
             wait_while(CONTENDED_MAX, || state.contended.load(SeqCst) == dir).await;
         }

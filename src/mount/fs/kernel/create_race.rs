@@ -8,8 +8,9 @@ use std::collections::HashMap;
 use parking_lot::Mutex;
 
 use super::wakeup::STARVED_MAX;
+use crate::client::Client;
+use crate::fs::caller;
 use crate::fs::convert::errno;
-use crate::fs::{MountFs, caller};
 use crate::fuse::{Caller, Errno};
 use crate::runtime::{self, Instant};
 use crate::types::{Attr, Cred, FileKind, InodeId};
@@ -18,7 +19,7 @@ const STICKY: u32 = 0o1000;
 
 /// The threads whose create was lately answered with ESTALE.
 #[derive(Debug, Default)]
-pub(super) struct CreateRaces(Mutex<HashMap<u32, Instant>>);
+pub(in crate::fs) struct CreateRaces(Mutex<HashMap<u32, Instant>>);
 
 impl CreateRaces {
     /// Notes that `thread` has lost a race. True if the kernel may be repeating its call already.
@@ -27,19 +28,18 @@ impl CreateRaces {
         losers.retain(|_, at| at.elapsed() < STARVED_MAX);
         losers.insert(thread, runtime::now()).is_some()
     }
-}
 
-impl MountFs {
     /// Notes that `thread` has opened a file. The number 0 stands for many threads, so it stays.
-    pub(in crate::fs) fn end_create_race(&self, thread: u32) {
+    pub(in crate::fs) fn end(&self, thread: u32) {
         if thread != 0 {
-            self.shared.workarounds.create_races.0.lock().remove(&thread);
+            self.0.lock().remove(&thread);
         }
     }
 
     /// The rights with which `caller` opens the file `made` in `parent`.
     pub(in crate::fs) async fn rights_after_race(
         &self,
+        client: &Client,
         caller: &Caller,
         parent: InodeId,
         made: &Attr,
@@ -47,14 +47,14 @@ impl MountFs {
         if made.kind == FileKind::File && made.uid == caller.uid {
             return Ok(caller::bare_cred(caller));
         }
-        if !self.shared.workarounds.create_races.loses_again(caller.pid) {
+        if !self.loses_again(caller.pid) {
             return Err(Errno::STALE);
         }
         // Only the kernel can follow a symlink or open a special file.
         if made.kind != FileKind::File {
             return Err(Errno::EXIST);
         }
-        let dir = self.shared.client.getattr(parent).await.map_err(|e| errno(&e))?;
+        let dir = client.getattr(parent).await.map_err(|e| errno(&e))?;
         if dir.mode & STICKY != 0 && dir.uid != made.uid && dir.mode & protecting_bits() != 0 {
             return Err(Errno::ACCESS);
         }

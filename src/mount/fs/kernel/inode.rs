@@ -216,6 +216,15 @@ impl KernelInode {
     pub(in crate::fs) fn may_be_written_by(&self, owner: LockOwner) -> bool {
         self.may_be_dirty() && self.writers.lock().contains(&owner)
     }
+
+    /// Notes the answer to a read of `len` bytes that fills pages.
+    pub(in crate::fs) fn fill_ended(&self, offset: u64, len: u32, parts: &[Bytes]) {
+        let read_len = parts.iter().map(|part| part.len() as u64).sum::<u64>();
+        // The kernel lowers its size to the end of a short read.
+        if read_len < len.into() {
+            self.sizes.add(offset + read_len);
+        }
+    }
 }
 
 impl Begun<'_> {

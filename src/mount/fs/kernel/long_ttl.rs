@@ -3,14 +3,14 @@
 //! When the lease on such a file ends, the mount withholds the attributes of the file's directory until the
 //! name has expired. The other client does not wait.
 //! Holds: the table is bounded, and each wait ends by itself. Methods take `now`. (Decision 0046.)
-//! Not here: which files get a long life (`page_cache`).
+//! Not here: which files get a long TTL (`page_cache`).
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::runtime::Instant;
 
-/// The long life. It is also what a change by another machine can cost the calls in one directory.
+/// The long TTL. It is also what a change by another machine can cost the calls in one directory.
 pub(super) const LIFE: Duration = Duration::from_secs(1);
 /// The life begins only when the caller wakes. It counts as over this long after the answer.
 const KEPT: Duration = LIFE.saturating_add(Duration::from_millis(200));
@@ -35,7 +35,7 @@ struct Name {
 }
 
 impl LongTtls {
-    /// Notes that a file in `dir` gets the long life. False if it must not.
+    /// Notes that a file in `dir` gets the long TTL. False if it must not.
     pub(super) fn give(&mut self, dir: u64, file: u64, now: Instant) -> bool {
         if self.pruned.is_none_or(|at| now >= at + LIFE / 4) {
             self.files.retain(|_, name| now < name.until);
@@ -76,7 +76,7 @@ impl LongTtls {
         self.outdated.get(&dir).copied().filter(|until| now < *until)
     }
 
-    /// Until when the kernel may have any name with the long life.
+    /// Until when the kernel may have any name with the long TTL.
     pub(super) fn until(&self, now: Instant) -> Option<Instant> {
         self.until.filter(|until| now < *until)
     }

@@ -6,13 +6,18 @@
 //! its mappings would raise SIGBUS. (Decision 0065.)
 //! Not here: the client's own buffers (`client/file/next_session`).
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::fs::MountFs;
+use super::mapped::Mappings;
+use crate::client::Client;
+use crate::fs::Common;
 use crate::fs::convert::errno;
+use crate::fs::locks::fence::Fence;
+use crate::fs::open_files::{Handles, OpenFile};
 use crate::fuse::Errno;
 use crate::runtime;
 use crate::types::SessionId;
@@ -24,45 +29,64 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(1);
 
 /// Spares locks the pass over all open files while nothing is lost.
 #[derive(Debug, Default)]
-pub(super) struct Sweeps {
+struct Sweeps {
     /// How often pages were tied to locks.
     tie_count: AtomicU64,
     /// The session, the number of losses and `tie_count` at the start of the last complete sweep.
     done: Mutex<(Option<SessionId>, u64, u64)>,
 }
 
-impl MountFs {
+/// Finds and drops the pages with lost bytes.
+#[derive(Debug)]
+pub(in crate::fs) struct LostPages {
+    sweeps: Sweeps,
+    client: Client,
+    files: Arc<Handles<OpenFile>>,
+    fence: Arc<Fence>,
+    mappings: Arc<Mappings>,
+}
+
+impl LostPages {
+    pub(in crate::fs) fn new(common: &Common, fence: &Arc<Fence>, mappings: &Arc<Mappings>) -> Self {
+        Self {
+            sweeps: Sweeps::default(),
+            client: common.client.clone(),
+            files: common.files.clone(),
+            fence: fence.clone(),
+            mappings: mappings.clone(),
+        }
+    }
+
     /// Call this before the fence forgets a lock that may be lost. The kernel may send the pages that were
     /// changed under it much later.
     pub(in crate::fs) fn tie_pages_to_locks(&self) {
-        for open in self.shared.files.all().iter().filter(|open| open.writable && open.kernel.may_be_dirty())
-        {
-            let locks = self.shared.fence.of_change((open.opener, open.cred.uid), Some(open.file.inode()));
+        for open in self.files.all().iter().filter(|open| open.writable && open.kernel.may_be_dirty()) {
+            let locks = self.fence.of_change((open.opener, open.cred.uid), Some(open.file.inode()));
             open.kernel.basis.tie_to(locks);
         }
-        self.shared.workarounds.sweeps.tie_count.fetch_add(1, Ordering::SeqCst);
+        self.sweeps.tie_count.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Returns when only fenced files have pages with lost bytes.
     pub(in crate::fs) async fn drop_lost_pages(&self) -> Result<(), Errno> {
-        let (client, sweeps) = (&self.shared.client, &self.shared.workarounds.sweeps);
+        let (client, sweeps) = (&self.client, &self.sweeps);
         let now = (client.session_id(), client.lost_count(), sweeps.tie_count.load(Ordering::SeqCst));
         if *sweeps.done.lock() == now {
             return Ok(());
         }
         let mut is_complete = true;
-        for open in self.shared.files.all() {
+        for open in self.files.all() {
             let (file, kernel) = (&open.file, &open.kernel);
             if !kernel.has_pages() {
                 continue;
             }
-            if self.shared.fence.of_file(file.inode()).has_lost() {
+            if self.fence.of_file(file.inode()).has_lost() {
                 is_complete = false;
                 continue;
             }
             file.recover_writes().await.map_err(|e| errno(&e))?;
             if kernel.basis.is_lost(file) {
-                Box::pin(self.refresh_pages(file, kernel)).await?;
+                Box::pin(self.mappings.refresh_pages(file, kernel)).await?;
             }
         }
         if is_complete {
@@ -86,9 +110,9 @@ impl MountFs {
         }
     }
 
-    /// During an outage, the kernel could not fill the pages again.
+    /// Sweeps unless there is an outage, during which the kernel could not fill the pages again.
     async fn sweep_if_connected(&self) {
-        if self.shared.client.are_locks_confirmed()
+        if self.client.are_locks_confirmed()
             && let Err(error) = self.drop_lost_pages().await
         {
             logs::debug!(%error, "cannot drop the pages with lost changes yet");

@@ -9,17 +9,20 @@
 //! Holds: a file that only this mount changes causes no notification. The kernel completes a drop only after
 //! pending reads, write-backs and truncates of that file are answered. So the handlers of these requests
 //! never wait for a drop, and a handler that waits for a drop holds no lock that those handlers need.
-//! Not here: a write(2) into a mapped page (`mapped_writes`).
+//! Not here: which bytes of a written-back page a write(2) has replaced (`mapped_writes`).
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::inode::KernelInode;
-use crate::client::File;
-use crate::fs::MountFs;
+use super::KernelCache;
+use super::inode::{KernelInode, Write};
+use crate::client::{Client, File};
+use crate::fs::Common;
 use crate::fs::convert::errno;
-use crate::fs::open_files::OpenFile;
-use crate::fuse::Errno;
+use crate::fs::open_files::writer::Writer;
+use crate::fs::open_files::{OpenFile, OpenInodes};
+use crate::fuse::{Answer, Errno, Notifier};
 use crate::runtime;
 use crate::types::{Attr, InodeId};
 
@@ -27,7 +30,27 @@ use crate::types::{Attr, InodeId};
 /// mapped, and their locks need no data server.
 const UNMAPPED_PATIENCE: Duration = Duration::from_secs(2);
 
-impl MountFs {
+/// Drops and refreshes the kernel's pages of open files.
+#[derive(Debug)]
+pub(in crate::fs) struct Mappings {
+    client: Client,
+    notifier: Notifier,
+    kernel: Arc<KernelCache>,
+    inodes: Arc<OpenInodes>,
+    writer: Arc<Writer>,
+}
+
+impl Mappings {
+    pub(in crate::fs) fn new(common: &Common, writer: &Arc<Writer>) -> Self {
+        Self {
+            client: common.client.clone(),
+            notifier: common.notifier.clone(),
+            kernel: common.kernel.clone(),
+            inodes: common.inodes.clone(),
+            writer: writer.clone(),
+        }
+    }
+
     /// Call this before a change of attributes is answered. A failure to drop pages leaves that to `stat`.
     pub(in crate::fs) async fn setattr_ended(
         &self,
@@ -45,7 +68,7 @@ impl MountFs {
 
     /// Drops the pages that the kernel would wrongly keep at a `stat`.
     pub(in crate::fs) async fn unmask(&self, inode: InodeId) -> Result<(), Errno> {
-        let inodes = &self.shared.inodes;
+        let inodes = &self.inodes;
         if let Some(kernel) = inodes.kernel(inode).filter(|kernel| kernel.is_masked.load(Ordering::SeqCst))
             && let Some(file) = inodes.get(inode)
         {
@@ -63,7 +86,7 @@ impl MountFs {
         let _turn = kernel.turn.lock().await;
         let inode = file.inode();
         // If the cluster does not answer, drop the pages: the file may have changed.
-        let attr = self.shared.client.getattr(inode).await.ok().inspect(|attr| file.saw(attr));
+        let attr = self.client.getattr(inode).await.ok().inspect(|attr| file.saw(attr));
         let now = attr.as_ref().map(|attr| attr.version);
         if !kernel.is_current(file, now) {
             // In this order: with the new size, the kernel would write the zeros behind the old end back.
@@ -92,7 +115,7 @@ impl MountFs {
         if let Some(byte) = last.first() {
             kernel.sizes.add(size);
             kernel.mapped_writes.filled(size - 1..size);
-            self.shared.notifier.lengthen(self.number(file.inode()), size - 1, *byte).await?;
+            self.notifier.lengthen(self.kernel.number(file.inode()), size - 1, *byte).await?;
             kernel.sizes.raise(size);
         }
         Ok(())
@@ -108,8 +131,24 @@ impl MountFs {
         self.drop_pages(&open.file, &open.kernel).await
     }
 
-    /// The caller has the turn of `kernel`.
+    /// Drops the pages of a file. The caller must hold `kernel.turn`.
     async fn drop_pages(&self, file: &File, kernel: &KernelInode) -> Result<(), Errno> {
-        kernel.basis.renew(file, self.shared.notifier.drop_pages(self.number(file.inode()))).await
+        kernel.basis.renew(file, self.notifier.drop_pages(self.kernel.number(file.inode()))).await
+    }
+
+    /// Stores bytes that bypass the kernel's pages.
+    pub(super) async fn write_direct(&self, open: &OpenFile, write: Write) -> Result<Answer, Errno> {
+        let (kernel, inode, len) = (&open.kernel, open.file.inode(), write.data.len() as u64);
+        let writing = kernel.mapped_writes.begin(write.range());
+        if kernel.has_pages() {
+            // Written-back pages that are being stored right now do not skip this range yet.
+            drop(kernel.mapped_writes.storing.lock().await);
+        }
+        let Write { caller, handle, offset, data, flags } = write;
+        let written = self.writer.write(caller, handle, offset, data, flags, false).await?;
+        if kernel.has_pages() && len > 0 {
+            writing.end(inode, self.notifier.drop_range(self.kernel.number(inode), (offset, len))).await;
+        }
+        Ok(written)
     }
 }

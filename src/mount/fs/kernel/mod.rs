@@ -1,6 +1,11 @@
-//! All that the mount knows of the kernel, and its workarounds. docs/kernel-workarounds.md lists them.
+//! Keeps the kernel's caches of dentries, attributes and pages coherent with the cluster.
 //!
-//! Every request passes `serve`. [`KernelCache`] follows inodes, names and answers with a time to live; the
+//! A FUSE server cannot look into these caches, so the mount keeps a shadow copy of what it has told the
+//! kernel. When the client gives up a lease, this copy shows which answers the kernel may still use. The
+//! mount invalidates those, and delays the requests that could rely on them until they have expired. Most
+//! files of this folder work around one behaviour of the kernel; docs/kernel-workarounds.md lists them.
+//!
+//! Live requests pass `serve`. [`KernelCache`] follows inodes, names and answers with a time to live; the
 //! client calls it when it gives up a lease or a delegation, and when the cluster asks who holds an orphan.
 //! [`KernelInode`] follows the size and the pages of an open file.
 //!
@@ -36,6 +41,7 @@ mod wakeup;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -54,12 +60,20 @@ use crate::types::{FileKind, InodeId, Name};
 pub(super) use self::answers::Arrival;
 use self::answers::{Answers, TICK};
 use self::busy_dirs::{BusyDirs, Running};
+pub(super) use self::create_race::CreateRaces;
 pub(super) use self::inode::{HandedKernelInode, KernelInode, Write};
 use self::long_ttl::{LIFE, LongTtls};
+pub(super) use self::lost_pages::LostPages;
+pub(super) use self::mapped::Mappings;
 use self::nodes::Nodes;
 pub(super) use self::nodes::{Attempt, Dentry, HandedNodes, number_of};
-pub(super) use self::owner_cache::Owner;
-pub(super) use self::pinned_reads::Piece;
+pub(super) use self::owner_cache::{Owner, OwnerCache};
+pub(super) use self::page_cache::PageCache;
+pub(super) use self::pinned_reads::{Piece, PinnedReads};
+pub(super) use self::protected_links::check_link_source;
+pub(super) use self::search_rights::SearchRights;
+pub(super) use self::serve::Workarounds;
+pub(super) use self::size_limit::SizeLimits;
 
 /// A directory is quiet after this time without a request.
 const QUIET: Duration = Duration::from_millis(20);
@@ -68,23 +82,10 @@ const NEXT_STEP_MAX: Duration = Duration::from_millis(200);
 /// A lease counts as ending this early, so that a late timer still comes before its end.
 const LEASE_MARGIN: Duration = Duration::from_millis(50);
 
-/// The state of the workarounds that concern no single open file.
-#[derive(Debug, Default)]
-pub(super) struct Workarounds {
-    attr_requests: attr_requests::AttrRequests,
-    create_races: create_race::CreateRaces,
-    file_servers: by_handle::FileServers,
-    owner_cache: owner_cache::OwnerCache,
-    page_cache: page_cache::PageCache,
-    pinned_reads: pinned_reads::PinnedReads,
-    search_rights: search_rights::SearchRights,
-    size_limits: size_limit::SizeLimits,
-    sweeps: lost_pages::Sweeps,
-}
-
 #[derive(Debug)]
 pub(super) struct KernelCache {
     root: InodeId,
+    minor: AtomicU32,
     notifier: Notifier,
     state: Mutex<State>,
     busy_dirs: BusyDirs,
@@ -152,7 +153,7 @@ pub(super) struct Call<'k> {
 impl KernelCache {
     pub(super) fn new(root: InodeId, notifier: Notifier) -> Self {
         let (state, busy_dirs, has_answers, has_orphans) = Default::default();
-        Self { root, notifier, state, busy_dirs, has_answers, has_orphans }
+        Self { root, minor: AtomicU32::new(0), notifier, state, busy_dirs, has_answers, has_orphans }
     }
 
     /// True if the kernel may still use an answer without asking.
@@ -161,7 +162,7 @@ impl KernelCache {
         !state.answers.is_empty() || state.long_ttls.until(runtime::now()).is_some()
     }
 
-    /// Gives an entry the long life, after [`Call::end`] or [`KernelCache::list`] has noted it. Only a
+    /// Gives an entry the long TTL, after [`Call::end`] or [`KernelCache::list`] has noted it. Only a
     /// directory without recent recalls gets more than a tick, so waits for such names are rare.
     pub(super) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
         let mut state = self.state.lock();
@@ -173,7 +174,7 @@ impl KernelCache {
         }
     }
 
-    /// Until when the kernel may have names with the long life.
+    /// Until when the kernel may have names with the long TTL.
     pub(super) fn long_ttl_until(&self) -> Option<Instant> {
         self.state.lock().long_ttls.until(runtime::now())
     }
@@ -189,6 +190,25 @@ impl KernelCache {
 
     pub(super) fn inherit(&self, handed: HandedNodes) {
         self.state.lock().nodes = Nodes::inherit(handed, runtime::now());
+    }
+
+    /// The directory that is the root of the mount.
+    pub(super) const fn root(&self) -> InodeId {
+        self.root
+    }
+
+    /// The minor device number of the filesystem. The major one is 0.
+    pub(super) fn minor(&self) -> u32 {
+        self.minor.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn set_minor(&self, minor: u32) {
+        self.minor.store(minor, Ordering::SeqCst);
+    }
+
+    /// The inode that the kernel knows as `node`.
+    pub(super) fn inode(&self, node: u64) -> InodeId {
+        if node == Request::ROOT { self.root } else { InodeId(number_of(node)) }
     }
 
     /// The `st_ino` of an inode.
@@ -462,7 +482,7 @@ impl Kernel for KernelCache {
     }
 
     fn end_lease(&self, inode: Option<InodeId>) {
-        // After this call, no request that is under way gives a long life.
+        // After this call, no request that is under way gives a long TTL.
         self.give_up(inode);
         let dirs =
             self.state.lock().long_ttls.end_lease(inode.map(|inode| self.number(inode)), runtime::now());

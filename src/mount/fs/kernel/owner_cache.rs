@@ -7,10 +7,14 @@
 //! share the slots here. An inode that has lost its slot to another one has the owner that `kernel` has noted
 //! for it.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::fs::MountFs;
+use super::KernelCache;
+use crate::fs::Common;
+use crate::fs::open_files::OpenInodes;
 use crate::types::{Attr, Cred, InodeId, Version};
 
 /// The number of slots. One system call may look an inode up and then change it. There are enough slots that
@@ -58,15 +62,15 @@ impl Owner {
 
 /// The table of owners. Several inodes may share a slot.
 #[derive(Debug)]
-pub(super) struct OwnerCache(Box<[Mutex<Owner>]>);
+struct Slots(Box<[Mutex<Owner>]>);
 
-impl Default for OwnerCache {
+impl Default for Slots {
     fn default() -> Self {
         Self(std::iter::repeat_with(|| Mutex::new(Owner::NONE)).take(SLOTS).collect())
     }
 }
 
-impl OwnerCache {
+impl Slots {
     fn slot(&self, inode: InodeId) -> &Mutex<Owner> {
         // Files made one after the other get different slots.
         &self.0[usize::try_from(inode.0 % SLOTS as u64).unwrap_or(0)]
@@ -78,21 +82,33 @@ impl OwnerCache {
     }
 }
 
-impl MountFs {
+/// Remembers which owners the kernel has been told.
+#[derive(Debug)]
+pub(in crate::fs) struct OwnerCache {
+    slots: Slots,
+    kernel: Arc<KernelCache>,
+    inodes: Arc<OpenInodes>,
+}
+
+impl OwnerCache {
+    pub(in crate::fs) fn new(common: &Common) -> Self {
+        Self { slots: Slots::default(), kernel: common.kernel.clone(), inodes: common.inodes.clone() }
+    }
+
     /// Notes which owner of an inode the mount is about to report to the kernel.
     pub(in crate::fs) fn tell_owner(&self, attr: &Attr) {
-        self.shared.workarounds.owner_cache.slot(attr.inode).lock().tell(Owner::of(attr));
-        self.shared.inodes.tell_owner(Owner::of(attr));
+        self.slots.slot(attr.inode).lock().tell(Owner::of(attr));
+        self.inodes.tell_owner(Owner::of(attr));
     }
 
     /// The owner and the group of an inode as the kernel knows them, if the mount remembers them.
     pub(in crate::fs) fn told_owner(&self, inode: InodeId) -> Option<Cred> {
-        self.shared.inodes.owner(inode).or_else(|| self.known_owner(inode)).map(Owner::cred)
+        self.inodes.owner(inode).or_else(|| self.known_owner(inode)).map(Owner::cred)
     }
 
     /// The owner of an inode that is not an open file, as the kernel knows it.
     pub(super) fn known_owner(&self, inode: InodeId) -> Option<Owner> {
-        self.shared.workarounds.owner_cache.owner(inode).or_else(|| self.shared.kernel.owner(inode))
+        self.slots.owner(inode).or_else(|| self.kernel.owner(inode))
     }
 }
 
@@ -102,7 +118,7 @@ mod tests {
 
     #[test]
     fn the_owner_is_the_one_that_the_kernel_learned_last() {
-        let owner_cache = OwnerCache::default();
+        let owner_cache = Slots::default();
         assert_eq!(owner_cache.owner(InodeId(5)), None);
         let tell = |inode, version, uid| {
             owner_cache.slot(InodeId(inode)).lock().tell(Owner {

@@ -6,15 +6,18 @@
 //! time. (Decision 0046.)
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 
-use super::Arrival;
+use super::{Arrival, KernelCache};
+use crate::client::Client;
 use crate::fs::convert::flag;
-use crate::fs::open_files::OpenFile;
-use crate::fs::{MountFs, TTL};
-use crate::fuse::{Answer, Entry};
+use crate::fs::locks::fence::Fence;
+use crate::fs::open_files::{OpenFile, OpenInodes};
+use crate::fs::{Common, TTL};
+use crate::fuse::{Answer, Entry, Notifier};
 use crate::runtime::{self, Instant};
 use crate::types::{Attr, FileKind, InodeId, ROOT_INODE, Timestamp, Version};
 
@@ -23,12 +26,6 @@ use crate::types::{Attr, FileKind, InodeId, ROOT_INODE, Timestamp, Version};
 const AT_REST: u64 = 3_000_000_000;
 /// Maximum number of remembered files: about 25 MiB. The kernel drops the pages of the others at their open.
 const FILES_MAX: usize = 200_000;
-
-#[derive(Debug, Default)]
-pub(super) struct PageCache {
-    is_on: AtomicBool,
-    files: Mutex<BTreeMap<InodeId, LastDrop>>,
-}
 
 /// The last open of a file at which the kernel was to drop its pages.
 #[derive(Debug)]
@@ -45,16 +42,37 @@ fn is_at_rest(changed: Timestamp) -> bool {
     runtime::wall_clock().0.abs_diff(changed.0) >= AT_REST
 }
 
-impl PageCache {
-    pub(super) fn is_on(&self) -> bool {
-        self.is_on.load(Ordering::Relaxed)
-    }
+/// Decides which opens use and keep the kernel's pages.
+#[derive(Debug)]
+pub(in crate::fs) struct PageCache {
+    /// True with `-o pagecache`.
+    is_on: AtomicBool,
+    last_drops: Mutex<BTreeMap<InodeId, LastDrop>>,
+    maps_users: bool,
+    client: Client,
+    notifier: Notifier,
+    kernel: Arc<KernelCache>,
+    inodes: Arc<OpenInodes>,
+    fence: Arc<Fence>,
 }
 
-impl MountFs {
+impl PageCache {
+    pub(in crate::fs) fn new(common: &Common, fence: &Arc<Fence>) -> Self {
+        Self {
+            is_on: AtomicBool::default(),
+            last_drops: Mutex::default(),
+            maps_users: common.maps_users,
+            client: common.client.clone(),
+            notifier: common.notifier.clone(),
+            kernel: common.kernel.clone(),
+            inodes: common.inodes.clone(),
+            fence: fence.clone(),
+        }
+    }
+
     /// Notes a `close(2)`, or the end of a program that ran from the file.
     pub(in crate::fs) fn note_close(&self, handle: u64, open: &OpenFile) {
-        let mut files = self.shared.workarounds.page_cache.files.lock();
+        let mut files = self.last_drops.lock();
         if open.writable {
             // The pages may show writes that are never published.
             files.remove(&open.file.inode());
@@ -63,35 +81,33 @@ impl MountFs {
         }
     }
 
-    pub(crate) fn keep_pages(&self, is_on: bool) {
-        self.shared.workarounds.page_cache.is_on.store(is_on, Ordering::Relaxed);
+    pub(in crate::fs) fn set_on(&self, is_on: bool) {
+        self.is_on.store(is_on, Ordering::Relaxed);
     }
 
     /// True if the option is on, no opener of the file has written to it, and its reads need no fence.
     pub(in crate::fs) fn is_only_read(&self, inode: InodeId) -> bool {
-        self.shared.workarounds.page_cache.is_on()
-            && self.shared.inodes.written(inode).is_none()
-            && !self.may_be_fenced(inode)
+        self.is_on() && self.inodes.written(inode).is_none() && !self.fence.may_be_fenced(&self.client, inode)
     }
 
-    /// Gives the long life to the only name of a leased file at rest.
+    /// Gives the long TTL to the only name of a leased file at rest.
     pub(in crate::fs) fn prolong(&self, arrival: Arrival, entry: &mut Entry) {
-        let inode = self.inode(entry.inode);
-        if self.shared.workarounds.page_cache.is_on()
-            && !self.shared.maps_users
+        let inode = self.kernel.inode(entry.inode);
+        if self.is_on()
+            && !self.maps_users
             && (entry.attr.kind, entry.attr.nlink) == (FileKind::File, 1)
             && is_at_rest(entry.attr.ctime)
-            && self.shared.inodes.get(inode).is_none()
-            && self.shared.client.has_lease(Some(inode))
+            && self.inodes.get(inode).is_none()
+            && self.client.has_lease(Some(inode))
         {
-            self.shared.kernel.prolong(arrival, entry);
+            self.kernel.prolong(arrival, entry);
         }
     }
 
     /// Call this before an answer is noted. If it has the attributes of a directory, returns when the kernel
-    /// has no wrong name with the long life there.
+    /// has no wrong name with the long TTL there.
     pub(super) async fn await_long_ttls(&self, node: u64, answer: &mut Answer) {
-        let (kernel, client) = (&self.shared.kernel, &self.shared.client);
+        let (kernel, client) = (&self.kernel, &self.client);
         let Some(last) = kernel.long_ttl_until() else { return };
         match answer {
             Answer::Attr { attr, ttl } if attr.kind == FileKind::Dir => {
@@ -109,7 +125,7 @@ impl MountFs {
 
     /// Renews the leases if they have run out, which also delivers missed recalls. True if they hold now.
     pub(in crate::fs) async fn renew_leases(&self, deadline: Instant) -> bool {
-        let client = &self.shared.client;
+        let client = &self.client;
         // The root is never owned.
         let ask = || Box::pin(runtime::timeout_at(deadline, client.getattr(ROOT_INODE)));
         client.has_lease(None) || (ask().await.is_ok() && client.has_lease(None))
@@ -119,20 +135,19 @@ impl MountFs {
     /// and a mapping is owed fresh bytes only at an open.
     pub(in crate::fs) fn choose_pages(&self, attr: &Attr, flags: u32) -> bool {
         let reads_pages = flags & (flag::ACCESS_MODE | flag::TRUNCATE | flag::DIRECT) == 0
-            && (flags & flag::TO_RUN != 0 || self.shared.workarounds.page_cache.is_on())
-            && self.shared.inodes.written(attr.inode).is_none()
+            && (flags & flag::TO_RUN != 0 || self.is_on())
+            && self.inodes.written(attr.inode).is_none()
             && is_at_rest(attr.mtime);
-        if self.shared.workarounds.page_cache.is_on() && !reads_pages {
-            // The attributes may have the long life, and this opener is owed exact ones.
-            self.shared.notifier.barrier(self.number(attr.inode));
+        if self.is_on() && !reads_pages {
+            // The attributes may have the long TTL, and this opener is owed exact ones.
+            self.notifier.barrier(self.kernel.number(attr.inode));
         }
         reads_pages
     }
 
-    /// Notes such an open. True if the pages of earlier opens are still right.
+    /// Notes an open that reads through the pages. True if the pages of earlier opens are still right.
     pub(in crate::fs) fn keeps_pages(&self, attr: &Attr, handle: u64) -> bool {
-        let (state, mut files) =
-            ((attr.version, attr.ctime), self.shared.workarounds.page_cache.files.lock());
+        let (state, mut files) = ((attr.version, attr.ctime), self.last_drops.lock());
         let used = runtime::now();
         match files.get_mut(&attr.inode) {
             Some(last) if last.state == state && last.unproven.is_none() => last.used = used,
@@ -144,7 +159,11 @@ impl MountFs {
         }
         drop(files);
         // No read may reach the mount.
-        self.shared.inodes.kernel(attr.inode).unwrap_or_default().page_read();
+        self.inodes.kernel(attr.inode).unwrap_or_default().page_read();
         true
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
     }
 }

@@ -14,19 +14,22 @@
 use std::collections::HashMap;
 use std::ops::Range;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::KernelCache;
 use super::inode::{KernelInode, Write};
-use crate::fs::MountFs;
+use super::mapped::Mappings;
+use crate::fs::Common;
 use crate::fs::caller::{self, Descriptor, LOOK_MAX, SystemCall};
 use crate::fs::convert::errno;
+use crate::fs::open_files::{Handles, OpenFile, OpenInodes};
 use crate::fuse::read_buffers::{self, Mapping, Read};
-use crate::fuse::{Caller, Errno};
+use crate::fuse::{Caller, Errno, Notifier};
 use crate::runtime::{self, Instant};
 use crate::types::InodeId;
 
@@ -42,16 +45,15 @@ const SPARED_MAX: Duration = Duration::from_millis(100);
 
 /// The files that reads may go into, and the threads that read.
 #[derive(Debug, Default)]
-pub(super) struct PinnedReads {
+struct Tracker {
     has_files: AtomicBool,
-    /// The minor device number of the filesystem. The major one is 0.
-    minor: AtomicU32,
+
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// With the time at which the kernel last wrote pages back.
+    /// The files that may be mapped, each with the time at which the kernel last wrote its pages back.
     files: HashMap<InodeId, (Weak<KernelInode>, Option<Instant>)>,
     written_back: Option<Instant>,
     threads: HashMap<u32, Thread>,
@@ -59,9 +61,9 @@ struct State {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Thread {
-    /// When it first read pages of such a file, since its last read.
+    /// When the thread first read pages of such a file, since its last read.
     paged: Option<Instant>,
-    /// When its last read ended.
+    /// When the thread's last read ended.
     read: Option<Instant>,
     spared_until: Option<Instant>,
     has_mappings: bool,
@@ -71,7 +73,7 @@ struct Thread {
 /// What is known of a read before the look at its caller.
 #[derive(Clone, Copy, Debug)]
 struct Signs {
-    /// It has pinned no page before this time.
+    /// The read has pinned no page before this time.
     since: Instant,
     has_paged: bool,
 }
@@ -99,9 +101,9 @@ impl State {
     }
 }
 
-impl PinnedReads {
+impl Tracker {
     /// Notes that the kernel has pages of a file; `thread` is reading them.
-    pub(super) fn paged(&self, thread: Option<u32>, inode: InodeId, kernel: &Arc<KernelInode>) {
+    fn paged(&self, thread: Option<u32>, inode: InodeId, kernel: &Arc<KernelInode>) {
         if !kernel.may_be_dirty() {
             return;
         }
@@ -117,7 +119,7 @@ impl PinnedReads {
     }
 
     /// Notes that the kernel writes pages of a file back.
-    pub(super) fn written_back(&self, inode: InodeId) {
+    fn written_back(&self, inode: InodeId) {
         let (mut state, now) = (self.state.lock(), Some(runtime::now()));
         state.written_back = now;
         state.files.entry(inode).and_modify(|file| file.1 = now);
@@ -171,34 +173,47 @@ impl PinnedReads {
     }
 }
 
-impl MountFs {
-    /// Tells the minor device number that the kernel has given to the filesystem.
-    pub(crate) fn mounted_as(&self, minor: u32) {
-        self.shared.workarounds.pinned_reads.minor.store(minor, Ordering::SeqCst);
-    }
+/// Protects the direct reads whose buffer is a mapping.
+#[derive(Debug)]
+pub(in crate::fs) struct PinnedReads {
+    tracker: Tracker,
+    notifier: Notifier,
+    kernel: Arc<KernelCache>,
+    inodes: Arc<OpenInodes>,
+    files: Arc<Handles<OpenFile>>,
+    mappings: Arc<Mappings>,
+}
 
-    pub(in crate::fs) fn minor(&self) -> u32 {
-        self.shared.workarounds.pinned_reads.minor.load(Ordering::SeqCst)
+impl PinnedReads {
+    pub(in crate::fs) fn new(common: &Common, mappings: &Arc<Mappings>) -> Self {
+        Self {
+            tracker: Tracker::default(),
+            notifier: common.notifier.clone(),
+            kernel: common.kernel.clone(),
+            inodes: common.inodes.clone(),
+            files: common.files.clone(),
+            mappings: mappings.clone(),
+        }
     }
 
     /// Call this before a direct read is answered with `parts`. Fails if they might not arrive.
     pub(in crate::fs) async fn secure(&self, piece: Piece, parts: &[Bytes]) -> Result<(), Errno> {
-        let (targets, thread) = (&self.shared.workarounds.pinned_reads, piece.thread);
+        let (tracker, thread) = (&self.tracker, piece.thread);
         let has_bytes = parts.iter().any(|part| !part.is_empty());
-        let Some(signs) = targets.signs(thread, piece.arrived).filter(|_| has_bytes) else { return Ok(()) };
+        let Some(signs) = tracker.signs(thread, piece.arrived).filter(|_| has_bytes) else { return Ok(()) };
         let began = runtime::now();
         let lines =
             move || Some(caller::proc_file(thread, "maps")?.lines().filter_map(Mapping::parse).collect());
-        let all: Vec<Mapping> = Box::pin(targets.look(lines)).await.unwrap_or_default();
+        let all: Vec<Mapping> = Box::pin(tracker.look(lines)).await.unwrap_or_default();
         let (rings, mut files): (Vec<_>, Vec<_>) = all.into_iter().partition(|one| one.is_ring);
         // An overlay shows its own minor number.
-        files.retain(|one| one.device.0 == 0 && self.shared.inodes.may_be_dirty(InodeId(one.number)));
+        files.retain(|one| one.device.0 == 0 && self.inodes.may_be_dirty(InodeId(one.number)));
         let secured = if files.is_empty() {
             Ok(())
         } else {
             Box::pin(self.secure_in(&files, rings, piece, signs, parts)).await
         };
-        targets.looked(thread, began, !files.is_empty());
+        tracker.looked(thread, began, !files.is_empty());
         secured
     }
 
@@ -211,18 +226,18 @@ impl MountFs {
         signs: Signs,
         parts: &[Bytes],
     ) -> Result<(), Errno> {
-        let (targets, Piece { thread, offset, .. }) = (&self.shared.workarounds.pinned_reads, piece);
+        let (tracker, Piece { thread, offset, .. }) = (&self.tracker, piece);
         let Some(call) = SystemCall::of(thread).await else { return Ok(()) };
         let rings: Arc<[Mapping]> = rings.into();
         let entered = rings.clone();
-        let mut reads = targets
+        let mut reads = tracker
             .look(move || read_buffers::reads_of(thread, call.number, call.args, &entered))
             .await
             .unwrap_or_default();
         reads.retain(|read| read.may_cover(offset));
         let is_mapped = |read: &Read| files.iter().any(|file| !read.parts(&(0..u64::MAX), file).is_empty());
         let error = if reads.iter().any(is_mapped) {
-            targets.state.lock().thread(thread).has_read_into_one = true;
+            tracker.state.lock().thread(thread).has_read_into_one = true;
             if self.deliver(files, &reads, piece, parts.concat().into()).await? {
                 return Ok(());
             }
@@ -232,16 +247,16 @@ impl MountFs {
             && call.number != libc::SYS_io_getevents
         {
             let left =
-                targets.look(move || read_buffers::left_in(thread, &rings, offset)).await.unwrap_or_default();
+                tracker.look(move || read_buffers::left_in(thread, &rings, offset)).await.unwrap_or_default();
             let (mapped, plain): (Vec<_>, Vec<_>) = left.into_iter().partition(is_mapped);
             // A worker of the kernel uses a mapping only as a buffer.
             match (!mapped.is_empty() || (call.is_of_worker && signs.has_paged), !plain.is_empty()) {
                 (false, true) => return Ok(()),
                 (true, false) => {
                     // Pinned pages are dirty, so a drop shows them. No repeat would succeed.
-                    targets.state.lock().thread(thread).has_read_into_one = true;
+                    tracker.state.lock().thread(thread).has_read_into_one = true;
                     for file in files {
-                        let dropping = self.shared.notifier.drop_pages(file.number);
+                        let dropping = self.notifier.drop_pages(file.number);
                         runtime::timeout(LOOK_MAX, dropping).await.map_err(|_| Errno::AGAIN)??;
                     }
                     Errno::FAULT
@@ -251,7 +266,7 @@ impl MountFs {
         } else {
             return Ok(());
         };
-        if targets.is_written_back(files, signs.since) { Err(error) } else { Ok(()) }
+        if tracker.is_written_back(files, signs.since) { Err(error) } else { Ok(()) }
     }
 
     /// Writes the bytes of a piece to the files that its buffer maps. False if it is not certain to which of
@@ -263,7 +278,7 @@ impl MountFs {
         piece: Piece,
         bytes: Bytes,
     ) -> Result<bool, Errno> {
-        let (device, mut is_found) = ((0, self.minor()), false);
+        let (device, mut is_found) = ((0, self.kernel.minor()), false);
         for read in reads {
             let first = match read.fd {
                 Some(fd) => Descriptor::of(piece.thread, fd, piece.source)
@@ -290,17 +305,28 @@ impl MountFs {
 
     /// Has the effect of storing `bytes` into a mapping of a file.
     async fn write_mapped(&self, inode: InodeId, offset: u64, mut bytes: Bytes) -> Result<(), Errno> {
-        let found =
-            self.shared.files.find(|open| open.writable && open.readable && open.file.inode() == inode);
+        let found = self.files.find(|open| open.writable && open.readable && open.file.inode() == inode);
         let Some((handle, open)) = found else { return Ok(()) };
         // A mapping does not make its file longer.
         let size = open.file.attr().await.map_err(|e| errno(&e))?.size;
         bytes.truncate(usize::try_from(size.saturating_sub(offset)).unwrap_or(usize::MAX));
         if !bytes.is_empty() {
             let caller = Caller { uid: open.cred.uid, gid: open.cred.gid, ..Caller::default() };
-            self.write_direct(&open, Write { caller, handle, offset, data: bytes, flags: 0 }).await?;
+            self.mappings
+                .write_direct(&open, Write { caller, handle, offset, data: bytes, flags: 0 })
+                .await?;
         }
         Ok(())
+    }
+
+    /// See [`Tracker::paged`].
+    pub(super) fn paged(&self, thread: Option<u32>, inode: InodeId, kernel: &Arc<KernelInode>) {
+        self.tracker.paged(thread, inode, kernel);
+    }
+
+    /// See [`Tracker::written_back`].
+    pub(super) fn written_back(&self, inode: InodeId) {
+        self.tracker.written_back(inode);
     }
 }
 
@@ -310,21 +336,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_thread_is_spared_only_for_a_while_and_without_a_reason() {
-        let (targets, kernel) = (PinnedReads::default(), Arc::<KernelInode>::default());
+        let (tracker, kernel) = (Tracker::default(), Arc::<KernelInode>::default());
         // Only the process of thread 7 has mappings.
         let looks = async |thread| {
             let began = runtime::now();
             runtime::sleep(SPARED_MAX / 20).await;
-            targets.signs(thread, began).inspect(|_| targets.looked(thread, began, thread == 7)).is_some()
+            tracker.signs(thread, began).inspect(|_| tracker.looked(thread, began, thread == 7)).is_some()
         };
         assert!(!looks(7).await);
         kernel.opened(None, true);
         kernel.page_read();
-        targets.paged(None, InodeId(5), &kernel);
+        tracker.paged(None, InodeId(5), &kernel);
         assert_eq!([looks(8).await, looks(7).await, looks(7).await], [true, true, false]);
-        targets.paged(Some(7), InodeId(5), &kernel);
+        tracker.paged(Some(7), InodeId(5), &kernel);
         assert_eq!([looks(8).await, looks(7).await, looks(7).await], [false, true, false]);
-        targets.written_back(InodeId(5));
+        tracker.written_back(InodeId(5));
         assert_eq!([looks(8).await, looks(7).await, looks(7).await], [false, true, false]);
         runtime::sleep(SPARED_MAX).await;
         assert!(looks(8).await);

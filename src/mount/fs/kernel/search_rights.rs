@@ -4,23 +4,22 @@
 //! directory that is *open*: everybody may search it. Another machine's change waits until they have expired.
 //! Holds: so does a call on this mount that closes a directory, or moves a name into a closed one.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::fs::RenameFlags;
 
-use crate::client::SLACK;
+use super::KernelCache;
+use crate::client::{Client, SLACK};
 use crate::fs::convert::ACCESS_LIST;
-use crate::fs::{MountFs, TTL};
+use crate::fs::{Common, TTL};
 use crate::fuse::{Op, Request};
 use crate::runtime::{self, Instant};
 use crate::types::FileKind;
 
 /// After such a call, no name gets a time to live for this long, so that `chmod -R` waits only once.
 const PAUSE: Duration = Duration::from_millis(500);
-
-#[derive(Debug, Default)]
-pub(super) struct SearchRights(Mutex<Names>);
 
 #[derive(Debug, Default)]
 struct Names {
@@ -32,11 +31,29 @@ const fn lets_all_search(mode: u32) -> bool {
     mode & 0o111 == 0o111
 }
 
-impl MountFs {
+/// Tracks how long the kernel may cache names, so that a call can wait until they have expired.
+#[derive(Debug)]
+pub(in crate::fs) struct SearchRights {
+    names: Mutex<Names>,
+    maps_users: bool,
+    client: Client,
+    kernel: Arc<KernelCache>,
+}
+
+impl SearchRights {
+    pub(in crate::fs) fn new(common: &Common) -> Self {
+        Self {
+            names: Mutex::default(),
+            maps_users: common.maps_users,
+            client: common.client.clone(),
+            kernel: common.kernel.clone(),
+        }
+    }
+
     /// The time to live for a name to which the client has given `ttl`.
     pub(in crate::fs) fn name_ttl(&self, ttl: Duration) -> Duration {
-        if self.shared.maps_users && !ttl.is_zero() {
-            let (mut names, now) = (self.shared.workarounds.search_rights.0.lock(), runtime::now());
+        if self.maps_users && !ttl.is_zero() {
+            let (mut names, now) = (self.names.lock(), runtime::now());
             if names.paused_until > Some(now) {
                 return TTL;
             }
@@ -49,7 +66,7 @@ impl MountFs {
     pub(super) fn closing_dirs(&self, request: &Request) -> Vec<u64> {
         let here = request.inode;
         let moves = match &request.op {
-            _ if !self.shared.maps_users => return Vec::new(),
+            _ if !self.maps_users => return Vec::new(),
             Op::Setattr(set) if set.mode.is_some_and(|mode| !lets_all_search(mode)) => {
                 [Some((here, here)), None]
             }
@@ -61,8 +78,7 @@ impl MountFs {
             _ => return Vec::new(),
         };
         let may_be_open = |node| {
-            self.shared
-                .kernel
+            self.kernel
                 .last_attr(node)
                 .is_none_or(|attr| attr.kind == FileKind::Dir && lets_all_search(attr.mode))
         };
@@ -71,14 +87,14 @@ impl MountFs {
 
     /// Returns when `dir` is known to be open, or the kernel has no name with a time to live.
     pub(super) async fn await_closed(&self, dir: u64) {
-        let asking = self.shared.client.here_at(self.inode(dir), Vec::new());
+        let asking = self.client.here_at(self.kernel.inode(dir), Vec::new());
         if let Ok(Ok((seen, _))) = runtime::timeout(PAUSE, asking).await
             && seen.first().is_some_and(|dir| dir.bare && lets_all_search(dir.attr.mode))
         {
             return;
         }
         let cached_until = {
-            let mut names = self.shared.workarounds.search_rights.0.lock();
+            let mut names = self.names.lock();
             names.paused_until = Some(runtime::now() + PAUSE);
             names.cached_until
         };

@@ -1,55 +1,105 @@
-//! The way of a request through the workarounds: what they hear before and after its operation.
+//! Middleware around each operation on live files: it calls the workarounds before and after the operation.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::by_handle;
+use super::attr_requests::AttrRequests;
+use super::by_handle::FileServers;
 use super::inode::{KernelInode, Write};
-use super::pinned_reads::Piece;
-use crate::client::File;
-use crate::fs::open_files::OpenFile;
-use crate::fs::{MountFs, Shared};
-use crate::fuse::{Answer, Entry, Errno, Interrupt, Op, Request};
+use super::mapped::Mappings;
+use super::owner_cache::OwnerCache;
+use super::page_cache::PageCache;
+use super::pinned_reads::{Piece, PinnedReads};
+use super::search_rights::SearchRights;
+use super::{Arrival, KernelCache, by_handle};
+use crate::client::{Client, File};
+use crate::fs::Common;
+use crate::fs::open_files::writer::Writer;
+use crate::fs::open_files::{Handles, OpenFile, OpenInodes};
+use crate::fuse::{Answer, Entry, Errno, Notifier, Op, Request};
 use crate::types::{FileKind, InodeId};
 
-impl MountFs {
-    /// Answers a request, and notes what the kernel learns from the answer.
-    pub(in crate::fs) async fn serve(&self, request: Request, interrupt: Interrupt) -> Result<Answer, Errno> {
-        if by_handle::is_asked(&request)
-            && !Box::pin(self.shared.workarounds.file_servers.admit(request.caller.pid)).await
-        {
-            return Err(Errno::STALE);
+/// Tells each workaround of the requests that concern it, in the right order.
+#[derive(Debug)]
+pub(in crate::fs) struct Workarounds {
+    attr_requests: AttrRequests,
+    file_servers: FileServers,
+    client: Client,
+    notifier: Notifier,
+    kernel: Arc<KernelCache>,
+    inodes: Arc<OpenInodes>,
+    files: Arc<Handles<OpenFile>>,
+    writer: Arc<Writer>,
+    mappings: Arc<Mappings>,
+    page_cache: Arc<PageCache>,
+    pinned_reads: Arc<PinnedReads>,
+    owner_cache: Arc<OwnerCache>,
+    search_rights: Arc<SearchRights>,
+}
+
+impl Workarounds {
+    pub(in crate::fs) fn new(
+        common: &Common,
+        writer: &Arc<Writer>,
+        mappings: &Arc<Mappings>,
+        page_cache: &Arc<PageCache>,
+        pinned_reads: &Arc<PinnedReads>,
+        owner_cache: &Arc<OwnerCache>,
+        search_rights: &Arc<SearchRights>,
+    ) -> Self {
+        Self {
+            attr_requests: AttrRequests::default(),
+            file_servers: FileServers::default(),
+            client: common.client.clone(),
+            notifier: common.notifier.clone(),
+            kernel: common.kernel.clone(),
+            inodes: common.inodes.clone(),
+            files: common.files.clone(),
+            writer: writer.clone(),
+            mappings: mappings.clone(),
+            page_cache: page_cache.clone(),
+            pinned_reads: pinned_reads.clone(),
+            owner_cache: owner_cache.clone(),
+            search_rights: search_rights.clone(),
         }
-        if self.shared.past.concerns(&request)
-            && let Some(answer) = Box::pin(self.answer_from_past(&request, &interrupt)).await
-        {
-            return answer;
-        }
+    }
+
+    /// True if the request looks up a file handle, and its caller may not do so.
+    pub(in crate::fs) async fn refuses(&self, request: &Request) -> bool {
+        by_handle::is_asked(request) && !Box::pin(self.file_servers.admit(request.caller.pid)).await
+    }
+
+    /// Lets `operation` answer a request, and notes what the kernel learns from the answer.
+    pub(in crate::fs) async fn around<F: Future<Output = Result<Answer, Errno>>>(
+        &self,
+        request: Request,
+        operation: impl FnOnce(Request, Arrival) -> F,
+    ) -> Result<Answer, Errno> {
         let (dirs, thread) = (changed_dirs(&request), request.caller.pid);
-        let _asking = may_be_cached(&request.op).then(|| self.shared.workarounds.attr_requests.begin(thread));
+        let _asking = may_be_cached(&request.op).then(|| self.attr_requests.begin(thread));
         if let Op::Fsync { handle, .. } | Op::Flush { handle, .. } = request.op
-            && let Some(open) = self.shared.files.get(handle)
+            && let Some(open) = self.files.get(handle)
         {
             open.kernel.growth.returned(thread);
             if matches!(request.op, Op::Flush { .. }) && open.locked.lock().is_some() {
-                open.endings.expect();
+                open.closes.expect();
             }
         }
         let write = match &request.op {
             Op::Write { handle, data, from_cache, .. } => Some((*handle, data.len(), *from_cache)),
             _ => None,
         };
-        let closing = self.closing_dirs(&request);
-        let call = self.shared.kernel.begin(&request);
+        let closing = self.search_rights.closing_dirs(&request);
+        let call = self.kernel.begin(&request);
         call.pass_outdated().await;
         let (arrival, node) = (call.arrival, request.inode);
         let mut answer = match call.doom {
             Some(error) => Err(error),
-            None => self.answer(request, arrival, interrupt).await,
+            None => operation(request, arrival).await,
         };
         for dir in closing {
-            Box::pin(self.await_closed(dir)).await;
+            Box::pin(self.search_rights.await_closed(dir)).await;
         }
         if let (Err(error), Some(write)) = (&answer, write) {
             answer = self.write_failed(thread, write, *error);
@@ -59,18 +109,18 @@ impl MountFs {
             | Answer::Create(Entry { attr, .. }, _),
         ) = &answer
             && attr.kind == FileKind::File
-            && let Some(kernel) = self.shared.inodes.kernel(self.inode(attr.inode))
+            && let Some(kernel) = self.inodes.kernel(self.kernel.inode(attr.inode))
         {
             kernel.attrs_answered(attr.size, arrival.at);
         }
-        if self.shared.workarounds.page_cache.is_on()
+        if self.page_cache.is_on()
             && let Ok(answer) = &mut answer
         {
-            self.await_long_ttls(node, answer).await;
+            self.page_cache.await_long_ttls(node, answer).await;
         }
         call.end(&mut answer);
         if let Ok(Answer::Entry(entry)) = &mut answer {
-            self.prolong(arrival, entry);
+            self.page_cache.prolong(arrival, entry);
         }
         self.forget_dirs(dirs);
         answer
@@ -78,69 +128,45 @@ impl MountFs {
 
     /// Voids answers with old attributes of `dirs`, whose names have changed, if any may be on their way.
     fn forget_dirs(&self, dirs: Vec<u64>) {
-        let Shared { client, kernel, notifier, workarounds, .. } = &*self.shared;
         for dir in dirs {
             // In this order: a request leaves `attr_requests` only after `kernel` has noted its answer.
-            if (workarounds.attr_requests.has_any() && client.is_in_kernel(self.inode(dir)))
-                || kernel.is_untaken(dir)
+            if (self.attr_requests.has_any() && self.client.is_in_kernel(self.kernel.inode(dir)))
+                || self.kernel.is_untaken(dir)
             {
-                notifier.barrier(dir);
+                self.notifier.barrier(dir);
             }
         }
     }
 
     /// Notes a new opener of `file`.
     pub(in crate::fs) fn note_open(&self, file: &File, readable: bool, writable: bool) -> Arc<KernelInode> {
-        let (Shared { inodes, kernel: cache, .. }, inode) = (&*self.shared, file.inode());
+        let (inodes, inode) = (&self.inodes, file.inode());
         // The mount told the kernel the file's owner before this open. Keep that owner with the open file.
-        self.known_owner(inode).into_iter().for_each(|owner| inodes.tell_owner(owner));
+        self.owner_cache.known_owner(inode).into_iter().for_each(|owner| inodes.tell_owner(owner));
         let kernel = inodes.kernel(inode).unwrap_or_default();
         kernel.opened(file.version(), readable && writable);
         self.note_opener(inode, &kernel, readable);
         kernel.truncate_guard.opened(file.version());
-        cache.opened(inode, &kernel);
+        self.kernel.opened(inode, &kernel);
         kernel
     }
 
     /// Notes an opener, which may be one of the previous program.
     pub(in crate::fs) fn note_opener(&self, inode: InodeId, kernel: &Arc<KernelInode>, readable: bool) {
-        self.shared.workarounds.pinned_reads.paged(None, inode, kernel);
+        self.pinned_reads.paged(None, inode, kernel);
         kernel.has_reader.fetch_or(readable, Ordering::Relaxed);
     }
 
-    /// Answers a read request. It comes from a direct read, unless it `fills_pages` of the kernel.
-    pub(in crate::fs) async fn read_call(
-        &self,
-        piece: Piece,
-        handle: u64,
-        len: u32,
-        flags: u32,
-        fills_pages: bool,
-    ) -> Result<Answer, Errno> {
-        let (offset, filled) = (piece.offset, fills_pages.then(|| self.file(handle)).transpose()?);
-        if let Some(open) = &filled {
-            self.note_filled(open, Some(piece.thread), offset..offset.saturating_add(len.into()));
-        }
-        let answer = self.read(handle, offset, len, flags).await?;
-        match (&answer, filled) {
-            (Answer::Data(parts), None) => self.secure(piece, parts).await?,
-            (Answer::Data(parts), Some(open)) => {
-                let read_len = parts.iter().map(|part| part.len() as u64).sum::<u64>();
-                // The kernel lowers its size to the end of a short read.
-                if read_len < len.into() {
-                    open.kernel.sizes.add(offset + read_len);
-                }
-            }
-            _ => {}
-        }
-        Ok(answer)
+    /// Notes a read request that fills `len` bytes of the kernel's pages.
+    pub(in crate::fs) fn fill_begun(&self, open: &OpenFile, piece: Piece, len: u32) {
+        self.note_filled(open, Some(piece.thread), piece.offset..piece.offset.saturating_add(len.into()));
     }
 
     fn note_filled(&self, open: &OpenFile, reader: Option<u32>, range: Range<u64>) {
         open.kernel.page_read();
         open.kernel.basis.in_use(&open.file);
         open.kernel.mapped_writes.filled(range);
-        self.shared.workarounds.pinned_reads.paged(reader, open.file.inode(), &open.kernel);
+        self.pinned_reads.paged(reader, open.file.inode(), &open.kernel);
     }
 
     /// Answers the write request with the number `unique`. It comes from write(2), or else `from_cache`.
@@ -150,7 +176,7 @@ impl MountFs {
         write: Write,
         from_cache: bool,
     ) -> Result<Answer, Errno> {
-        let open = self.file(write.handle)?;
+        let open = self.files.get(write.handle).ok_or(Errno::BADF)?;
         if from_cache {
             return self.write_pages(&open, write).await;
         }
@@ -158,39 +184,25 @@ impl MountFs {
         let written = if open.is_cached {
             // The kernel has put the bytes into its pages, and may keep one of them locked until the answer.
             self.note_filled(&open, None, write.range());
-            self.write(write.caller, write.handle, write.offset, write.data, write.flags, false).await
+            self.writer.write(write.caller, write.handle, write.offset, write.data, write.flags, false).await
         } else {
-            self.write_direct(&open, write).await
+            self.mappings.write_direct(&open, write).await
         };
         begun.ended(written.as_ref().err().copied());
         written
     }
 
-    /// Stores bytes that bypass the kernel's pages.
-    pub(super) async fn write_direct(&self, open: &OpenFile, write: Write) -> Result<Answer, Errno> {
-        let (kernel, inode, len) = (&open.kernel, open.file.inode(), write.data.len() as u64);
-        let writing = kernel.mapped_writes.begin(write.range());
-        if kernel.has_pages() {
-            // Written-back pages that are being stored right now do not skip this range yet.
-            drop(kernel.mapped_writes.storing.lock().await);
-        }
-        let Write { caller, handle, offset, data, flags } = write;
-        let written = self.write(caller, handle, offset, data, flags, false).await?;
-        if kernel.has_pages() && len > 0 {
-            writing.end(inode, self.shared.notifier.drop_range(self.number(inode), (offset, len))).await;
-        }
-        Ok(written)
-    }
-
     /// Stores pages that the kernel writes back.
     async fn write_pages(&self, open: &OpenFile, write: Write) -> Result<Answer, Errno> {
         let len = u32::try_from(write.data.len()).map_err(|_| Errno::INVAL)?;
-        self.shared.workarounds.pinned_reads.written_back(open.file.inode());
+        self.pinned_reads.written_back(open.file.inode());
         let _storing = open.kernel.mapped_writes.storing.lock().await;
         let index = |at: u64| usize::try_from(at - write.offset).expect("within the request");
         for part in open.kernel.mapped_writes.to_store(write.range()) {
             let bytes = write.data.slice(index(part.start)..index(part.end));
-            self.write(write.caller.clone(), write.handle, part.start, bytes, write.flags, true).await?;
+            self.writer
+                .write(write.caller.clone(), write.handle, part.start, bytes, write.flags, true)
+                .await?;
         }
         Ok(Answer::Written(len))
     }
@@ -203,7 +215,7 @@ impl MountFs {
         (handle, len, from_cache): (u64, usize, bool),
         error: Errno,
     ) -> Result<Answer, Errno> {
-        let open = self.shared.files.get(handle).ok_or(error)?;
+        let open = self.files.get(handle).ok_or(error)?;
         if !from_cache {
             open.kernel.truncate_guard.failed(thread, error);
             return Err(error);

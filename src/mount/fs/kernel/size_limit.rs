@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::fs::MountFs;
 use crate::fs::caller::{self, Descriptor, LOOK_MAX, SystemCall};
 use crate::fuse::AttrRefresh;
 use crate::runtime::{self, Instant};
@@ -22,7 +21,7 @@ const SPARED: Duration = Duration::from_secs(1);
 const START_MAX: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Default)]
-pub(super) struct SizeLimits {
+pub(in crate::fs) struct SizeLimits {
     refresh: Arc<AttrRefresh>,
     spared: Mutex<Option<(u32, Instant)>>,
 }
@@ -32,22 +31,21 @@ fn has_limit(limits: &str) -> bool {
     values.is_some_and(|values| !values.trim_start().starts_with("unlimited"))
 }
 
-impl MountFs {
+impl SizeLimits {
     /// True if `thread` is the mount's own, whose `chown` must change nothing.
     pub(in crate::fs) fn is_correcting_size(&self, thread: u32) -> bool {
-        self.shared.workarounds.size_limits.refresh.thread() == Some(thread)
+        self.refresh.thread() == Some(thread)
     }
 
     /// Call this before the answer to an append by `thread` that the kernel has placed too high.
     pub(in crate::fs) async fn correct_size(&self, thread: u32, inode: InodeId) {
-        let limits = &self.shared.workarounds.size_limits;
-        let spared = *limits.spared.lock();
+        let spared = *self.spared.lock();
         if spared.is_some_and(|(other, at)| other == thread && at.elapsed() < SPARED) {
             return;
         }
         // This file takes no lock that a process holds while it waits.
         if !std::fs::read_to_string(format!("/proc/{thread}/limits")).is_ok_and(|text| has_limit(&text)) {
-            *limits.spared.lock() = Some((thread, runtime::now()));
+            *self.spared.lock() = Some((thread, runtime::now()));
             return;
         }
         if let Some(call @ SystemCall { args: [fd, ..], .. }) = SystemCall::of(thread).await
@@ -55,15 +53,13 @@ impl MountFs {
             && let Some(descriptor) = Descriptor::of(thread, fd, inode.0).await
         {
             // The thread for the previous append may have done its work, and not have ended yet.
-            limits.let_refresh_run().await;
-            if limits.refresh.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0) {
-                limits.let_refresh_run().await;
+            self.let_refresh_run().await;
+            if self.refresh.start(format!("/proc/{thread}/fd/{fd}"), descriptor.device, inode.0) {
+                self.let_refresh_run().await;
             }
         }
     }
-}
 
-impl SizeLimits {
     /// Returns when the thread has ended, or waits for the lock.
     async fn let_refresh_run(&self) {
         let began = runtime::now();

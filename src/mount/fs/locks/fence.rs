@@ -1,9 +1,14 @@
-//! The locks that programs believe to hold, and what they may no longer do once these are lost.
+//! Fencing: a program that has lost a lock must not go on as if it held it.
 //!
-//! ```text
-//! any lost lock        nobody on this mount reads or writes its file
-//! an exclusive one     its process and that one's descendants change no file
-//! ```
+//! While a mount is silent, the cluster may give its locks to other clients. POSIX has no way to tell a
+//! program of that, so the mount fails the program's calls with EIO, as the Linux NFS client does.
+//!
+//! 1. When a lock is granted, the [`Fence`] records a [`Holding`]: the ranges, the [`Holder`], and a token
+//!    ([`FileLocks`]) that the client marks when the lock is lost.
+//! 2. For each request, the fence collects the tokens on which the request relies. A read or a write relies
+//!    on all locks of its file. By default, any change also relies on the exclusive locks of its process and
+//!    of that process's ancestors, because a lock file often protects other files ([`FenceScope`]).
+//! 3. `fenced_calls` fails the request if one of these tokens is marked.
 //!
 //! Holds: a fence stands until its lock is unlocked, closed or taken again. (Decision 0065.)
 //! Not here: stopping changes that have begun, or that wait in memory (`client/fencing`).
@@ -26,17 +31,17 @@ use crate::types::{InodeId, Lock, LockKind, LockOwner, Unlock};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum FenceScope {
-    /// Nobody's. For file servers, which hold the locks of all their clients.
+    /// No other file is fenced. This suits file servers, which hold the locks of all their clients.
     File,
-    /// Those of its holder.
+    /// The holder of the lock and its descendants can change no file.
     #[default]
     Process,
-    /// Everybody's.
+    /// No process can change any file on the mount.
     Mount,
 }
 
 impl FenceScope {
-    /// The mount option that chooses it.
+    /// The mount option that chooses this scope.
     #[must_use]
     pub const fn option(self) -> &'static str {
         match self {
@@ -62,16 +67,30 @@ impl FromStr for FenceScope {
     }
 }
 
-/// Who relies on a lock.
+/// The processes and the user that rely on a lock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::fs) struct Holder {
+pub(super) struct Holder {
     /// The process that has asked for the lock, and for a `flock` also the one that has opened the file.
     /// Empty if the mount cannot see them, or they have ended and left their descriptor to others.
-    pub(in crate::fs) processes: Vec<u32>,
-    pub(in crate::fs) uid: Option<u32>,
+    pub(super) processes: Vec<u32>,
+    pub(super) uid: Option<u32>,
+}
+
+/// The process of a thread, if the mount can see it.
+fn process_of(thread: u32) -> Option<u32> {
+    crate::fs::caller::process_and_parent(thread).map(|(process, _)| process)
 }
 
 impl Holder {
+    /// The holder of a lock that is taken through a file which the thread `opener` has opened as `uid`.
+    pub(super) fn of(lock: Lock, opener: u32, uid: u32) -> Self {
+        // flock(1) locks a descriptor of the shell, and ends.
+        let is_passed_on = lock.owner.kind == LockKind::Flock && opener != lock.pid;
+        let opener = is_passed_on.then(|| process_of(opener)).flatten();
+        let processes = opener.into_iter().chain([lock.pid]).filter(|process| *process != 0).collect();
+        Self { processes, uid: Some(uid) }
+    }
+
     /// True if the holder is root, and its processes are unknown: it may have started a service of any user.
     fn may_be_anybody(&self) -> bool {
         self.processes.is_empty() && self.uid == Some(0)
@@ -101,6 +120,7 @@ pub(in crate::fs) struct Holding {
 /// The holdings on their way to the next program, each with its file and whether it is lost.
 pub(in crate::fs) type HandedFence = Vec<(InodeId, Holding, bool)>;
 
+/// The locks that the programs on this mount believe they hold, by file.
 #[derive(Debug, Default)]
 pub(in crate::fs) struct Fence {
     scope: Mutex<FenceScope>,
@@ -111,11 +131,6 @@ pub(in crate::fs) struct Fence {
 impl Fence {
     pub(in crate::fs) fn set_scope(&self, scope: FenceScope) {
         *self.scope.lock() = scope;
-    }
-
-    /// The process of a thread, if the mount can see it.
-    pub(super) fn process_of(&self, thread: u32) -> Option<u32> {
-        crate::fs::caller::process_and_parent(thread).map(|(process, _)| process)
     }
 
     /// Notes a lock that is reported to its caller. It makes up for the same lock, if that was lost.
@@ -144,7 +159,7 @@ impl Fence {
     }
 
     /// Notes that a program no longer relies on a lock, whatever becomes of it in the cluster.
-    pub(in crate::fs) fn release(&self, Unlock { inode, owner, range }: Unlock) {
+    pub(super) fn release(&self, Unlock { inode, owner, range }: Unlock) {
         let files = &mut *self.files.write();
         let Some(holdings) = files.get_mut(&inode) else { return };
         holdings.iter_mut().filter(|old| old.owner == owner).for_each(|old| old.held.remove(range));
@@ -201,14 +216,14 @@ impl Fence {
 
     /// Call this about once a second. Forgets processes that have ended. Returns the files whose locks are
     /// newly lost, each with its holder and with whose changes elsewhere stop.
-    pub(super) fn look(&self) -> Vec<(InodeId, Holder, FenceScope)> {
+    pub(super) fn sweep(&self) -> Vec<(InodeId, Holder, FenceScope)> {
         self.lineages.clear();
         let (scope, mut lost) = (*self.scope.lock(), Vec::new());
         let known = |holding: &Holding| holding.holder.processes.clone();
         let mut ended = Vec::from_iter(self.files.read().values().flatten().flat_map(known));
         ended.sort_unstable();
         ended.dedup();
-        ended.retain(|process| self.process_of(*process).is_none());
+        ended.retain(|process| process_of(*process).is_none());
         for (inode, holdings) in self.files.write().iter_mut() {
             for holding in holdings {
                 holding.holder.processes.retain(|process| ended.binary_search(process).is_err());
@@ -225,7 +240,7 @@ impl Fence {
         lost
     }
 
-    pub(in crate::fs) fn handed(&self) -> HandedFence {
+    pub(super) fn handed(&self) -> HandedFence {
         let of_file = |(inode, all): (&InodeId, &Vec<Holding>)| {
             Vec::from_iter(all.iter().map(|holding| (*inode, holding.clone(), holding.locks.are_lost())))
         };
@@ -233,12 +248,19 @@ impl Fence {
     }
 
     /// Takes the holdings of the last program. The client must have its session.
-    pub(in crate::fs) fn inherit(&self, client: &Client, handed: HandedFence) {
+    pub(super) fn inherit(&self, client: &Client, handed: HandedFence) {
         for (inode, holding, is_lost) in handed {
             let locks =
                 client.file_locks(inode, holding.owner).filter(|_| !is_lost).unwrap_or_else(FileLocks::lost);
             self.files.write().entry(inode).or_default().push(Holding { locks, ..holding });
         }
+    }
+
+    /// True if a lock on the file is lost, or may turn out to be.
+    pub(in crate::fs) fn may_be_fenced(&self, client: &Client, file: InodeId) -> bool {
+        let locks = self.of_file(file);
+        // In this order: a loss is marked before the next session is confirmed.
+        !locks.is_empty() && (!client.are_locks_confirmed() || locks.has_lost())
     }
 }
 
@@ -306,7 +328,7 @@ mod tests {
             let fence = Fence::default();
             fence.hold(lock(true), FileLocks::lost(), Holder { processes, uid: Some(0) });
             assert_eq!(fence.of_change((parent, 8), None).has_lost(), scope == FenceScope::Mount);
-            assert_eq!(fence.look()[0].2, scope);
+            assert_eq!(fence.sweep()[0].2, scope);
         }
     }
 

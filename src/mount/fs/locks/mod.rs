@@ -1,5 +1,14 @@
 //! Advisory locks that hold on all mounts: `flock(2)` and the record locks of `fcntl(2)`.
 //!
+//! The metadata servers decide conflicts. As on NFS, a lock is also a point of cache coherence. [`Locks`]
+//! grants a lock in four steps:
+//!
+//! 1. It translates the kernel's number of the owner into an id for the cluster (`owners`).
+//! 2. It asks the cluster, unless a lost lock is in the way (`fence`).
+//! 3. It checks that no close and no late unlock has released the lock meanwhile (`closes`, `late_unlocks`).
+//!    If one may have, it asks again.
+//! 4. It refreshes the mappings of the file, and records the holder in the fence.
+//!
 //! The kernel identifies a lock owner by a number. For record locks, the number stands for a process's table
 //! of files; for `flock` and OFD locks, it stands for the open file.
 //! Holds: the locks of a process end with its first close of the file. The locks of an open file end with the
@@ -7,6 +16,7 @@
 //! also through a mapping, are published before the lock is given back. After a lock is granted, mappings of
 //! the file show everything that other mounts have published (`mapped`).
 
+mod closes;
 pub(super) mod fence;
 mod fenced_calls;
 pub(super) mod held;
@@ -14,127 +24,35 @@ pub(super) mod late_unlocks;
 mod lineage;
 pub(super) mod owners;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::sync::Notify;
-
+use self::closes::CloseGuard;
+pub(super) use self::closes::PendingCloses;
+use self::fence::{Fence, HandedFence, Holder};
+pub(super) use self::fenced_calls::FencedCalls;
+use self::late_unlocks::LateUnlocker;
+use self::owners::{HandedOwners, Owners};
 use super::caller::SystemCall;
 use super::convert::errno;
-use super::open_files::OpenFile;
-use super::{MountFs, caller};
-use crate::client::ClientError;
+use super::kernel::{LostPages, Mappings};
+use super::open_files::{Handles, OpenFile};
+use super::{Common, caller};
 use crate::client::fencing::FileLocks;
+use crate::client::{Client, ClientError};
 use crate::fuse::{Answer, Errno, Interrupt, Lock as KernelLock, LockCall, LockKind as KernelKind};
-use crate::runtime::{self, Instant};
+use crate::runtime::{self, Handle};
 use crate::types::{FsError, Lock, LockKind, LockOwner, LockRange, Unlock};
 
 /// How long the mount tries to cancel a lock request at the cluster after a signal has ended the wait. The
 /// time is short because programs expect EINTR soon.
 const CANCEL_GRACE: Duration = Duration::from_secs(1);
 
-/// Longest wait for closes that are giving locks back.
-const ENDING_MAX: Duration = Duration::from_secs(1);
-
-/// If a close was the last one of its open file, the kernel reports that within this time.
-const RELEASE_DELAY: Duration = Duration::from_millis(20);
-
 /// Pause between two tries of an owner that waits for a lock without a place in the queue.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Tracks the closes of one file that are still giving locks back. The kernel tells the mount of the last
-/// close only after `close(2)` has returned. So a program may already request a lock while the mount is still
-/// giving that lock back for the close.
-#[derive(Debug, Default)]
-pub(super) struct Endings {
-    running: Mutex<Running>,
-    ended: Notify,
-}
-
-/// The closes that have begun and not ended, by number.
-#[derive(Debug, Default)]
-struct Running {
-    begun: u64,
-    numbers: BTreeSet<u64>,
-    /// The last close of a descriptor, after which the end of its open file may be reported.
-    closed: Option<Instant>,
-}
-
-/// A guard for a close that is giving locks back. The close counts as running until the guard is dropped.
-pub(super) struct Ending {
-    endings: Arc<Endings>,
-    number: u64,
-}
-
-impl Drop for Ending {
-    fn drop(&mut self) {
-        self.endings.running.lock().numbers.remove(&self.number);
-        self.endings.ended.notify_waiters();
-    }
-}
-
-impl Endings {
-    /// Begins a close. This function never waits, so that the close cannot be cancelled here. The close makes
-    /// the mount forget the lock owners, so no other request would give their locks back.
-    pub(super) fn begin(self: &Arc<Self>) -> Ending {
-        let mut running = self.running.lock();
-        running.begun += 1;
-        let number = running.begun;
-        running.numbers.insert(number);
-        Ending { endings: self.clone(), number }
-    }
-
-    /// Notes the close of a descriptor whose open file may have locks.
-    pub(super) fn expect(&self) {
-        self.running.lock().closed = Some(runtime::now());
-    }
-
-    /// True if no close is giving locks back.
-    pub(super) fn are_over(&self) -> bool {
-        self.running.lock().numbers.is_empty()
-    }
-
-    /// Number of closes that have ended.
-    fn count(&self) -> u64 {
-        let running = self.running.lock();
-        running.begun - running.numbers.len() as u64
-    }
-
-    /// The number that identifies the close that began last.
-    fn last(&self) -> u64 {
-        self.running.lock().begun
-    }
-
-    /// Waits until all closes up to number `last` have ended.
-    async fn until(&self, last: u64) {
-        loop {
-            // Register for the notification before the check, so that a close cannot end unnoticed in
-            // between.
-            let ended = self.ended.notified();
-            if self.running.lock().numbers.first().is_none_or(|oldest| *oldest > last) {
-                return;
-            }
-            ended.await;
-        }
-    }
-
-    /// Waits for all closes that have begun. True if any has ended since `count` was read.
-    async fn any_since(&self, count: u64) -> bool {
-        let (ended, closed) = (self.ended.notified(), self.running.lock().closed);
-        if let Some(closed) = closed.filter(|_| self.count() == count) {
-            let _ = runtime::timeout_at(closed + RELEASE_DELAY, ended).await;
-        }
-        // A close that takes longer than `ENDING_MAX` is waiting for the data servers. The locks of such a
-        // close stay until its bytes are stored, so there is no point in waiting longer.
-        let _ = runtime::timeout(ENDING_MAX, self.until(self.last())).await;
-        self.count() != count
-    }
-}
-
 /// The owner of the `flock` that is taken through an open file.
-pub(super) fn flock_owner(handle: u64) -> LockOwner {
+fn flock_owner(handle: u64) -> LockOwner {
     LockOwner { kind: LockKind::Flock, id: handle }
 }
 
@@ -165,7 +83,7 @@ fn wanted(open: &OpenFile, owner: LockOwner, call: &LockCall, wait: bool) -> Loc
 
 /// A granted lock whose caller has no answer yet. If the request is given up now, the lock is given back.
 struct Granted<'a> {
-    fs: &'a MountFs,
+    locks: &'a Arc<Locks>,
     open: &'a Arc<OpenFile>,
     /// The lock to give back on drop. `None` once the caller gets an answer, or if the owner already had a
     /// lock on the file.
@@ -175,16 +93,49 @@ struct Granted<'a> {
 impl Drop for Granted<'_> {
     fn drop(&mut self) {
         if let Some(unlock) = self.unlock.take() {
-            self.fs.give_back(self.open, unlock);
+            self.locks.give_back(self.open, unlock);
         }
     }
 }
 
-impl MountFs {
+/// The locks of a mount. Only this type adds locks to the [`Fence`] and removes them.
+#[derive(Debug)]
+pub(super) struct Locks {
+    client: Client,
+    home: Handle,
+    files: Arc<Handles<OpenFile>>,
+    fence: Arc<Fence>,
+    owners: Arc<Owners>,
+    mappings: Arc<Mappings>,
+    lost_pages: Arc<LostPages>,
+    unlocker: Arc<LateUnlocker>,
+}
+
+impl Locks {
+    pub(super) fn new(
+        common: &Common,
+        fence: &Arc<Fence>,
+        mappings: &Arc<Mappings>,
+        lost_pages: &Arc<LostPages>,
+    ) -> Self {
+        let owners = Arc::default();
+        let unlocker = Arc::new(LateUnlocker::new(common, &owners, mappings));
+        Self {
+            client: common.client.clone(),
+            home: common.home.clone(),
+            files: common.files.clone(),
+            fence: fence.clone(),
+            owners,
+            mappings: mappings.clone(),
+            lost_pages: lost_pages.clone(),
+            unlocker,
+        }
+    }
+
     /// Publishes the writes to the file, including those that `owner` made through mappings under its lock.
     async fn publish(&self, open: &OpenFile, owner: LockOwner) -> Result<(), Errno> {
         if open.kernel.may_be_written_by(owner) {
-            self.fetch_mapped_writes(open).await?;
+            self.mappings.fetch_mapped_writes(open).await?;
         }
         match open.file.flush().await {
             // An expired session is no error here. The session's locks are lost, and writes that were made
@@ -196,13 +147,13 @@ impl MountFs {
 
     /// The lock owner that a call names, if it has requested a lock on the file before.
     fn owner_of(&self, open: &OpenFile, call: &LockCall) -> Option<LockOwner> {
-        let of_process = || self.shared.owners.on(call.owner, open.file.inode());
+        let of_process = || self.owners.on(call.owner, open.file.inode());
         if call.flock { Some(flock_owner(call.handle)) } else { of_process() }
     }
 
     /// The lock owner that a call names, if it may hold a lock on the file.
-    fn holder(&self, open: &OpenFile, call: &LockCall) -> Option<LockOwner> {
-        let holds = |owner: &LockOwner| self.shared.client.has_locked(open.file.inode(), *owner);
+    fn owner_with_locks(&self, open: &OpenFile, call: &LockCall) -> Option<LockOwner> {
+        let holds = |owner: &LockOwner| self.client.has_locked(open.file.inode(), *owner);
         self.owner_of(open, call).filter(holds)
     }
 
@@ -212,30 +163,35 @@ impl MountFs {
     ///
     /// # Errors
     /// When the mappings could not be refreshed. The lock is then given back, unless `had_before` is true.
-    async fn show(&self, open: &Arc<OpenFile>, lock: Lock, had_before: bool) -> Result<(), Errno> {
+    async fn refresh_for_holder(
+        self: &Arc<Self>,
+        open: &Arc<OpenFile>,
+        lock: Lock,
+        had_before: bool,
+    ) -> Result<(), Errno> {
         let Lock { inode, owner, range, write, .. } = lock;
         if write {
-            open.kernel.locked_by(owner, |other| self.shared.client.has_locked(inode, other));
+            open.kernel.locked_by(owner, |other| self.client.has_locked(inode, other));
         }
         let unlock = (!had_before).then_some(Unlock { inode, owner, range });
-        let mut granted = Granted { fs: self, open, unlock };
-        if self.shared.fence.of_file(inode).has_lost() {
-            self.tie_pages_to_locks();
+        let mut granted = Granted { locks: self, open, unlock };
+        if self.fence.of_file(inode).has_lost() {
+            self.lost_pages.tie_pages_to_locks();
         }
-        self.drop_lost_pages().await?;
-        self.refresh_pages(&open.file, &open.kernel).await?;
+        self.lost_pages.drop_lost_pages().await?;
+        self.mappings.refresh_pages(&open.file, &open.kernel).await?;
         granted.unlock = None;
         Ok(())
     }
 
     /// Gives back a lock that was granted but is not reported to its caller. The work runs in a task that
     /// outlives the request.
-    fn give_back(&self, open: &Arc<OpenFile>, unlock: Unlock) {
-        let (fs, open, ending) = (self.clone(), open.clone(), open.endings.begin());
-        let _home = self.shared.home.enter();
+    fn give_back(self: &Arc<Self>, open: &Arc<OpenFile>, unlock: Unlock) {
+        let (locks, open, close_guard) = (self.clone(), open.clone(), open.closes.begin());
+        let _home = self.home.enter();
         runtime::spawn("mount-unlock", async move {
-            fs.end_locks(&open, vec![unlock]).await;
-            drop(ending);
+            locks.end_locks(&open, vec![unlock]).await;
+            drop(close_guard);
         })
         .detach();
     }
@@ -246,7 +202,7 @@ impl MountFs {
         if call.flock {
             return flock_owner(call.handle);
         }
-        let owner = self.shared.owners.locking(call.owner, open.file.inode(), call.handle, range(call));
+        let owner = self.owners.locking(call.owner, open.file.inode(), call.handle, range(call));
         // Insert the number only after `owners.locking`. If a close comes between the two steps, the number
         // still ends up in `lockers`, where the last close finds it.
         open.lockers.lock().insert(call.owner);
@@ -256,7 +212,7 @@ impl MountFs {
     /// Waits until other owners have given up the lost locks that are in the way of `lock`.
     async fn until_admitted(&self, lock: Lock, interrupt: &Interrupt) -> Result<(), Errno> {
         loop {
-            match self.shared.fence.admit(lock) {
+            match self.fence.admit(lock) {
                 Err(Errno::AGAIN) => {}
                 other => return other,
             }
@@ -268,24 +224,24 @@ impl MountFs {
 
     /// Notes a lock for the fence, unless its owner has closed the file meanwhile.
     fn note_granted(&self, open: &OpenFile, call: &LockCall, lock: Lock, locks: FileLocks) {
-        self.note_held(open, lock, locks);
+        self.fence.hold(lock, locks, Holder::of(lock, open.opener, open.cred.uid));
         if self.owner_of(open, call) != Some(lock.owner) {
-            self.shared.fence.release(Unlock { inode: lock.inode, owner: lock.owner, range: lock.range });
+            self.fence.release(Unlock { inode: lock.inode, owner: lock.owner, range: lock.range });
         }
     }
 
     pub(super) async fn getlk(&self, call: LockCall) -> Result<Answer, Errno> {
-        let open = self.shared.files.get(call.handle).ok_or(Errno::BADF)?;
-        let owner = if call.flock { flock_owner(call.handle) } else { self.shared.owners.asking(call.owner) };
-        let (wanted, since) = (wanted(&open, owner, &call, false), open.endings.count());
-        let found = match self.shared.client.test_lock(wanted).await {
+        let open = self.files.get(call.handle).ok_or(Errno::BADF)?;
+        let owner = if call.flock { flock_owner(call.handle) } else { self.owners.asking(call.owner) };
+        let (wanted, since) = (wanted(&open, owner, &call, false), open.closes.count());
+        let found = match self.client.test_lock(wanted).await {
             // The holder may have closed the file already.
-            Ok(Some(_)) if open.endings.any_since(since).await => self.shared.client.test_lock(wanted).await,
+            Ok(Some(_)) if open.closes.any_since(since).await => self.client.test_lock(wanted).await,
             other => other,
         };
         let found = found.map_err(|e| errno(&e))?;
         let none = KernelLock { kind: KernelKind::Unlock, ..call.lock };
-        let session = self.shared.client.session_id();
+        let session = self.client.session_id();
         Ok(Answer::Lock(found.map_or(none, |held| KernelLock {
             start: held.range.first,
             end: held.range.last.min(KernelLock::END),
@@ -296,8 +252,8 @@ impl MountFs {
         })))
     }
 
-    pub(super) async fn setlk(&self, call: LockCall) -> Result<Answer, Errno> {
-        let open = self.shared.files.get(call.handle).ok_or(Errno::BADF)?;
+    pub(super) async fn setlk(self: &Arc<Self>, call: LockCall) -> Result<Answer, Errno> {
+        let open = self.files.get(call.handle).ok_or(Errno::BADF)?;
         if call.lock.kind == KernelKind::Unlock {
             return self.unlock(open, &call).await;
         }
@@ -305,28 +261,28 @@ impl MountFs {
         if adds_to_lost_locks(&open, &call) {
             return Err(Errno::IO);
         }
-        let had_before = self.holder(&open, &call).is_some();
-        let client = &self.shared.client;
+        let had_before = self.owner_with_locks(&open, &call).is_some();
+        let client = &self.client;
         loop {
             let wanted = wanted(&open, self.locking(&open, &call), &call, false);
-            self.shared.fence.admit(wanted)?;
-            let late_count = open.owed.late_count().await;
-            let since = open.endings.count();
+            self.fence.admit(wanted)?;
+            let late_count = open.late_unlocks.late_count().await;
+            let since = open.closes.count();
             let locked = match client.lock(wanted).await {
                 // The lock is busy, but its holder may have closed the file already. Wait for the closes that
                 // are giving locks back, and try again if any has ended.
-                Err(e) if e.fs() == Some(FsError::WouldBlock) && open.endings.any_since(since).await => {
+                Err(e) if e.fs() == Some(FsError::WouldBlock) && open.closes.any_since(since).await => {
                     client.lock(wanted).await
                 }
                 other => other,
             };
             locked.map_err(|e| errno(&e))?;
             if let Some(locks) = self.confirm_lock(&open, &call, wanted, late_count).await? {
-                self.show(&open, wanted, had_before).await?;
+                self.refresh_for_holder(&open, wanted, had_before).await?;
                 self.note_granted(&open, &call, wanted, locks);
                 return Ok(Answer::Done);
             }
-            open.endings.until(open.endings.last()).await;
+            open.closes.until(open.closes.last()).await;
         }
     }
 
@@ -337,7 +293,7 @@ impl MountFs {
         if call.lock.kind != KernelKind::Shared || is_clean() {
             return Ok(());
         }
-        match self.holder(open, call) {
+        match self.owner_with_locks(open, call) {
             Some(owner) => self.publish(open, owner).await,
             None => Ok(()),
         }
@@ -358,31 +314,28 @@ impl MountFs {
     /// # Errors
     /// EBADF if the owner has closed the file through this descriptor; EIO if the lock adds to lost ones.
     async fn confirm_lock(
-        &self,
+        self: &Arc<Self>,
         open: &Arc<OpenFile>,
         call: &LockCall,
         granted: Lock,
         late_count: u64,
     ) -> Result<Option<FileLocks>, Errno> {
         let Lock { inode, owner, range, .. } = granted;
-        let owed = open.owed.forgive(owner, range).await;
-        let is_sure = owed.late_count == late_count;
-        let is_same_owner = call.flock || self.shared.owners.on(call.owner, inode) == Some(owner);
+        let pending = open.late_unlocks.cancel(owner, range).await;
+        let is_sure = pending.late_count == late_count;
+        let is_same_owner = call.flock || self.owners.on(call.owner, inode) == Some(owner);
         // Late unlocks may run again from here on; the guard has blocked them so far.
-        drop(owed);
+        drop(pending);
         if is_same_owner {
             open.file.renew().await;
-            let admitted = if adds_to_lost_locks(open, call) {
-                Err(Errno::IO)
-            } else {
-                self.shared.fence.admit(granted)
-            };
+            let admitted =
+                if adds_to_lost_locks(open, call) { Err(Errno::IO) } else { self.fence.admit(granted) };
             if let Err(error) = admitted {
-                self.shared.client.unlock(Unlock { inode, owner, range }).await.map_err(|e| errno(&e))?;
+                self.client.unlock(Unlock { inode, owner, range }).await.map_err(|e| errno(&e))?;
                 return if error == Errno::AGAIN { Ok(None) } else { Err(error) };
             }
             open.note_locked(range);
-            return Ok(self.shared.client.file_locks(inode, owner).filter(|_| is_sure));
+            return Ok(self.client.file_locks(inode, owner).filter(|_| is_sure));
         }
         let is_open = open.lockers.lock().contains(&call.owner);
         // The owner has closed the file meanwhile. If the owner has locks on other files, it still has the
@@ -399,8 +352,8 @@ impl MountFs {
     fn is_unlocked(&self, open: &OpenFile, handle: u64) -> bool {
         let inode = open.file.inode();
         let numbers = open.lockers.lock().clone();
-        let mut owners = numbers.into_iter().filter_map(|number| self.shared.owners.on(number, inode));
-        let has_locked = |owner| self.shared.client.has_locked(inode, owner);
+        let mut owners = numbers.into_iter().filter_map(|number| self.owners.on(number, inode));
+        let has_locked = |owner| self.client.has_locked(inode, owner);
         !has_locked(flock_owner(handle)) && !owners.any(has_locked)
     }
 
@@ -409,21 +362,21 @@ impl MountFs {
         // If the owner has locked nothing on this file, there is nothing to unlock.
         let Some(owner) = self.owner_of(&open, call) else { return Ok(Answer::Done) };
         let unlock = Unlock { inode, owner, range };
-        self.shared.fence.release(unlock);
+        self.fence.release(unlock);
         let is_owed = !open.file.overlay().is_empty() || open.kernel.may_be_written_by(owner);
         if is_owed {
             // Register a late unlock first. It gives the lock back even if this request is given up.
-            self.unlock_later(open.clone(), unlock, None).await;
+            self.unlocker.unlock_later(open.clone(), unlock, None).await;
         }
         // The next lock holder must see what was written under the lock.
         if let Err(error) = self.publish(&open, owner).await {
             if !is_owed {
-                self.unlock_later(open, unlock, None).await;
+                self.unlocker.unlock_later(open, unlock, None).await;
             }
             return Err(error);
         }
-        self.shared.client.unlock(unlock).await.map_err(|e| errno(&e))?;
-        drop(open.owed.forgive(owner, range).await);
+        self.client.unlock(unlock).await.map_err(|e| errno(&e))?;
+        drop(open.late_unlocks.cancel(owner, range).await);
         if self.is_unlocked(&open, call.handle) {
             // If locks were lost with a session, only an unlock of all of them clears the loss. After a
             // partial unlock, the program may still believe that it holds other parts.
@@ -437,12 +390,12 @@ impl MountFs {
 
     /// Waits for a lock without a deadline; a signal ends the wait.
     pub(super) async fn setlk_wait(
-        &self,
+        self: &Arc<Self>,
         call: LockCall,
         pid: u32,
         interrupt: Interrupt,
     ) -> Result<Answer, Errno> {
-        let open = self.shared.files.get(call.handle).ok_or(Errno::BADF)?;
+        let open = self.files.get(call.handle).ok_or(Errno::BADF)?;
         tokio::select! {
             biased;
             published = self.publish_for_readers(&open, &call) => published?,
@@ -452,14 +405,14 @@ impl MountFs {
         if adds_to_lost_locks(&open, &call) {
             return Err(Errno::IO);
         }
-        let had_before = self.holder(&open, &call).is_some();
+        let had_before = self.owner_with_locks(&open, &call).is_some();
         // The next lock request waits until all closes up to this number have ended.
         let mut last_close = 0;
         loop {
             let wanted = wanted(&open, self.locking(&open, &call), &call, true);
-            let late_count = open.owed.late_count().await;
+            let late_count = open.late_unlocks.late_count().await;
             let locking = async {
-                open.endings.until(last_close).await;
+                open.closes.until(last_close).await;
                 self.until_admitted(wanted, &interrupt).await?;
                 self.wait_for(wanted, pid, &interrupt).await.map_err(|e| errno(&e))
             };
@@ -489,14 +442,14 @@ impl MountFs {
                 };
                 tokio::select! {
                     biased;
-                    shown = self.show(&open, wanted, had_before) => shown?,
+                    shown = self.refresh_for_holder(&open, wanted, had_before) => shown?,
                     () = killed => return Err(Errno::INTR),
                     () = caller::dying_unheard(pid) => return Err(Errno::INTR),
                 }
                 self.note_granted(&open, &call, wanted, locks);
                 return Ok(Answer::Done);
             }
-            last_close = open.endings.last();
+            last_close = open.closes.last();
         }
     }
 
@@ -506,7 +459,7 @@ impl MountFs {
     async fn wait_for(&self, wanted: Lock, thread: u32, interrupt: &Interrupt) -> Result<(), ClientError> {
         let mut is_open_file = false;
         loop {
-            let error = match self.shared.client.lock_unless(wanted, interrupt.interrupted()).await {
+            let error = match self.client.lock_unless(wanted, interrupt.interrupted()).await {
                 Err(error) if error.fs() == Some(FsError::Deadlock) => error,
                 other => return other,
             };
@@ -529,36 +482,87 @@ impl MountFs {
         for unlock in unlocks {
             match &flushed {
                 Ok(()) | Err(ClientError::SessionExpired { .. }) => {
-                    if let Err(error) = self.shared.client.unlock(unlock).await {
+                    if let Err(error) = self.client.unlock(unlock).await {
                         logs::warn!(inode = inode.0, %error, "cannot release a lock: it is held until the session ends");
                     }
                 }
-                Err(_) => self.unlock_later(open.clone(), unlock, None).await,
+                Err(_) => self.unlocker.unlock_later(open.clone(), unlock, None).await,
             }
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    /// Notes a `close(2)` by the owner with the kernel's number `lock_owner`. If the owner has locks on the
+    /// file, returns it with a guard, which the caller keeps until [`Self::unlock_after_flush`] has returned.
+    pub(super) fn descriptor_closed(
+        &self,
+        open: &OpenFile,
+        lock_owner: u64,
+    ) -> Option<(LockOwner, CloseGuard)> {
+        let inode = open.file.inode();
+        open.lockers.lock().remove(&lock_owner);
+        // Register the close before the owner is forgotten. If the cluster grants the owner another lock
+        // after that, the lock request then waits for this close.
+        let close_guard = open.closes.begin();
+        // Forget the owner at once, because the kernel may reuse its number. Do so whichever descriptor is
+        // closed: the process may have taken its locks through another one.
+        let owner = self.owners.leave(lock_owner, inode);
+        if let Some(owner) = owner {
+            self.fence.release(Unlock { inode, owner, range: LockRange::WHOLE });
+        }
+        let owner = owner.filter(|owner| self.client.has_locked(inode, *owner));
+        owner.map(|owner| (owner, close_guard))
+    }
 
-    /// A request for a busy lock waits only for the closes that have already begun, not for later ones. The
-    /// closes do not wait for each other.
-    #[tokio::test(start_paused = true)]
-    async fn a_wait_for_closes_covers_only_those_that_began_before_it() {
-        let (endings, began) = (Arc::<Endings>::default(), runtime::now());
-        assert!(!endings.any_since(0).await, "no close has begun");
-        let first = endings.begin();
-        let closes = async {
-            let later = endings.begin();
-            drop(first);
-            later
-        };
-        let (any, later) = tokio::join!(endings.any_since(0), closes);
-        assert!(any);
-        assert_eq!((endings.count(), runtime::now()), (1, began), "the later one is not waited for");
-        drop(later);
-        assert_eq!(endings.count(), 2);
+    /// Releases the record locks of an owner that has closed the file: now, or once its bytes are stored.
+    pub(super) async fn unlock_after_flush(
+        &self,
+        open: &Arc<OpenFile>,
+        number: u64,
+        owner: LockOwner,
+        flushed: &Result<(), ClientError>,
+    ) -> Result<(), Errno> {
+        let unlock = Unlock { inode: open.file.inode(), owner, range: LockRange::WHOLE };
+        match flushed {
+            // Unlock after the flush, so that the next lock holder sees the writes. If the flush failed
+            // because the session has expired, the lock is lost anyway, so the unlock need not wait.
+            Ok(()) | Err(ClientError::SessionExpired { .. }) => {
+                self.client.unlock(unlock).await.map_err(|e| errno(&e))?;
+            }
+            // Pages of a mapping were refused, and nothing is left to store.
+            Err(ClientError::Io(_)) if open.file.overlay().is_empty() => {
+                self.client.unlock(unlock).await.map_err(|e| errno(&e))?;
+            }
+            Err(_) => self.unlocker.unlock_later(open.clone(), unlock, Some(number)).await,
+        }
+        Ok(())
+    }
+
+    /// Notes that an open file is gone. Returns its locks, which the caller passes to [`Self::end_locks`].
+    pub(super) fn file_released(&self, open: &OpenFile, handle: u64, has_flock: bool) -> Vec<Unlock> {
+        let inode = open.file.inode();
+        // Forget the lock owners first, because the kernel may reuse their numbers from now on.
+        let numbers = std::mem::take(&mut *open.lockers.lock());
+        let mut unlocks: Vec<Unlock> =
+            numbers.into_iter().flat_map(|number| self.owners.closed(number, inode, handle)).collect();
+        let flock = Unlock { inode, owner: flock_owner(handle), range: LockRange::WHOLE };
+        unlocks.iter().chain([&flock]).for_each(|unlock| self.fence.release(*unlock));
+        unlocks.extend(has_flock.then_some(flock));
+        unlocks.retain(|unlock| self.client.has_locked(inode, unlock.owner));
+        unlocks
+    }
+
+    /// The state for the next program.
+    pub(super) fn handed(&self) -> (HandedOwners, HandedFence) {
+        (self.owners.handed(), self.fence.handed())
+    }
+
+    /// Takes the state of the last program. The client must have its session.
+    pub(super) fn inherit(&self, owners: HandedOwners, fence: HandedFence) {
+        self.fence.inherit(&self.client, [self.owners.inherit(owners), fence].concat());
+    }
+
+    #[cfg(test)]
+    pub(super) fn owners(&self) -> &Owners {
+        &self.owners
     }
 }

@@ -60,12 +60,12 @@ pub(in crate::fs) struct HandedOwners {
 }
 
 impl Owners {
-    pub(in crate::fs) fn handed(&self) -> HandedOwners {
+    pub(super) fn handed(&self) -> HandedOwners {
         HandedOwners { last: self.last.load(Ordering::Relaxed), known: self.known.lock().clone() }
     }
 
     /// Returns the locks that the last program has kept with their owners.
-    pub(in crate::fs) fn inherit(&self, mut handed: HandedOwners) -> HandedFence {
+    pub(super) fn inherit(&self, mut handed: HandedOwners) -> HandedFence {
         let mut older = HandedFence::new();
         for OwnerLocks { id, held, .. } in handed.known.values_mut() {
             let owner = LockOwner { kind: LockKind::Posix, id: *id };
@@ -129,13 +129,13 @@ impl Owners {
     }
 
     /// Notes that an owner has closed a file. Returns the owner if it had requested locks on the file.
-    pub(in crate::fs) fn leave(&self, number: u64, inode: InodeId) -> Option<LockOwner> {
+    pub(super) fn leave(&self, number: u64, inode: InodeId) -> Option<LockOwner> {
         leave(&mut self.known.lock(), number, inode)
     }
 
     /// Notes that the open file `handle` is gone. Returns the locks that the owner `number` must give back.
     /// The list is empty if that owner has requested no lock through `handle`.
-    pub(in crate::fs) fn closed(&self, number: u64, inode: InodeId, handle: u64) -> Vec<Unlock> {
+    pub(super) fn closed(&self, number: u64, inode: InodeId, handle: u64) -> Vec<Unlock> {
         let mut known = self.known.lock();
         let Some(owner) = known.get_mut(&number) else { return Vec::new() };
         let Some(through) = owner.files.get_mut(&inode) else { return Vec::new() };

@@ -1,7 +1,11 @@
-//! Snapshots on a mount: the unlisted directory `.snapshot`, and `mount --snapshot`.
+//! Shows snapshots in a hidden directory `.snapshot`, as many NFS servers do, and for `mount --snapshot`.
 //!
-//! Holds: nothing here changes, so requests pass leases and `kernel` by, and the kernel keeps pages. Calls
-//! that change nothing have the results that they have on live files.
+//! An inode has the same id in a snapshot as in the live tree, but the kernel must take them for different
+//! files. So the mount tags the inode numbers below `.snapshot` (`numbers`). The tag of a request selects the
+//! snapshot, and the client's view of that snapshot gives the answer.
+//!
+//! Holds: a snapshot never changes, so its requests need neither leases nor the tracking in `kernel`, and the
+//! kernel keeps its pages. Calls that change nothing have the results that they have on live files.
 
 mod numbers;
 mod opens;
@@ -23,10 +27,13 @@ use super::convert::{IO_LEN, errno};
 use super::data::HOLE_UNIT;
 use super::dir_cookies::Next;
 use super::dirs::goes_on_elsewhere;
-use super::kernel::Piece;
-use super::{MountFs, caller, name};
+use super::entries::Entries;
+use super::kernel::{KernelCache, Piece, PinnedReads};
+use super::space::Space;
+use super::timeouts::Timeouts;
+use super::{Common, caller, name};
 use crate::client::backup::SnapshotReader;
-use crate::client::{ClientError, SeekFor};
+use crate::client::{Client, ClientError, SeekFor};
 use crate::fuse::{
     Answer, Attr as KernelAttr, Caller, DirPage, Entry, Errno, Interrupt, Lock, LockCall, LockKind, Op,
     OpenFlags, Opened, Request, Seek,
@@ -40,31 +47,63 @@ const TTL: Duration = Duration::from_secs(10);
 /// The position in a directory after `.` and `..`.
 const DOTS: u64 = 2;
 
-/// All that a mount keeps about snapshots.
-#[derive(Debug, Default)]
-pub(super) struct Past {
+/// The numbers of [`Snapshots`] on their way to the next program.
+#[derive(Debug, serde::Serialize, serde::Deserialize)]
+pub(super) struct HandedSnapshots(Numbers);
+
+/// Answers all requests that concern snapshots.
+#[derive(Debug)]
+pub(crate) struct Snapshots {
     numbers: Mutex<Numbers>,
-    pub(super) opens: Mutex<Opens>,
-    /// By handle, from the first read on.
+    opens: Mutex<Opens>,
+    /// The readers of open files, by handle. The first read of a file makes its reader.
     readers: Mutex<BTreeMap<u64, Arc<SnapshotReader>>>,
     /// Notified when a lock may have become free.
     unlocked: Notify,
     /// True for `mount --snapshot`. Requests for live files read it without a lock.
     is_everything: AtomicBool,
+    long_cookies: bool,
+    client: Client,
+    kernel: Arc<KernelCache>,
+    pinned_reads: Arc<PinnedReads>,
+    entries: Arc<Entries>,
+    space: Arc<Space>,
+    timeouts: Arc<Timeouts>,
 }
 
-/// [`Past`] on its way to the next program.
-#[derive(Debug, serde::Serialize, serde::Deserialize)]
-pub(super) struct HandedPast(Numbers);
-
-impl Past {
-    pub(super) fn handed(&self) -> HandedPast {
-        HandedPast(self.numbers.lock().clone())
+impl Snapshots {
+    pub(super) fn new(
+        common: &Common,
+        pinned_reads: &Arc<PinnedReads>,
+        entries: &Arc<Entries>,
+        space: &Arc<Space>,
+        timeouts: &Arc<Timeouts>,
+    ) -> Self {
+        Self {
+            numbers: Mutex::default(),
+            opens: Mutex::default(),
+            readers: Mutex::default(),
+            unlocked: Notify::default(),
+            is_everything: AtomicBool::default(),
+            long_cookies: common.options.long_cookies,
+            client: common.client.clone(),
+            kernel: common.kernel.clone(),
+            pinned_reads: pinned_reads.clone(),
+            entries: entries.clone(),
+            space: space.clone(),
+            timeouts: timeouts.clone(),
+        }
     }
 
-    pub(super) fn inherit(&self, HandedPast(numbers): HandedPast) {
+    pub(super) fn handed(&self) -> (HandedSnapshots, Opens) {
+        let numbers = self.numbers.lock().clone();
+        (HandedSnapshots(numbers), self.opens.lock().clone())
+    }
+
+    pub(super) fn inherit(&self, HandedSnapshots(numbers): HandedSnapshots, opens: Opens) {
         self.is_everything.store(numbers.mounted.is_some(), Ordering::Relaxed);
         *self.numbers.lock() = numbers;
+        *self.opens.lock() = opens;
     }
 
     pub(super) fn rest_readers(&self) {
@@ -75,7 +114,7 @@ impl Past {
         is_tagged(number) || self.is_everything.load(Ordering::Relaxed)
     }
 
-    /// True if a request goes to [`MountFs::answer_from_past`] first.
+    /// True if a request goes to [`Self::answer`] first.
     pub(super) fn concerns(&self, request: &Request) -> bool {
         self.has(request.inode)
             || match &request.op {
@@ -151,33 +190,33 @@ impl Past {
         let generation = tree.filter(|_| is_tagged(inode)).map_or(0, |tree| tree.snapshot.into());
         Ok(Entry { inode, generation, attr: self.attr(tree, attr)?, entry_ttl, attr_ttl: TTL })
     }
-}
 
-impl MountFs {
     /// Makes the whole filesystem show its root directory as a snapshot has it.
     pub(crate) fn show_snapshot(&self, snapshot: u32) {
-        self.shared.past.numbers.lock().mounted = Some(Tree { snapshot, top: self.shared.options.root });
-        self.shared.past.is_everything.store(true, Ordering::Relaxed);
+        self.numbers.lock().mounted = Some(Tree { snapshot, top: self.kernel.root() });
+        self.is_everything.store(true, Ordering::Relaxed);
     }
 
     /// The number of the snapshot that the whole filesystem shows.
     pub(crate) fn shown_snapshot(&self) -> Option<u32> {
-        self.shared.past.numbers.lock().mounted.map(|tree| tree.snapshot)
+        self.numbers.lock().mounted.map(|tree| tree.snapshot)
     }
 
-    /// `None` for a lookup that finds a real entry called `.snapshot`.
-    pub(super) async fn answer_from_past(
+    /// Answers a request, or returns `None` for a lookup that finds a real entry called `.snapshot`. `acting`
+    /// makes the client with the caller's rights, if the key is bound to users.
+    pub(super) async fn answer(
         &self,
         request: &Request,
+        acting: impl FnOnce() -> Option<Client>,
         interrupt: &Interrupt,
     ) -> Option<Result<Answer, Errno>> {
         if let Op::SetlkWait(call) = &request.op {
             return tokio::select! {
-                answer = self.shared.past.wait_for(request.inode, call, interrupt) => Some(answer),
+                answer = self.wait_for(request.inode, call, interrupt) => Some(answer),
                 () = caller::dying_unheard(request.caller.pid) => Some(Err(Errno::INTR)),
             };
         }
-        let acting = self.acting_for(request);
+        let acting = acting();
         let killed = async {
             interrupt.interrupted().await;
             caller::dying(request.caller.pid, || interrupt.is_unmounted()).await;
@@ -185,22 +224,21 @@ impl MountFs {
         // Only queries are dropped, and holds that `use_snapshots` takes again.
         tokio::select! {
             biased;
-            answer = Box::pin(acting.as_ref().unwrap_or(self).in_past(request)) => answer.transpose(),
-            () = self.out_of_time(matches!(request.op, Op::Read { .. })) => Some(Err(Errno::TIMEDOUT)),
+            answer = Box::pin(self.dispatch(acting.as_ref(), request)) => answer.transpose(),
+            () = self.timeouts.out_of_time(matches!(request.op, Op::Read { .. })) => Some(Err(Errno::TIMEDOUT)),
             () = killed => Some(Err(Errno::INTR)),
         }
     }
 
-    async fn in_past(&self, request: &Request) -> Result<Option<Answer>, Errno> {
-        let past = &self.shared.past;
+    async fn dispatch(&self, acting: Option<&Client>, request: &Request) -> Result<Option<Answer>, Errno> {
         Ok(Some(match &request.op {
-            Op::Lookup { .. } if !past.has(request.inode) => {
-                let dir = self.inode(request.inode);
-                if told(self.client().child(dir, &name(NAME)?).await)?.is_some() {
+            Op::Lookup { .. } if !self.has(request.inode) => {
+                let dir = self.kernel.inode(request.inode);
+                if or_errno(self.client_for(acting).child(dir, &name(NAME)?).await)?.is_some() {
                     return Ok(None);
                 }
-                match self.client().is_in_a_snapshot(dir).await {
-                    Ok(true) => self.entry_in_past((None, dir)).await?,
+                match self.client_for(acting).is_in_a_snapshot(dir).await {
+                    Ok(true) => self.look_up((None, dir)).await?,
                     Err(error) if !error.is_unknown_to_servers() => return Err(errno(&error)),
                     Ok(false) | Err(_) => return Err(Errno::NOENT),
                 }
@@ -210,71 +248,77 @@ impl MountFs {
             }
             Op::Open { .. } => {
                 let flags = OpenFlags { keep_cache: true, ..OpenFlags::default() };
-                Answer::Open(Opened { handle: self.open_in_past(request.inode, false).await?, flags })
+                Answer::Open(Opened { handle: self.open(request.inode, false).await?, flags })
             }
             Op::Opendir { flags } => {
-                let is_long = self.shared.options.long_cookies || goes_on_elsewhere(&request.caller, *flags);
-                let handle = self.open_in_past(request.inode, !is_long).await?;
+                let is_long = self.long_cookies || goes_on_elsewhere(&request.caller, *flags);
+                let handle = self.open(request.inode, !is_long).await?;
                 Answer::Open(Opened { handle, ..Opened::default() })
             }
             Op::Release { handle, .. } | Op::Releasedir { handle } => {
-                past.change_locks(|opens| opens.release(request.inode, *handle));
-                past.readers.lock().remove(handle);
+                self.change_locks(|opens| opens.release(request.inode, *handle));
+                self.readers.lock().remove(handle);
                 Answer::Done
             }
             Op::Flush { lock_owner, .. } => {
-                past.change_locks(|opens| opens.close(request.inode, *lock_owner));
+                self.change_locks(|opens| opens.close(request.inode, *lock_owner));
                 Answer::Done
             }
-            Op::Setlk(call) if past.change_locks(|opens| opens.lock(request.inode, call)) => Answer::Done,
+            Op::Setlk(call) if self.change_locks(|opens| opens.lock(request.inode, call)) => Answer::Done,
             Op::Setlk(_) => return Err(Errno::AGAIN),
             Op::Getlk(call) => {
-                let held = past.opens.lock().conflict(request.inode, call);
+                let held = self.opens.lock().conflict(request.inode, call);
                 Answer::Lock(held.unwrap_or(Lock { kind: LockKind::Unlock, ..call.lock }))
             }
             Op::Fsync { .. } | Op::Fsyncdir { .. } | Op::Syncfs | Op::Destroy => Answer::Done,
             Op::Statfs if super::syncfs::is_umount(&request.caller) => return Err(Errno::NOTSUP),
-            Op::Statfs => self.statfs(self.shared.options.root).await?,
+            Op::Statfs => self.space.statfs(self.kernel.root()).await?,
             // As between two filesystems: the kernel or the program then copies the bytes.
             Op::CopyFileRange { .. } => return Err(Errno::XDEV),
-            Op::Link { .. } if !past.has(request.inode) => return Err(Errno::XDEV),
+            Op::Link { .. } if !self.has(request.inode) => return Err(Errno::XDEV),
             Op::Rename { .. } => return Err(Errno::ROFS),
             _ => {
-                let node = past.numbers.lock().node(request.inode)?;
+                let node = self.numbers.lock().node(request.inode)?;
                 match node {
-                    (Some(tree), inode) => self.in_tree(tree, inode, request).await?,
-                    (None, dir) => self.in_list(dir, &request.op, &request.caller).await?,
+                    (Some(tree), inode) => self.in_tree(acting, tree, inode, request).await?,
+                    (None, dir) => self.in_list(acting, dir, &request.op, &request.caller).await?,
                 }
             }
         }))
     }
 
     /// Answers for the `.snapshot` of `dir`.
-    async fn in_list(&self, dir: InodeId, op: &Op, caller: &Caller) -> Result<Answer, Errno> {
+    async fn in_list(
+        &self,
+        acting: Option<&Client>,
+        dir: InodeId,
+        op: &Op,
+        caller: &Caller,
+    ) -> Result<Answer, Errno> {
         match op {
-            Op::Lookup { name } if name == "." => self.entry_in_past((None, dir)).await,
-            Op::Lookup { name } if name == ".." => self.lookup(dir, ".".into()).await,
+            Op::Lookup { name } if name == "." => self.look_up((None, dir)).await,
+            Op::Lookup { name } if name == ".." => self.entries.by_handle(dir).await,
             Op::Lookup { name } => {
                 let stem = str::from_utf8(name).map_err(|_| Errno::NOENT)?.split('@').next();
-                let [open, barred] = self.snapshots_in(dir, stem, caller).await?.map(|named| {
+                let [open, barred] = self.snapshots_in(acting, dir, stem, caller).await?.map(|named| {
                     named.into_iter().find(|(_, shown)| name == shown).map(|(tree, _)| (Some(tree), dir))
                 });
                 // After any other error the kernel drops the name for all users (`fuse_dentry_revalidate`).
                 // Their `getcwd` would fail, and mounts below the name would end.
-                if barred.is_some_and(|node| self.shared.past.numbers.lock().is_given(node)) {
+                if barred.is_some_and(|node| self.numbers.lock().is_given(node)) {
                     return Err(Errno::NOMEM);
                 }
-                self.entry_in_past(open.ok_or(Errno::NOENT)?).await
+                self.look_up(open.ok_or(Errno::NOENT)?).await
             }
-            Op::Getattr { .. } => self.stat_in_past((None, dir)).await,
+            Op::Getattr { .. } => self.stat((None, dir)).await,
             &Op::Readdir { offset, room, plus, .. } => {
                 let mut page = DirPage::new(room, plus);
                 let mut has_room =
-                    dots(&mut page, offset, [self.shared.past.shown((None, dir))?, self.number(dir)]);
-                let [open, _] = self.snapshots_in(dir, None, caller).await?;
+                    dots(&mut page, offset, [self.shown((None, dir))?, self.kernel.number(dir)]);
+                let [open, _] = self.snapshots_in(acting, dir, None, caller).await?;
                 for (tree, name) in open {
                     let (number, position) =
-                        (self.shared.past.shown((Some(tree), dir))?, DOTS + 1 + u64::from(tree.snapshot));
+                        (self.shown((Some(tree), dir))?, DOTS + 1 + u64::from(tree.snapshot));
                     has_room = has_room
                         && (position <= offset
                             || page.push(number, position, FileKind::Dir, name.as_bytes()));
@@ -287,63 +331,72 @@ impl MountFs {
         }
     }
 
-    async fn in_tree(&self, tree: Tree, inode: InodeId, request: &Request) -> Result<Answer, Errno> {
-        let view = self.client().view_of(tree.snapshot);
+    async fn in_tree(
+        &self,
+        acting: Option<&Client>,
+        tree: Tree,
+        inode: InodeId,
+        request: &Request,
+    ) -> Result<Answer, Errno> {
+        let view = self.client_for(acting).view_of(tree.snapshot);
         match &request.op {
-            Op::Lookup { name } if name == "." => self.entry_in_past((Some(tree), inode)).await,
-            Op::Lookup { name } if name == ".." => self.entry_in_past(self.above(tree, inode).await?).await,
+            Op::Lookup { name } if name == "." => self.look_up((Some(tree), inode)).await,
+            Op::Lookup { name } if name == ".." => self.look_up(self.above(acting, tree, inode).await?).await,
             Op::Lookup { name: of } => {
-                let seen = told(view.child(inode, &name(of)?).await)?.ok_or(Errno::NOENT)?;
-                self.shared.past.entry(Some(tree), &seen.attr).map(Answer::Entry)
+                let seen = or_errno(view.child(inode, &name(of)?).await)?.ok_or(Errno::NOENT)?;
+                self.entry(Some(tree), &seen.attr).map(Answer::Entry)
             }
-            Op::Getattr { .. } => self.stat_in_past((Some(tree), inode)).await,
-            Op::Readlink => told(view.read_link(inode).await).map(Answer::data),
+            Op::Getattr { .. } => self.stat((Some(tree), inode)).await,
+            Op::Readlink => or_errno(view.read_link(inode).await).map(Answer::data),
             &Op::Read { handle, offset, len, lock_owner, .. } => {
                 let (thread, arrived) = (request.caller.pid, crate::runtime::now());
                 let new = || Arc::new(SnapshotReader::new(view, inode));
-                let reader = self.shared.past.readers.lock().entry(handle).or_insert_with(new).clone();
-                let parts = told(reader.read(offset, len).await)?;
+                let reader = self.readers.lock().entry(handle).or_insert_with(new).clone();
+                let parts = or_errno(reader.read(offset, len).await)?;
                 if lock_owner.is_some() {
-                    self.secure(Piece { thread, source: request.inode, offset, arrived }, &parts).await?;
+                    self.pinned_reads
+                        .secure(Piece { thread, source: request.inode, offset, arrived }, &parts)
+                        .await?;
                 }
                 Ok(Answer::Data(parts))
             }
             &Op::Lseek { offset, seek, .. } => {
-                let size = told(view.seen(inode).await)?.attr.size;
+                let size = or_errno(view.seen(inode).await)?.attr.size;
                 let find = |from, what| view.seek(inode, from, what);
-                told(seek_in_units(size, offset, seek, find).await).map(Answer::Position)
+                or_errno(seek_in_units(size, offset, seek, find).await).map(Answer::Position)
             }
-            Op::GetXattr { name, .. } => told(view.xattr(inode, name.clone()).await).map(Answer::Xattr),
+            Op::GetXattr { name, .. } => or_errno(view.xattr(inode, name.clone()).await).map(Answer::Xattr),
             Op::ListXattr { .. } => {
-                let view = self.client().with_cred(caller::lister(&request.caller)).view_of(tree.snapshot);
-                let names = told(view.xattr_names(inode).await)?;
+                let view =
+                    self.client_for(acting).with_cred(caller::lister(&request.caller)).view_of(tree.snapshot);
+                let names = or_errno(view.xattr_names(inode).await)?;
                 Ok(Answer::Xattr(names.into_iter().flat_map(|name| name.into_iter().chain([0])).collect()))
             }
             &Op::Readdir { handle, offset, room, plus } => {
-                let (past, mut page) = (&self.shared.past, DirPage::new(room, plus));
+                let mut page = DirPage::new(room, plus);
                 if offset < DOTS {
-                    let above = match self.above(tree, inode).await {
+                    let above = match self.above(acting, tree, inode).await {
                         // A reader who may not search the directory cannot follow `..` anyway.
                         Err(e) if e == Errno::ACCESS => (Some(tree), inode),
                         above => above?,
                     };
-                    if !dots(&mut page, offset, [past.shown((Some(tree), inode))?, past.shown(above)?]) {
+                    if !dots(&mut page, offset, [self.shown((Some(tree), inode))?, self.shown(above)?]) {
                         return Ok(Answer::Directory(page));
                     }
                 }
                 // As many entries as fit if their names are short.
                 let limit = 1 + room / if plus { 160 } else { 32 };
-                let after = past.opens.lock().cookie(handle, offset).ok_or(Errno::INVAL)?;
-                let (entries, end) = told(view.entries(inode, Cookie(after.max(DOTS)), limit).await)?;
+                let after = self.opens.lock().cookie(handle, offset).ok_or(Errno::INVAL)?;
+                let (entries, end) = or_errno(view.entries(inode, Cookie(after.max(DOTS)), limit).await)?;
                 for (index, entry) in entries.iter().enumerate() {
                     let behind = if end { Next::End } else { Next::Unknown };
                     let next = entries.get(index + 1).map_or(behind, |next| Next::Cookie(next.cookie.0));
-                    let position = past.opens.lock().position(handle, entry.cookie.0, next);
+                    let position = self.opens.lock().position(handle, entry.cookie.0, next);
                     let name = entry.name.as_bytes();
                     let has_room = if let Some(Found { attr, .. }) = entry.found.as_ref().filter(|_| plus) {
-                        page.fits(name) && page.push_plus(&past.entry(Some(tree), attr)?, position, name)
+                        page.fits(name) && page.push_plus(&self.entry(Some(tree), attr)?, position, name)
                     } else {
-                        page.push(past.shown((Some(tree), entry.inode))?, position, entry.kind, name)
+                        page.push(self.shown((Some(tree), entry.inode))?, position, entry.kind, name)
                     };
                     if !has_room {
                         break;
@@ -360,13 +413,14 @@ impl MountFs {
     /// are barred to the caller.
     async fn snapshots_in(
         &self,
+        acting: Option<&Client>,
         dir: InodeId,
         name: Option<&str>,
         caller: &Caller,
     ) -> Result<[Vec<(Tree, String)>; 2], Errno> {
-        let mut all = match self.client().list_snapshots(Which::Showing(dir), name).await {
+        let mut all = match self.client_for(acting).list_snapshots(Which::Showing(dir), name).await {
             Err(error) if error.is_unknown_to_servers() => Vec::new(),
-            listed => told(listed)?,
+            listed => or_errno(listed)?,
         };
         all.sort_by_key(|snapshot| (snapshot.dir != dir, snapshot.number));
         let (mut taken, mut named) = (BTreeSet::new(), Vec::new());
@@ -379,34 +433,40 @@ impl MountFs {
             named.push((Tree { snapshot: one.number, top: dir }, name));
         }
         let mut hidden = Vec::new();
-        if self.acting.is_none() && caller.uid != 0 {
-            let barred = told(Box::pin(visibility::barred(self, caller, dir, name, &all)).await)?;
+        if acting.is_none() && caller.uid != 0 {
+            let barred = or_errno(
+                Box::pin(visibility::barred(&self.client, &self.kernel, caller, dir, name, &all)).await,
+            )?;
             hidden.extend(named.extract_if(.., |(tree, _)| barred.contains(&tree.snapshot)));
         }
         named.sort_by_key(|(tree, _)| tree.snapshot);
         Ok([named, hidden])
     }
 
-    async fn above(&self, tree: Tree, dir: InodeId) -> Result<Node, Errno> {
+    async fn above(&self, acting: Option<&Client>, tree: Tree, dir: InodeId) -> Result<Node, Errno> {
         if dir == tree.top {
             return Ok((self.shown_snapshot().and(Some(tree)), dir));
         }
-        Ok((Some(tree), told(self.client().view_of(tree.snapshot).parent(dir).await)?))
+        Ok((Some(tree), or_errno(self.client_for(acting).view_of(tree.snapshot).parent(dir).await)?))
     }
 
-    async fn attr_in_past(&self, (tree, inode): Node) -> Result<Attr, Errno> {
-        told(match tree {
-            Some(tree) => self.shared.client.view_of(tree.snapshot).seen(inode).await.map(|seen| seen.attr),
-            None => self.shared.client.getattr(inode).await,
+    async fn fetch_attr(&self, (tree, inode): Node) -> Result<Attr, Errno> {
+        or_errno(match tree {
+            Some(tree) => self.client.view_of(tree.snapshot).seen(inode).await.map(|seen| seen.attr),
+            None => self.client.getattr(inode).await,
         })
     }
 
-    async fn stat_in_past(&self, node: Node) -> Result<Answer, Errno> {
-        Ok(Answer::Attr { attr: self.shared.past.attr(node.0, &self.attr_in_past(node).await?)?, ttl: TTL })
+    async fn stat(&self, node: Node) -> Result<Answer, Errno> {
+        Ok(Answer::Attr { attr: self.attr(node.0, &self.fetch_attr(node).await?)?, ttl: TTL })
     }
 
-    async fn entry_in_past(&self, node: Node) -> Result<Answer, Errno> {
-        self.shared.past.entry(node.0, &self.attr_in_past(node).await?).map(Answer::Entry)
+    async fn look_up(&self, node: Node) -> Result<Answer, Errno> {
+        self.entry(node.0, &self.fetch_attr(node).await?).map(Answer::Entry)
+    }
+
+    fn client_for<'a>(&'a self, acting: Option<&'a Client>) -> &'a Client {
+        acting.unwrap_or(&self.client)
     }
 }
 
@@ -443,6 +503,6 @@ async fn seek_in_units<F: Future<Output = Result<u64, ClientError>>>(
     Ok(unit.clamp(offset, size))
 }
 
-fn told<T>(result: Result<T, ClientError>) -> Result<T, Errno> {
+fn or_errno<T>(result: Result<T, ClientError>) -> Result<T, Errno> {
     result.map_err(|e| errno(&e))
 }

@@ -15,10 +15,11 @@ use crate::types::LockRange;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::fs) struct Opens {
     last_handle: u64,
-    /// By handle. A directory that is not here gives out the cookies themselves.
+    /// The positions in open directories, by handle. A directory that is not here gives out the cookies
+    /// themselves.
     #[serde(rename = "places")]
     cookies: BTreeMap<u64, DirCookies>,
-    /// By node.
+    /// The locks on each node.
     locks: BTreeMap<u64, Vec<LocalLock>>,
     #[serde(default, skip_serializing_if = "Uses::is_empty")]
     pub(super) uses: Uses,

@@ -10,9 +10,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
+use super::Snapshots;
 use crate::client::ClientError;
 use crate::client::backup::InUse;
-use crate::fs::MountFs;
 use crate::fs::convert::errno;
 use crate::fuse::Errno;
 use crate::runtime::{self, StopSignal};
@@ -21,7 +21,7 @@ use crate::types::snapshots::Which;
 /// A use ends after one to two such periods without an opener.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// By the number of the snapshot.
+/// The snapshots that are in use, by number.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Uses(BTreeMap<u32, Use>);
 
@@ -76,24 +76,23 @@ impl Uses {
     }
 }
 
-impl MountFs {
+impl Snapshots {
     /// The handle of a new opener of `node`. `has_short_cookies` is for a directory.
-    pub(super) async fn open_in_past(&self, node: u64, has_short_cookies: bool) -> Result<u64, Errno> {
-        let past = &self.shared.past;
-        let (tree, _) = past.numbers.lock().node(node)?;
+    pub(super) async fn open(&self, node: u64, has_short_cookies: bool) -> Result<u64, Errno> {
+        let (tree, _) = self.numbers.lock().node(node)?;
         let Some(tree) = tree.filter(|_| self.shown_snapshot().is_none()) else {
-            return Ok(past.opens.lock().open(has_short_cookies));
+            return Ok(self.opens.lock().open(has_short_cookies));
         };
-        let hold = past.opens.lock().uses.of(tree.snapshot).hold.clone();
+        let hold = self.opens.lock().uses.of(tree.snapshot).hold.clone();
         self.take_hold(tree.snapshot, &hold).await.map_err(|e| errno(&e))?;
-        let mut opens = past.opens.lock();
+        let mut opens = self.opens.lock();
         let handle = opens.open(has_short_cookies);
         opens.uses.of(tree.snapshot).handles.insert(handle);
         Ok(handle)
     }
 
     async fn take_hold(&self, snapshot: u32, hold: &Hold) -> Result<(), ClientError> {
-        let client = &self.shared.client;
+        let client = &self.client;
         let take = || async {
             let found = client.list_snapshots(Which::Number(snapshot), None).await?.pop();
             Ok(match found.filter(|found| found.period_secs.is_some()) {
@@ -105,11 +104,11 @@ impl MountFs {
     }
 
     /// Uses the snapshot that the whole filesystem shows, and ends the idle uses of others, until `stop`.
-    pub(crate) async fn use_snapshots(self, stop: StopSignal) {
+    pub(in crate::fs) async fn use_snapshots(&self, stop: StopSignal) {
         let using = async {
             let shown = self.shown_snapshot().map(|number| (number, Hold::new()));
             loop {
-                let mut untaken = self.shared.past.opens.lock().uses.sweep();
+                let mut untaken = self.opens.lock().uses.sweep();
                 untaken.extend(shown.clone());
                 for (snapshot, hold) in untaken {
                     if let Err(error) = self.take_hold(snapshot, &hold).await {

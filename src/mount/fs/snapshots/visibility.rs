@@ -7,20 +7,21 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::client::{Client, ClientError};
-use crate::fs::{MountFs, caller};
+use crate::fs::caller;
+use crate::fs::kernel::KernelCache;
 use crate::fuse::{Caller, mountinfo};
 use crate::types::snapshots::{Snapshot, Which};
 use crate::types::{Access, Attr, FsError, InodeId};
 
-/// The numbers of the snapshots in which `caller` could not reach `dir`. `fs` has listed `all` for `name`.
+/// The numbers of the snapshots in which `caller` could not reach `dir`. `mount` has listed `all` for `name`.
 pub(super) async fn barred(
-    fs: &MountFs,
+    mount: &Client,
+    kernel: &KernelCache,
     caller: &Caller,
     dir: InodeId,
     name: Option<&str>,
     all: &[Snapshot],
 ) -> Result<BTreeSet<u32>, ClientError> {
-    let mount = fs.client();
     let user = &mount.with_cred(caller::cred(caller));
     let mut barred = BTreeSet::from_iter(all.iter().filter(|one| one.dir != dir).map(|one| one.number));
     if !barred.is_empty() {
@@ -29,7 +30,7 @@ pub(super) async fn barred(
         }
     }
     if !barred.is_empty()
-        && let Some(passed) = passed_by(fs, caller, user, dir).await?
+        && let Some(passed) = passed_by(mount, kernel, caller, user, dir).await?
     {
         for number in barred.clone() {
             let parent = mount.view_of(number).parent(dir).await?;
@@ -45,14 +46,15 @@ pub(super) async fn barred(
 /// led the caller past it. Then it does not count in snapshots either. The user's own directories prove
 /// nothing: an owner can close them from inside.
 async fn passed_by(
-    fs: &MountFs,
+    mount: &Client,
+    kernel: &KernelCache,
     caller: &Caller,
     user: &Client,
     mut dir: InodeId,
 ) -> Result<Option<InodeId>, ClientError> {
     let mut below = BTreeSet::new();
     while below.insert(dir)
-        && let Some(parent) = above(fs.client(), dir).await?
+        && let Some(parent) = above(mount, dir).await?
     {
         dir = parent.inode;
         if parent.uid == user.cred().uid {
@@ -61,7 +63,7 @@ async fn passed_by(
         match user.access(dir, Access::EXEC).await {
             Err(error) if error.is_about_key() => break,
             Err(error) if error.fs() == Some(FsError::Denied) => {
-                return Ok(Box::pin(is_led_past(fs, caller, dir, &below)).await?.then_some(dir));
+                return Ok(Box::pin(is_led_past(mount, kernel, caller, dir, &below)).await?.then_some(dir));
             }
             searched => searched?,
         };
@@ -81,12 +83,13 @@ async fn above(mount: &Client, dir: InodeId) -> Result<Option<Attr>, ClientError
 /// False if the caller's way to the directories `below` leads through `closed`: it came while that was open.
 /// The kernel does not say through which mount a request has come, so the caller's nearest one counts.
 async fn is_led_past(
-    fs: &MountFs,
+    mount: &Client,
+    kernel: &KernelCache,
     caller: &Caller,
     closed: InodeId,
     below: &BTreeSet<InodeId>,
 ) -> Result<bool, ClientError> {
-    let (pid, uid, top) = (caller.pid, caller.uid, fs.shared.options.root);
+    let (pid, uid, top) = (caller.pid, caller.uid, kernel.root());
     // No table shows the mounts of an NFS client, or of a process outside this PID namespace.
     if below.contains(&top) || caller::may_be_kernel(pid) {
         return Ok(true);
@@ -103,7 +106,7 @@ async fn is_led_past(
     if is_native && caller::searches_all(pid) {
         return Ok(true);
     }
-    let (device, tree) = (format!("0:{}", fs.minor()), fs.client().beneath(Path::new("/"), top));
+    let (device, tree) = (format!("0:{}", kernel.minor()), mount.beneath(Path::new("/"), top));
     let paths: BTreeSet<_> =
         mountinfo::parse(&table).into_iter().filter(|one| one.device == device).map(|one| one.root).collect();
     let mut roots = BTreeSet::new();
@@ -118,7 +121,7 @@ async fn is_led_past(
     while !roots.contains(&dir) {
         // The table leaves out the mount around a `chroot`, and has the old path of a directory that another
         // machine has moved.
-        let Some(parent) = above(fs.client(), dir).await? else { return Ok(true) };
+        let Some(parent) = above(mount, dir).await? else { return Ok(true) };
         dir = parent.inode;
     }
     Ok(false)

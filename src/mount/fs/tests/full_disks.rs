@@ -12,20 +12,20 @@ async fn a_file_with_refused_bytes_is_changed_shortened_and_read() {
     let inode = other.stat("/f").await.unwrap().inode;
     fake.data.values().for_each(|server| server.set(Fault::Full));
     let writer = open(&fs, inode, WRITE_ONLY).await;
-    fs.write(root(), writer, 0, vec![2; 64 << 10].into(), WRITE_ONLY, false).await.unwrap();
+    fs.shared.writer.write(root(), writer, 0, vec![2; 64 << 10].into(), WRITE_ONLY, false).await.unwrap();
     assert_eq!(fs.fsync(writer).await, Err(Errno::NOSPC));
-    assert_eq!(fs.flush(writer, 1).await, Err(Errno::NOSPC));
+    assert_eq!(fs.shared.closer.flush(writer, 1).await, Err(Errno::NOSPC));
 
     let chmod = |mode| fs.setattr(root(), inode, KernelSet { mode: Some(mode), ..KernelSet::default() });
     chmod(0o600).await.unwrap();
     assert_eq!(chmod(0o4755).await, Err(Errno::NOSPC), "the old contents must not get setuid");
-    assert_eq!(fs.file(writer).unwrap().file.seek(0, SeekFor::Hole).await.unwrap(), 64 << 10);
+    assert_eq!(fs.shared.files.get(writer).unwrap().file.seek(0, SeekFor::Hole).await.unwrap(), 64 << 10);
     for size in [9000, 10] {
         let handle = open(&fs, inode, READ_WRITE).await;
         let set = KernelSet { size: Some(size), handle: Some(handle), ..KernelSet::default() };
         fs.setattr(root(), inode, set).await.unwrap();
         assert_eq!(fs.read(handle, size - 2, 9, 0).await, Ok(Answer::Data(vec![vec![2; 2].into()])));
-        fs.flush(handle, 2).await.unwrap();
+        fs.shared.closer.flush(handle, 2).await.unwrap();
     }
     fs.fsync(writer).await.unwrap();
     assert_eq!((other.read("/f").await.unwrap(), other.stat("/f").await.unwrap().mode), (vec![2; 10], 0o600));
