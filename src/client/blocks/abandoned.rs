@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::connection::Connection;
-use super::super::error::ClientError;
 use super::transfers::Transfers;
+use crate::connection::Connection;
+use crate::error::ClientError;
 use crate::runtime;
 use crate::types::{BlockRef, Extent, ExtentSource, FsError, Unreferenced};
 use crate::wire::message::{BLOCKS_MAX, MetaRequest};

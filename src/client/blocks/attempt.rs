@@ -11,11 +11,11 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::super::connection::link::Uplink;
-use super::super::error::ClientError;
 use super::chunked_upload::{CHUNKED_LEN_MIN, ChunkedUpload, SLOW_FACTOR};
 use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
 use super::flow_control::Flows;
+use crate::connection::link::Uplink;
+use crate::error::ClientError;
 use crate::placement::coding;
 use crate::runtime::{self, Backoff, Instant};
 use crate::types::{BlockId, BlockRef, GroupId, NodeId};

@@ -9,9 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 
-use super::super::ClientError;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
+use crate::ClientError;
 use crate::namespace::rewrite::Rewrite;
 use crate::runtime;
 use crate::types::{BlockRef, DataNode, ExtentSource, FsError, Level};

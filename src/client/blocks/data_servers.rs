@@ -25,10 +25,10 @@ use crate::types::{
 use crate::wire::message::{DataReply, DataRequest, kind};
 use crate::wire::{Class, Hello, Role, RpcError};
 
-use super::super::connection::tokens::Tokens;
-use super::super::connection::{Connection, Observer};
 use super::read_rate::{self, ReadRate};
 use super::short_reads::ShortReads;
+use crate::connection::tokens::Tokens;
+use crate::connection::{Connection, Observer};
 
 /// How long a server that failed or stayed silent is avoided: longer than a restart takes, and short enough
 /// to notice soon that it is back.

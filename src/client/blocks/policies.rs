@@ -9,11 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use super::super::ClientError;
-use super::super::connection::metadata::session::Session;
-use super::super::connection::unexpected;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
+use crate::ClientError;
+use crate::connection::metadata::session::Session;
+use crate::connection::unexpected;
 use crate::runtime::{self, Instant};
 use crate::types::{
     BlockRef, Erasure, INLINE_LEN_MAX, InodeId, Policy, PolicyOf, StorageClass, StoragePolicy,

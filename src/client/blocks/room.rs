@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::ClientError;
-use super::super::connection::metadata::session::Session;
 use super::transfers::Transfers;
 use super::upload::BlockIds;
+use crate::ClientError;
+use crate::connection::metadata::session::Session;
 use crate::runtime::{self, Instant};
 use crate::types::{BlockRef, FsError, StoragePolicy};
 use crate::wire::message::{MetaReply, MetaRequest};

@@ -9,7 +9,6 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
-use super::super::connection::Connection;
 use super::budget::{self, Tally};
 use super::data_servers::DataServers;
 use super::depth::Depth;
@@ -19,6 +18,7 @@ use super::local_cache::LocalCache;
 use super::nearby::Nearby;
 use super::policy_cache::PolicyCache;
 use super::sector_cache::SectorCache;
+use crate::connection::Connection;
 
 /// The data servers of a client, and the memory that it spends on blocks.
 pub(crate) struct Transfers {

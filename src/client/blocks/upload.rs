@@ -19,11 +19,11 @@ use crate::types::{
     BlockId, BlockRef, Checksum, ClusterMap, FsError, GroupId, NodeId, StorageClass, Unreferenced,
 };
 
-use super::super::connection::metadata::session::Session;
-use super::super::error::ClientError;
 use super::attempt::{GROUP_TIMEOUT, Shipment, Target, store};
 use super::data_servers::Abandoned;
 use super::transfers::Transfers;
+use crate::connection::metadata::session::Session;
+use crate::error::ClientError;
 
 /// Pause after a failed attempt. If a server refuses connections, an attempt fails at once and never yields
 /// to other tasks. Without the pause, such attempts would keep the writer's thread busy.

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::prefetch::{INODES_MAX, Miss, Page, Prefetcher, Window};
 use super::Core;
 use crate::namespace::Touched;
+use crate::prefetch::{INODES_MAX, Miss, Page, Prefetcher, Window};
 use crate::runtime::{self, Instant};
 use crate::types::{
     Attr, BlockRef, Cookie, Cred, ExtentSource, FileKind, FsResult, InodeId, OwnerUpdate, Query, QueryReply,

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::super::ClientError;
-use super::super::coherence::claims::delegation_recalls::DelegationRecalls;
-use super::super::coherence::claims::exchange;
-use super::super::coherence::leases::{Asked, Local};
-use super::super::connection::metadata::majority_read::Answer;
 use super::Core;
+use crate::ClientError;
+use crate::coherence::claims::delegation_recalls::DelegationRecalls;
+use crate::coherence::claims::exchange;
+use crate::coherence::leases::{Asked, Local};
+use crate::connection::metadata::majority_read::Answer;
 use crate::runtime::Instant;
 use crate::types::{Cred, FsResult, InodeId, LogIndex, Query, QueryReply};
 

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::ClientError;
-use super::super::connection::metadata::session::Session;
-use super::super::connection::unexpected;
-use super::super::reservations::{Balance, Charge, Charged, Lack};
 use super::Core;
+use crate::ClientError;
+use crate::connection::metadata::session::Session;
+use crate::connection::unexpected;
+use crate::reservations::{Balance, Charge, Charged, Lack};
 use crate::runtime::{self, Instant};
 use crate::types::space::{Amount, Payer, SpaceAnswer, SpaceQuery, SpaceUpdate};
 use crate::types::{

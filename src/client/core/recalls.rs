@@ -9,9 +9,9 @@ use std::sync::Arc;
 use futures::stream::{self, FuturesUnordered};
 use futures::{StreamExt, future};
 
-use super::super::coherence::claims::exchange;
-use super::super::coherence::delegations::sender;
 use super::Core;
+use crate::coherence::claims::exchange;
+use crate::coherence::delegations::sender;
 use crate::types::{Claim, ClaimKind};
 use crate::wire::claims::Peek;
 

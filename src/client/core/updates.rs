@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use super::super::ClientError;
-use super::super::connection::metadata::session::Session;
 use super::Core;
+use crate::ClientError;
+use crate::connection::metadata::session::Session;
 use crate::namespace;
 use crate::runtime::{self, Instant};
 use crate::types::{Cred, InodeId, Name, Query, Update, UpdateReply};

@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::super::ClientError;
-use super::super::blocks::budget;
-use super::super::blocks::upload::BlockIds;
 use super::File;
 use super::unpublished::State;
+use crate::ClientError;
+use crate::blocks::budget;
+use crate::blocks::upload::BlockIds;
 use crate::runtime::Task;
 use crate::types::{Attr, Cred, Extent, ExtentSource, INLINE_LEN_MAX};
 

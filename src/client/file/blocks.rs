@@ -13,11 +13,11 @@ use crate::runtime::{self, Task};
 use crate::types::{BlockRef, DataNode, InodeId, Layout, Policy, PolicyOf, StoragePolicyOf};
 use crate::wire::compose::{Composed, Destination};
 
-use super::super::blocks::budget::{self, Counted, Permit};
-use super::super::blocks::upload::BlockIds;
-use super::super::{Client, ClientError};
 use super::File;
 use super::unpublished::{Pending, PendingState, State};
+use crate::blocks::budget::{self, Counted, Permit};
+use crate::blocks::upload::BlockIds;
+use crate::{Client, ClientError};
 
 impl File {
     /// The length of a full block in bytes.
@@ -192,9 +192,9 @@ impl Client {
 mod tests {
     use std::time::Duration;
 
-    use super::super::super::OpenOptions;
-    use super::super::super::testing::{Fake, Fault};
     use super::*;
+    use crate::OpenOptions;
+    use crate::testing::{Fake, Fault};
     use crate::types::NodeId;
 
     /// Further attempts to store a block reuse its id, so that a data server keeps only one copy of the

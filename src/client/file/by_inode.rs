@@ -12,8 +12,8 @@ use crate::types::{
 };
 use crate::wire::Applied;
 
-use super::super::connection::metadata::session::Handle;
-use super::super::{Client, ClientError, File, OpenOptions};
+use crate::connection::metadata::session::Handle;
+use crate::{Client, ClientError, File, OpenOptions};
 
 /// Keeps an inode alive, even after its last name is removed. Used for an open directory or an `O_PATH`
 /// handle.

@@ -7,10 +7,10 @@ use crate::types::{
     Attr, Cred, FallocateMode, FsError, RangeChange, SetAttr, SetAttrs, SetTime, Update, UpdateReply,
 };
 
-use super::super::ClientError;
 use super::by_inode::SeekFor;
 use super::unpublished::State;
 use super::{File, attr_of};
+use crate::ClientError;
 
 /// The setuid and setgid bits.
 const SET_IDS: u32 = 0o6000;
@@ -110,11 +110,7 @@ impl File {
 
     /// Flushes, then sends an update of this file with the rights of `cred`, in order with all other updates
     /// of the file.
-    pub(in super::super) async fn send_as(
-        &self,
-        cred: &Cred,
-        update: Update,
-    ) -> Result<UpdateReply, ClientError> {
+    pub(crate) async fn send_as(&self, cred: &Cred, update: Update) -> Result<UpdateReply, ClientError> {
         let mut state = self.0.state.lock().await;
         self.flush_locked(&mut state).await?;
         state.writer = Some(cred.clone());

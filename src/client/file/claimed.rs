@@ -16,11 +16,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use super::super::coherence::claims::{Claimant, HeldClaim};
-use super::super::{Client, ClientError};
 use super::claimed_ranges::{ClaimedRanges, Next};
 use super::unpublished::State;
 use super::{File, Inner, SIZE_MAX, attr_of};
+use crate::coherence::claims::{Claimant, HeldClaim};
 use crate::runtime;
 use crate::types::{
     Attr, Cred, Extent, ExtentSource, FileKind, FsError, INLINE_LEN_MAX, InodeId, MakeNode, Publish,
@@ -28,6 +27,7 @@ use crate::types::{
 };
 use crate::wire::Applied;
 use crate::wire::claims::Written;
+use crate::{Client, ClientError};
 
 /// A busy writer keeps a recalled claim until the claim is this old. Otherwise two competing writers would
 /// need three commands for each write: claim, publish, and end the claim.

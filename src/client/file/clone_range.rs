@@ -6,7 +6,7 @@
 
 use crate::types::{Attr, CloneRange, Cred, FsError, Update, UpdateReply};
 
-use super::super::{ClientError, File};
+use crate::{ClientError, File};
 
 impl File {
     /// Flushes both files, then gives a range of this file the contents of a range of `from`. Returns the

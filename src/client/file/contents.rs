@@ -18,12 +18,12 @@ use crate::types::{
     Update,
 };
 
-use super::super::blocks::budget;
-use super::super::blocks::stream::{AnyReader, DynReader};
-use super::super::blocks::upload::BlockIds;
-use super::super::connection::metadata::session::{Handle, Session};
-use super::super::{Client, ClientError};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
+use crate::blocks::budget;
+use crate::blocks::stream::{AnyReader, DynReader};
+use crate::blocks::upload::BlockIds;
+use crate::connection::metadata::session::{Handle, Session};
+use crate::{Client, ClientError};
 
 /// The extents and the size of a file.
 #[derive(Default)]

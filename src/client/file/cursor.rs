@@ -19,9 +19,9 @@ use tokio::io::{AsyncBufRead, AsyncRead, AsyncSeek, AsyncWrite, AsyncWriteExt, R
 use crate::runtime::{self, Task};
 use crate::types::{FsError, SECTOR_LEN};
 
-use super::super::ClientError;
 use super::reader::Reader;
 use super::{File, SIZE_MAX, Told};
+use crate::ClientError;
 
 /// The length of the first read after a seek: one sector, because a data server reads that much anyway.
 const READ_MIN: usize = SECTOR_LEN as usize;

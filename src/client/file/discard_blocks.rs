@@ -10,9 +10,9 @@ use crate::types::{
     BlockRef, Cred, Extent, ExtentSource, MakeUnnamed, Publish, ROOT_INODE, SetAttr, SetAttrs, Update,
 };
 
-use super::super::ClientError;
 use super::File;
 use super::unpublished::PUBLISH_EXTENTS_MAX;
+use crate::ClientError;
 
 impl File {
     /// Frees the space of `blocks`. They were stored, but will never be published.
@@ -77,9 +77,9 @@ mod tests {
 
     use bytes::Bytes;
 
-    use super::super::super::PutOptions;
-    use super::super::super::testing::{Fake, Fault};
+    use crate::PutOptions;
     use crate::namespace;
+    use crate::testing::{Fake, Fault};
 
     /// Blocks that were stored but never published are deleted when the file is truncated or given up, not
     /// only when the mount ends.

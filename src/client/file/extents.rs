@@ -16,12 +16,12 @@ use crate::types::{
     QueryReply,
 };
 
-use super::super::blocks::budget;
-use super::super::blocks::cached::{Gathered, Manner, Part};
-use super::super::blocks::data_servers::Urgency;
-use super::super::blocks::fetches::Unread;
-use super::super::core::Core;
-use super::super::{Client, ClientError};
+use crate::blocks::budget;
+use crate::blocks::cached::{Gathered, Manner, Part};
+use crate::blocks::data_servers::Urgency;
+use crate::blocks::fetches::Unread;
+use crate::core::Core;
+use crate::{Client, ClientError};
 
 /// The maximum number of extents per query. With full blocks, they cover 4 GB.
 const PAGE: u32 = 1000;

@@ -16,13 +16,13 @@ use futures::StreamExt;
 use crate::runtime::{self, Task};
 use crate::types::{Access, Attr, FileKind, FsError, InodeId, Version};
 
-use super::super::blocks::budget::{self, Permit};
-use super::super::blocks::cached::Manner;
-use super::super::blocks::data_servers::Urgency;
-use super::super::blocks::stream::{AnyWriter, BlockWriter, DynWriter};
-use super::super::error::At;
-use super::super::{Client, ClientError};
 use super::extents::{Content, Piece, PlanPage, Source};
+use crate::blocks::budget::{self, Permit};
+use crate::blocks::cached::Manner;
+use crate::blocks::data_servers::Urgency;
+use crate::blocks::stream::{AnyWriter, BlockWriter, DynWriter};
+use crate::error::At;
+use crate::{Client, ClientError};
 
 /// Most attempts to plan a file of several pages from one version. Each costs a query for each page.
 const SURVEYS_MAX: usize = 4;

@@ -18,9 +18,9 @@ use crate::runtime::Failures;
 use crate::types::{FsError, SessionId};
 use crate::wire::Applied;
 
-use super::super::ClientError;
 use super::File;
 use super::unpublished::State;
+use crate::ClientError;
 
 /// See [`Told::accepted`].
 const NO_CHANGE: u64 = u64::MAX;
@@ -293,9 +293,9 @@ impl File {
 mod tests {
     use std::time::Duration;
 
-    use super::super::super::testing::{Fake, Fault};
-    use super::super::super::{ClientOptions, PutOptions};
     use super::*;
+    use crate::testing::{Fake, Fault};
+    use crate::{ClientOptions, PutOptions};
 
     /// A loss is reported to each opener by its own `fsync`. An error from a close does not count as a
     /// report: the close may come from a child process that inherited the descriptor.

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::ClientError;
 use super::File;
 use super::unpublished::State;
+use crate::ClientError;
 use crate::runtime;
 use crate::types::{Cred, FsError, RangeClaim};
 

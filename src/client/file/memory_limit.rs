@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 
-use super::super::{Client, ClientError};
 use super::File;
 use super::unpublished::State;
 use crate::runtime;
 use crate::types::Update;
+use crate::{Client, ClientError};
 
 /// Pause between two looks of a writer that waits for the memory of other files.
 const LOOK_PERIOD: Duration = Duration::from_millis(2);

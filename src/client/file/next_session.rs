@@ -15,11 +15,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::super::ClientError;
 use super::File;
 use super::extents::{Piece, Source};
 use super::unpublished::State;
 use super::write_buffer::Dirty;
+use crate::ClientError;
 use crate::fencing::{self, LockSet};
 use crate::types::{BLOCK_LEN_MAX, FsError};
 use crate::wire::Applied;

@@ -18,15 +18,15 @@ use crate::types::{
     UpdateReply,
 };
 
-use super::super::blocks::budget;
-use super::super::blocks::stream::{BlockReader, BlockWriter};
-use super::super::coherence::claims::exchange;
-use super::super::connection::metadata::session::Handle;
-use super::super::{Client, ClientError};
 use super::contents::Contents;
 use super::extents::{PlanPage, plan};
 use super::get::{Begun, replaced};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
+use crate::blocks::budget;
+use crate::blocks::stream::{BlockReader, BlockWriter};
+use crate::coherence::claims::exchange;
+use crate::connection::metadata::session::Handle;
+use crate::{Client, ClientError};
 
 /// Most rounds of recalls for one answer, as for any query.
 const RECALL_ROUNDS_MAX: usize = 3;

@@ -61,8 +61,8 @@ impl File {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::testing::Fake;
-    use super::super::super::{OpenOptions, PutOptions};
+    use crate::testing::Fake;
+    use crate::{OpenOptions, PutOptions};
 
     #[tokio::test]
     async fn own_writes_are_distinguished_from_changes_by_other_clients() {

@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-use super::super::coherence::claims::exchange;
-use super::super::connection::unexpected;
-use super::super::{Client, ClientError};
 use super::File;
 use super::overlay::Overlay;
+use crate::coherence::claims::exchange;
+use crate::connection::unexpected;
 use crate::runtime::{self, Backoff};
 use crate::types::{Access, Attr, Claim, InodeId, Query, QueryReply};
 use crate::wire::claims::Peek;
+use crate::{Client, ClientError};
 
 /// After this time any peek counts. A writer that keeps up has published by then, so the answer is durable.
 const PATIENCE: Duration = Duration::from_millis(250);

@@ -13,11 +13,11 @@ use crate::types::{
     Access, Attr, FileKind, FsError, INLINE_LEN_MAX, InodeId, MakeNode, Name, SetAttr, SetTime, Timestamp,
 };
 
-use super::super::blocks::stream::{AnyReader, BlockReader};
-use super::super::error::At;
-use super::super::{Client, ClientError};
 use super::contents::Contents;
 use super::replace::Replaced;
+use crate::blocks::stream::{AnyReader, BlockReader};
+use crate::error::At;
+use crate::{Client, ClientError};
 
 /// How [`Client::put`] makes the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::super::ClientError;
-use super::super::reservations::Charge;
 use super::File;
 use super::unpublished::State;
+use crate::ClientError;
+use crate::reservations::Charge;
 use crate::types::space::SpaceUpdate;
 use crate::types::{Cred, FsError, Update};
 

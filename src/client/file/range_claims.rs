@@ -14,10 +14,10 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::super::ClientError;
-use super::super::connection::unexpected;
 use super::File;
 use super::unpublished::State;
+use crate::ClientError;
+use crate::connection::unexpected;
 use crate::runtime;
 use crate::types::{FsError, RangeClaim, Update, UpdateReply};
 

@@ -14,14 +14,14 @@ use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::super::ClientError;
-use super::super::blocks::budget;
-use super::super::blocks::cached::Manner;
-use super::super::blocks::data_servers::Urgency;
-use super::super::blocks::sector_cache::Keep;
-use super::super::core::Core;
 use super::extents::{Piece, PlanPage};
 use super::sequential_runs::{Bounds, Request, Runs};
+use crate::ClientError;
+use crate::blocks::budget;
+use crate::blocks::cached::Manner;
+use crate::blocks::data_servers::Urgency;
+use crate::blocks::sector_cache::Keep;
+use crate::core::Core;
 use crate::runtime::{self, Instant};
 use crate::types::{BLOCK_LEN_MAX, PAGE_LEN};
 

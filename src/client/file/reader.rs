@@ -19,13 +19,13 @@ use parking_lot::Mutex;
 use crate::runtime;
 use crate::types::{Attr, Cred, PAGE_LEN, SECTOR_LEN};
 
-use super::super::blocks::cached::Manner;
-use super::super::blocks::data_servers::Urgency;
-use super::super::blocks::sector_cache::Keep;
-use super::super::{ClientError, File};
 use super::extents::{Piece, Source};
 use super::read_ahead::{ReadAhead, SCAN_AFTER};
 use super::{LAYER_ROUNDS_MAX, SIZE_MAX};
+use crate::blocks::cached::Manner;
+use crate::blocks::data_servers::Urgency;
+use crate::blocks::sector_cache::Keep;
+use crate::{ClientError, File};
 
 /// In a file up to this length, random reads fetch whole sectors: a thousand reads bring all of it.
 const BY_SECTORS_MAX: u64 = 64 << 20;
@@ -172,8 +172,8 @@ fn index(n: u64) -> usize {
 mod tests {
     use std::time::Duration;
 
-    use super::super::read_ahead::IDLE_MIN;
     use super::*;
+    use crate::file::read_ahead::IDLE_MIN;
     use crate::testing::Fake;
     use crate::{ClientOptions, OpenOptions};
 

@@ -7,9 +7,9 @@ use crate::types::{
     Attr, Extent, ExtentSource, FsError, InodeId, NewContents, Replace, SetAttr, Timestamp, Update,
 };
 
-use super::super::{Client, ClientError};
 use super::contents::{Contents, publishes};
 use super::unpublished::PUBLISH_EXTENTS_MAX;
+use crate::{Client, ClientError};
 
 /// How often a file is overwritten in steps before the call gives way to the other writers.
 const ROUNDS_MAX: usize = 16;

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::super::blocks::fetches::Fetch;
+use crate::blocks::fetches::Fetch;
 use crate::types::{BLOCK_LEN_MAX, SECTOR_LEN};
 
 const BLOCK: u64 = BLOCK_LEN_MAX as u64;

@@ -6,9 +6,9 @@
 
 use crate::types::{Attr, Cred, Extent, Publish, RangeClaim, Timestamp};
 
-use super::super::ClientError;
 use super::File;
 use super::unpublished::State;
+use crate::ClientError;
 
 impl File {
     /// A publish with the time that was set, or else with that of the last write. An append is published
@@ -63,9 +63,9 @@ mod tests {
 
     use std::time::Duration;
 
-    use super::super::super::OpenOptions;
-    use super::super::super::testing::{Fake, Fault};
     use super::*;
+    use crate::OpenOptions;
+    use crate::testing::{Fake, Fault};
 
     #[tokio::test]
     async fn written_bytes_are_published_with_the_time_that_was_set() {

@@ -9,7 +9,7 @@
 
 use crate::types::{InodeId, Query, QueryReply, SetAttr, SetAttrs, Update};
 
-use super::super::{Client, ClientError};
+use crate::{Client, ClientError};
 
 /// If the extents of a file cover fewer bytes than this, the file has too few extents to need steps. A caller
 /// may then skip [`Client::shorten`] and save its query.

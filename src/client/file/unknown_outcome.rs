@@ -10,9 +10,9 @@ use std::sync::Arc;
 use crate::types::{Cred, InodeId, Query, QueryReply, Update, UpdateReply, Version};
 use crate::wire::Applied;
 
-use super::super::ClientError;
-use super::super::connection::metadata::session::Session;
-use super::super::core::Core;
+use crate::ClientError;
+use crate::connection::metadata::session::Session;
+use crate::core::Core;
 
 impl Core {
     /// Like [`Core::update_for_sure`], for an update of `inode`. `before` is a version that the file had
@@ -47,9 +47,9 @@ impl Core {
 mod tests {
     use std::time::Duration;
 
-    use super::super::super::testing::{Fake, Fault};
-    use super::super::super::{Client, File, PutOptions, Told};
     use super::*;
+    use crate::testing::{Fake, Fault};
+    use crate::{Client, File, PutOptions, Told};
 
     async fn connect(fake: &Fake) -> Client {
         fake.client_within(Duration::from_secs(2)).await

@@ -14,11 +14,11 @@ use crate::types::{
     Attr, BlockRef, Cred, Extent, ExtentSource, INLINE_LEN_MAX, Timestamp, UpdateReply, Version,
 };
 
-use super::super::ClientError;
-use super::super::blocks::budget::{Counted, Tally};
-use super::super::blocks::upload::BlockIds;
 use super::extents::{Piece, Source};
 use super::write_buffer::Dirty;
+use crate::ClientError;
+use crate::blocks::budget::{Counted, Tally};
+use crate::blocks::upload::BlockIds;
 
 /// Maximum number of extents in one publish. Such a publish takes some tens of KiB in the raft log.
 pub(super) const PUBLISH_EXTENTS_MAX: usize = 1000;
@@ -87,7 +87,7 @@ pub(crate) struct State {
     pub(super) is_freed: bool,
     /// The claim on the file. While there is one, other clients make this client publish before they use the
     /// file.
-    pub(super) claim: Option<super::super::coherence::claims::HeldClaim>,
+    pub(super) claim: Option<crate::coherence::claims::HeldClaim>,
     /// How many of the next small writes are each published immediately, without a claim.
     pub(super) unclaimed_writes: u32,
     /// The locks on which the unpublished writes rely.
@@ -96,7 +96,7 @@ pub(crate) struct State {
     /// which alone may make the file longer.
     pub(super) end_without_pages: Option<u64>,
     /// The reservations to which the unpublished writes were charged.
-    pub(super) reservations: Vec<std::sync::Arc<super::super::reservations::Reservation>>,
+    pub(super) reservations: Vec<std::sync::Arc<crate::reservations::Reservation>>,
 }
 
 impl State {

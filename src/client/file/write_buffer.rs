@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 
-use super::super::blocks::budget;
 use super::dirty_run::Run;
+use crate::blocks::budget;
 
 /// Maximum number of parts in one block, and of runs in the buffer: each part becomes an extent, and one
 /// publish carries at most 1,000 extents.

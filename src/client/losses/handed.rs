@@ -121,8 +121,8 @@ impl LossRecord {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Loss;
     use super::*;
+    use crate::losses::Loss;
 
     #[test]
     fn the_next_program_reports_each_loss_that_this_one_has_not() {

@@ -15,10 +15,10 @@ use crate::types::{
     SetXattr, Unlink, Update, UpdateReply, XattrMode,
 };
 
-use super::super::connection::unexpected;
-use super::super::{Client, ClientError};
+use crate::connection::unexpected;
 use crate::wire::RpcError;
 use crate::wire::message::{MetaReply, MetaRequest};
+use crate::{Client, ClientError};
 
 /// A page of the extents of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]

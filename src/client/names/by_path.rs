@@ -18,8 +18,8 @@ use crate::types::{
     SetAttr, XattrMode,
 };
 
-use super::super::error::At;
-use super::super::{Client, ClientError};
+use crate::error::At;
+use crate::{Client, ClientError};
 
 /// Maximum number of steps (names and `..`) that remain to be followed while a path is resolved. Each symlink
 /// adds the steps of its target, so a loop of symlinks with long targets could pile up very many.

@@ -14,8 +14,8 @@ use tokio::sync::Semaphore;
 
 use crate::types::{Attr, Cookie, DirEntry, FileKind, FsError, InodeId, Name, Unlink, Update, UpdateReply};
 
-use super::super::error::At;
-use super::super::{Client, ClientError};
+use crate::error::At;
+use crate::{Client, ClientError};
 
 /// The number of entries in a page. With the attributes of its entries, a page takes a few hundred KiB.
 const PAGE: u32 = 1024;
@@ -329,9 +329,9 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::testing::Fake;
     use super::*;
     use crate::runtime;
+    use crate::testing::Fake;
     use crate::types::Cred;
 
     #[tokio::test]

@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::runtime::Instant;
 use crate::types::{Cookie, InodeId, Listed, Name, Query, QueryReply, Seen};
 
-use super::super::connection::unexpected;
-use super::super::{Client, ClientError};
+use crate::connection::unexpected;
+use crate::{Client, ClientError};
 
 /// The time for which an answer stays true.
 #[deprecated(note = "no call gives a lease: the client caches answers itself")]

@@ -21,10 +21,10 @@ use crate::types::{
 };
 use crate::wire::{Applied, RpcError};
 
-use super::super::connection::metadata::lockers::Asked;
-use super::super::connection::metadata::session::Session;
-use super::super::core::Core;
-use super::super::{Client, ClientError};
+use crate::connection::metadata::lockers::Asked;
+use crate::connection::metadata::session::Session;
+use crate::core::Core;
+use crate::{Client, ClientError};
 
 /// A waiting client asks a server whether its lock was granted. This is the shortest time between two such
 /// queries. The server delays its answer until the lock is granted, so one query is usually enough.

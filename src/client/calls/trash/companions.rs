@@ -77,8 +77,8 @@ fn dirs_with_repeats(mut paths: Sorted<Vec<u8>, ()>) -> Result<BTreeSet<PathBuf>
 mod tests {
     use std::time::Duration;
 
-    use super::super::RestoreOptions;
     use super::*;
+    use crate::calls::trash::RestoreOptions;
     use crate::testing::Fake;
 
     #[tokio::test]

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::super::leases::kernel_ttl::{AdaptiveTtl, SLACK};
 use super::log::{BATCH_LEN_MAX, Entry, Log};
 use super::packed_files::{PackedFiles, inline_len};
+use crate::coherence::leases::kernel_ttl::{AdaptiveTtl, SLACK};
 use crate::connection::metadata::session::Session;
 use crate::fencing::LockSet;
 use crate::namespace::DelegatedRecords;
@@ -310,8 +310,8 @@ impl Delegation {
 mod tests {
     use bytes::Bytes;
 
-    use super::super::packed_files::put_back;
     use super::*;
+    use crate::coherence::delegations::packed_files::put_back;
     use crate::testing::Fake;
     use crate::types::{BlockId, BlockRef, Checksum, GroupId, OwnerUpdate, Publish};
     use crate::{PutOptions, namespace};

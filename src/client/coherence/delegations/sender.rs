@@ -10,9 +10,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::super::claims::Claims;
-use super::super::leases::RecordCache;
-use super::super::leases::kernel_ttl::CACHED_MAX;
 use super::delegation::Delegation;
 use super::log::{Create, Entry, GATHER};
 use super::packed_files::{PackedFiles, UPLOAD_PATIENCE};
@@ -21,6 +18,9 @@ use super::{Delegations, State};
 use crate::ClientError;
 use crate::blocks::transfers::Transfers;
 use crate::blocks::upload::BlockIds;
+use crate::coherence::claims::Claims;
+use crate::coherence::leases::RecordCache;
+use crate::coherence::leases::kernel_ttl::CACHED_MAX;
 use crate::coherence::updates::Updates;
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, unexpected};
@@ -455,8 +455,8 @@ fn resolved(entry: &Entry, packed_files: &PackedFiles) -> Result<Logged, codec::
 
 #[cfg(test)]
 mod tests {
-    use super::super::log::Log;
     use super::*;
+    use crate::coherence::delegations::log::Log;
     use crate::types::{BlockId, Checksum, Extent, ExtentSource, GroupId, Publish, SessionId, Timestamp};
     use crate::wire::message::META_REQUEST_LEN_MAX;
 

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use super::super::leases::RecordCache;
 use super::Delegations;
+use crate::coherence::leases::RecordCache;
 use crate::types::{InodeId, Name, ROOT_INODE};
 
 /// Maximum number of names in a reported path. Names from different moments may form a circle.

@@ -20,8 +20,8 @@ use crate::types::{ClusterId, ClusterMap, InodeId, Level, LogIndex, MetaNode, No
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
 
-use super::super::link::Lately;
-use super::super::tokens::Tokens;
+use crate::connection::link::Lately;
+use crate::connection::tokens::Tokens;
 use crate::options::{ClientOptions, Spread};
 
 /// A client asks a server where its log ends with `MetaRequest::Accepted`. At most this many of these

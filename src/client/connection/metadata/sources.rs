@@ -13,9 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::super::link::Lately;
 use super::liveness::unless_silent;
 use super::servers::{MetaServer, MetaServers};
+use crate::connection::link::Lately;
 use crate::net::Reply;
 use crate::runtime::{self, Instant};
 use crate::types::{ClusterMap, NodeAddress, NodeId};

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::log::Entry;
-use super::super::packed_files;
 use super::overlap::Rebased;
+use crate::coherence::delegations::log::Entry;
+use crate::coherence::delegations::packed_files;
 use crate::fencing::LockSet;
 use crate::namespace::Basis;
 use crate::types::{

@@ -10,10 +10,10 @@
 //! A fenced change always conflicts. Others do only if they overlap the other client's work (`overlap`).
 //! Holds: the work of the other client stays as it is.
 
-use super::super::unstored::{DEPTH_MAX, path_from};
 use super::Resender;
 use super::change::Place;
 use crate::ClientError;
+use crate::coherence::delegations::unstored::{DEPTH_MAX, path_from};
 use crate::losses::Loss;
 use crate::losses::conflict_copies::{
     PARTIAL_ADVICE, RootCalls, conflict_name, copier, lost_and_found, make,

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 
 use futures::{StreamExt, stream};
 
-use super::super::packed_files::{PackedFiles, UPLOAD_PATIENCE};
 use super::Resender;
 use super::change::Change;
 use crate::ClientError;
 use crate::blocks::transfers::Transfers;
 use crate::blocks::upload::BlockIds;
+use crate::coherence::delegations::packed_files::{PackedFiles, UPLOAD_PATIENCE};
 use crate::connection::metadata::session::Session;
 use crate::runtime;
 use crate::types::{Extent, Resend};

@@ -21,12 +21,12 @@ use std::time::Duration;
 
 use self::change::{Change, Place, Redirects};
 use self::contents::Contents;
-use super::super::claims::delegation_recalls::DelegationRecalls;
-use super::super::claims::exchange;
 use super::Delegations;
 use super::log::BATCH_LEN_MAX;
 use crate::ClientError;
 use crate::blocks::transfers::Transfers;
+use crate::coherence::claims::delegation_recalls::DelegationRecalls;
+use crate::coherence::claims::exchange;
 use crate::coherence::updates::Updates;
 use crate::connection::Connection;
 use crate::connection::metadata::majority_read::Answer;

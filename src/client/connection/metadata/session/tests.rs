@@ -1,8 +1,8 @@
 //! Tests of a session's requests and open files.
 
-use super::super::retry::Watch;
 use super::*;
 use crate::coherence::updates::pending::PendingUpdate;
+use crate::connection::metadata::retry::Watch;
 use crate::types::{Cred, SetAttr, SetAttrs, Update};
 use std::future::Future;
 use std::pin::pin;
