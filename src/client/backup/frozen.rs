@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::index::Index;
 use super::marks::Receipt;
 use super::originals::Originals;
-use super::part::SnapshotPart;
+use super::snapshot_path::SnapshotPart;
 use super::step::{Attributes, Names};
 use super::stream::Origin;
 use super::view::SnapshotView;

@@ -29,7 +29,6 @@ mod model;
 mod offline;
 mod originals;
 mod origins;
-mod part;
 mod path_map;
 mod plan;
 mod privacy;
@@ -44,6 +43,7 @@ mod room;
 #[cfg(any(test, feature = "testing"))]
 pub mod samples;
 mod send;
+mod snapshot_path;
 mod spool;
 mod staging;
 mod step;
@@ -61,7 +61,6 @@ pub use self::diff::{Change, Difference};
 #[doc(hidden)]
 pub use self::in_use::InUse;
 pub use self::offline::{Unpacker, gap, good_part, verify};
-pub use self::part::SnapshotPart;
 #[doc(hidden)]
 pub use self::privacy::CLOSED_BY_ACL;
 pub use self::progress::{Progress, Totals};
@@ -69,6 +68,7 @@ pub use self::progress::{Progress, Totals};
 pub use self::reader::SnapshotReader;
 pub use self::receive::IfChanged;
 pub use self::send::{Output, Sending};
+pub use self::snapshot_path::SnapshotPart;
 pub use self::stream::{Header, Input, Origin, Position};
 pub use self::view::SnapshotView;
 #[doc(hidden)]

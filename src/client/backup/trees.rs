@@ -6,10 +6,10 @@ use futures::FutureExt;
 
 use super::diff::{Difference, diff};
 use super::frozen::Frozen;
-use super::part::SnapshotPart;
 use super::plan::Plan;
 use super::progress::Progress;
 use super::rebuild::{Rebuilder, free_names, partial, run};
+use super::snapshot_path::SnapshotPart;
 use super::target::{self, Target};
 use crate::error::At;
 use crate::types::snapshots::Snapshot;

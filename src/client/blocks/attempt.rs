@@ -14,7 +14,7 @@ use futures::stream::FuturesUnordered;
 use super::chunked_upload::{CHUNKED_LEN_MIN, ChunkedUpload, SLOW_FACTOR};
 use super::data_servers::{Answer, DataServer, Leaving, MOVING_MAX, Work};
 use super::flow_control::Flows;
-use crate::connection::link::Uplink;
+use crate::connection::link_speed::Uplink;
 use crate::error::ClientError;
 use crate::placement::coding;
 use crate::runtime::{self, Backoff, Instant};

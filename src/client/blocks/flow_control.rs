@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::connection::link::Lately;
+use crate::connection::link_speed::Lately;
 use crate::runtime::{self, Instant};
 use crate::types::{BlockId, NodeId};
 

@@ -2,7 +2,7 @@
 //!
 //! Reading order: `budget`, `short_reads`, `read_rate`, `data_servers`, `nearby`, `sector_cache`, `fetches`,
 //! `policy_cache`, `transfers`, `upload`, `download`, `local_cache`, `cached`, `stream`, `policies`, `copy`,
-//! `room`, `abandoned`. Below `upload` lie `depth`, `flow_control`, `chunked_upload` and `attempt`.
+//! `wait_for_space`, `abandoned`. Below `upload` lie `depth`, `flow_control`, `chunked_upload` and `attempt`.
 //! Not here: when a stored block becomes part of a file (`file`).
 
 pub(super) mod abandoned;
@@ -21,9 +21,9 @@ mod nearby;
 mod policies;
 mod policy_cache;
 mod read_rate;
-mod room;
 pub(super) mod sector_cache;
 mod short_reads;
 pub(super) mod stream;
 pub(super) mod transfers;
 pub(super) mod upload;
+mod wait_for_space;

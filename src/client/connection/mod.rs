@@ -5,7 +5,7 @@
 //! one session to the next.
 //! Not here: updates (`updates`), the background workers (`workers`), what the calls mean (`names`).
 
-pub(crate) mod link;
+pub(crate) mod link_speed;
 pub(crate) mod metadata;
 mod sessions;
 pub(crate) mod tokens;
@@ -56,7 +56,7 @@ pub(super) struct Connection {
     /// The runtime that the client was made in; calls may come from other runtimes.
     pub(super) home: Handle,
     pub(super) servers: MetaServers,
-    pub(super) uplink: link::Uplink,
+    pub(super) uplink: link_speed::Uplink,
     majority_reads: MajorityReads,
     pub(super) tokens: Arc<Tokens>,
     pub(super) closes: Arc<metadata::closes::Closes>,
@@ -115,7 +115,7 @@ impl Connection {
             tokens: servers.tokens.clone(),
             closes: Arc::default(),
             servers,
-            uplink: link::Uplink::default(),
+            uplink: link_speed::Uplink::default(),
             majority_reads: MajorityReads::default(),
             observers,
             tasks: Tasks::new(),

@@ -1,6 +1,6 @@
 //! Saves the writes that must not reach their file after an outage, in a new file.
 //!
-//! `next_session` calls this before it drops them. The kernel of the mount knows where the file is.
+//! `after_outage` calls this before it drops them. The kernel of the mount knows where the file is.
 //! Holds: the copy gets its name only when it is whole, and only the writer can read it.
 
 use futures::future::BoxFuture;

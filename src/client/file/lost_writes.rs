@@ -1,7 +1,7 @@
 //! Reports lost writes and locks to the openers of a file.
 //!
 //! Bytes that cannot be stored are kept and tried again. But after an outage they may conflict with the work
-//! of another client (`next_session`), long after `write(2)` has returned.
+//! of another client (`after_outage`), long after `write(2)` has returned.
 //! Holds: each opener gets the error once, from its own `fsync`. A close returns the error too, but does not
 //! count as a report. The close may come from a child process that inherited the descriptor and ignores the
 //! result.

@@ -2,7 +2,7 @@
 //!
 //! Holds: a copy is freed only by the answer to its publish, or by a reported loss. So a writer publishes as
 //! it goes, and while the memory is full it waits or fails.
-//! Not here: storing the copies again (`next_session`).
+//! Not here: storing the copies again (`after_outage`).
 
 use std::time::Duration;
 

@@ -13,10 +13,11 @@
 //! Not here: writes that other clients see before a flush (`claimed`, `claimed_ranges`, `range_claims`).
 //!
 //! Reading order: `extents`, `write_buffer`, `unpublished`, `overlay`, this file, `blocks`, `memory_limit`,
-//! `next_session`, `changes`;
+//! `after_outage`, `changes`;
 //! `by_inode` (open files by inode), `sequential_runs`, `read_ahead`, `reader`;
 //! `contents`, `replace`, `put`, `get` (whole files).
 
+mod after_outage;
 mod append;
 mod blocks;
 pub(super) mod by_inode;
@@ -34,7 +35,6 @@ mod get;
 pub(super) mod lost_writes;
 mod mapped_pages;
 mod memory_limit;
-mod next_session;
 pub(super) mod objects;
 pub(super) mod overlay;
 mod own_changes;

@@ -9,7 +9,6 @@
 pub mod cluster_tree;
 pub mod flags;
 pub mod job;
-mod judge;
 pub mod leftovers;
 pub mod local_tree;
 mod plan;
@@ -18,6 +17,7 @@ mod same_bytes;
 pub mod side;
 mod spool;
 mod survey;
+mod up_to_date;
 mod work;
 
 use self::job::{Copier, Job};

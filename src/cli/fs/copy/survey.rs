@@ -16,7 +16,7 @@ use super::job::{Copier, Job, Need, Pair};
 use super::plan::{Plan, bottom_up, top_down};
 use super::side::{FileId, Route, Side, Stat};
 use super::spool::{Spool, each, failed, group};
-use super::{judge, leftovers};
+use super::{leftovers, up_to_date};
 use crate::cli::{progress, text};
 use crate::client::ClientError;
 use crate::types::{InodeId, Name};
@@ -191,7 +191,7 @@ impl<C: Copier> Survey<'_, C> {
         let Some(source) = found.source.clone() else { return self.extraneous(found).await };
         let mut pair = Pair { route: found.route.clone(), source, old: found.old.clone(), need: Need::Copy };
         if pair.source.is_dir() {
-            pair.need = judge::need(self.job, &pair, true).await?;
+            pair.need = up_to_date::need(self.job, &pair, true).await?;
             if pair.need == Need::Copy {
                 self.plan.touch_parent(&pair.route).await?;
             }
@@ -202,7 +202,7 @@ impl<C: Copier> Survey<'_, C> {
             Some(old) if old.is_dir() && self.job.flags.delete => self.empty(found, old).await?,
             Some(old) if old.is_dir() || !self.job.flags.update => {}
             Some(old) if old.nlink > 1 => return self.by_copy.push(old.id, pair).await,
-            _ => pair.need = judge::need(self.job, &pair, true).await?,
+            _ => pair.need = up_to_date::need(self.job, &pair, true).await?,
         }
         self.judged(pair).await
     }
@@ -251,7 +251,7 @@ impl<C: Copier> Survey<'_, C> {
         names.sort_by_key(|pair| pair.source.id);
         for twins in names.chunk_by_mut(|a, b| a.source.nlink > 1 && a.source.id == b.source.id) {
             let has_all_names = twins[0].old.as_ref().is_some_and(|old| old.nlink == twins.len() as u64);
-            let need = judge::need(self.job, &twins[0], has_all_names).await?;
+            let need = up_to_date::need(self.job, &twins[0], has_all_names).await?;
             if need != Need::Copy {
                 twins.iter_mut().for_each(|pair| pair.need = need);
                 break;

@@ -12,7 +12,7 @@ use super::heuristics::Heuristics;
 use super::log::{BATCH_LEN_MAX, Log};
 use super::{Delegations, State};
 use crate::ClientError;
-use crate::connection::link::Uplink;
+use crate::connection::link_speed::Uplink;
 use crate::connection::metadata::session::Session;
 use crate::connection::{Connection, put_off};
 use crate::runtime::{self, Instant};

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::ClientError;
-use crate::connection::link::Uplink;
+use crate::connection::link_speed::Uplink;
 use crate::namespace::Basis;
 use crate::runtime::{self, Instant};
 use crate::types::{Cred, InodeId, Logged, MakeNode, OwnerUpdate, UpdateReply};

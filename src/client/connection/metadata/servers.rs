@@ -20,7 +20,7 @@ use crate::types::{ClusterId, ClusterMap, InodeId, Level, LogIndex, MetaNode, No
 use crate::wire::message::{MetaReply, MetaRequest, kind};
 use crate::wire::{Applied, Class, Hello, Role, RpcError};
 
-use crate::connection::link::Lately;
+use crate::connection::link_speed::Lately;
 use crate::connection::tokens::Tokens;
 use crate::options::{ClientOptions, Spread};
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use super::liveness::unless_silent;
 use super::servers::{MetaServer, MetaServers};
-use crate::connection::link::Lately;
+use crate::connection::link_speed::Lately;
 use crate::net::Reply;
 use crate::runtime::{self, Instant};
 use crate::types::{ClusterMap, NodeAddress, NodeId};
