@@ -1,4 +1,5 @@
-//! Ties changes to the locks under which they are made, so that none takes effect after such a lock is lost.
+//! Fencing: ties changes to the locks under which they are made, so that none takes effect after such a lock
+//! is lost. Otherwise a client that was cut off could overwrite the work of the lock's next holder.
 //!
 //! A caller runs its calls [under](LockSet::over) a set of locks. A call then fails if one of them is lost,
 //! also if that happens while it waits. Changes that stay in the client's memory remember the set, and

@@ -1,4 +1,5 @@
-//! Decides which web pages may read the answers of this server.
+//! Decides which web pages may read the answers of this server: the rules for cross-origin resource sharing
+//! (CORS), and the defence against DNS rebinding.
 //!
 //! When the server of a status page dies, the page asks another server. So the pages of the cluster's servers
 //! may read answers across origins.

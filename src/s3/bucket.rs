@@ -1,4 +1,4 @@
-//! A bucket as a directory, and its keys as paths.
+//! Maps a bucket to a directory and its keys to paths, with optimistic concurrency control.
 //!
 //! A change first looks at the path, and then sends one command that expects what it has seen. If another
 //! client came between, the command fails, and the change looks again.

@@ -1,6 +1,9 @@
 //! Reads parts of blocks for all readers of a client: from running fetches, the memory, the local disk, and
 //! last the data servers.
 //!
+//! This is a read-through cache with request coalescing: a reader that wants bytes which are already on their
+//! way waits for that fetch instead of starting another.
+//!
 //! Holds: no byte is requested that is cached or on its way. Neighbours in a block come in one request. So a
 //! part may fail because of bytes beside it: the caller then reads it alone, with `read_block`.
 

@@ -1,5 +1,8 @@
 //! Brings a large block to all members of its group, and sends each byte only once (decision 0056).
 //!
+//! The members exchange the chunks peer to peer, so that the client's link need not carry one copy for each
+//! replica.
+//!
 //! Each member collects the chunks at its own pace, in two ways at once:
 //!
 //! ```text

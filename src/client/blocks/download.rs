@@ -1,4 +1,8 @@
-//! Reads one block from the nearest replica, or from the one that will finish first.
+//! Reads one block with hedged requests.
+//!
+//! The client first asks the nearest replica, or the one that it expects to finish first. If the answer is
+//! late, it asks another replica too, and takes the first good answer. To ask both at once would double the
+//! load, and to wait for a timeout would let one slow server stall every reader.
 //!
 //! `cached` calls [`Transfers::download`]. Holds: the result has exactly the requested length. The server
 //! has verified the bytes; a whole block is also compared with its extent's checksum. A silent server delays

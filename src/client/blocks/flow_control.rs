@@ -1,4 +1,7 @@
-//! What this client has on its way to each data server, and how fast that arrives.
+//! Window-based flow control for uploads, with windows for each data server.
+//!
+//! A window limits the chunks in flight to one server. As in delay-based congestion control, it grows while
+//! chunks arrive quickly, because that shows that no queue has formed.
 //!
 //! `upload` chooses groups by it, and `chunked_upload` takes a slot of a server's window for each chunk.
 //! Holds: the oldest block that wants a slot gets the next one, so blocks become durable one after another.

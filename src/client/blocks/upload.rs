@@ -1,4 +1,7 @@
-//! Makes one block durable: chooses a group, and another one if the `attempt` there fails.
+//! Makes one block durable with a quorum write.
+//!
+//! The client chooses a group of data servers, and stores the block on its members in parallel (`attempt`).
+//! If too few of them confirm it, the client chooses another group.
 //!
 //! `file` and `delegations` call [`Transfers::upload`]. Holds: an upload returns a [`BlockRef`] only after as
 //! many members of the group as the write rule asks (`durable_min`) have confirmed that the block is durable.

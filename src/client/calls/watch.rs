@@ -1,4 +1,7 @@
-//! Follows the changes below a directory (decision 0063).
+//! Follows the changes below a directory, by long polling a change feed (decision 0063).
+//!
+//! Each poll carries a cursor, which says how far the reader has come. All metadata servers derive the same
+//! events from the log, so a watch can go on at another server.
 //!
 //! Holds: each change comes once, in the order of the log, or else a gap comes. A watch has no task, and
 //! keeps one page of changes at most.

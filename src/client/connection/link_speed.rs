@@ -1,4 +1,5 @@
-//! What a client has measured of its link to the servers: how long answers take, and how much it carries.
+//! Estimates the latency and the bandwidth of the client's link, for adaptive timeouts and for the length of
+//! the write-back log.
 //!
 //! The client's waits are chosen for a local network, and these figures are added to them. So a far or slow
 //! client does not take its servers for dead, and a near one notices a dead server as early as it can.

@@ -1,4 +1,7 @@
-//! Moves a file whose session has ended to the next session, with its unpublished writes.
+//! Decides what becomes of a file's unpublished writes after an outage has ended its session.
+//!
+//! The file moves to the next session. Another client may have changed it meanwhile, so the writes are
+//! validated before they are stored again, as in optimistic concurrency control:
 //!
 //! ```text
 //! a lock on it or behind its writes is lost, or the client evicted ── yes ──> the writes are lost

@@ -1,4 +1,5 @@
-//! Bounds the memory of the blocks that a mount's files keep until they are published.
+//! Backpressure for writers: bounds the memory of the blocks that a mount's files keep until they are
+//! published. The files keep these copies so that they can store them again if the session ends.
 //!
 //! Holds: a copy is freed only by the answer to its publish, or by a reported loss. So a writer publishes as
 //! it goes, and while the memory is full it waits or fails.

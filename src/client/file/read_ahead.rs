@@ -1,4 +1,7 @@
-//! Fetches ahead of one reader, of a live file or of a file in a snapshot.
+//! Sequential read-ahead for one reader, of a live file or of a file in a snapshot.
+//!
+//! When reads move forward through the file, the next bytes are fetched in the background, so that the reader
+//! does not wait for a round trip at each read.
 //!
 //! Holds: all readers together stay within the read-ahead budget. What is fetched never decides what a read
 //! returns: each read makes its own plan, and finds the fetches by their blocks.

@@ -1,5 +1,8 @@
-//! The calls in flight on one connection. Each has a slot: the link puts the answer in, the caller awaits it
-//! there.
+//! Request multiplexing: matches replies to the calls in flight on one connection, and times calls out.
+//!
+//! The table is a slab with generational indexes. Each call has a slot, which its request id names. The link
+//! puts the answer in, and the caller awaits it there. A call may let progress on the connection move its
+//! deadline, so that a slow transfer is not taken for a dead peer.
 //!
 //! Holds: a slot has one caller, and is free again when that caller has taken its answer or has gone away; a
 //! late reply finds another generation number in the slot and is dropped; after [`Calls::close`] no caller

@@ -1,4 +1,4 @@
-//! Both ends of a connection show their keys, before the hellos.
+//! Mutual TLS: both ends of a connection prove their keys, before the hellos.
 //!
 //! ```text
 //!   caller                                server

@@ -1,4 +1,5 @@
-//! The addresses of host names.
+//! Resolves host names. Concurrent callers share one lookup, and get the last known addresses if it is slow
+//! (request coalescing and serve-stale).
 //!
 //! `net` asks at every connect, because a restarted container may have another address. Holds: a process
 //! runs one lookup of a name at a time; a lookup goes on when its callers have gone, and its result serves

@@ -1,4 +1,7 @@
-//! Decides what an existing copy needs under `--update`.
+//! Decides whether an existing copy is up to date under `--update`, and what it needs otherwise.
+//!
+//! This is rsync's quick check, by size and mtime, with a test of the ctime added. The quick check alone
+//! misses a file that a program has changed and then given its old mtime.
 //!
 //! Holds: the bytes of a copy are trusted only if it has the size and mtime of its source, and is younger
 //! than the source's ctime. Otherwise they are compared. No program can set a ctime back.

@@ -1,5 +1,9 @@
 //! The claims that this client holds on files with unpublished writes.
 //!
+//! A claim works like a write oplock of SMB: it lets the client buffer writes to a file. When another client
+//! needs the file, the leader recalls the claim, and this client publishes its writes and gives the claim
+//! back. So other clients see the writes, although a write need not wait for the cluster.
+//!
 //! An open file keeps a [`HeldClaim`]; dropping it ends the claim. `exchange` talks to the leader.
 //! Holds: a claim is in the table from before its update is sent until its writes are published. So a
 //! recalled claim that is not in the table can be ended at once. (Decision 0028.)

@@ -1,4 +1,8 @@
-//! The write-back mode: this client changes delegated inodes without asking, and sends its log later.
+//! The write-back mode, built on delegations like those of NFSv4, here also for changes of directories.
+//!
+//! The cluster delegates inodes to one client. That client changes its own copy of their records, logs each
+//! change, and sends the log later in batches, so a change costs no round trip. When another client needs
+//! such an inode, the leader recalls it, and the holder sends its log at once.
 //!
 //! ```text
 //!   update ──> all delegated? ── yes ──> runs on the delegated records ──> log ──> batches (`sender`)

@@ -1,4 +1,8 @@
-//! Cached records under a lease. The client answers queries from them without asking the cluster.
+//! The cache of metadata records, kept coherent by read leases.
+//!
+//! A lease is the cluster's promise, for a limited time, to recall a record before it changes. Meanwhile the
+//! client answers queries from its cache. Because the promise expires, a dead client delays a writer only
+//! until its lease ends.
 //!
 //! ```text
 //!   query ──> are its records cached and leased? ── yes ──> answer from the cache

@@ -1,4 +1,7 @@
-//! Sends updates to the cluster, each until it is answered.
+//! Exactly-once RPC for updates: the client sends each one again until it is answered.
+//!
+//! An update carries its session and a request id, and the cluster keeps the reply under both. A repeated
+//! update gets that reply instead of running again, so it is safe to resend after a timeout or a failover.
 //!
 //! `core` sends the updates of calls through here, and `delegations` its log.
 //! Holds: an update keeps its request id, however often it is sent. The cached records that it touches answer

@@ -1,4 +1,4 @@
-//! Which closes this client owes to the feed of changes.
+//! Decides when this client reports the close of a written file to the feed of changes.
 //!
 //! Replies name the watched files that the session has written. Such a file is *due* once it has no writer.
 //! Holds: while nobody watches, nothing is due. Not here: sending the closes (`workers`).

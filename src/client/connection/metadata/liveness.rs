@@ -1,4 +1,5 @@
-//! Notices a silent metadata server long before a call to the server would time out.
+//! A failure detector: it probes a metadata server whose answer is late, and so notices a silent server long
+//! before the call would time out.
 //!
 //! An answer may take long because the server waits for an election, a disk or another server. Such a server
 //! is alive: when asked for the end of its log, it answers at once from memory. A server that does not answer

@@ -1,5 +1,5 @@
-//! Majority reads: exact answers in one round trip. One server answers, while other servers (witnesses) say
-//! how far their logs go.
+//! Majority reads are quorum reads: they give linearizable answers in one round trip. One server answers,
+//! while other servers (witnesses) say how far their logs go.
 //!
 //! `connection` first tries a majority read for every query; if that gives no answer, it asks one server for
 //! an exact answer (`retry`). In a majority read, the client does the work of `meta::quorum` itself. An

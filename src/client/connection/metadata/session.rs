@@ -1,5 +1,5 @@
-//! A client's registered life with the cluster: request ids, block ids, handles, and requests without an
-//! answer.
+//! A client session, as Raft uses them to detect repeated requests. It gives out request ids, block ids and
+//! handles, and tracks the requests that have no answer yet.
 //!
 //! `updates` sends every update through a `PendingUpdate`, which takes its request id here.
 //! Holds: `lowest_unanswered` is exact. A request counts as unanswered until the client has its answer, or
