@@ -11,6 +11,7 @@ pub use tracing;
 const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::blocks::attempt", "pohmelfs::client::blocks::upload"),
     ("pohmelfs_client::blocks::chunked_upload", "pohmelfs::client::blocks::spread"),
+    ("pohmelfs_client::blocks::wait_for_space", "pohmelfs::client::blocks::room"),
     ("pohmelfs_client::calls", "pohmelfs::client"),
     ("pohmelfs_client::coherence::delegations", "pohmelfs::client::owner"),
     ("pohmelfs_client::coherence::leases", "pohmelfs::client::records"),
@@ -18,6 +19,7 @@ const TARGETS: &[(&str, &str)] = &[
     ("pohmelfs_client::connection::metadata", "pohmelfs::client::metadata"),
     ("pohmelfs_client::connection::tokens", "pohmelfs::client::tokens"),
     ("pohmelfs_client::core::prefetch", "pohmelfs::client::core::ahead"),
+    ("pohmelfs_client::file::after_outage", "pohmelfs::client::file::next_session"),
     ("pohmelfs_client::file::memory_limit", "pohmelfs::client::file::kept"),
     ("pohmelfs_client::file::range_claims", "pohmelfs::client::file::sharing"),
     ("pohmelfs_data::fetch", "pohmelfs::data::catch_up"),

@@ -4,7 +4,7 @@
 //! Holds: such pages are gone before any lock is granted. Until then, the mount refuses those that the kernel
 //! writes back, and the next sync reports that. A fenced file keeps its pages, because it cannot be read:
 //! its mappings would raise SIGBUS. (Decision 0065.)
-//! Not here: the client's own buffers (`client/file/next_session`).
+//! Not here: the client's own buffers (`client/file/after_outage`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
